@@ -19,15 +19,15 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// lossyLink is the way to a server, which can lose everything for a while.
+// lossyLink is a TCP relay to a server that can temporarily drop all packets from pgproxy.
 type lossyLink struct {
 	t     *testing.T
-	ended chan struct{} // of capacity 1: a connection has
+	ended chan struct{} // receives a value when a connection has ended; capacity 1
 	mu    sync.Mutex
 	conns []*net.TCPConn
 }
 
-// carry takes a connection's bytes to the server at that address and back, until both sides have ended.
+// relay copies bytes between from and the server at address until both sides have closed.
 func (k *lossyLink) relay(from net.Conn, address string) {
 	to, err := net.Dial("tcp", address)
 	if err != nil {
@@ -48,8 +48,9 @@ func (k *lossyLink) relay(from net.Conn, address string) {
 	}
 }
 
-// cut has the kernel drop what comes from pgproxy, unacknowledged, until mend. pgproxy has acknowledged all before: else
-// the server's kernel would ask, and hear of the end of a session by that.
+// cut makes the kernel drop all packets from pgproxy, without acknowledging them, until restore is called. It
+// first waits until pgproxy has acknowledged all earlier data. Otherwise a retransmission would reveal that
+// the session has ended.
 func (k *lossyLink) cut() {
 	eventually(k.t, "acknowledge the answers", func() error {
 		left := 0
@@ -72,7 +73,7 @@ func (k *lossyLink) cut() {
 func (k *lossyLink) restore() {
 	k.eachSocket(func(fd int) error {
 		err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0)
-		if errors.Is(err, unix.ENOENT) { // it has come since
+		if errors.Is(err, unix.ENOENT) { // this socket was accepted after cut, so it has no filter
 			return nil
 		}
 		return err
@@ -89,13 +90,14 @@ func (k *lossyLink) eachSocket(do func(fd int) error) {
 			k.t.Fatal(err)
 		}
 		var failed error
-		if err := raw.Control(func(fd uintptr) { failed = do(int(fd)) }); err == nil && failed != nil { // else it is closed
+		// Control fails only if the socket is closed
+		if err := raw.Control(func(fd uintptr) { failed = do(int(fd)) }); err == nil && failed != nil {
 			k.t.Fatal(failed)
 		}
 	}
 }
 
-// newLossy is newLeased behind a link that can be cut.
+// newLossy is like newLeased, but connects to the server through a lossyLink.
 func newLossy(t *testing.T) (*leased, *lossyLink) {
 	t.Helper()
 	k := &lossyLink{t: t, ended: make(chan struct{}, 1)}
@@ -106,7 +108,7 @@ func newLossy(t *testing.T) (*leased, *lossyLink) {
 		}
 		address := s.deps.Cluster.State().Backend("h1").Address
 		link := fake.NewServer(t, func(conn net.Conn) { k.relay(conn, address) })
-		// From an address of its own, where no other program has had the port.
+		// Use a separate source address, on which no other process has used the port.
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, Control: pool.KeepPort}
 		s.dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return d.DialContext(ctx, network, link.Address)
@@ -115,7 +117,7 @@ func newLossy(t *testing.T) (*leased, *lossyLink) {
 	return l, k
 }
 
-// sessionsEnd waits until the server has no session of a client any more.
+// sessionsEnd waits until the server has no client sessions left.
 func (l *leased) sessionsEnd(k *lossyLink) {
 	l.t.Helper()
 	for late := time.After(testPatience); l.ask("h1", ofClients("true")) != "0"; {
@@ -127,8 +129,9 @@ func (l *leased) sessionsEnd(k *lossyLink) {
 	}
 }
 
-// TestUnknownWriteNeverRunsLater: a write that is under way to a server behind a cut link does not reach it when the
-// link is whole again, once pgproxy has told the client that nobody knows. The server hears that the session is over.
+// TestUnknownWriteNeverRunsLater checks that a write that is stuck on a broken link is not delivered when the
+// link recovers, if pgproxy has already reported its outcome as unknown. The server must also learn that the
+// session has ended.
 func TestUnknownWriteNeverRunsLater(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -164,7 +167,8 @@ func TestUnknownWriteNeverRunsLater(t *testing.T) {
 	}
 }
 
-// TestLastWriteOfAClientRuns: what a client has sent before it left by itself runs, whatever ends the session then.
+// TestLastWriteOfAClientRuns checks that a write still runs if the client disconnects right after sending it,
+// however the session then ends.
 func TestLastWriteOfAClientRuns(t *testing.T) {
 	l, link := newLossy(t)
 	conn := hijack(t, l.client())
@@ -192,7 +196,7 @@ func TestLastWriteOfAClientRuns(t *testing.T) {
 	}
 }
 
-// awaitActive waits until a statement was sent to a server.
+// awaitActive waits until a statement has been sent to a server.
 func (l *leased) awaitActive() {
 	l.t.Helper()
 	eventually(l.t, "send a statement", func() error {

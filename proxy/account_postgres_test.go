@@ -18,12 +18,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// whoAmI is what a login decides.
+// whoAmI selects the session properties that are determined at login.
 const whoAmI = `SELECT concat_ws('|', session_user, session_user::regrole::oid, current_user, current_database(),
 	(SELECT oid FROM pg_database WHERE datname = current_database()), current_setting('search_path'), current_setting('work_mem'),
 	current_setting('app.x', true), current_setting('is_superuser'))`
 
-// attempt logs in and says what the session is, or why there is none.
+// attempt logs in and returns a description of the session, or of the login error.
 func attempt(ctx context.Context, conninfo string) string {
 	conn, err := pgx.Connect(ctx, conninfo)
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
@@ -40,8 +40,9 @@ func attempt(ctx context.Context, conninfo string) string {
 	return s
 }
 
-// TestPostgresLoginIsAsNow: what a new client gets is what PostgreSQL gives it, when an administrator has changed
-// something past the proxy and its answers of before do not count any more, whatever else it keeps of earlier logins.
+// TestPostgresLoginIsAsNow checks that after an administrator changes a role or database directly on the
+// server, a new client gets the same session or error as from PostgreSQL itself. Connections and data that
+// are left from earlier logins must not affect the result after the cached lookups have expired.
 func TestPostgresLoginIsAsNow(t *testing.T) {
 	ctx := t.Context()
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -49,7 +50,8 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 		t.Helper()
 		execAlone(t, primary, statements...)
 	}
-	// The connection that listens for schema changes comes back a second later: hence WITH (FORCE) behind it.
+	// The connection that listens for DDL reconnects after a second, so DROP DATABASE needs WITH (FORCE) even
+	// after this.
 	const endAll = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname IN ('one', 'two') AND pid <> pg_backend_pid()"
 	steps := []struct {
 		what string
@@ -80,7 +82,7 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 	address := mustResolve(t, primary.Address())
 	for _, mode := range []pool.Mode{pool.Transaction, pool.Session} {
 		if testing.Short() && mode == pool.Session {
-			continue // it keeps less
+			continue // session mode keeps less state from earlier logins
 		}
 		t.Run(fmt.Sprint(mode), func(t *testing.T) {
 			exec("DROP SCHEMA IF EXISTS pgproxy CASCADE", "DROP DATABASE IF EXISTS one WITH (FORCE)", "DROP DATABASE IF EXISTS two WITH (FORCE)", "ALTER ROLE ALL RESET ALL",
@@ -92,7 +94,7 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 				s.connector.AccountsChanged()
 				for _, password := range []string{"new", "old"} {
 					want := attempt(ctx, dsn(address, "ann", password, "one", ""))
-					for i := range 2 { // the second one may find what the first has left
+					for i := range 2 { // the second login may reuse state from the first
 						if got := attempt(ctx, dsn(s.Addr(), "ann", password, "one", "")); got != want {
 							t.Errorf("%s, password %s, login %d:\n got %s\nwant %s", step.what, password, i+1, got, want)
 						}
@@ -103,9 +105,9 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 	}
 }
 
-// execAlone runs statements, each for itself, as CREATE DATABASE and the like must stand. Where one fails
-// because somebody is connected, who may have been about to be let in when the others were sent away, he
-// is sent away and it is run again.
+// execAlone runs each statement as a separate query, as CREATE DATABASE and similar statements require. A
+// statement can fail because a session connected just as the others were terminated. That session is then
+// terminated too, and the statement is retried.
 func execAlone(t *testing.T, s *pgtest.Server, statements ...string) {
 	t.Helper()
 	for _, sql := range statements {
@@ -122,8 +124,8 @@ func execAlone(t *testing.T, s *pgtest.Server, statements ...string) {
 	}
 }
 
-// renameDatabases returns what gives database two the name one, and that one another name. It lets nobody in
-// meanwhile, since a database in use keeps its name.
+// renameDatabases returns statements that rename database one to former and database two to one. They block
+// new connections in the meantime, because a database in use cannot be renamed.
 func renameDatabases(former string) []string {
 	return []string{
 		"ALTER DATABASE one ALLOW_CONNECTIONS false", "ALTER DATABASE two ALLOW_CONNECTIONS false",
@@ -133,8 +135,8 @@ func renameDatabases(former string) []string {
 	}
 }
 
-// TestPostgresOldSessionsGoOn: who is logged in stays the role that he was, on his database and with
-// his settings, whatever these are called and have by now, also on new server connections.
+// TestPostgresOldSessionsGoOn checks that an existing session keeps its role, database and settings after
+// they are renamed or altered, even on new server connections.
 func TestPostgresOldSessionsGoOn(t *testing.T) {
 	ctx := t.Context()
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -146,12 +148,12 @@ func TestPostgresOldSessionsGoOn(t *testing.T) {
 		"ALTER ROLE ann SET search_path = blue", "ALTER ROLE ann IN DATABASE one SET datestyle = German")
 	s := servePostgres(t, primary, func(cfg *Config) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2
-		cfg.Auth.Cache = 0 // no login goes by who had the name a moment ago
+		cfg.Auth.Cache = 0 // logins must not use a cached role that had this name before
 	})
 	const settings = "concat_ws('|', current_setting('search_path'), current_setting('work_mem'), current_setting('datestyle'), current_setting('timezone'))"
 	const who = "concat_ws('|', session_user::regrole::oid, (SELECT oid FROM pg_database WHERE datname = current_database()), " + settings + ")"
 	old := connect(t, dsn(s.Addr(), "ann", "a", "one", "timezone=CET"))
-	awaitCatalog(t, s, "one") // without it who has called functions keeps the connection
+	awaitCatalog(t, s, "one") // without the catalog, a session that calls a function stays pinned
 	before := value(t, old, who)
 	for _, step := range [][]string{
 		{"ALTER ROLE ann SET search_path = green", "ALTER ROLE ann SET work_mem = '9MB'", "ALTER ROLE ann SET timezone = 'UTC'"},
@@ -186,7 +188,8 @@ func mustResolve(t *testing.T, address string) net.Addr {
 	return a
 }
 
-// TestSilentPrimaryLetsLoginsGoOn: they go on by what is known, until it answers again.
+// TestSilentPrimaryLetsLoginsGoOn checks that logins use cached information while the primary does not
+// respond.
 func TestSilentPrimaryLetsLoginsGoOn(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	name := auth.AccountName{User: pgtest.AppUser, Database: pgtest.AppDatabase}

@@ -6,8 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// TestKeysOfAccounts: a connection serves the role, the database and the settings that its login has
-// found. Only with other settings may it serve a client of the same role all the same.
+// TestKeysOfAccounts checks that a connection's pool key depends on the role, the database and their settings
+// at login. The basis of the key stays the same if only the settings differ.
 func TestKeysOfAccounts(t *testing.T) {
 	by := testClient("u").login()
 	key, basis := by.keys(&auth.Account{Role: 7, Database: 8, Settings: "{a=b}"})

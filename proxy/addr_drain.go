@@ -11,29 +11,29 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
-// addrDrain is the drain of addresses that are about to leave this host. It is immutable but
-// for how it ends.
+// addrDrain is a drain of the sessions on IP addresses that are about to be removed from this host. The list
+// of addresses is immutable.
 type addrDrain struct {
 	addrs    []netip.Addr
-	addrLeft atomic.Bool   // an address has left; written before over is closed
-	done     chan struct{} // closed when it has ended
-	end      func()        // closes over
+	addrLeft atomic.Bool   // true if an address was removed; set before done is closed
+	done     chan struct{} // closed when the drain ends
+	end      func()        // closes done; safe to call more than once
 }
 
-// drainCheckInterval is how often a drain checks whether anything still runs. leaveWait is how
-// long an address that leaves waits until its clients have been told.
+// drainCheckInterval is how often DrainAddrs checks for busy sessions. leaveTimeout is how long Leave waits
+// for clients to be sent their final error.
 const (
 	drainCheckInterval = 5 * time.Millisecond
 	leaveTimeout       = 50 * time.Millisecond
 )
 
-// arrival is the address of this host that a client has connected to; zero: a Unix
+// arrivalAddr returns the local IP address to which the client connected. It returns the zero Addr for a Unix
 // socket.
 func arrivalAddr(c *client) netip.Addr { return halfopen.AddrOf(c.raw.LocalAddr()) }
 
-// DrainAddrs lets the sessions that came to one of these addresses begin nothing new, and keeps new
-// ones waiting. It returns when nothing runs in them or ctx ends. Leave ends it for an
-// address that leaves, ResumeAddrs where none does.
+// DrainAddrs stops the sessions on the given local addresses from starting new transactions, and makes new
+// sessions on them wait. It returns when all those sessions are idle or ctx is canceled. To end the drain,
+// call Leave if an address is removed from this host, or ResumeAddrs if none is.
 func (s *Server) DrainAddrs(ctx context.Context, addrs []netip.Addr) {
 	st := &addrDrain{addrs: addrs, done: make(chan struct{})}
 	st.end = sync.OnceFunc(func() { close(st.done) })
@@ -50,7 +50,7 @@ func (s *Server) DrainAddrs(ctx context.Context, addrs []netip.Addr) {
 	}
 }
 
-// ResumeAddrs ends the drain: everything goes on.
+// ResumeAddrs ends the drain that DrainAddrs started, so that the waiting sessions continue.
 func (s *Server) ResumeAddrs() {
 	st := s.sessions.addrDrain.Swap(nil)
 	if st == nil {
@@ -62,9 +62,9 @@ func (s *Server) ResumeAddrs() {
 	}
 }
 
-// Leave ends the sessions that came to an address which leaves this host now, and those about
-// to begin: what their clients were told later would not reach them. It waits for leaveWait at
-// most.
+// Leave ends the sessions and logins on an address that is about to be removed from this host. The clients
+// must get their error now, because nothing can reach them after the removal. Leave blocks for at most
+// leaveTimeout.
 func (s *Server) Leave(addr netip.Addr) {
 	if st := s.sessions.addrDrain.Load(); st != nil && slices.Contains(st.addrs, addr) {
 		st.addrLeft.Store(true)
@@ -94,12 +94,13 @@ func (s *Server) Leave(addr netip.Addr) {
 	}
 }
 
-// HasSessionsAt reports whether a session that began before t is connected to that address of this host.
+// HasSessionsAt reports whether a session that began before t is connected to the local address addr.
 func (s *Server) HasSessionsAt(addr netip.Addr, t time.Time) bool {
 	return slices.ContainsFunc(s.sessions.all(), func(cs *clientSession) bool { return cs.began.Before(t) && arrivalAddr(cs.client) == addr })
 }
 
-// drainOf returns the drain of the address to which the client came; nil: there is none.
+// addrDrainFor returns the drain that covers the address to which c connected, or nil if that address is not
+// being drained.
 func (sh *sessions) addrDrainFor(c *client) *addrDrain {
 	if st := sh.addrDrain.Load(); st != nil && slices.Contains(st.addrs, arrivalAddr(c)) {
 		return st
@@ -107,8 +108,8 @@ func (sh *sessions) addrDrainFor(c *client) *addrDrain {
 	return nil
 }
 
-// awaitAddrDrain keeps a client from starting a session while its address is about to
-// leave.
+// awaitAddrDrain blocks while the address to which c connected is being drained. It returns errShutdown if
+// the drain ends with the removal of an address, or if ctx is canceled.
 func (sh *sessions) awaitAddrDrain(ctx context.Context, c *client) error {
 	st := sh.addrDrainFor(c)
 	if st == nil {
@@ -125,15 +126,15 @@ func (sh *sessions) awaitAddrDrain(ctx context.Context, c *client) error {
 	}
 }
 
-// busy tells whether anything is in flight or a transaction is open.
+// busy reports whether the session has a statement in flight or an open transaction.
 func (s *clientSession) busy() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return !s.mu.core.Idle() && !s.mu.core.Closed()
 }
 
-// addrDraining reports that nothing is to begin because the client's address is about to leave.
-// The lock is held.
+// addrDraining reports whether the session is idle and must stay idle because its local address is being
+// drained. s.mu must be held.
 func (s *clientSession) addrDraining() bool {
 	return s.shared.addrDrain.Load() != nil && s.shared.addrDrainFor(s.client) != nil && s.mu.core.Idle()
 }

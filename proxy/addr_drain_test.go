@@ -13,8 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// TestDrainAddrs: what runs in sessions of an address that is about to leave ends, nothing
-// begins, and when it does not leave everything goes on; when it does all are told.
+// TestDrainAddrs checks that draining an address lets running transactions finish and holds new ones. The
+// sessions continue if the address stays, and get an error if it is removed.
 func TestDrainAddrs(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	ctx := t.Context()
@@ -64,9 +64,9 @@ func TestDrainAddrs(t *testing.T) {
 		t.Error(err)
 	}
 	<-drained
-	l.Leave(netip.MustParseAddr("10.0.0.1")) // another one
+	l.Leave(netip.MustParseAddr("10.0.0.1")) // a different address
 	eventually(t, "hold both", func() error {
-		s := l.sessions.all()[1] // the idle one
+		s := l.sessions.all()[1] // the idle session
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if n := l.clients.Load(); !s.io.inputBlocked || n != 3 {
@@ -95,8 +95,8 @@ func TestDrainAddrs(t *testing.T) {
 	}
 }
 
-// TestLeaveInMidStatement: a client whose address leaves while its write runs cannot know what became
-// of it, and is not told that it may try again.
+// TestLeaveInMidStatement checks that a client whose address is removed during a write is told that the
+// outcome is unknown, instead of getting an error that invites a retry.
 func TestLeaveInMidStatement(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	write := execLater(t, l.client(), "INSERT INTO t SELECT 1 FROM pg_sleep(3600)")
@@ -105,7 +105,7 @@ func TestLeaveInMidStatement(t *testing.T) {
 	wantCode(t, <-write, pgerrcode.TransactionResolutionUnknown)
 }
 
-// TestDrainOfAnotherAddress: who came elsewhere notices nothing.
+// TestDrainOfAnotherAddress checks that a drain does not affect clients on other addresses.
 func TestDrainOfAnotherAddress(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -122,12 +122,12 @@ func TestDrainOfAnotherAddress(t *testing.T) {
 	l.ResumeAddrs()
 }
 
-// TestLeaveEndsStartups: a client that has come to an address which leaves, and is not in a
-// session yet, is told at once.
+// TestLeaveEndsStartups checks that a client that is still logging in gets an error immediately when its
+// address is removed.
 func TestLeaveEndsStartups(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, nil)
 	conn := dialTest(t, s.Addr())
-	// A startup is counted before it has its socket. An answer shows that it has.
+	// A startup is counted before its socket is registered. A response proves that the socket is registered.
 	answer := make([]byte, 1)
 	if _, err := conn.Write(pgwire.AppendSSLRequest(nil)); err != nil {
 		t.Fatal(err)
@@ -135,7 +135,7 @@ func TestLeaveEndsStartups(t *testing.T) {
 	if _, err := conn.Read(answer); err != nil || answer[0] != 'N' {
 		t.Fatalf("the answer to SSLRequest: %q, %v", answer, err)
 	}
-	s.Leave(netip.MustParseAddr("127.0.0.2")) // another one
+	s.Leave(netip.MustParseAddr("127.0.0.2")) // a different address
 	if n := s.admitter.Starting(); n != 1 {
 		t.Fatalf("%d startups, want 1", n)
 	}

@@ -18,13 +18,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
-// watchedListener tells an acceptor what its event loop has seen.
+// watchedListener forwards the events of a listening socket from an event loop to an admission.Acceptor.
 type watchedListener struct {
 	conn     netpoll.Conn
 	acceptor *admission.Acceptor
 }
 
-// watchListener has an event loop watch a listener, which is closed.
+// watchListener registers a duplicate of the listener's descriptor with an event loop, and closes the
+// original listener.
 func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admission.Listener, error) {
 	sc, ok := from.(syscall.Conn)
 	if !ok {
@@ -34,7 +35,7 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	if err != nil {
 		return nil, fmt.Errorf("hand a listener to an event loop: %w", err)
 	}
-	_ = from.Close() // the runtime's poller would wake up for each connection, too
+	_ = from.Close() // otherwise the Go runtime's poller would also wake up for each connection
 	w := &watchedListener{acceptor: a}
 	if err := s.sessions.leastLoadedLoop().Add(&w.conn, fd, w); err != nil {
 		return nil, err
@@ -42,7 +43,8 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	return &w.conn, nil
 }
 
-// Readable accepts connections. Those of this loop are read in this turn: the kernel hands a TCP connection out with its first packet.
+// Readable accepts pending connections. A connection that is assigned to l is read in the same iteration,
+// because with TCP_DEFER_ACCEPT its first packet has normally arrived already.
 func (w *watchedListener) Readable(l *netpoll.Loop) (again bool) {
 	return w.acceptor.Readable(func(watched admission.Conn) {
 		if c := watched.(*startingConn); c.loop.Loop == l {
@@ -52,7 +54,7 @@ func (w *watchedListener) Readable(l *netpoll.Loop) (again bool) {
 	})
 }
 
-// Writable does nothing.
+// Writable implements netpoll.Handler. A listener is never written to.
 func (*watchedListener) Writable(*netpoll.Loop) {}
 
 // startingConn is the socket of a client that is being authenticated.
@@ -60,10 +62,10 @@ type startingConn struct {
 	*socket
 	loop    *eventLoop
 	startup *admission.Startup
-	asOwner socketOwner // this one, as the socket knows it
+	asOwner socketOwner // this startingConn as an interface value, for socket.owner to point to
 }
 
-// Watch has the loop watch the client, which the startup is told of.
+// Watch registers fd with the event loop and directs its read events to s.
 func (c *startingConn) Watch(fd int, s *admission.Startup) error {
 	c.startup, c.asOwner = s, c
 	c.owner.Store(&c.asOwner)
@@ -74,29 +76,29 @@ func (c *startingConn) readable(l *eventLoop, _ *socket) (again bool) {
 	return c.startup.Readable(l.Buffer())
 }
 
-// writable does nothing: what is told to those who start is short.
+// writable does nothing, because messages sent during startup are short enough for the socket buffer.
 func (*startingConn) writable(*socket) {}
 
-// Take reads what is there.
+// Take reads the available bytes without blocking.
 func (c *startingConn) Take(b []byte) (int, error) { return c.tryRead(b) }
 
-// Resume has the startup told again of what there is to read.
+// Resume makes the event loop notify the startup again if there is unread input.
 func (c *startingConn) Resume() { c.conn.Resume() }
 
-// Control calls f with the descriptor.
+// Control calls f with the socket's file descriptor.
 func (c *startingConn) Control(f func(fd uintptr)) error { return c.conn.Control(f) }
 
-// Post has the loop call f.
+// Post schedules f to run on the connection's event loop.
 func (c *startingConn) Post(f func()) { c.loop.Post(taskFunc(f)) }
 
-// taskFunc is a function as a task of an event loop.
+// taskFunc adapts a function to netpoll.Task.
 type taskFunc func()
 
-// Turn calls it.
+// Turn calls f.
 func (f taskFunc) Turn(*netpoll.Loop) { f() }
 
-// Secure makes it a TLS connection, by reads and writes that wait for the loop to tell of the
-// socket. read is what has come already.
+// Secure performs the server side of a TLS handshake and switches the socket to TLS. It blocks while it waits
+// for the client's messages. read holds the handshake bytes that were already read from the socket.
 func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []byte, timeout time.Duration) (tls.ConnectionState, error) {
 	k := c.socket
 	k.readReady = notify.NewSignal()
@@ -113,13 +115,14 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 	}
 	under.Conn, k.deadline = k, time.Time{}
 	k.secure(secured, under)
-	k.conn.Again() // TLS may have read more than was asked of it
+	k.conn.Again() // crypto/tls may have buffered bytes that follow the handshake
 	k.owner.Store(&c.asOwner)
 	return secured.ConnectionState(), nil
 }
 
-// takeOver makes an authenticated client one of the proxy, if there is room for it. ctx bounds its
-// session, which serve begins.
+// admitAuthenticated takes over an authenticated client from package admission. It returns an error if a
+// limit on clients is reached. Otherwise the caller must call serve to start the session. Canceling ctx ends
+// the session.
 func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (serve func(inLoop bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
@@ -143,21 +146,23 @@ func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (s
 	return func(inLoop bool) { s.beginSession(ctx, c, inLoop) }, nil
 }
 
-// admit counts an authenticated client, which is told that it is in when its session
-// begins.
+// admit counts an authenticated client against the limits and queues its AuthenticationOk, which is sent when
+// the session begins.
 func (s *Server) admit(c *client) error {
 	if err := s.countClient(c); err != nil {
 		return err
 	}
 	c.overridesAppName = s.sessions.statements != nil && c.namesApplication()
-	if c.overridesAppName && c.SentAppName() != c.AppName { // the session compares it with the name that the server reports
+	// use the cleaned name, because the session compares it with the name that the server reports
+	if c.overridesAppName && c.SentAppName() != c.AppName {
 		c.setAppName(c.AppName)
 	}
 	c.Unsent = pgwire.AppendAuthentication(c.Unsent, pgwire.AuthOK, nil)
 	return nil
 }
 
-// countIn counts a client, or returns the error for the limit that it would exceed.
+// countClient adds c to the client counts. If that would exceed a limit, it counts nothing and returns the
+// error for the client.
 func (s *Server) countClient(c *client) error {
 	if c.Console {
 		return s.admitConsole()
@@ -177,11 +182,12 @@ func (s *Server) countClient(c *client) error {
 	return nil
 }
 
-// beginSession begins the session of a client that was admitted, at once where that does not wait. inTurn: the caller is the
-// client's event loop.
+// beginSession starts the session of an admitted client. It does so inline if nothing has to be waited for,
+// and otherwise in a new goroutine. inLoop is true if the caller is the client's event loop.
 func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	k := c.sock
-	ownGoroutine := c.Replication != pgwire.ReplicationNone || c.Console // a goroutine serves it until its end
+	// these clients are served by a goroutine until they disconnect
+	ownGoroutine := c.Replication != pgwire.ReplicationNone || c.Console
 	if !ownGoroutine {
 		if params := s.sessions.paramsIfReady(c); params != nil {
 			s.sessions.startSessionNow(ctx, c, params, inLoop)
@@ -201,8 +207,9 @@ func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	}()
 }
 
-// session begins the session of a client that was admitted, which calls ended at its end. A replication
-// client, and one of PgBouncer's console, is served until its end. ctx bounds both.
+// serveClient starts the session of an admitted client and may block. For an ordinary client it returns when
+// the session has begun. It serves replication clients and clients of the PgBouncer console until they
+// disconnect. Canceling ctx ends the session.
 func (s *Server) serveClient(ctx context.Context, c *client) {
 	switch {
 	case c.Console:
@@ -218,7 +225,8 @@ func (s *Server) serveClient(ctx context.Context, c *client) {
 	}
 }
 
-// closeClient closes a client that has no session, or none any more. err says why, if that is not the usual end.
+// closeClient closes the connection of a client that has no running clientSession. err is the reason, or nil
+// for a normal disconnect.
 func (s *Server) closeClient(c *client, err error) {
 	if err != nil {
 		s.log.Debug("session ended", "client", c.Addr(), "user", c.User, "database", c.Database, "error", err)
@@ -227,14 +235,14 @@ func (s *Server) closeClient(c *client, err error) {
 	s.sessionEnded(c)
 }
 
-// sessionEnded counts out a client whose session has ended.
+// sessionEnded logs the client's departure and removes it from the client counts.
 func (s *Server) sessionEnded(c *client) {
 	s.sessions.logins.loggedOut(c)
 	s.uncountClient(c)
 	s.conns.Done()
 }
 
-// countOut counts out a client that was admitted.
+// uncountClient undoes countClient.
 func (s *Server) uncountClient(c *client) {
 	if c.Console {
 		s.sessions.consoles.admitted.Add(-1)

@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestApplicationsShareConnections: clients that differ in application_name only use the
-// same server connection, and each has its own name there, also after a RESET.
+// TestApplicationsShareConnections checks that clients that differ only in application_name share a server
+// connection, and that each sees its own name there, even after RESET.
 func TestApplicationsShareConnections(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
 	clients := make(map[string]*pgx.Conn)
@@ -23,7 +23,7 @@ func TestApplicationsShareConnections(t *testing.T) {
 			t.Fatal(err)
 		}
 		config.RuntimeParams["application_name"] = name
-		config.DefaultQueryExecMode = pgx.QueryExecModeExec // DISCARD ALL takes statements away
+		config.DefaultQueryExecMode = pgx.QueryExecModeExec // DISCARD ALL would drop pgx's prepared statements
 		conn, err := pgx.ConnectConfig(t.Context(), config)
 		if err != nil {
 			t.Fatal(err)
@@ -31,7 +31,7 @@ func TestApplicationsShareConnections(t *testing.T) {
 		defer conn.Close(t.Context())
 		clients[name] = conn
 	}
-	for _, c := range []struct{ change, want string }{ // no name: the client's own
+	for _, c := range []struct{ change, want string }{ // an empty want means the client's original name
 		{"SELECT 1", ""},
 		{"SET application_name = 'changed'", "changed"},
 		{"RESET application_name", ""},

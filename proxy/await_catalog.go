@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// maxVacuumWait bounds how long a VACUUM waits for a reading of the catalog.
+	// maxVacuumWait is the longest time that a VACUUM is delayed for a running catalog load.
 	maxVacuumWait = time.Second
 	// vacuumPrefix is how many bytes of a client's input are searched for the start of a VACUUM.
 	vacuumPrefix = 512
@@ -17,8 +17,8 @@ const (
 
 var vacuumText = regexp.MustCompile(`(?is)^(?:\s|--[^\n]*\n|/\*.*?\*/)*vacuum\b`)
 
-// startsVacuum reports whether a client's input begins with a Query or Parse message whose first word is VACUUM. The result
-// only decides about a short delay, so it need not be exact.
+// startsVacuum reports whether a client's input begins with a Query or Parse message whose first word is
+// VACUUM. The result only decides about a short delay, so it need not be exact.
 func startsVacuum(input []byte) bool {
 	if len(input) < pgwire.HeaderLen {
 		return false
@@ -26,7 +26,7 @@ func startsVacuum(input []byte) bool {
 	text := input[pgwire.HeaderLen:min(len(input), vacuumPrefix)]
 	switch input[0] {
 	case pgwire.Parse:
-		_, text, _ = bytes.Cut(text, []byte{0}) // the statement's name
+		_, text, _ = bytes.Cut(text, []byte{0}) // skip the statement name
 	case pgwire.Query:
 	default:
 		return false
@@ -34,9 +34,9 @@ func startsVacuum(input []byte) bool {
 	return vacuumText.Match(text)
 }
 
-// holdsVacuum keeps input that begins with VACUUM until the reading of the catalog that is under way has ended, and
-// reports whether it does. The reading's snapshot may be older than the client's last commit, and VACUUM would then mark
-// no page all-visible. A reading that begins later does no harm. The lock is held.
+// delayVacuum holds back input that begins with VACUUM until the running catalog load has finished, and
+// reports whether it did so. The load's snapshot may be older than the client's last commit, which would keep
+// VACUUM from marking pages all-visible. A load that starts later is harmless. s.mu must be held.
 func (s *clientSession) delayVacuum(input []byte) bool {
 	reading := s.env.catalog.loading.Load()
 	if reading == nil || !startsVacuum(input) {

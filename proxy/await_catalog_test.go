@@ -22,10 +22,11 @@ func TestStartsVacuum(t *testing.T) {
 	}
 }
 
-// TestVacuumWaitsForTheCatalog makes a reading hold a snapshot from before a client's INSERT until its VACUUM has arrived.
+// TestVacuumWaitsForTheCatalog checks that VACUUM waits for a running catalog load. The load holds a snapshot
+// from before the client's INSERT until the VACUUM has arrived.
 func TestVacuumWaitsForTheCatalog(t *testing.T) {
 	holding, release := make(chan struct{}, 1), make(chan struct{})
-	slow := make(chan *pgtest.Server, 1) // the server for the one reading that is slow
+	slow := make(chan *pgtest.Server, 1) // passes the server to the one catalog load that is made slow
 	l := newLeased(t, 0, func(_ *Config, s *Server) {
 		if s == nil {
 			return

@@ -5,17 +5,18 @@ import (
 	"time"
 )
 
-// maxSampleWait is how long a read waits for a sample which shows that a standby has replayed what the
-// session has seen or written. Then it goes to the primary. Where 64 sessions keep every core busy, 99 of
-// 100 samples with their replay take less than 65 ms (measured on two cores).
+// maxSampleWait is how long a read waits for a sample of WAL positions to show that a standby has replayed
+// everything the session has seen or written. After that the read goes to the primary. With 64 sessions
+// saturating two cores, sampling and replay take less than 65 ms in 99 of 100 cases.
 const maxSampleWait = 100 * time.Millisecond
 
-// maxCrowdWait replaces maxSampleWait if the read would have to wait for the primary, too, and the
-// session holds nothing that others wait for.
+// maxSampleWaitPoolBusy replaces maxSampleWait if the read would also have to queue for a connection to the
+// primary, and the session holds no server connection that other sessions could be waiting for.
 const maxSampleWaitPoolBusy = time.Second
 
-// awaitSamples has the core check each new sample until it stops waiting or bound is over. If it must
-// wait on after that it checks once per bound, since many sessions may do the same.
+// awaitSamples makes the core check each new sample of WAL positions until it stops waiting or the timeout
+// expires. If the core still has to wait after that, it checks only once per timeout, because many sessions
+// may be waiting at the same time.
 func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -27,7 +28,7 @@ func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration)
 			timer.Reset(timeout)
 		}
 		s.mu.Lock()
-		s.noteProgress() // goOn asks again
+		s.noteProgress() // resumeInput passes the waiting read to the core again
 		s.mu.Unlock()
 		select {
 		case <-changed:

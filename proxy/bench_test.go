@@ -20,8 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// BenchmarkBatch sends a statement for the primary through a session and reads the
-// answer, one after the other, over loopback.
+// BenchmarkBatch measures the round trip of one statement through a session to the primary, over loopback.
 func BenchmarkBatch(b *testing.B) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -104,7 +103,7 @@ func BenchmarkBatch(b *testing.B) {
 	}
 }
 
-// benchServer is a Server that is not run.
+// benchServer returns a Server that has not been started.
 func benchServer(b *testing.B, mode lb.Mode, state cluster.State, observations map[string]cluster.Observation) *Server {
 	cfg := Config{Listen: DefaultListen(), BackendTLS: backend.TLSConfig{Mode: backend.SSLDisable}, Pool: pool.Default(), Balance: lb.Default(), Hold: pool.DefaultHold()}
 	cfg.Balance.Mode = mode
@@ -119,9 +118,8 @@ func benchServer(b *testing.B, mode lb.Mode, state cluster.State, observations m
 	return s
 }
 
-// BenchmarkEnvironment is all that the core asks and tells in two turns of a transaction of
-// one statement, with the state that sessions share: with -cpu 1,2 alone and beside another
-// session.
+// BenchmarkEnvironment measures the sessionEnv calls of a single-statement transaction, including their
+// access to shared state. Run it with -cpu 1,2 to see the contention with another session.
 func BenchmarkEnvironment(b *testing.B) {
 	state := testState("h1:1")
 	state.Backends = append(state.Backends, cluster.Backend{Name: "h2", Address: "h2:1", Weight: 1, Status: cluster.StatusUp, Role: cluster.RoleStandby})
@@ -169,8 +167,8 @@ func BenchmarkEnvironment(b *testing.B) {
 	}
 }
 
-// BenchmarkHolds is what each batch costs three times: before the core takes it,
-// before it is written, and after its answer was read.
+// BenchmarkHolds measures the lease check. Each batch needs three: before the core takes it, before it is
+// written, and after its response is read.
 func BenchmarkHolds(b *testing.B) {
 	log := clustertest.NewLog(testState("h:1"))
 	t := pool.NewPrimaryTerm("h1", 1, log, unlimitedLease{})

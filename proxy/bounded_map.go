@@ -2,8 +2,9 @@ package proxy
 
 import "sync"
 
-// boundedMap holds a value for each of a bounded number of keys. With more keys, any one is dropped for
-// each new one, and drop tells those who still have its value to get another.
+// boundedMap is a concurrent map with at most maxKeys entries. When it is full, each new key evicts an
+// arbitrary entry. onEvict marks the evicted value, so that code that still holds a pointer to it knows to
+// look the key up again.
 type boundedMap[K comparable, V any] struct {
 	maxKeys  int
 	newValue func() *V
@@ -15,7 +16,7 @@ type boundedMap[K comparable, V any] struct {
 	}
 }
 
-// get returns the value of a key, a new one if there is none.
+// get returns the value for key, creating it if necessary.
 func (r *boundedMap[K, V]) get(key K) *V {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -37,7 +38,7 @@ func (r *boundedMap[K, V]) get(key K) *V {
 	return v
 }
 
-// peek returns the value of a key; nil: there is none.
+// peek returns the value for key, or nil if there is none.
 func (r *boundedMap[K, V]) peek(key K) *V {
 	r.mu.Lock()
 	defer r.mu.Unlock()

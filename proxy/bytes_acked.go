@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bytesAcked counts what the peer's kernel has taken of what was written to a TCP
-// connection (tcp(7), TCP_INFO). For a Unix socket it is 0: there only the end of a
-// write tells that the peer reads.
+// bytesAcked returns the number of bytes that the peer has acknowledged on a TCP connection (tcp(7),
+// TCP_INFO). It returns 0 for a Unix socket, where a completed write is the only sign that the peer is
+// reading.
 func bytesAcked(conn net.Conn) (n uint64) {
 	sc, ok := conn.(syscall.Conn)
 	if !ok {

@@ -19,35 +19,37 @@ import (
 )
 
 const (
-	// secretLen30 and secretLen32 are the sizes of our cancel keys in bytes.
+	// secretLen30 and secretLen32 are the sizes in bytes of the cancel keys that pgproxy issues in protocol
+	// 3.0 and 3.2.
 	secretLen30 = 4
 	secretLen32 = 32
-	// cancelTimeout bounds one CancelRequest to a backend, and maxCancels how many are
-	// under way at once.
+	// cancelTimeout is the timeout for one CancelRequest to a server. maxCancels limits the number of
+	// concurrent requests.
 	cancelTimeout = 10 * time.Second
 	maxCancels    = 64
-	// elsewhereTimeout bounds the search for a session on the other members, the
-	// CancelRequest of the one that has it included.
+	// remoteCancelTimeout is the timeout for finding a session on the other members and canceling its
+	// statement there.
 	remoteCancelTimeout = 3 * time.Second
 )
 
-// canceler is a session whose statement can be cancelled.
+// canceler is a session whose statement can be canceled.
 type canceler interface {
-	// beginCancel returns the loan of the server that works for the session now, whose
-	// beginCancel it has called, or nil, and whether what it does may be a commit. It is
-	// called by other goroutines than the session's.
+	// beginCancel returns the server connection that is running the session's statement, after calling its
+	// BeginCancel method. It returns nil if no statement is running. mayCommit is true if the statement may
+	// be committing. Any goroutine may call beginCancel.
 	beginCancel() (serverConn *pool.LeasedConn, mayCommit bool)
-	// cancelWaiting cancels a statement that no server works for yet; false: there is
-	// none. It blocks until ctx ends at most.
+	// cancelWaiting cancels a statement that has not been sent to a server yet, and reports whether there was
+	// such a statement. It returns at the latest when ctx is canceled.
 	cancelWaiting(ctx context.Context) bool
 }
 
-// cancelRegistry knows by which key each session is cancelled. The keys are our
-// own: a client never learns a server's.
+// cancelRegistry maps cancel keys to sessions. pgproxy generates the keys itself, so a client never learns a
+// server's key.
 type cancelRegistry struct {
-	connector    *backend.Connector
-	syncRep      *syncRepChecker
-	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool // nil: there are no others
+	connector *backend.Connector
+	syncRep   *syncRepChecker
+	// forwards a request to the other members; nil if there are none
+	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool
 	slots        chan struct{}
 	unknownKeys  *cancelLimiter
 	refusedLog   logthrottle.Throttle
@@ -57,32 +59,32 @@ type cancelRegistry struct {
 
 	mu struct {
 		sync.Mutex
-		byPID map[uint32]*cancelEntry // the first of those with that process id
+		byPID map[uint32]*cancelEntry // head of the list of sessions with each process ID
 	}
 }
 
 // cancelEntry is a session in the registry.
 type cancelEntry struct {
 	target    canceler
-	next      *cancelEntry // with the same process id, as those of different servers may be
+	next      *cancelEntry // next entry with the same process ID; processes on different servers can share an ID
 	pid       uint32
-	secretLen uint8 // of the secret
+	secretLen uint8 // number of bytes used in secretBuf
 	secretBuf [secretLen32]byte
 }
 
-// secret is what a CancelRequest has to show beside the process id.
+// secret returns the secret key that a CancelRequest must present together with the process ID.
 func (e *cancelEntry) secret() []byte { return e.secretBuf[:e.secretLen] }
 
-// What becomes of a CancelRequest: labels of pgproxy_cancels_total.
+// Outcomes of a CancelRequest, used as label values of pgproxy_cancels_total.
 const (
-	cancelForwarded = "forwarded" // to the server
-	cancelWaited    = "waited"    // the statement was waiting for a server, and is answered here
-	cancelIdle      = "idle"      // no server works for the session
-	cancelCommit    = "commit"    // kept from a commit that waits for a synchronous standby
-	cancelFailed    = "failed"    // the server could not be told
-	cancelElsewhere = "elsewhere" // another member had the session
-	cancelUnknown   = "unknown"   // nobody has the key
-	cancelRefused   = "refused"   // this member does not know the key, and its sender guesses too much
+	cancelForwarded = "forwarded" // sent to the server
+	cancelWaited    = "waited"    // the statement was still waiting for a server, and pgproxy canceled it
+	cancelIdle      = "idle"      // the session had no running statement
+	cancelCommit    = "commit"    // withheld because a commit may be waiting for a synchronous standby
+	cancelFailed    = "failed"    // could not be sent to the server
+	cancelElsewhere = "elsewhere" // the session was on another member
+	cancelUnknown   = "unknown"   // no member knows the key
+	cancelRefused   = "refused"   // unknown key from a network that has sent too many unknown keys
 )
 
 func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*cancelRegistry, error) {
@@ -96,7 +98,7 @@ func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*ca
 	}
 	r.mu.byPID = make(map[uint32]*cancelEntry)
 	for _, outcome := range []string{cancelForwarded, cancelWaited, cancelIdle, cancelCommit, cancelFailed, cancelElsewhere, cancelUnknown, cancelRefused} {
-		r.outcomes.WithLabelValues(outcome) // shown as 0
+		r.outcomes.WithLabelValues(outcome) // export the series with the value 0 from the start
 	}
 	if err := deps.Registerer.Register(r.outcomes); err != nil {
 		return nil, fmt.Errorf("register metrics of cancel requests: %w", err)
@@ -106,8 +108,9 @@ func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*ca
 
 func (r *cancelRegistry) count(outcome string) { r.outcomes.WithLabelValues(outcome).Inc() }
 
-// register makes a key for a session that is told the process id pid. long: the
-// client speaks protocol 3.2. unregister must be called once, when the session ends.
+// register generates a cancel key for a session whose client is given the process ID pid. long is true if the
+// client uses protocol 3.2, which allows longer keys. The caller must call unregister once, when the session
+// ends.
 func (r *cancelRegistry) register(pid uint32, long bool, target canceler) *cancelEntry {
 	e := &cancelEntry{pid: pid, target: target, secretLen: secretLen30}
 	if long {
@@ -116,7 +119,7 @@ func (r *cancelRegistry) register(pid uint32, long bool, target canceler) *cance
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for again := true; again; again = r.find(pid, e.secret()) != nil {
-		rand.Read(e.secret()) // never fails (crypto/rand)
+		rand.Read(e.secret()) // crypto/rand.Read never fails
 	}
 	e.next = r.mu.byPID[pid]
 	r.mu.byPID[pid] = e
@@ -138,8 +141,8 @@ func (r *cancelRegistry) unregister(e *cancelEntry) {
 	r.mu.byPID[e.pid] = first
 }
 
-// find compares the secret with those of all sessions of that process id, each in
-// constant time.
+// find returns the entry with the given process ID and secret, or nil. It compares secrets in constant time.
+// r.mu must be held.
 func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 	var found *cancelEntry
 	for e := r.mu.byPID[pid]; e != nil; e = e.next {
@@ -150,10 +153,9 @@ func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 	return found
 }
 
-// cancel carries out a client's CancelRequest, and returns when the server that works
-// for the session with that key has taken it. A key that is not this member's is looked
-// for on the others. A key that nobody has, and a session with which no server is busy,
-// are passed over in silence.
+// cancel handles a client's CancelRequest and returns when the server has received it. If this member does
+// not know the key, the request is forwarded to the other members. An unknown key or an idle session is not
+// an error.
 func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 	if known, err := r.cancelLocal(ctx, pid, secret); known {
 		return err
@@ -180,7 +182,8 @@ func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid ui
 	return nil
 }
 
-// here cancels what runs for the session with that key, if this member has it.
+// cancelLocal cancels the statement of the session with the given key. known is false if this member has no
+// such session.
 func (r *cancelRegistry) cancelLocal(ctx context.Context, pid uint32, secret []byte) (known bool, err error) {
 	r.mu.Lock()
 	e := r.find(pid, secret)
@@ -197,7 +200,7 @@ func (r *cancelRegistry) cancelLocal(ctx context.Context, pid uint32, secret []b
 	return true, r.cancelSession(ctx, e.target)
 }
 
-// cancelFor cancels what runs for a session, if anything does.
+// cancelSession cancels the statement that a server is running for target, if there is one.
 func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
@@ -216,10 +219,10 @@ func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) err
 	return r.send(ctx, serverConn, mayCommit)
 }
 
-// send sends a CancelRequest to the server of a loan after its beginCancel, and ends
-// what that began. A commit that waits for a synchronous standby is left alone; one that
-// begins to wait after the look is answered with a warning, which is not taken for
-// success.
+// send sends a CancelRequest for serverConn and calls EndCancel. The caller must have called BeginCancel. The
+// request is withheld if the server process is waiting for a synchronous standby to confirm a commit. A
+// commit that starts waiting after this check is canceled with a warning from the server, and the session
+// does not report it as successful.
 func (r *cancelRegistry) send(ctx context.Context, serverConn *pool.LeasedConn, mayCommit bool) error {
 	lost := false
 	defer func() { serverConn.EndCancel(lost) }()

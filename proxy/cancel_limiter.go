@@ -8,36 +8,36 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
-// How many CancelRequests with keys that this member does not know one network may
-// send: a second, and at once. Their keys are looked for on the other members.
+// Rate per second and burst size of the CancelRequests with unknown keys that one client network may send.
+// Each such request causes a lookup on the other members.
 const (
 	unknownKeyRate  = 10
 	unknownKeyBurst = 50
 )
 
 const (
-	// maxLimitedNetworks bounds the networks that are remembered. Those beyond share one
-	// budget, so that addresses that are made up give nobody more.
+	// maxLimitedNetworks limits the number of networks that have their own budget. All further networks share
+	// one budget, so forged source addresses cannot raise the total rate without limit.
 	maxLimitedNetworks = 4096
-	// sweepInterval is how often networks with nothing to remember are forgotten, when
-	// there are maxLimitedNetworks.
+	// limiterSweepInterval is the minimum time between two sweeps for networks with a full budget. Sweeps run
+	// only while maxLimitedNetworks are tracked.
 	limiterSweepInterval = time.Second
 )
 
-// cancelLimiter bounds the CancelRequests with unknown keys, by network.
+// cancelLimiter rate-limits CancelRequests with unknown keys for each client network.
 type cancelLimiter struct {
 	mu struct {
 		sync.Mutex
 		byNetwork map[netip.Prefix]*cancelBudget
-		overflow  cancelBudget // of the networks that are not in byNetwork
+		overflow  cancelBudget // shared by the networks that are not in byNetwork
 		swept     time.Time
 	}
 }
 
-// cancelBudget is a token bucket. The zero value is full. rate.Limiter of golang.org/x/time cannot take
-// a token back (giveBack).
+// cancelBudget is a token bucket whose zero value is full. It is used instead of rate.Limiter from
+// golang.org/x/time, which cannot take back a spent token (see refund).
 type cancelBudget struct {
-	used float64 // of unknownKeyBurst
+	used float64 // tokens spent, at most unknownKeyBurst
 	at   time.Time
 }
 
@@ -47,7 +47,8 @@ func newCancelLimiter() *cancelLimiter {
 	return g
 }
 
-// allow reports whether an unknown key from that address may be looked for.
+// allow reports whether an unknown key from this address may be looked up on the other members. If so, it
+// spends a token.
 func (l *cancelLimiter) allow(from netip.Addr) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -61,7 +62,8 @@ func (l *cancelLimiter) allow(from netip.Addr) bool {
 	return true
 }
 
-// giveBack undoes allow: the key was a real one.
+// refund returns the token that allow spent. It is called when the key turns out to be valid on another
+// member.
 func (l *cancelLimiter) refund(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -70,7 +72,7 @@ func (l *cancelLimiter) refund(from netip.Addr) {
 	}
 }
 
-// of returns the budget of a network; the lock is held.
+// budgetFor returns the budget of a network. l.mu must be held.
 func (l *cancelLimiter) budgetFor(key netip.Prefix, now time.Time) *cancelBudget {
 	if a := l.mu.byNetwork[key]; a != nil {
 		return a
@@ -86,7 +88,7 @@ func (l *cancelLimiter) budgetFor(key netip.Prefix, now time.Time) *cancelBudget
 	return b
 }
 
-// sweep forgets the networks whose budget is full again.
+// sweep removes the networks whose budget has refilled completely.
 func (l *cancelLimiter) sweep(now time.Time) {
 	if now.Sub(l.mu.swept) < limiterSweepInterval {
 		return

@@ -15,21 +15,21 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// stormSessions run stormStatements statements each on few server connections. All but
-// the spared ones are cancelled at random moments.
+// The test runs stormSessions sessions with stormStatements statements each on a few server connections. Some
+// sessions are spared, and the others are canceled at random times.
 const (
 	stormSessions   = 16
 	stormSpared     = 4
 	stormStatements = 150
 )
 
-// TestCancelStorm cancels sessions that share server connections: what is answered with
-// 57014 must have been running while its own session was cancelled.
+// TestCancelStorm cancels sessions that share server connections. It checks that a statement fails with 57014
+// only if its own session was canceled while it ran.
 func TestCancelStorm(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		for _, size := range []int{1, 2} {
 			if mode == pool.Session && size == 1 {
-				continue // there the size bounds idle connections only
+				continue // in session mode, pool.size limits only idle connections
 			}
 			t.Run(fmt.Sprintf("%s of %d", mode, size), func(t *testing.T) {
 				l := newLeased(t, 0, func(cfg *Config, _ *Server) {
@@ -75,7 +75,7 @@ func storm(t *testing.T, l *leased) {
 	t.Logf("%d statements were cancelled", struck.Load())
 }
 
-// stormy is one session of a storm and what is known of its cancels.
+// stormSession is one session of TestCancelStorm, with the times of its cancel requests.
 type stormSession struct {
 	t      *testing.T
 	name   int
@@ -86,14 +86,14 @@ type stormSession struct {
 
 	mu struct {
 		sync.Mutex
-		cancels []span // the last one may be under way: then its end is zero
+		cancels []span // the last span has a zero end while that request is in progress
 	}
 }
 
-// span is a time, since the storm began.
+// span is a time interval, relative to the start of the test.
 type span struct{ start, end time.Duration }
 
-// cancel sends cancel requests until ctx ends.
+// cancel sends cancel requests until ctx is canceled.
 func (s *stormSession) cancel(ctx context.Context, random *rand.Rand) {
 	for ctx.Err() == nil {
 		pause := time.NewTimer(time.Duration(random.IntN(8000)) * time.Microsecond)
@@ -117,8 +117,7 @@ func (s *stormSession) cancel(ctx context.Context, random *rand.Rand) {
 	}
 }
 
-// cancelledIn reports that a cancel of the session was under way at some moment of that
-// time.
+// cancelledIn reports whether a cancel request for this session overlapped the interval d.
 func (s *stormSession) cancelledIn(d span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -127,7 +126,7 @@ func (s *stormSession) cancelledIn(d span) bool {
 	})
 }
 
-// step runs a short statement, or a transaction of some.
+// step runs one short statement, or a transaction with several.
 func (s *stormSession) step() {
 	if s.random.IntN(3) > 0 {
 		s.exec(s.statement())
@@ -143,7 +142,7 @@ func (s *stormSession) step() {
 	if good && s.exec("COMMIT") {
 		return
 	}
-	for range 100 { // it may be cancelled itself
+	for range 100 { // retry, because the ROLLBACK can be canceled too
 		if s.exec("ROLLBACK") {
 			return
 		}
@@ -161,7 +160,7 @@ func (s *stormSession) statement() string {
 	return fmt.Sprintf("SELECT count(*) FROM generate_series(1, %d)", s.random.IntN(8000))
 }
 
-// exec runs a statement, which nobody but the session itself may have cancelled.
+// exec runs a statement and fails the test if another session's cancel request hit it.
 func (s *stormSession) exec(sql string) bool {
 	d := span{start: time.Since(s.began)}
 	_, err := s.conn.Exec(context.WithoutCancel(s.t.Context()), sql, pgx.QueryExecModeSimpleProtocol)

@@ -12,23 +12,23 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// commitWaitQuery tells what a process waits for, and whether the monitor may know.
+// waitEventQuery returns the wait event of a server process, and whether that process's activity is visible
+// to the monitor role.
 const waitEventQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
 FROM pg_stat_activity WHERE pid = $1`
 
 var errWaitEventHidden = errors.New("the server does not say what the process waits for")
 
-// commitWaits asks the primary whether a process waits for a synchronous standby to
-// confirm its commit. PostgreSQL makes a commit that is cancelled then visible although
-// no standby may have it: after a failover it would be gone. It is safe for concurrent
-// use.
+// syncRepChecker queries the primary to find out whether a server process is waiting for a synchronous
+// standby to confirm its commit. If that wait is canceled, PostgreSQL makes the commit visible although no
+// standby may have it, so a failover could lose it. A syncRepChecker is safe for concurrent use.
 type syncRepChecker struct {
 	cluster   Cluster
 	connector *backend.Connector
 
-	// lock is full while somebody uses what follows. It is one that a context ends the wait for.
+	// lock guards conn and closed. It is a channel so that a context can cancel the wait for it.
 	lock   chan struct{}
-	conn   *backend.MonitorConn // kept open, for a server that is full takes no new one
+	conn   *backend.MonitorConn // kept open, because a server at max_connections would refuse a new one
 	closed bool
 }
 
@@ -36,9 +36,9 @@ func newSyncRepChecker(c Cluster, to *backend.Connector) *syncRepChecker {
 	return &syncRepChecker{cluster: c, connector: to, lock: make(chan struct{}, 1)}
 }
 
-// forbidsCancel reports that the server of a loan must not be told to cancel what it
-// does, which may be a commit. Without synchronous standbys it costs nothing. err is why
-// the server was not asked or did not answer; then it is to be feared.
+// forbidsCancel reports whether a CancelRequest for serverConn must be withheld because its process is
+// waiting for a synchronous standby. It sends no query if replication is asynchronous. If the check fails, it
+// returns true and the error.
 func (w *syncRepChecker) forbidsCancel(ctx context.Context, serverConn *pool.LeasedConn) (forbidden bool, err error) {
 	if serverConn.Term == nil || w.cluster.State().Sync.Method == cluster.SyncNone {
 		return false, nil
@@ -71,7 +71,7 @@ func (w *syncRepChecker) inSyncRepWait(ctx context.Context, serverConn *pool.Lea
 	err = w.conn.QueryRow(ctx, waitEventQuery, int32(serverConn.PID)).Scan(&event, &visible)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return false, nil // it has ended
+		return false, nil // the server process has exited
 	case err != nil:
 		return false, err
 	case !visible:
@@ -80,7 +80,7 @@ func (w *syncRepChecker) inSyncRepWait(ctx context.Context, serverConn *pool.Lea
 	return event == "SyncRep", nil
 }
 
-// drop closes the connection; the lock is held.
+// closeConn closes the monitor connection. w.lock must be held.
 func (w *syncRepChecker) closeConn() {
 	if w.conn != nil {
 		w.conn.Close()
@@ -88,7 +88,7 @@ func (w *syncRepChecker) closeConn() {
 	}
 }
 
-// close ends the connection; who asks afterwards gets no answer.
+// close closes the monitor connection. Later checks fail with net.ErrClosed.
 func (w *syncRepChecker) close() {
 	w.lock <- struct{}{}
 	defer func() { <-w.lock }()

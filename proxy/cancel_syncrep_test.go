@@ -13,8 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// newWaiting is a Server in front of a primary whose commits wait for a standby that
-// does not exist, and whose State knows of synchronous standbys if recorded.
+// newWaiting starts a Server with a primary whose commits wait for a standby that does not exist. If recorded
+// is true, the cluster state shows synchronous replication.
 func newWaiting(t *testing.T, recorded bool, change func(*Config, *Server)) *leased {
 	t.Helper()
 	l := newLeased(t, 0, change)
@@ -44,7 +44,7 @@ func (l *leased) run(conn *pgx.Conn, sql string) <-chan error {
 	return done
 }
 
-// end waits for the end of a statement.
+// end waits for the result of a statement that run has started.
 func (l *leased) end(done <-chan error) error {
 	l.t.Helper()
 	select {
@@ -87,14 +87,15 @@ func TestCancelOfACommitThatWaitsForAStandby(t *testing.T) {
 	}
 }
 
-// cancelInVain runs what waits for a standby at its end, has it cancelled meanwhile, which
-// is the n-th cancel of the test and must not be passed on, and lets it end.
+// cancelIgnored runs sql, whose commit waits for a standby, and sends a cancel request for it. It checks that
+// the request is withheld, and then lets the commit finish. n is the number of cancel requests in the test so
+// far, including this one.
 func (l *leased) cancelIgnored(conn *pgx.Conn, sql string, n int) error {
 	l.t.Helper()
 	done := l.run(conn, sql)
 	l.await("h1", ofClients(waitsForStandby), "1")
 	l.cancelRequest(conn)
-	// A cancel that is passed on is dealt with before the request ends.
+	// A forwarded cancel would have taken effect before the request returned.
 	l.await("h1", ofClients(waitsForStandby), "1")
 	wantOutcomes(l.t, l.cancels, map[string]int{cancelCommit: n, cancelForwarded: 0})
 	l.synchronous("")
@@ -118,8 +119,8 @@ func TestCancelOfAWriteThatDoesNotWait(t *testing.T) {
 		}
 	}
 	wantOutcomes(t, l.cancels, map[string]int{cancelCommit: 0, cancelForwarded: 2})
-	// The second one was known not to be a commit; so there was one look, on a
-	// connection that is kept.
+	// The second statement could not be a commit, so only the first needed a check. The connection for that
+	// check stays open.
 	if n := l.ask("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE query LIKE '%coalesce(wait_event%' AND pid <> pg_backend_pid()"); n != "1" {
 		t.Errorf("%s connections to look at what processes wait for", n)
 	}

@@ -22,7 +22,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// cancelServer reports the CancelRequests that it gets.
+// cancelServer starts a fake server that sends each CancelRequest it receives to the returned channel.
 func cancelServer(t *testing.T) (*fake.Server, chan []byte) {
 	got := make(chan []byte, 1)
 	return fake.NewServer(t, func(conn net.Conn) { got <- fake.ReadStartup(conn) }), got
@@ -38,7 +38,7 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BackendTLS.Mode = backend.SSLDisable
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
-	// Two sessions on two servers that happen to have equal process ids.
+	// Register two sessions on different servers with the same process ID.
 	key1, end1 := registered(s.cancels, 42, false, connCanceler{connOn(first.Address, 42)})
 	key2, end2 := registered(s.cancels, 42, true, connCanceler{connOn(second.Address, 7)})
 	defer end1()
@@ -72,8 +72,8 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	}
 }
 
-// TestCancelByEveryWay sends CancelRequests over every kind of connection; a listener
-// that demands TLS takes them without it, as PostgreSQL does: libpq may send them so.
+// TestCancelByEveryWay sends CancelRequests over every kind of connection. Like PostgreSQL, a listener that
+// requires TLS must accept them unencrypted, because libpq may send them that way.
 func TestCancelByEveryWay(t *testing.T) {
 	a := fake.NewAuthority(t)
 	server, got := cancelServer(t)
@@ -120,8 +120,8 @@ func TestCancelByEveryWay(t *testing.T) {
 	}
 }
 
-// TestCancelAfterAFailover: a session that goes on on another primary is cancelled by
-// the key that it was given at its start.
+// TestCancelAfterAFailover checks that a session's original cancel key still works after the session has
+// moved to a new primary.
 func TestCancelAfterAFailover(t *testing.T) {
 	l := newLeased(t, 1, nil)
 	conn := l.client()
@@ -142,7 +142,7 @@ func TestCancelAfterAFailover(t *testing.T) {
 	}
 }
 
-// testCancels makes a registry that asks elsewhere about keys that it does not know.
+// testCancels returns a registry that passes unknown keys to the function elsewhere.
 func testCancels(t *testing.T, elsewhere func(ctx context.Context, pid uint32, secret []byte) bool) *cancelRegistry {
 	t.Helper()
 	r, err := newCancelRegistry(testConnector(t), nil, Deps{
@@ -154,7 +154,7 @@ func testCancels(t *testing.T, elsewhere func(ctx context.Context, pid uint32, s
 	return r
 }
 
-// wantOutcomes compares pgproxy_cancels_total.
+// wantOutcomes checks the values of pgproxy_cancels_total.
 func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
 	t.Helper()
 	for outcome, n := range want {
@@ -168,7 +168,7 @@ func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
 	}
 }
 
-// noTarget is a session with which no server is busy.
+// noTarget is a canceler for an idle session.
 type noTarget struct{}
 
 func (noTarget) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) { return nil, false }
@@ -214,7 +214,7 @@ func TestCancelOfAnotherMember(t *testing.T) {
 		{7, make([]byte, secretLen30)},
 		{7, nil},
 		{7, make([]byte, 5)},
-		{7, make([]byte, 9000)}, // nobody's
+		{7, make([]byte, 9000)}, // no member issues keys of this length
 	} {
 		if err := r.cancel(t.Context(), from, c.pid, c.secret); err != nil {
 			t.Error(err)
@@ -260,8 +260,8 @@ func TestCancelWithGuessedKeys(t *testing.T) {
 		if want := unknownKeyBurst + 3*unknownKeyRate; guessed != want {
 			t.Errorf("%d unknown keys in three seconds are looked for, want %d", guessed, want)
 		}
-		// Keys of this member are never refused, and real ones of others cost nothing.
-		send("[2001:db8::2]:1", key) // the same /64
+		// Local keys are never refused, and valid keys of other members do not use up the budget.
+		send("[2001:db8::2]:1", key) // in the same /64 network
 		for range 10 * unknownKeyBurst {
 			send("192.0.2.1:1", real)
 		}
@@ -294,7 +294,7 @@ func TestCancelLimiterIsBounded(t *testing.T) {
 	})
 }
 
-// registered gives a session a key until end is called.
+// registered registers target and returns its cancel key, with a function that unregisters it.
 func registered(r *cancelRegistry, pid uint32, long bool, target canceler) (key []byte, end func()) {
 	e := r.register(pid, long, target)
 	return e.secret(), func() { r.unregister(e) }

@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// noticing is a client that keeps its notices.
+// noticeClient is a client that records the notices it receives.
 type noticeClient struct {
 	*pgx.Conn
 	t       *testing.T
@@ -45,7 +45,7 @@ func (c *noticeClient) do(texts ...string) {
 	}
 }
 
-// hears checks which notices the client gets of one of each level.
+// wantNotices raises an INFO, a NOTICE and a WARNING, and checks which of them the client receives.
 func (c *noticeClient) wantNotices(want ...string) {
 	c.t.Helper()
 	c.notices = nil
@@ -55,8 +55,9 @@ func (c *noticeClient) wantNotices(want ...string) {
 	}
 }
 
-// TestCancelledWaitOfAQuietClient: wherever its client_min_messages comes from, the client is told that the commit is not confirmed,
-// and gets no warning that it did not want. The next client of that connection gets all.
+// TestCancelledWaitOfAQuietClient checks that a client that suppresses warnings still learns that its commit
+// was not confirmed, wherever its client_min_messages was set. It must not see the suppressed warning, and
+// the next client on the connection must get all messages.
 func TestCancelledWaitOfAQuietClient(t *testing.T) {
 	const (
 		quiet  = "SET client_min_messages = error"
@@ -89,11 +90,11 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 			t.Run(fmt.Sprint(mode, "/", c.name), func(t *testing.T) {
 				if c.name == "role" {
 					l.exec("h1", "postgres", local+"ALTER ROLE "+pgtest.AppUser+" "+quiet)
-					c.params = map[string]string{"work_mem": "5MB"} // a connection of its own
+					c.params = map[string]string{"work_mem": "5MB"} // forces a separate server connection
 				}
 				client := l.noticing(t, c.params)
 				client.do(c.before...)
-				for range 2 { // and again, when the connection has been reset
+				for range 2 { // the second time, the connection has been reset
 					done := l.run(client.Conn, c.commit)
 					l.await("h1", ofClients(waitsForStandby), "1")
 					l.exec("h1", "postgres", "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE "+waitsForStandby)
@@ -113,8 +114,9 @@ func TestCancelledWaitOfAQuietClient(t *testing.T) {
 	}
 }
 
-// TestCancelledWaitInTheExtendedProtocol: the COMMIT of a quiet transaction stands behind a write in its batch, or is the unnamed
-// statement, which the query that lowers the setting drops.
+// TestCancelledWaitInTheExtendedProtocol checks a canceled wait for a standby with warnings suppressed, in
+// the extended protocol. The COMMIT either follows a write in the same batch, or is the unnamed statement,
+// which pgproxy's own query to lower client_min_messages drops.
 func TestCancelledWaitInTheExtendedProtocol(t *testing.T) {
 	l := newWaiting(t, true, nil)
 	l.change(func(s *cluster.State) { s.Guarantee = &cluster.Guarantee{} })

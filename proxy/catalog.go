@@ -13,21 +13,22 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// catalogs holds what the databases in use say about their functions and
-// relations, and has it read in the background.
+// catalogs caches the functions and relations of each database in use, and reloads them in the background.
 type catalogs struct {
-	// load reads a catalog, the same one again when nothing has changed. behind: a standby has
-	// answered, which may not have replayed the last DDL. It is called once at a time for a database.
+	// load reads the catalog of a database. It returns the previous *lb.Catalog if nothing has changed.
+	// behind is true if the catalog came from a standby, which may not have replayed the latest DDL. Calls
+	// for the same database never overlap.
 	load         func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
-	refresh      atomic.Int64  // a Duration
-	memory       atomic.Int64  // balance.catalog_memory
-	grown        notify.Signal // set when a catalog has become larger, or memory smaller
+	refresh      atomic.Int64  // balance.catalog_refresh, as a time.Duration
+	memory       atomic.Int64  // balance.catalog_memory, in bytes
+	grown        notify.Signal // set when a catalog has grown or the memory limit may have changed
 	log          *slog.Logger
-	loadRequests chan *databaseCatalog // to run; full: the request is made again with the next statement
-	// watch is called now and then while a database is in use. true: a connection that listens for its
-	// DDL is opened. It does not block.
+	loadRequests chan *databaseCatalog // consumed by run; if it is full, the next statement repeats the request
+	// watch is called periodically while a database is in use. It reports whether a connection is listening
+	// for DDL in that database, or is about to. It does not block.
 	watch func(*databaseCatalog) bool
-	// forgotten is called when what load has kept of a database is not needed any more.
+	// onForget is called when a database's catalog is dropped, so that load can free its own data about that
+	// database.
 	onForget func(database string)
 
 	mu struct {
@@ -36,93 +37,98 @@ type catalogs struct {
 	}
 }
 
-// schema is what is known of the schema of one database at one time. It is immutable.
+// schema is an immutable snapshot of a database's catalog and of how far that catalog can be trusted.
 type schema struct {
-	catalog *lb.Catalog // the last one read; nil: none yet
-	// version is another one in each schema of a database, and never 0.
+	catalog *lb.Catalog // most recently loaded catalog; nil if none is loaded
+	// version increases with each new schema of a database. It is never 0.
 	version uint64
 	trust   trust
 }
 
-// trust is what a catalog is worth now.
+// trust says how certain it is that a cached catalog matches the database.
 type trust uint8
 
 const (
-	// trustAge: nobody tells of DDL in this database, so that the catalog is read again now and then.
+	// trustUnwatched means that DDL in this database is not reported, so the catalog is reloaded
+	// periodically.
 	trustUnwatched trust = iota
-	// trustProven: a connection listens since before the reading, and has told of nothing.
+	// trustProven means that a connection has been listening for DDL since before the catalog was loaded, and
+	// has received no notification.
 	trustProven
-	// trustUnheard: DDL may have come that nobody has told of, since the connection that listened has
-	// ended. Another one will soon.
+	// trustListenerLost means that the connection that listened for DDL has ended, so DDL may have gone
+	// unnoticed. A new connection is expected soon.
 	trustListenerLost
-	// trustChanged: DDL has come.
+	// trustChanged means that DDL has run since the catalog was loaded.
 	trustChanged
-	// trustNewSettings: DDL has come that may change settings whose names the catalog lacks.
+	// trustNewSettings is like trustChanged, but the DDL may also have added code that changes settings that
+	// the catalog does not list.
 	trustNewSettings
 )
 
-// outdated reports that DDL is known to have come.
+// outdated reports whether DDL is known to have run since the catalog was loaded.
 func (t trust) outdated() bool { return t >= trustChanged }
 
-// lacksSettings reports that DDL may have brought names of settings that the catalog lacks.
+// mayMissSettings reports whether DDL may have added code that changes settings that the catalog does not
+// list.
 func (t trust) mayMissSettings() bool { return t == trustNewSettings || t == trustListenerLost }
 
-// catalogOf is the catalog of one database.
+// databaseCatalog is the cached catalog of one database, with the state needed to keep it current.
 type databaseCatalog struct {
 	all          *catalogs
 	database     string
-	current      atomic.Pointer[schema] // never nil; changed under mu
-	lastAttempt  atomic.Int64           // monotonic time of the last attempt's end
+	current      atomic.Pointer[schema] // never nil; replaced only while mu is held
+	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
 	queued       atomic.Bool
-	firstAttempt chan struct{} // closed after the first attempt
-	watchStarted chan struct{} // closed when a connection listens for the first time, or could not
-	lastUsed     atomic.Int64  // monotonic time of its last use, in steps of useStep
-	watching     atomic.Bool   // the watch has a connection for it, or opens one
+	firstAttempt chan struct{} // closed after the first load attempt
+	watchStarted chan struct{} // closed when the first attempt to listen for DDL has succeeded or failed
+	lastUsed     atomic.Int64  // monotonic time of the last use, accurate to lastUsedResolution
+	watching     atomic.Bool   // true while ddlWatch has or is opening a connection to this database
 
-	attempts atomic.Uint64 // to read it, with and without success
-	loads    atomic.Uint64 // the attempts that succeeded
+	attempts atomic.Uint64 // number of load attempts, including failed ones
+	loads    atomic.Uint64 // number of successful loads
 
-	// reading is closed when the reading that is under way ends. It is nil if there is none.
+	// loading points to a channel that is closed when the running load ends. It is nil if no load is running.
 	loading atomic.Pointer[chan struct{}]
 
-	loadAwaited notify.Signal // set when a session keeps a connection until the next attempt
+	loadAwaited notify.Signal // set when a session is waiting for the next load attempt
 
 	mu struct {
 		sync.Mutex
-		changes     uint64                      // raised by DDL
-		newSettings uint64                      // changes behind the last DDL that may have brought names of settings
-		listening   uint64                      // stands for the connection that listens; 0: none does
-		gapUntil    time.Time                   // until then DDL may have come since one has listened
-		waiters     map[*clientSession]struct{} // sessions that keep a connection until the next attempt
+		changes     uint64                      // number of DDL notifications so far
+		newSettings uint64                      // value of changes after the last DDL that may involve new settings
+		listening   uint64                      // ID of the connection that listens for DDL; 0 if there is none
+		gapUntil    time.Time                   // time until which a lost DDL listener is expected to be replaced
+		waiters     map[*clientSession]struct{} // sessions to recheck after the next load attempt
 	}
 
-	// Used by who has set queued only:
-	failures     int           // attempts that have failed since the last one that did not
-	lastDuration time.Duration // the last attempt
+	// Only the goroutine that set queued may use the following fields.
+	failures     int           // consecutive failed load attempts
+	lastDuration time.Duration // duration of the last load attempt
 }
 
 const (
-	// maxCatalogLoads bounds the databases whose catalogs are read at once.
+	// maxCatalogLoads limits the number of catalogs that are loaded concurrently.
 	maxCatalogLoads = 2
-	// catalogGap is the least time between two readings of one catalog; it doubles
-	// with each failure, six times at most.
+	// minLoadInterval is the usual minimum time between two loads of one catalog. The interval doubles with
+	// each failure, at most six times.
 	minLoadInterval = 250 * time.Millisecond
-	// maxCatalogGap bounds that time, in which the server is to do something else than to read
-	// a large catalog after each DDL.
+	// maxLoadInterval caps the interval between two successful loads. The interval grows with the duration of
+	// a load, so that a server does not spend all its time reading a large catalog after each DDL statement.
 	maxLoadInterval = 2 * time.Second
-	// ddlGap is how long a reading waits for DDL that follows at once, and for a second
-	// word of the same: DDL that passes through here is told of by the server, too.
+	// ddlDebounce is how long a load waits for further DDL, and for a duplicate notification. DDL that passes
+	// through this member is reported twice: by the session and by the event trigger.
 	ddlDebounce = 5 * time.Millisecond
-	// catalogWait is how long the first sessions of a database wait for its catalog.
+	// catalogWait is how long the first sessions of a database wait for its catalog to be loaded.
 	catalogWait = 2 * time.Second
-	// unwatchedRefresh is the age at which a catalog is read again where nobody tells of
-	// DDL, unless balance.catalog_refresh is shorter.
+	// unwatchedRefresh is the age at which a catalog is reloaded if DDL in its database is not reported. A
+	// shorter balance.catalog_refresh takes precedence.
 	unwatchedRefresh = 10 * time.Second
-	// maxUnheard is how long another connection is waited for that will tell of DDL.
+	// maxListenerGap is how long a catalog stays at trustListenerLost while pgproxy tries to reopen the
+	// connection that listens for DDL.
 	maxListenerGap = 10 * time.Second
-	// watchIdle is how long a database counts as used, and is watched, after its last use.
+	// watchIdle is how long after its last use a database still counts as in use and is watched for DDL.
 	watchIdle = 10 * time.Minute
-	// useStep is how exactly the last use of a database is known.
+	// lastUsedResolution is the granularity with which the last use of a database is recorded.
 	lastUsedResolution = time.Second
 )
 
@@ -134,14 +140,14 @@ func newCatalogs(cfg lb.Config, load func(context.Context, string) (*lb.Catalog,
 	return c
 }
 
-// configure puts the section balance in force.
+// configure applies the configuration section `balance`.
 func (c *catalogs) configure(cfg lb.Config) {
 	c.refresh.Store(int64(cfg.CatalogRefresh))
 	c.memory.Store(int64(cfg.CatalogMemory))
 	c.grown.Set()
 }
 
-// of returns the catalog of a database, which is read when somebody wants it.
+// forDatabase returns the cache entry of a database, creating it if necessary. It does not load the catalog.
 func (c *catalogs) forDatabase(database string) *databaseCatalog {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -149,14 +155,14 @@ func (c *catalogs) forDatabase(database string) *databaseCatalog {
 	if d == nil {
 		d = &databaseCatalog{all: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{}), loadAwaited: notify.NewSignal()}
 		d.current.Store(&schema{version: 1})
-		d.lastUsed.Store(math.MinInt64 / 2) // long ago
+		d.lastUsed.Store(math.MinInt64 / 2) // far in the past, so the database counts as unused
 		c.mu.byDatabase[database] = d
 	}
 	return d
 }
 
-// await waits until the catalog was read, or could not be, for the first time. A connection
-// listens before that, so that nothing is missed between the reading and the first word of DDL.
+// awaitFirstLoad waits until the first attempt to load the catalog has ended, for at most catalogWait. It
+// starts listening for DDL before the load, so that no schema change can fall between the two.
 func (d *databaseCatalog) awaitFirstLoad(ctx context.Context) {
 	if d.current.Load().catalog != nil {
 		return
@@ -177,8 +183,7 @@ func (d *databaseCatalog) awaitFirstLoad(ctx context.Context) {
 	}
 }
 
-// get returns what is known of the schema. It asks for a new reading of the catalog when
-// that is old.
+// get returns the current schema without blocking. It requests a reload if the catalog is old or outdated.
 func (d *databaseCatalog) get(now int64) *schema {
 	s := d.current.Load()
 	refresh := d.all.refresh.Load()
@@ -195,7 +200,7 @@ func (d *databaseCatalog) get(now int64) *schema {
 	return s
 }
 
-// want asks for a reading in the background.
+// requestLoad requests a load of the catalog in the background.
 func (d *databaseCatalog) requestLoad() {
 	if d.queued.Load() || d.queued.Swap(true) {
 		return
@@ -207,19 +212,20 @@ func (d *databaseCatalog) requestLoad() {
 	}
 }
 
-// change puts another schema in the place of the known one. The caller holds mu.
+// publish makes s the current schema and assigns it the next version. d.mu must be held.
 func (d *databaseCatalog) publish(s schema) {
 	s.version = d.current.Load().version + 1
 	d.current.Store(&s)
 }
 
-// invalidate is called after DDL: until the catalog has been read again, nothing
-// is taken for a read, and nothing is proven.
+// invalidate marks the catalog as outdated after DDL and requests a reload. Until the reload, statements
+// whose verdict depends on the catalog are not treated as reads, and are not assumed to leave their
+// connection clean.
 func (d *databaseCatalog) invalidate(newSettings bool) {
 	d.mu.Lock()
 	d.mu.changes++
 	s := *d.current.Load()
-	if newSettings || s.trust.mayMissSettings() { // DDL that nobody has told of may have come before
+	if newSettings || s.trust.mayMissSettings() { // earlier DDL, reported or not, may have involved new settings
 		d.mu.newSettings = d.mu.changes
 		s.trust = trustNewSettings
 	} else {
@@ -230,8 +236,8 @@ func (d *databaseCatalog) invalidate(newSettings bool) {
 	d.requestLoad()
 }
 
-// unheard is called when a connection has ended that may have listened: until another one does, and the
-// catalog was read, DDL may have come that nobody has told of.
+// listenerLost records that the connection that listened for DDL has ended. Schema changes can go unnoticed
+// until another connection listens and the catalog has been reloaded.
 func (d *databaseCatalog) listenerLost() {
 	d.mu.Lock()
 	if d.mu.listening != 0 {
@@ -241,8 +247,8 @@ func (d *databaseCatalog) listenerLost() {
 	d.setListener(0)
 }
 
-// listen is called when a connection has begun to listen, or none does (0). What was
-// proven before is void; the next reading can prove something.
+// setListener records the ID of the connection that now listens for DDL, or 0 if none does. The catalog loses
+// trustProven, and only a later load can restore it.
 func (d *databaseCatalog) setListener(connection uint64) {
 	d.mu.Lock()
 	select {
@@ -262,7 +268,8 @@ func (d *databaseCatalog) setListener(connection uint64) {
 	}
 }
 
-// unlistened is called when nobody tells of DDL, nor will soon.
+// listenerAbsent records that DDL in this database is not reported, and that this is not expected to change
+// soon.
 func (d *databaseCatalog) listenerAbsent() {
 	d.mu.Lock()
 	d.mu.gapUntil = time.Time{}
@@ -270,8 +277,8 @@ func (d *databaseCatalog) listenerAbsent() {
 	d.setListener(0)
 }
 
-// unproven returns what a catalog is worth that was read before the present connection began to
-// listen. The caller holds mu.
+// unprovenTrust returns the trust level of a catalog that was loaded while DDL could go unnoticed. d.mu must
+// be held.
 func (d *databaseCatalog) unprovenTrust() trust {
 	if time.Now().Before(d.mu.gapUntil) {
 		return trustListenerLost
@@ -279,7 +286,7 @@ func (d *databaseCatalog) unprovenTrust() trust {
 	return trustUnwatched
 }
 
-// run reads catalogs until ctx ends.
+// run loads the requested catalogs until ctx is canceled.
 func (c *catalogs) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -290,7 +297,7 @@ func (c *catalogs) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case d := <-c.loadRequests:
-			wg.Go(func() { // one for each database at most
+			wg.Go(func() { // at most one goroutine per database, because of d.queued
 				if !d.awaitLoadInterval(ctx) {
 					return
 				}
@@ -298,7 +305,7 @@ func (c *catalogs) run(ctx context.Context) {
 				case loads <- struct{}{}:
 					c.update(ctx, d)
 					<-loads
-					d.recheckWaiters() // it may write to a client that does not read
+					d.recheckWaiters() // runs after the load slot is released, because it writes to clients
 				case <-ctx.Done():
 				}
 			})
@@ -306,7 +313,7 @@ func (c *catalogs) run(ctx context.Context) {
 	}
 }
 
-// forget drops what is known of the schema. Only who has set queued may call it.
+// forget drops the cached catalog. Only the goroutine that set d.queued may call it.
 func (d *databaseCatalog) forget() {
 	d.all.onForget(d.database)
 	d.mu.Lock()
@@ -314,7 +321,8 @@ func (d *databaseCatalog) forget() {
 	d.mu.Unlock()
 }
 
-// doubt has a session called back after the next attempt to read the catalog.
+// recheckAfterLoad requests a load of the catalog, and arranges for s.recheck to be called after that
+// attempt.
 func (d *databaseCatalog) recheckAfterLoad(s *clientSession) {
 	d.mu.Lock()
 	if d.mu.waiters == nil {
@@ -326,7 +334,8 @@ func (d *databaseCatalog) recheckAfterLoad(s *clientSession) {
 	d.loadAwaited.Set()
 }
 
-// callBack has the sessions in doubt look again: an idle one would keep its connection.
+// recheckWaiters rechecks the sessions that were waiting for a load attempt. Without this, an idle session
+// would never release its server connection.
 func (d *databaseCatalog) recheckWaiters() {
 	d.mu.Lock()
 	waiters := d.mu.waiters
@@ -337,13 +346,14 @@ func (d *databaseCatalog) recheckWaiters() {
 	}
 }
 
-// gap is the least time between the last attempt and the next one.
+// loadInterval returns the minimum time between the last load attempt and the next.
 func (d *databaseCatalog) loadInterval() time.Duration {
 	return min(max(minLoadInterval, 4*d.lastDuration), maxLoadInterval) << min(d.failures, 6)
 }
 
-// pause waits until gap has passed since the last reading, or as long as that took when a session
-// keeps a connection meanwhile; false: ctx has ended.
+// awaitLoadInterval waits until loadInterval has passed since the last attempt. If a session is waiting for
+// the load, the interval is shortened to the duration of the last attempt. It returns false if ctx is
+// canceled.
 func (d *databaseCatalog) awaitLoadInterval(ctx context.Context) bool {
 	tried := d.lastAttempt.Load()
 	if tried == 0 {
@@ -366,10 +376,11 @@ func (d *databaseCatalog) awaitLoadInterval(ctx context.Context) bool {
 	}
 }
 
-// update reads one catalog.
+// update loads the catalog of one database and records the result.
 func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 	d.mu.Lock()
-	changes, listening := d.mu.changes, d.mu.listening // what comes while it is read is not in it for sure
+	// DDL that is reported during the load may be missing from the result
+	changes, listening := d.mu.changes, d.mu.listening
 	d.mu.Unlock()
 	within, done := context.WithTimeout(ctx, backend.CatalogTimeout)
 	defer done()
@@ -384,12 +395,12 @@ func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 		d.failures = 0
 		again = !d.install(cat, behind, changes, listening)
 		d.loads.Add(1)
-	case backend.NoDatabase(err): // whoever uses it is told by the server
+	case backend.NoDatabase(err): // no warning; clients of the database get the server's own error
 		d.failures++
 		d.forget()
 	case ctx.Err() == nil:
 		d.failures++
-		if d.failures&(d.failures-1) == 0 { // 1, 2, 4, ...
+		if d.failures&(d.failures-1) == 0 { // log only failures 1, 2, 4, 8, ...
 			c.log.Warn("catalog not read; reads of this database go to the primary",
 				"database", d.database, "failures", d.failures, "error", err)
 		}
@@ -402,13 +413,14 @@ func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 	}
 	d.queued.Store(false)
 	if again {
-		d.requestLoad() // so that the next statement finds it read
+		d.requestLoad() // reload now, so that the next statement finds a current catalog
 	}
 }
 
-// loaded takes the catalog that was read. changes and listening are those of when the reading
-// began. false: they have changed since. One that may be behind proves nothing: DDL that was told
-// of before it was read may be missing in it.
+// install publishes a newly loaded catalog. changes and listening are the values of those fields when the
+// load began. It returns false if they have changed since, in which case another load is needed. A catalog
+// from a standby (behind) never gets trustProven, because it may be missing DDL that was reported before the
+// load.
 func (d *databaseCatalog) install(cat *lb.Catalog, behind bool, changes, listening uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -431,5 +443,5 @@ func (d *databaseCatalog) install(cat *lb.Catalog, behind bool, changes, listeni
 	return !now.trust.outdated() && listening == d.mu.listening
 }
 
-// unused reports that no session has asked for the database for a while.
+// unused reports whether no session has used the database for watchIdle.
 func (d *databaseCatalog) unused() bool { return monotonic()-d.lastUsed.Load() > int64(watchIdle) }

@@ -11,14 +11,14 @@ import (
 )
 
 const (
-	// catalogInUse is how long a catalog is kept after its last use, even above balance.catalog_memory. Dropping one that
-	// is in use would only have it read again at once.
+	// catalogInUse is how long a catalog is kept after its last use, even above balance.catalog_memory. A
+	// catalog that is dropped while in use would be reloaded immediately.
 	catalogInUse = 10 * time.Second
-	// evictionLogGap is the least time between two warnings that balance.catalog_memory is exceeded.
+	// evictionLogInterval is the minimum time between two warnings that balance.catalog_memory is exceeded.
 	evictionLogInterval = 10 * time.Minute
 )
 
-// limitMemory calls sweep periodically and whenever a catalog has grown, until ctx ends.
+// limitMemory calls sweep periodically and whenever a catalog has grown, until ctx is canceled.
 func (c *catalogs) limitMemory(ctx context.Context) {
 	tick := time.NewTicker(catalogInUse)
 	defer tick.Stop()
@@ -38,8 +38,9 @@ func (c *catalogs) limitMemory(ctx context.Context) {
 	}
 }
 
-// sweep forgets the catalogs of unused databases, and then the least recently used ones while the sum exceeds
-// balance.catalog_memory. It returns that sum before the second step, and the limit.
+// sweep evicts the catalogs of unused databases. It then evicts the least recently used catalogs while the
+// total size exceeds balance.catalog_memory. It returns the total size before that second step, and the
+// limit.
 func (c *catalogs) sweep() (size, limit int64) {
 	c.mu.Lock()
 	all := slices.Collect(maps.Values(c.mu.byDatabase))
@@ -50,7 +51,7 @@ func (c *catalogs) sweep() (size, limit int64) {
 		lastUse int64
 	}
 	var kept []loaded
-	users := make(map[*lb.Catalog]int) // equal databases share one catalog
+	users := make(map[*lb.Catalog]int) // reference counts; databases with identical schemas share one catalog
 	for _, d := range all {
 		cat := d.current.Load().catalog
 		if cat == nil || d.unused() && d.evict() {
@@ -81,14 +82,14 @@ func (c *catalogs) sweep() (size, limit int64) {
 	return size, limit
 }
 
-// evict forgets the catalog. It returns false if that is not possible now, because the catalog is being read.
+// evict drops the cached catalog. It does nothing and returns false if a load is queued or running.
 func (d *databaseCatalog) evict() bool {
 	if d.queued.Swap(true) {
 		return false
 	}
 	d.forget()
 	d.queued.Store(false)
-	if monotonic()-d.lastUsed.Load() < int64(catalogInUse) { // a session has come meanwhile
+	if monotonic()-d.lastUsed.Load() < int64(catalogInUse) { // a session used the database during the eviction
 		d.requestLoad()
 	}
 	return true

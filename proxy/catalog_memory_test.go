@@ -42,7 +42,7 @@ func TestCatalogMemory(t *testing.T) {
 				d := c.forDatabase(string(name))
 				d.get(monotonic())
 				if d.attempts.Load() == 0 {
-					d.requestLoad() // as its first session does
+					d.requestLoad() // as the first session of the database would
 				}
 				advance(lastUsedResolution + time.Millisecond)
 			}

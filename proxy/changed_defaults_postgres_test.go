@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestPostgresChangedDefaults: a change of the server's configuration is told to clients, old and new, before they get
-// dates in the new style. What a client has set itself holds.
+// TestPostgresChangedDefaults checks that old and new clients get a ParameterStatus for a changed server
+// default before they get dates in the new style. A value that a client has set itself stays in effect.
 func TestPostgresChangedDefaults(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	installTrigger(t, primary)
@@ -26,7 +26,7 @@ func TestPostgresChangedDefaults(t *testing.T) {
 	}
 	for _, c := range []struct {
 		name       string
-		client     *pgx.Conn // nil: a new one
+		client     *pgx.Conn // nil means a new client
 		told, date string
 	}{
 		{"the first", first, "SQL, DMY", "01/02/2024"},

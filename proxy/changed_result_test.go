@@ -8,9 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestChangedResultInATransaction: a statement whose result is not the one that the
-// client was told of is refused inside of a transaction, too, on a connection that has
-// not had the statement; and the transaction has failed.
+// TestChangedResultInATransaction checks that a prepared statement whose result type has changed fails inside
+// a transaction and aborts it, even on a connection where it was never prepared.
 func TestChangedResultInATransaction(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
 	exec := func(c *pgx.Conn, sql string) error {
@@ -33,7 +32,7 @@ func TestChangedResultInATransaction(t *testing.T) {
 		if _, err := a.PgConn().Prepare(t.Context(), c.table, "SELECT * FROM "+c.table, nil); err != nil {
 			t.Fatal(err)
 		}
-		must(b, "BEGIN") // takes the connection that was used last
+		must(b, "BEGIN") // b acquires the most recently used connection
 		must(a, "BEGIN")
 		must(b, c.change)
 		must(b, "COMMIT")

@@ -8,17 +8,19 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Choose picks the server of a read: by redirect, else by weight.
+// Choose picks the server for a read, by a matching redirect or else by weight. It returns the name of a
+// standby, or "" for the primary.
 func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	cfg := &e.shared.cfg.Load().Balance
 	r := e.shared.routing.Load()
 	e.updateRedirect()
 	switch {
 	case e.session.client.readOnly:
-		return "" // what is in slot Primary, see read_only.go
+		return "" // a read-only session has its only server in slot Primary; see read_only.go
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
 		return ""
-	case r.primary != primaryOpen, e.session.mu.draining, // a session may know of a pause before the routing does
+	// a session may learn of a pause before the routing is updated
+	case r.primary != primaryOpen, e.session.mu.draining,
 		hint == lb.ToStandby, e.redirectTarget == "standby":
 		return e.keepOrPickStandby(r, attached)
 	case e.redirectTarget == "primary":
@@ -28,7 +30,8 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	case e.keepsReadBackend(cfg) && (e.readBackend == "" || e.usable(r, e.readBackend)):
 		return e.readBackend
 	case !e.readBackendChosen:
-		// Among all new sessions each server gets its share exactly.
+		// A session's first choice is round-robin, so that each server gets exactly its share of new
+		// sessions.
 		if i := e.shared.roundRobin.Next(r.all); i >= 0 && !r.all[i].Primary {
 			return e.setReadBackend(e.ifUsable(r, r.all[i].Name))
 		}
@@ -39,15 +42,15 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	return e.setReadBackend(e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
-// LongPoolWait reports that a session which went from that standby to the primary would wait
-// in a long queue for one of them.
+// LongPoolWait reports whether the session would wait in a long pool queue if it moved from that standby to
+// the primary.
 func (e *sessionEnv) LongPoolWait(standby string) bool {
 	p := e.shared.pools
 	return p.Queued() > 0 && p.Crowded(e.session.client.request(), e.shared.cluster.State().Primary, standby)
 }
 
-// anyStandby picks a standby for a session that cannot start on the primary; ""
-// there is none, or reads go to the primary only.
+// anyStandby picks a standby for a session that cannot start on the primary. It returns "" if no standby is
+// usable or the configuration sends all reads to the primary.
 func (e *sessionEnv) anyStandby() string {
 	cfg := &e.shared.cfg.Load().Balance
 	r := e.shared.routing.Load()
@@ -57,14 +60,14 @@ func (e *sessionEnv) anyStandby() string {
 	return e.keepOrPickStandby(r, "")
 }
 
-// someStandby keeps the session's standby, or picks another one by weight; "" there
-// is none.
+// keepOrPickStandby returns attached if that standby is still usable, and otherwise picks a standby by
+// weight. It returns "" if none is usable.
 func (e *sessionEnv) keepOrPickStandby(r *routing, attached string) string {
 	if attached != "" && e.usable(r, attached) {
 		return attached
 	}
 	i := e.shared.standbyRoundRobin.Next(r.standbys)
-	if i >= 0 && !e.usable(r, r.standbys[i].Name) { // it has just refused the session
+	if i >= 0 && !e.usable(r, r.standbys[i].Name) { // this session recently failed to connect to that standby
 		i = slices.IndexFunc(r.standbys, func(c lb.Candidate) bool { return e.takesReads(c.Name) })
 	}
 	if i < 0 {
@@ -73,7 +76,7 @@ func (e *sessionEnv) keepOrPickStandby(r *routing, attached string) string {
 	return r.standbys[i].Name
 }
 
-// takesReads reports that a standby has a weight and may get reads of this session now.
+// takesReads reports whether the standby is usable for this session and has a positive weight.
 func (e *sessionEnv) takesReads(standby string) bool {
 	r := e.shared.routing.Load()
 	return r != nil && e.usable(r, standby) &&
@@ -87,7 +90,7 @@ func (e *sessionEnv) ifUsable(r *routing, name string) string {
 	return ""
 }
 
-// usable reports that a standby may get reads of this session now.
+// usable reports whether the named standby may currently serve this session's reads.
 func (e *sessionEnv) usable(r *routing, name string) bool {
 	if name == e.avoided && e.time() < e.avoidedUntil {
 		return false
@@ -100,11 +103,11 @@ func (e *sessionEnv) usable(r *routing, name string) bool {
 	return false
 }
 
-// homeTime is for how long a session that must not go back in time reads from the
-// same server: to come back from the primary costs a wait for a sample.
+// readBackendTime is how long a session with monotonic reads keeps reading from the same server. Switching
+// often would be slow, because each move from the primary to a standby waits for a sample of WAL positions.
 const readBackendTime = time.Second
 
-// atHome reports that the choice made last still holds.
+// keepsReadBackend reports whether the server chosen for the previous read should also get the next one.
 func (e *sessionEnv) keepsReadBackend(cfg *lb.Config) bool {
 	switch {
 	case !e.readBackendChosen:
@@ -117,13 +120,14 @@ func (e *sessionEnv) keepsReadBackend(cfg *lb.Config) bool {
 	return e.time()-e.readBackendSince < int64(readBackendTime)
 }
 
-// chooseHome makes a server the session's home; "" is the primary.
+// setReadBackend records name as the server for the session's reads and returns it. An empty name means the
+// primary.
 func (e *sessionEnv) setReadBackend(name string) string {
 	e.readBackendChosen, e.readBackend, e.readBackendSince = true, name, e.time()
 	return name
 }
 
-// avoid keeps the session from trying a standby again at once.
+// avoid stops the session from using that standby for standbyAvoidTime.
 func (e *sessionEnv) avoid(backend string) {
 	e.avoided, e.avoidedUntil = backend, e.time()+int64(standbyAvoidTime)
 }

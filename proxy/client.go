@@ -12,43 +12,45 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// client is one client connection. Its event loop owns it, or the goroutine that begins its session or copies
-// its bytes. After its session has begun nothing here changes any more but requested and served.
+// client is one client connection. It is owned by its event loop, or by the goroutine that starts its session
+// or copies its replication stream. After the session has begun, only poolRequest and lastServer change.
 type client struct {
 	admission.ClientInfo
-	// conn is the plain TCP or Unix connection or a *tls.Conn over it. All bytes that
-	// were read from it have been used: nothing is buffered beside it.
+	// conn is the TCP or Unix connection, or a *tls.Conn on top of it. The client struct keeps no separate
+	// buffer of unread bytes.
 	conn net.Conn
-	// raw is the TCP or Unix connection itself, equal to conn without TLS.
+	// raw is the underlying TCP or Unix connection. Without TLS it equals conn.
 	raw net.Conn
-	// loop serves the session; nil: a replication client. Else sock is conn and raw, once it has
-	// been handed to the loop.
+	// loop is the event loop that serves the session. While it is set, conn and raw are both sock. loop and
+	// sock are nil for replication and console clients, which use blocking I/O.
 	loop *eventLoop
 	sock *socket
 
-	application string // the client's application_name, cleaned for operators, without the address of addHost
-	sentAppName string // the same as the client has sent it, only for balance.redirects
-	// renames: a server connection that another application has opened will do, since
-	// the session gives its own name to each that it gets (transaction mode).
+	application string // application_name, sanitized for display, without the suffix from addHost
+	sentAppName string // application_name exactly as sent; used to match balance.redirects
+	// overridesAppName is true if the session sets its own application_name on every server connection that
+	// it acquires (transaction mode). It can then use connections that other applications opened.
 	overridesAppName bool
-	// readOnly: see read_only.go.
+	// readOnly is true if the client connected to the read-only port or the virtual IP for reads. See
+	// read_only.go.
 	readOnly bool
-	// byReadOnlyPort: it has come by listen.read_only.
+	// byReadOnlyPort is true if the client connected to listen.read_only.
 	byReadOnlyPort bool
 
-	poolRequest atomic.Pointer[pool.Request] // see request
+	poolRequest atomic.Pointer[pool.Request] // cached result of the request method
 
-	loggedInAt time.Time // when the log was told of it; zero: it was not
-	// served is the last server connection that it had. Who serves the client writes it.
+	loggedInAt time.Time // when the login was logged; zero if it was not
+	// lastServer describes the server connection that the client used last. Only the code that is serving the
+	// client writes it.
 	lastServer struct {
-		backend string // "" none
+		backend string // empty if the client has not used a server yet
 		pid     uint32
-		standby bool // it was one to a standby
+		standby bool // true if the server was a standby
 	}
 }
 
-// addHost puts the client's address behind its application_name. That of a replication client stays: the
-// primary knows synchronous standbys by it.
+// addHost appends the client's IP address to its application_name. It leaves replication clients alone,
+// because the primary identifies synchronous standbys by that name.
 func (c *client) addHost() {
 	if c.Replication != pgwire.ReplicationNone {
 		return
@@ -64,15 +66,16 @@ func (c *client) addHost() {
 	c.setAppName(host)
 }
 
-// setAppName replaces the application_name that the servers get.
+// setAppName replaces the application_name that is sent to the servers.
 func (c *client) setAppName(name string) {
 	c.AppName = name
 	c.Params = slices.DeleteFunc(slices.Clone(c.Params), isApplicationName)
 	c.Params = append(c.Params, pgwire.Parameter{Name: "application_name", Value: name})
 }
 
-// names reports that application_name is what the startup parameter of that name says:
-// options may say something else, and without it the role may.
+// namesApplication reports whether the startup parameter application_name alone determines the session's
+// name. That is not certain if the client also sends options, and without the parameter a setting of the role
+// may apply.
 func (c *client) namesApplication() bool {
 	named := false
 	for _, p := range c.Params {
@@ -84,28 +87,30 @@ func (c *client) namesApplication() bool {
 	return named
 }
 
-// tell sends what is unsent and b, in one piece.
+// send writes the queued startup messages and b to the client in a single write.
 func (c *client) send(b []byte) error {
 	_, err := c.conn.Write(c.TakeUnsent(b))
 	return err
 }
 
-// protocol32 tells whether the client takes cancel keys of protocol 3.2.
+// usesProtocol32 reports whether the client negotiated protocol 3.2 or later, which allows longer cancel
+// keys.
 func (c *client) usesProtocol32() bool { return c.Protocol >= pgwire.Version32 }
 
-// tellLast sends what a client is told before its connection is closed, without
-// waiting for one that does not read.
+// sendFinal sends the last message before the connection is closed. It waits at most one second for a client
+// that is not reading.
 func (c *client) sendFinal(b []byte) {
 	_ = c.conn.SetDeadline(time.Now().Add(time.Second))
 	_ = c.send(b)
 }
 
-// lingerTime is how long a client may go on sending that has been told the end.
+// lingerTime is how long pgproxy discards a client's input after its session has ended, before it closes the
+// socket.
 const lingerTime = time.Second
 
-// awaitClientClose waits until a client ends its connection that has sent what nobody has read, for
-// lingerTime at most: closed at once, the connection would be reset, and the client would not see
-// what it was told last (RFC 1122, 4.2.2.13).
+// awaitClientClose shuts down the sending side and discards input until the client closes the connection, for
+// at most lingerTime. Closing a socket with unread input would reset the connection, and the client could
+// lose the last message sent to it (RFC 1122, 4.2.2.13).
 func awaitClientClose(c *client) {
 	_ = c.conn.SetDeadline(time.Now().Add(lingerTime))
 	closeWrite(c.conn)

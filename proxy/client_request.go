@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// request returns what the pool is asked for in the name of the client. It is made when it is
-// first asked for.
+// request returns the pool request that describes the server connections this client can use. The request is
+// built on first use.
 func (c *client) request() *pool.Request {
 	if r := c.poolRequest.Load(); r != nil {
 		return r
@@ -24,7 +24,7 @@ func (c *client) request() *pool.Request {
 	return c.poolRequest.Load()
 }
 
-// want tells what the client's session looks for in the next connection.
+// setWants records in the pool request which state the session prefers in its next server connection.
 func (c *client) setWants(w session.Wants) {
 	r := c.request()
 	if next := r.LookingFor(w); next != r {
@@ -32,16 +32,16 @@ func (c *client) setWants(w session.Wants) {
 	}
 }
 
-// clientLogin is what it takes to open a server connection for a client. It is immutable: the pools
-// keep it with the last request, and log in by it while the client's session goes on.
+// clientLogin holds everything needed to open a server connection for a client. It is immutable, because the
+// pool keeps it with the last request and logs in with it concurrently with the client's session.
 type clientLogin struct {
 	backend.Identity
-	appName          string     // the application_name among Params
-	overridesAppName bool       // as in client
-	loop             *eventLoop // that serves the connection; nil: it blocks
+	appName          string     // value of application_name in Params
+	overridesAppName bool       // see client.overridesAppName
+	loop             *eventLoop // event loop for the new connection; nil for blocking I/O
 }
 
-// login is how server connections are opened for the client.
+// login returns the parameters for opening server connections on behalf of the client.
 func (c *client) login() *clientLogin {
 	return &clientLogin{
 		Identity: backend.Identity{
@@ -51,24 +51,25 @@ func (c *client) login() *clientLogin {
 	}
 }
 
-// keys returns the key of the connections to an account, and the part of it without the settings
-// that are kept for the account. All startup parameters are in it: application_name too, since RESET
-// must give the client's own value, but for clients that rename. It is empty for a replication
-// connection, which nobody gets a second time.
+// keys returns the pool key for this client's connections under account a. basis is the same key without the
+// superuser flag and the settings of the role and the database. The key contains all startup parameters. That
+// includes application_name, because RESET must restore the client's own value, unless overridesAppName is
+// set. Both keys are empty for a replication connection, which is never reused.
 func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	if l.Replication != pgwire.ReplicationNone {
 		return "", ""
 	}
-	b := make([]byte, 0, 256) // on the stack
+	b := make([]byte, 0, 256) // allocated on the stack
 	b = append(append(append(b, l.Database...), 0), l.User...)
 	b = a.AppendIdentity(b)
 	if l.overridesAppName {
-		b = append(b, 0, 1) // apart from those who have no name to give
+		b = append(b, 0, 1) // do not share with clients that do not set their own application_name
 	}
 	if l.loop != nil {
-		b = append(b, 0, 2) // apart from those whose connections block
+		b = append(b, 0, 2) // do not share with clients that use blocking I/O
 	}
-	switch l.Credential.Kind { // apart from those who have proved a password of the servers: their connections are not for others
+	// clients that proved no PostgreSQL password must not get the connections of clients that did
+	switch l.Credential.Kind {
 	case auth.CredentialNone:
 		b = append(b, 0, 5)
 	case auth.CredentialLDAP:

@@ -9,10 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// commitNoticeAfter is for how long a commit must have waited until its client is told why.
+// commitNoticeAfter is how long a commit must wait before its client gets a notice with the reason.
 const commitNoticeAfter = 2 * time.Second
 
-// explainWaits tells the clients whose commits wait for a standby that there is none, until ctx ends.
+// notifyCommitWaits sends a notice to each client whose commit is waiting for an unavailable synchronous
+// standby. It runs until ctx is canceled.
 func (sh *sessions) notifyCommitWaits(ctx context.Context) {
 	var notified map[*clientSession]int64
 	tick := time.NewTicker(commitNoticeAfter / 2)
@@ -27,8 +28,9 @@ func (sh *sessions) notifyCommitWaits(ctx context.Context) {
 	}
 }
 
-// explainWait tells those clients why; "": nothing. told are the sessions that know, by since when their statement runs. It
-// returns them as they are now.
+// notifyCommitWait sends the notice why to the sessions whose commit has waited for commitNoticeAfter. It
+// does nothing if why is empty. notified maps each session that already got the notice to the start time of
+// its statement, so that a statement gets only one. The result is the map for the next call.
 func (sh *sessions) notifyCommitWait(why string, notified map[*clientSession]int64) map[*clientSession]int64 {
 	if why == "" {
 		return nil
@@ -46,7 +48,8 @@ func (sh *sessions) notifyCommitWait(why string, notified map[*clientSession]int
 	return now
 }
 
-// whyCommitsWait says for which standbys the primary's commits wait that are not there; "" they do not.
+// whyCommitsWait returns the text of the notice if commits on the primary are blocked because too few
+// synchronous standbys are available. Otherwise it returns "".
 func whyCommitsWait(state *cluster.State, observed map[string]cluster.Observation) string {
 	g, o := state.Guarantee, observed[state.Primary]
 	if g == nil || !g.Rule.Strict || !o.Ready || state.NotDown(o.Sync.Standbys) >= g.Num {

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestClientLearnsWhyItsCommitWaits: with failover.synchronous: strict a commit may wait for hours, for a standby that is lost.
+// TestClientLearnsWhyItsCommitWaits checks that a client gets a notice when its commit waits for a lost
+// standby. With failover.synchronous set to strict, that wait can last hours.
 func TestClientLearnsWhyItsCommitWaits(t *testing.T) {
 	l := newWaiting(t, true, func(_ *Config, s *Server) {
 		if s != nil {
@@ -55,7 +56,8 @@ func TestClientLearnsWhyItsCommitWaits(t *testing.T) {
 	}
 }
 
-// TestWaitExplainedToEnded: a session that has ended is not kept in memory while other commits wait.
+// TestWaitExplainedToEnded checks that a session that has ended is not kept in memory while other commits
+// still wait.
 func TestWaitExplainedToEnded(t *testing.T) {
 	sh := &sessions{}
 	if told := sh.notifyCommitWait("because", map[*clientSession]int64{{}: 1}); len(told) > 0 {

@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// Config is all that package proxy reads of the configuration. Its parts stand in
-// the file under the names of their types.
+// Config is the part of the configuration that package proxy uses. The fields from Listen to Limits
+// correspond to sections of the configuration file.
 type Config struct {
 	Listen     ListenConfig
 	Auth       AuthConfig
@@ -20,109 +20,122 @@ type Config struct {
 	Balance    lb.Config
 	Hold       pool.HoldConfig
 	Limits     []LimitConfig
-	// Member is this one's name. ReadAddresses are the virtual addresses for read-only sessions.
+	// Member is the name of this member. ReadAddresses lists the virtual IPs whose sessions are read-only.
 	Member        string
 	ReadAddresses []ReadAddress
-	// LogConnections: the log has a line when a client has logged in and one when it leaves (log.connections).
+	// LogConnections enables a log line for each client login and disconnect (log.connections).
 	LogConnections bool
-	// OwnRoles are those that pgproxy itself connects as. The built-in rules let no client in as one.
+	// OwnRoles lists the roles that pgproxy itself connects as. The built-in HBA rules reject clients that
+	// use these roles.
 	OwnRoles []string
-	// FirstRelease: the member was set up by the first release, whose built-in rules go on there.
+	// FirstRelease is true if the member was set up by the first release. Such a member keeps that release's
+	// built-in HBA rules.
 	FirstRelease bool
 }
 
-// OnFailover says what becomes of a session that listens when its server is lost.
+// OnFailover selects what happens to a session that has run LISTEN when its server is lost.
 type OnFailover string
 
 // The values of listen.on_failover.
 const (
-	ListenClose OnFailover = "close" // it ends, so that the client knows of lost notifications
-	ListenKeep  OnFailover = "keep"  // it listens again on the new primary
+	ListenClose OnFailover = "close" // end the session, so that the client knows it may have missed notifications
+	ListenKeep  OnFailover = "keep"  // keep the session and listen again on the new primary
 )
 
-// Fallback says which server serves the sessions of listen.read_only while no standby does.
+// Fallback selects the server for sessions on listen.read_only while no standby is available.
 type Fallback string
 
 // The values of listen.read_only_fallback.
 const (
 	FallbackPrimary Fallback = "primary"
-	FallbackNone    Fallback = "none" // they wait for a standby
+	FallbackNone    Fallback = "none" // the sessions wait for a standby
 )
 
-// Driver is how event loops receive from several connections, and send to them.
+// Driver selects the system calls with which the event loops receive and send data.
 type Driver string
 
 // The values of listen.driver.
 const (
-	DriverAuto      Driver = "auto"      // io_uring where the kernel allows it, otherwise epoll
-	DriverIOUring   Driver = "io_uring"  // by one system call for all
-	DriverEpoll     Driver = "epoll"     // by one for each
-	DriverGoroutine Driver = "goroutine" // as auto
+	DriverAuto      Driver = "auto"      // io_uring if the kernel allows it, otherwise epoll
+	DriverIOUring   Driver = "io_uring"  // one system call for a batch of connections
+	DriverEpoll     Driver = "epoll"     // one system call per connection
+	DriverGoroutine Driver = "goroutine" // treated like auto
 )
 
-// ListenConfig is the section `listen`.
+// ListenConfig is the configuration section `listen`.
 type ListenConfig struct {
-	Address  string `yaml:"address"`   // host:port; host "*" is all addresses; empty: no TCP
-	ReadOnly string `yaml:"read_only"` // host:port for read-only sessions; empty: none
-	// ReadOnlyFallback is about the sessions of ReadOnly.
+	Address  string `yaml:"address"`   // host:port; host "*" means all addresses; empty disables TCP
+	ReadOnly string `yaml:"read_only"` // host:port for read-only sessions; empty disables the port
+	// ReadOnlyFallback selects the server for sessions on the ReadOnly port while no standby is available.
 	ReadOnlyFallback Fallback                  `yaml:"read_only_fallback"`
-	UnixSocketDir    string                    `yaml:"unix_socket_dir"` // empty: none; the socket is .s.PGSQL.<port> in it
+	UnixSocketDir    string                    `yaml:"unix_socket_dir"` // directory for the socket .s.PGSQL.<port>; empty disables it
 	MaxClients       int                       `yaml:"max_clients"`
 	TLS              admission.TLSConfig       `yaml:"tls"`
 	Startup          admission.Limits          `yaml:"startup"`
 	Keepalive        admission.KeepaliveConfig `yaml:"keepalive"`
-	// Drain is how long a session that is not idle may go on after pgproxy was told
-	// to stop; then it is closed.
+	// Drain is how long a busy session may continue after pgproxy starts to shut down. The session is then
+	// closed.
 	Drain time.Duration `yaml:"drain"`
-	// OnFailover is about sessions that LISTEN.
+	// OnFailover selects what happens to sessions that have run LISTEN when their server is lost.
 	OnFailover OnFailover `yaml:"on_failover"`
 	Driver     Driver     `yaml:"driver"`
-	Loops      int        `yaml:"loops"` // event loops; 0: one for each two processors
+	Loops      int        `yaml:"loops"` // number of event loops; 0 means one per two CPUs
 }
 
-// AuthConfig is the section `auth`.
+// AuthConfig is the configuration section `auth`.
 type AuthConfig struct {
-	HBAFile      string        `yaml:"hba_file"`      // pg_hba.conf syntax; empty: auth.DefaultHBA
-	IdentFile    string        `yaml:"ident_file"`    // pg_ident.conf syntax; empty: no maps
-	Query        string        `yaml:"query"`         // empty: the built-in lookup; else one parameter $1, the user name; columns name, verifier, may log in, valid until
-	Cache        time.Duration `yaml:"cache"`         // how long a verifier is trusted
-	PasswordFile string        `yaml:"password_file"` // pgpass syntax; backend passwords for methods that give no key
-	StatsUsers   []string      `yaml:"stats_users"`   // may use PgBouncer's console
+	HBAFile   string `yaml:"hba_file"`   // file in pg_hba.conf syntax; empty selects auth.DefaultHBA
+	IdentFile string `yaml:"ident_file"` // file in pg_ident.conf syntax; empty means no user name maps
+	// Query is a custom auth query, or empty for the built-in one. It takes the user name as $1 and returns
+	// the name, the password verifier, whether the role can log in, and the expiry time.
+	Query string        `yaml:"query"`
+	Cache time.Duration `yaml:"cache"` // how long a password verifier is cached
+	// PasswordFile is a file in .pgpass syntax. It provides server passwords for clients whose authentication
+	// method yields no password or key.
+	PasswordFile string   `yaml:"password_file"`
+	StatsUsers   []string `yaml:"stats_users"` // roles that may use the PgBouncer console
 }
 
 // BackendConfig is one entry of `backends`.
 type BackendConfig struct {
-	Name           string `yaml:"name"`
-	Address        string `yaml:"address"` // host:port, or a directory with a Unix socket followed by :port
-	Weight         int    `yaml:"weight"`  // share of the reads, 0 to 1000000
-	Agent          string `yaml:"agent"`
-	MaxConnections int    `yaml:"max_connections"` // of ours on that server, all pools together; 0: no bound
-	// Storage is drbd where two backends are one server: its data directory is on a disk that both hosts have. "": it has its own.
+	Name    string `yaml:"name"`
+	Address string `yaml:"address"` // host:port, or socket-directory:port for a Unix socket
+	Weight  int    `yaml:"weight"`  // relative share of the reads, 0 to 1000000
+	Agent   string `yaml:"agent"`
+	// MaxConnections limits this member's connections to the server, summed over all pools. Zero means no
+	// limit.
+	MaxConnections int `yaml:"max_connections"`
+	// Storage is "drbd" if two backends are the same server, with its data directory on a DRBD disk. It is
+	// empty if the backend has its own storage.
 	Storage string `yaml:"storage"`
-	// Hosts are those two backends, written as one entry. A configuration that is loaded has the backends in its place.
+	// Hosts is a shorthand that lists the two backends of a DRBD disk in one entry. Loading the configuration
+	// expands it into separate backends.
 	Hosts []HostConfig `yaml:"hosts"`
 }
 
-// HostConfig is one of the hosts of a server whose disk is replicated.
+// HostConfig is one of the two hosts of a server on a DRBD disk.
 type HostConfig struct {
 	Agent   string `yaml:"agent"`
 	Address string `yaml:"address"`
 }
 
-// LimitConfig is one entry of `limits`. The first entry that matches holds.
+// LimitConfig is one entry of `limits`. Only the first entry that matches a client applies. A limit of zero
+// means no limit.
 type LimitConfig struct {
-	User              string        `yaml:"user"`                // "": every user
-	Database          string        `yaml:"database"`            // "": every database
-	MaxClients        int           `yaml:"max_clients"`         // of all that match this entry together; 0: no bound, as below
-	MaxConnections    int           `yaml:"max_connections"`     // to one backend
-	Query             time.Duration `yaml:"query"`               // for one batch, from its sending to its answer; then it is cancelled
-	Transaction       time.Duration `yaml:"transaction"`         // from BEGIN on; then the session ends
-	IdleInTransaction time.Duration `yaml:"idle_in_transaction"` // then the session ends
-	Idle              time.Duration `yaml:"idle"`                // outside of a transaction; then the session ends
-	Stalled           time.Duration `yaml:"stalled"`             // in which the client takes nothing of what waits for it; then the session ends
+	User           string        `yaml:"user"`            // empty matches every user
+	Database       string        `yaml:"database"`        // empty matches every database
+	MaxClients     int           `yaml:"max_clients"`     // total number of clients that match this entry
+	MaxConnections int           `yaml:"max_connections"` // server connections per backend
+	Query          time.Duration `yaml:"query"`           // time from sending a batch to its response; the batch is then canceled
+	Transaction    time.Duration `yaml:"transaction"`     // time since BEGIN; the session is then ended
+	// idle time in a transaction; the session is then ended
+	IdleInTransaction time.Duration `yaml:"idle_in_transaction"`
+	Idle              time.Duration `yaml:"idle"` // idle time outside a transaction; the session is then ended
+	// time for which a client reads none of its pending output; the session is then ended
+	Stalled time.Duration `yaml:"stalled"`
 }
 
-// DefaultListen returns the values that hold where the file is silent.
+// DefaultListen returns the default values of the section `listen`.
 func DefaultListen() ListenConfig {
 	return ListenConfig{
 		Address:          "*:9999",
@@ -137,5 +150,5 @@ func DefaultListen() ListenConfig {
 	}
 }
 
-// DefaultAuth returns the values that hold where the file is silent.
+// DefaultAuth returns the default values of the section `auth`.
 func DefaultAuth() AuthConfig { return AuthConfig{Cache: 10 * time.Second} }

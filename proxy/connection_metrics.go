@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// registerMetrics has the metrics exposed, and what is counted in sh.
+// registerMetrics registers the statement, connection and limit metrics of sh with reg.
 func registerMetrics(reg prometheus.Registerer, sh *sessions) error {
 	held := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pgproxy_held_clients",
@@ -23,8 +23,8 @@ func registerMetrics(reg prometheus.Registerer, sh *sessions) error {
 	return nil
 }
 
-// connectionCollector counts connections when it is asked, so that nothing is
-// counted on the way of a statement.
+// connectionCollector counts connections at scrape time, so that these gauges add no work to the path of a
+// statement.
 type connectionCollector struct {
 	sessions *sessions
 }

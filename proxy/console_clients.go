@@ -18,14 +18,14 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/console"
 )
 
-// consoleDatabase is the name under which clients find PgBouncer's console.
+// consoleDatabase is the database name that clients use to reach the PgBouncer console.
 const consoleDatabase = "pgbouncer"
 
 const (
-	// maxConsoleClients bounds the clients of the console. They do not count for listen.max_clients or limits, since
-	// monitoring has to work when those are reached.
+	// maxConsoleClients limits the number of console clients. They do not count toward listen.max_clients or
+	// `limits`, because monitoring must still work when those limits are reached.
 	maxConsoleClients = 100
-	// reservedConsoleClients is how many of them may use the reserve of file descriptors.
+	// reservedConsoleClients is the number of console clients that may use reserved file descriptors.
 	reservedConsoleClients = 4
 )
 
@@ -33,28 +33,29 @@ var errConsoleFull = &pgError{
 	Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf("pgproxy: too many clients in PgBouncer's console: at most %d at a time", maxConsoleClients),
 }
 
-// consoles are the clients of PgBouncer's console.
+// consoles tracks the clients of the PgBouncer console.
 type consoles struct {
-	admitted atomic.Int64 // clients from their admission to the end of their session
+	admitted atomic.Int64 // number of console clients that were admitted and have not yet disconnected
 
 	mu struct {
 		sync.Mutex
 		byID         map[uint64]*consoleClient
-		shuttingDown bool // pgproxy is shutting down
+		shuttingDown bool // true after shutDown was called
 	}
 }
 
-// consoleClient is the session of one such client.
+// consoleClient is the session of one client of the PgBouncer console.
 type consoleClient struct {
 	*client
 	id        uint64
 	began     time.Time
-	lastShow  atomic.Int64            // monotonic time of its last SHOW command, or of its start
-	endReason atomic.Pointer[pgError] // set when the session is to end
-	ended     chan struct{}           // closed when it has ended
+	lastShow  atomic.Int64            // monotonic time of the last SHOW command, or of the login
+	endReason atomic.Pointer[pgError] // error for the client; nil until the session is ordered to end
+	ended     chan struct{}           // closed when the session has ended
 }
 
-// admitConsole counts an authenticated client of the console.
+// admitConsole counts an authenticated console client, or returns an error if there are too many clients or
+// too few file descriptors.
 func (s *Server) admitConsole() error {
 	var err error
 	switch n := s.sessions.consoles.admitted.Add(1); {
@@ -69,7 +70,8 @@ func (s *Server) admitConsole() error {
 	return err
 }
 
-// serveConsole answers a client of PgBouncer's console until it leaves, its session is ended, or ctx ends.
+// serveConsole serves a client of the PgBouncer console until the client disconnects, its session is ended,
+// or ctx is canceled.
 func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
 	k := &consoleClient{client: c, id: s.sessions.lastID.Add(1), began: time.Now(), ended: make(chan struct{})}
@@ -82,7 +84,7 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	for _, p := range console.Parameters {
 		out = pgwire.AppendParameterStatus(out, p.Name, p.Value)
 	}
-	out = pgwire.AppendBackendKeyData(out, 0, make([]byte, 4)) // there is nothing to cancel
+	out = pgwire.AppendBackendKeyData(out, 0, make([]byte, 4)) // dummy key; console commands cannot be canceled
 	if err := c.send(pgwire.AppendReadyForQuery(out, pgwire.TxIdle)); err != nil {
 		return err
 	}
@@ -96,7 +98,7 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	return err
 }
 
-// end ends the session with that error. A response that is being sent gets another second.
+// end ends the session with the error why. A response that is being sent gets one more second to complete.
 func (k *consoleClient) end(why *pgError) {
 	if k.endReason.CompareAndSwap(nil, why) {
 		_ = k.raw.SetWriteDeadline(time.Now().Add(time.Second))
@@ -125,7 +127,7 @@ func (all *consoles) leave(k *consoleClient) {
 	delete(all.mu.byID, k.id)
 }
 
-// kill ends the session with that ID, and reports whether there is one.
+// kill ends the console session with the given ID, and reports whether that session exists.
 func (all *consoles) kill(id uint64) bool {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -136,7 +138,7 @@ func (all *consoles) kill(id uint64) bool {
 	return k != nil
 }
 
-// shutDown ends all sessions, and those that begin later.
+// shutDown ends all console sessions, including any that start later.
 func (all *consoles) shutDown() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -146,7 +148,7 @@ func (all *consoles) shutDown() {
 	}
 }
 
-// list returns the sessions in the order of their start.
+// list returns the console sessions, oldest first.
 func (all *consoles) list() []*consoleClient {
 	all.mu.Lock()
 	defer all.mu.Unlock()

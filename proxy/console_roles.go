@@ -9,22 +9,23 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// consoleRoleAge is how often the roles of auth.stats_users are looked up while there is a primary.
+// consoleRoleAge is how often the roles in auth.stats_users are looked up while a primary is available.
 const consoleRoleAge = 10 * time.Second
 
-// consoleRoles remembers what the primary last said about the roles of auth.stats_users, so that they can log in to
-// PgBouncer's console while the servers are down. It is safe for concurrent use.
+// consoleRoles caches the last lookup result for each role in auth.stats_users, so that these roles can log
+// in to the PgBouncer console while the servers are down. It is safe for concurrent use.
 type consoleRoles struct {
-	byUser sync.Map // of *auth.Access, whose Fresh is never nil
+	byUser sync.Map // user name to *auth.Access, whose Fresh field is never nil
 }
 
-// entersConsole reports whether a client with these names asks for the console, and may use it.
+// entersConsole reports whether name selects the console database and its user is allowed to use the console.
 func (s *Server) entersConsole(name auth.AccountName) bool {
 	return name.Database == consoleDatabase && slices.Contains(s.cfg.Load().Auth.StatsUsers, name.User)
 }
 
-// access returns what is known of a client's role and database, or nil. For a client of the console it falls back on the
-// last answer of the primary, however old. That answer admits to no database.
+// access looks up a client's role and database, and returns nil if nothing is known about them. If no server
+// responds, a console client gets the last cached result, however old it is. That result grants access only
+// to the console.
 func (s *Server) access(ctx context.Context, name auth.AccountName) *auth.Access {
 	if !s.entersConsole(name) {
 		return s.accounts(ctx, name)
@@ -38,17 +39,18 @@ func (s *Server) access(ctx context.Context, name auth.AccountName) *auth.Access
 	return now
 }
 
-// lookUpConsoleRole asks about a role and remembers the answer. current is false if no server has answered.
+// lookUpConsoleRole looks up a role on the primary and caches the result. current is false if no server
+// responded.
 func (s *Server) lookUpConsoleRole(ctx context.Context, name auth.AccountName) (now *auth.Access, current bool) {
 	began := time.Now()
 	if now = s.accounts(ctx, name); now == nil || now.Asked.Before(began) {
 		return now, false
 	}
 	complete := *now
-	if complete.Fresh == nil { // the auth query was not sent with that question
+	if complete.Fresh == nil { // the account lookup did not include the auth query
 		role, err := s.connector.Role(ctx, name.User)
 		if err != nil {
-			s.consoleRoles.byUser.Delete(name.User) // the role may have changed
+			s.consoleRoles.byUser.Delete(name.User) // the cached role may be stale
 			return now, true
 		}
 		complete.Fresh = &role
@@ -57,14 +59,15 @@ func (s *Server) lookUpConsoleRole(ctx context.Context, name auth.AccountName) (
 	return &complete, true
 }
 
-// get returns the last answer about a role, or nil.
+// get returns the cached lookup result for a role, or nil.
 func (r *consoleRoles) get(user string) *auth.Access {
 	found, _ := r.byUser.Load(user)
 	access, _ := found.(*auth.Access)
 	return access
 }
 
-// followConsoleRoles keeps consoleRoles current until ctx ends: an operator's first login may come during an outage.
+// followConsoleRoles refreshes consoleRoles until ctx is canceled. The roles are looked up in advance because
+// an operator's first login may happen during an outage.
 func (s *Server) followConsoleRoles(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// consoleRows answers PgBouncer's SHOW commands. What a value means is in docs/moving.md; 0 and "" stand for what pgproxy
-// does not have, and so does a response without rows.
+// consoleRows returns the rows for one of PgBouncer's SHOW commands. docs/migrate-pgbouncer.md describes the
+// values. Anything that has no equivalent in pgproxy is reported as 0, "" or an empty result.
 func (s *Server) consoleRows(show string) [][]any {
 	switch show {
 	case "POOLS":
@@ -60,7 +60,8 @@ func oneIf(b bool) int {
 	return 0
 }
 
-// waiting returns since when the session waits for a server, by monotonic's time; 0: it does not.
+// waiting returns the monotonic time since which the session has been waiting for a server, or 0 if it is not
+// waiting.
 func (s *clientSession) waiting() int64 {
 	if since := s.io.waitsSince.Load(); since != 0 {
 		return since
@@ -71,11 +72,12 @@ func (s *clientSession) waiting() int64 {
 	return 0
 }
 
-// consolePool is a pool as PgBouncer has it: of a role in a database, on all servers.
+// consolePool is a pool in PgBouncer's sense: the clients and connections of one role in one database, across
+// all servers.
 type consolePool struct {
 	clients, waiting int
-	longest          time.Duration // that one of them has waited
-	servers          pool.Info     // added up
+	longest          time.Duration // longest current wait of a client
+	servers          pool.Info     // connection counts, summed over all servers
 }
 
 func (p *consolePool) open() int {
@@ -126,10 +128,10 @@ func (s *Server) consolePools() (rows [][]any) {
 	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.sessions.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
 }
 
-// consoleTime writes a time as PgBouncer does.
+// consoleTime formats t as PgBouncer does.
 func consoleTime(t time.Time) string { return t.UTC().Format(time.DateTime + " UTC") }
 
-// shortID is what fits into PgBouncer's column id; ptr has all of it.
+// shortID truncates an ID to fit PgBouncer's int4 column "id". The column "ptr" has the full ID.
 func shortID(id uint64) int { return int(id & (1<<31 - 1)) }
 
 func (s *Server) consoleClients() (rows [][]any) {
@@ -164,7 +166,7 @@ func (s *Server) consoleClients() (rows [][]any) {
 	return rows
 }
 
-// firstLoan returns one of the session's server connections; nil: it has none.
+// anyServerConn returns one of the session's server connections, or nil if it has none.
 func (s *clientSession) anyServerConn() *pool.BackendConn {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,7 +179,7 @@ func (s *clientSession) anyServerConn() *pool.BackendConn {
 }
 
 func (s *Server) consoleServers() (rows [][]any) {
-	users := make(map[uint64]*clientSession) // by server connection
+	users := make(map[uint64]*clientSession) // keyed by the ID of the server connection
 	for _, cs := range s.sessions.all() {
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			users[serverConn.ID] = cs
@@ -207,9 +209,10 @@ func (s *Server) consoleServers() (rows [][]any) {
 	return rows
 }
 
-// consoleSockets returns the rows of CLIENTS and SERVERS, with zeros for the positions in PgBouncer's buffers.
+// consoleSockets returns the rows of SHOW CLIENTS and SHOW SERVERS, extended with zeros for PgBouncer's
+// buffer positions.
 func (s *Server) consoleSockets(onlyActive bool) (rows [][]any) {
-	const state = 4 // the index of that column
+	const state = 4 // index of the column "state"
 	for _, row := range slices.Concat(s.consoleClients(), s.consoleServers()) {
 		if !onlyActive || row[state] != "idle" {
 			rows = append(rows, append(row, 0, 0, 0, 0, 0, 0, 0))
@@ -219,12 +222,12 @@ func (s *Server) consoleSockets(onlyActive bool) (rows [][]any) {
 }
 
 func hostAndPort(address string) (host string, port int) {
-	a, _ := pgaddr.Parse(address) // validated with the configuration
+	a, _ := pgaddr.Parse(address) // the address was validated when the configuration was loaded
 	port, _ = strconv.Atoi(a.Port)
 	return a.Host, port
 }
 
-// Names of the rows of SHOW TOTALS, each with total_ and avg_ in front of it.
+// consoleTotals lists the row names of SHOW TOTALS, without their prefixes total_ and avg_.
 var consoleTotals = strings.Fields(`server_assignment_count xact_count query_count client_bytes server_bytes xact_time query_time wait_time
 	ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count`)
 
@@ -258,7 +261,8 @@ func (s *Server) consoleStats(show string) (rows [][]any) {
 	return rows
 }
 
-// bounds returns the entry of limits that holds for a role or a database as a whole; without one it bounds nothing.
+// limitsFor returns the entry of `limits` whose user and database equal the arguments exactly. If there is
+// none, it returns an entry with no limits.
 func (s *Server) limitsFor(user, database string) LimitConfig {
 	for _, l := range s.cfg.Load().Limits {
 		if l.User == user && l.Database == database {
@@ -339,15 +343,15 @@ func (s *Server) consoleConfig() (rows [][]any) {
 	return rows
 }
 
-// setting is a key of pgproxy.yaml by the name that it has in pgbouncer.ini.
+// setting is a row of SHOW CONFIG: a value from pgproxy.yaml under the name that it has in pgbouncer.ini.
 type setting struct {
 	key, value   string
-	needsRestart bool // it needs a restart
+	needsRestart bool // a reload cannot change the setting
 }
 
 func pgbouncerSettings(cfg *Config) []setting {
 	seconds := func(d time.Duration) string { return strconv.Itoa(int(d / time.Second)) }
-	address, _ := pgaddr.Parse(cfg.Listen.Address) // "": there is none
+	address, _ := pgaddr.Parse(cfg.Listen.Address) // host and port are empty if there is no TCP listener
 	return []setting{
 		{"client_login_timeout", seconds(cfg.Listen.Startup.Timeout), false},
 		{"default_pool_size", strconv.Itoa(cfg.Pool.Size), false},
@@ -355,7 +359,7 @@ func pgbouncerSettings(cfg *Config) []setting {
 		{"listen_port", address.Port, true},
 		{"log_pooler_errors", "1", true}, // check_postgres recognizes the response by this row
 		{"max_client_conn", strconv.Itoa(cfg.Listen.MaxClients), false},
-		{"max_db_connections", "0", false}, // limits has what is bounded
+		{"max_db_connections", "0", false}, // pgproxy sets such limits per entry of `limits`
 		{"max_prepared_statements", strconv.Itoa(cfg.Pool.Statements), false},
 		{"max_user_connections", "0", false},
 		{"min_pool_size", strconv.Itoa(cfg.Pool.Min), false},

@@ -15,7 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// serveConsole runs a Server whose role stats may use PgBouncer's console. A database pgbouncer exists on the servers, or not.
+// serveConsole runs a Server on which the role stats may use the PgBouncer console. exists says whether the
+// servers have a real database named pgbouncer.
 func serveConsole(t *testing.T, exists bool) (s *Server, stop func()) {
 	t.Helper()
 	cfg := testConfig(t)
@@ -31,7 +32,8 @@ func serveConsole(t *testing.T, exists bool) (s *Server, stop func()) {
 	return s, runTest(t, s)
 }
 
-// TestConsoleEnters: the console is there for the configured roles, and only where no database has its name.
+// TestConsoleEnters checks that only the configured roles get the console, and only if no real database has
+// its name.
 func TestConsoleEnters(t *testing.T) {
 	s, _ := serveConsole(t, false)
 	connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
@@ -51,7 +53,8 @@ func TestConsoleEnters(t *testing.T) {
 	}
 }
 
-// TestConsoleAnswers: drivers of both protocols get an answer to each command, and orders are refused with pgproxy's own.
+// TestConsoleAnswers checks that every SHOW command works in both query protocols, and that administrative
+// commands fail with the name of the pgproxy equivalent.
 func TestConsoleAnswers(t *testing.T) {
 	s, stop := serveConsole(t, false)
 	d := s.sessions.databases.of("app", 0)
@@ -91,13 +94,14 @@ func TestConsoleAnswers(t *testing.T) {
 			t.Errorf("%s: %v, want %q", sql, err, want)
 		}
 	}
-	stop() // does not wait for a client that says nothing
+	stop() // must not wait for an idle console client
 	if _, err := conn.Exec(t.Context(), "SHOW VERSION"); err == nil {
 		t.Error("the console goes on behind the end of pgproxy")
 	}
 }
 
-// TestConsoleSessions checks that an operator sees and ends the sessions of the console, and that names are shown clean.
+// TestConsoleSessions checks that an operator can list and kill console sessions, and that names are
+// sanitized.
 func TestConsoleSessions(t *testing.T) {
 	s, _ := serveConsole(t, false)
 	s.sessions.databases.of("caf\xe9\x1b[31m", 0)
@@ -125,7 +129,8 @@ func TestConsoleSessions(t *testing.T) {
 	}
 }
 
-// TestConsoleHasItsOwnLimit checks that the console's clients are bounded although max_clients does not count them.
+// TestConsoleHasItsOwnLimit checks that the number of console clients is limited, although they do not count
+// toward max_clients.
 func TestConsoleHasItsOwnLimit(t *testing.T) {
 	s, _ := serveConsole(t, false)
 	s.sessions.consoles.admitted.Add(maxConsoleClients - 1)
@@ -134,7 +139,8 @@ func TestConsoleHasItsOwnLimit(t *testing.T) {
 	wantCode(t, err, pgerrcode.TooManyConnections) // one client too many
 }
 
-// TestConsoleWhenNeeded logs in at max_clients while the server is down.
+// TestConsoleWhenNeeded checks that the console accepts a login while max_clients is reached and the server
+// is down.
 func TestConsoleWhenNeeded(t *testing.T) {
 	const user = "stats"
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
@@ -142,10 +148,11 @@ func TestConsoleWhenNeeded(t *testing.T) {
 		cfg.Listen.MaxClients, cfg.Limits = 1, []LimitConfig{{MaxClients: 1}}
 	})
 	l.exec("h1", "postgres", "CREATE ROLE stats LOGIN PASSWORD 'secret'")
-	l.lookUpConsoleRole(t.Context(), auth.AccountName{User: user, Database: consoleDatabase}) // the next look is 10 s away
+	// the next periodic lookup is 10 s away
+	l.lookUpConsoleRole(t.Context(), auth.AccountName{User: user, Database: consoleDatabase})
 	l.client()
 	_, err := pgconn.Connect(t.Context(), appDSN(l.Server, ""))
-	wantCode(t, err, pgerrcode.TooManyConnections) // a second client
+	wantCode(t, err, pgerrcode.TooManyConnections) // a second ordinary client exceeds max_clients
 	connect(t, dsn(l.Addr(), user, "secret", "pgbouncer", ""))
 
 	if err := l.pg.Primary().Stop(t.Context(), pgtest.StopFast); err != nil {
@@ -154,7 +161,7 @@ func TestConsoleWhenNeeded(t *testing.T) {
 	_, err = pgconn.Connect(t.Context(), dsn(l.Addr(), user, "wrong", "pgbouncer", ""))
 	wantCode(t, err, pgerrcode.InvalidPassword) // a wrong password
 	_, err = pgconn.Connect(t.Context(), dsn(l.Addr(), user, "secret", "postgres", ""))
-	wantCode(t, err, pgerrcode.CannotConnectNow) // another database
+	wantCode(t, err, pgerrcode.CannotConnectNow) // a real database is unavailable
 
 	results, err := connect(t, dsn(l.Addr(), user, "secret", "pgbouncer", "")).PgConn().Exec(t.Context(), "SHOW CONFIG").ReadAll()
 	if err != nil || !slices.ContainsFunc(results[0].Rows, func(row [][]byte) bool { return string(row[0]) == "log_pooler_errors" }) {
@@ -162,7 +169,8 @@ func TestConsoleWhenNeeded(t *testing.T) {
 	}
 }
 
-// TestConsoleRolesAreLookedUpInAdvance checks that no login is needed before an outage.
+// TestConsoleRolesAreLookedUpInAdvance checks that console roles are cached without a prior login, so that
+// they work during an outage.
 func TestConsoleRolesAreLookedUpInAdvance(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.StatsUsers = []string{pgtest.AppUser} })
 	eventually(t, "the role is known", func() error {
@@ -173,8 +181,8 @@ func TestConsoleRolesAreLookedUpInAdvance(t *testing.T) {
 	})
 }
 
-// wantCounted asks the console about the clients of the test's database, who have run that many statements outside of
-// transaction blocks.
+// wantCounted checks that the console shows the given numbers of clients and of statements for the test's
+// database. The statements must have run outside transaction blocks.
 func (l *leased) wantCounted(clients, statements int) {
 	l.t.Helper()
 	conn := connect(l.t, dsn(l.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), "pgbouncer", ""))

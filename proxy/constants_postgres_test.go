@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestPostgresConstantsAreTheClientsOwn: clients share one connection to the server. What a constant in a
-// statement or a function means follows the TimeZone of who runs it.
+// TestPostgresConstantsAreTheClientsOwn checks that a constant in a statement or function is interpreted in
+// the TimeZone of the client that runs it, although the clients share one server connection.
 func TestPostgresConstantsAreTheClientsOwn(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	installTrigger(t, primary)
@@ -45,7 +45,8 @@ CREATE FUNCTION zone(z text) RETURNS void LANGUAGE plpgsql AS $$ BEGIN PERFORM s
 	}
 }
 
-// TestPostgresRolesShareStatements: one text finds the table of each client's role, whatever types that has.
+// TestPostgresRolesShareStatements checks that the same query string resolves to the table of each client's
+// role, even if the column types differ.
 func TestPostgresRolesShareStatements(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	installTrigger(t, primary)
@@ -64,7 +65,7 @@ SET ROLE %[1]s; CREATE TABLE %[1]s.own (n %[2]s); INSERT INTO %[1]s.own VALUES (
 		clients[role] = connect(t, appDSN(s, ""))
 		exec(t, clients[role], "SET ROLE "+role)
 	}
-	for range 8 { // PostgreSQL makes a generic plan after five
+	for range 8 { // PostgreSQL can switch to a generic plan after five executions
 		for role, client := range clients {
 			var got string
 			if err := client.QueryRow(t.Context(), "SELECT n FROM own WHERE n = $1", fmt.Sprint(role[0])).Scan(&got); err != nil || got != fmt.Sprint(role[0]) {

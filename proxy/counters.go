@@ -9,12 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// What is counted for each statement is counted in shards, so that sessions on different
-// processors write to different lines of their caches. A session keeps to one shard, and
-// who reads a counter adds the shards up. A shard fills two lines, as processors fetch
-// them in pairs.
+// Per-statement counters are sharded, so that sessions on different CPUs write to different cache lines. A
+// session always uses the same shard, and readers sum all shards. Each shard is padded to two cache lines,
+// because CPUs fetch lines in pairs.
 
-// kind is what a statement did, by the first word of its command tag.
+// kind is the type of a statement, derived from the first word of its command tag.
 type kind uint8
 
 const (
@@ -47,7 +46,7 @@ func kindOf(tag []byte) kind {
 	return kindOther
 }
 
-// route is the way that a statement went.
+// route says whether a statement ran on the primary or on a standby.
 type route uint8
 
 const (
@@ -63,7 +62,7 @@ func routeOf(slot session.Slot) route {
 	return routePrimary
 }
 
-// String is the value of the label.
+// String returns the value of the metric label "route".
 func (r route) String() string {
 	if r == routeStandby {
 		return "standby"
@@ -71,7 +70,7 @@ func (r route) String() string {
 	return "primary"
 }
 
-// backendCounters count what one backend has done for clients since the start.
+// backendCounters counts the statements and errors of one backend since this process started.
 type backendCounters []counterShard
 
 type counterShard struct {
@@ -92,7 +91,7 @@ func (c *counterShard) failed(fatal bool) {
 	}
 }
 
-// totals are backendCounters added up.
+// totals is the sum of all shards of a backendCounters.
 type totals struct {
 	statements     [numRoutes][numKinds]uint64
 	fatals, errors uint64
@@ -123,18 +122,18 @@ func (t *totals) byRoute(r route) (n uint64) {
 	return n
 }
 
-// The upper bounds of a histogram's buckets are leastBound and, from each to the next,
-// four times as much.
+// A histogram has numBucketBounds upper bounds. The first is firstBucketBound, and each further bound is four
+// times the previous one.
 const (
 	firstBucketBound = 100 * time.Microsecond
 	numBucketBounds  = 10
 )
 
-// histogram counts durations.
+// histogram is a sharded histogram of durations.
 type histogram []histogramShard
 
 type histogramShard struct {
-	buckets [numBucketBounds + 1]atomic.Uint64 // the last one has no bound
+	buckets [numBucketBounds + 1]atomic.Uint64 // the last bucket has no upper bound
 	sum     atomic.Int64                       // nanoseconds
 	_       [32]byte
 }
@@ -148,7 +147,7 @@ func (h histogram) observe(shard int, d time.Duration) {
 	h[shard].sum.Add(int64(d))
 }
 
-// metric returns the histogram as it is now.
+// metric returns a snapshot of the histogram as a Prometheus metric.
 func (h histogram) metric(desc *prometheus.Desc, labels ...string) prometheus.Metric {
 	var count uint64
 	var sum time.Duration

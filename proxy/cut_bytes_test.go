@@ -18,9 +18,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestCutBytes: whatever the network cuts the bytes of clients and servers into, a session
-// gives its client what PostgreSQL itself gives, byte for byte. A client that breaks off in the
-// middle leaves nothing behind that another one could meet.
+// TestCutBytes checks that a client gets the same bytes as from PostgreSQL itself, however the network
+// fragments the traffic. A client that disconnects in the middle must leave no state that affects another
+// client.
 func TestCutBytes(t *testing.T) {
 	seed, scripts := rand.Uint64(), uint64(6)
 	if testing.Short() {
@@ -55,7 +55,7 @@ func TestCutBytes(t *testing.T) {
 	}
 }
 
-// choppyRelay passes connections on, in pieces of random sizes.
+// choppyRelay relays connections to the address to, in fragments of random size.
 func choppyRelay(t *testing.T, seed uint64, to string) net.Addr {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -105,8 +105,8 @@ func choppyRelay(t *testing.T, seed uint64, to string) net.Addr {
 	return l.Addr()
 }
 
-// play sends the first bytes of a script in a session, in pieces of random sizes, and
-// returns all that comes; after less than all of it the connection is closed at once.
+// play opens a session, sends the first n bytes of script in fragments of random size, and returns everything
+// it receives. If n is less than the whole script, it closes the connection right after sending.
 func play(t *testing.T, seed uint64, addr net.Addr, script []byte, n int) []byte {
 	t.Helper()
 	conn := dialTest(t, addr)
@@ -123,7 +123,7 @@ func play(t *testing.T, seed uint64, addr net.Addr, script []byte, n int) []byte
 		for rest := script[:n]; len(rest) > 0; {
 			k := min(len(rest), 1+r.IntN(1+r.IntN(100_000)))
 			if _, err := conn.Write(rest[:k]); err != nil {
-				return // the reader says why
+				return // the reading side reports the error
 			}
 			rest = rest[k:]
 		}
@@ -139,7 +139,7 @@ func play(t *testing.T, seed uint64, addr net.Addr, script []byte, n int) []byte
 	return got
 }
 
-// randomScript is what a client sends without waiting for any answer, with Terminate.
+// randomScript returns a random pipeline of client messages that ends with Terminate.
 func randomScript(r *rand.Rand) (b []byte) {
 	text := func() string { return strings.Repeat("abcdefgh", r.IntN(1+r.IntN(40_000))) }
 	for i := range 40 {
@@ -178,7 +178,7 @@ func randomScript(r *rand.Rand) (b []byte) {
 	return pgwire.AppendEmpty(b, pgwire.Terminate)
 }
 
-// appendBind binds the unnamed portal to a statement with one argument.
+// appendBind appends a Bind of the unnamed portal to the named statement, with one argument.
 func appendBind(b []byte, name, arg string) []byte {
 	body := append([]byte{0}, name...)
 	body = append(body, 0, 0, 0, 0, 1)
@@ -186,7 +186,7 @@ func appendBind(b []byte, name, arg string) []byte {
 	return pgwire.AppendMessage(b, pgwire.Bind, append(append(body, arg...), 0, 0))
 }
 
-// appendExecute executes the unnamed portal, and ends the batch.
+// appendExecute appends an Execute of the unnamed portal and ends the batch.
 func appendExecute(b []byte) []byte {
 	return pgwire.AppendEmpty(pgwire.AppendMessage(b, pgwire.Execute, make([]byte, 5)), pgwire.Sync)
 }

@@ -9,29 +9,31 @@ import (
 	"time"
 )
 
-// databaseStat is what is counted for each database, in the order of PgBouncer's SHOW STATS. Times are nanoseconds.
+// databaseStat identifies a per-database counter. The order is that of the columns of PgBouncer's SHOW STATS.
+// Times are in nanoseconds.
 type databaseStat uint8
 
 const (
-	statAssignments databaseStat = iota // server connections that sessions got
+	statAssignments databaseStat = iota // times that a session acquired a server connection
 	statTransactions
-	statQueries  // simple queries and pipelines up to Sync that a server has answered
+	statQueries  // simple queries and pipelines up to Sync that a server completed
 	statReceived // bytes from clients
 	statSent     // bytes to clients
 	statTransactionTime
 	statQueryTime
-	statWaitTime // of sessions, for a server connection
+	statWaitTime // time that sessions waited for a server connection
 	statClientParses
-	statServerParses // this, the one before and the next are not counted
+	statServerParses // the Parse and Bind counters are always 0
 	statBinds
 	statLogins
 	databaseStatCount
 )
 
-// databaseTotals are a database's counters, added up.
+// databaseTotals holds a database's counters, summed over all shards.
 type databaseTotals [databaseStatCount]uint64
 
-// databaseShard is where the sessions of one event loop count. It fills two lines of a cache.
+// databaseShard holds the counters that the sessions of one event loop update. It is padded to two cache
+// lines.
 type databaseShard struct {
 	counters [databaseStatCount]atomic.Uint64
 	_        [32]byte
@@ -39,16 +41,16 @@ type databaseShard struct {
 
 func (d *databaseShard) add(stat databaseStat, n uint64) { d.counters[stat].Add(n) }
 
-// spent adds a time.
+// addDuration adds the time between from and to to a counter.
 func (d *databaseShard) addDuration(stat databaseStat, from, to int64) {
 	d.add(stat, uint64(max(to-from, 0)))
 }
 
-// statsPeriod is how often the counters are noted, for the averages: these are of the last one to two periods, as
-// PgBouncer's are.
+// statsPeriod is the interval between snapshots of the counters. As in PgBouncer, averages cover the last one
+// to two periods.
 const statsPeriod = time.Minute
 
-// databaseStats count what the clients of each database have done since the start.
+// databaseStats counts client activity per database since this process started.
 type databaseStats struct {
 	shards int
 	mu     struct {
@@ -71,7 +73,7 @@ func newDatabaseStats(shards int) *databaseStats {
 	return d
 }
 
-// of returns where a shard's sessions with a database count.
+// of returns the given shard of a database's counters, creating the counters if necessary.
 func (d *databaseStats) of(database string, shard int) *databaseShard {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -81,7 +83,7 @@ func (d *databaseStats) of(database string, shard int) *databaseShard {
 	return &d.mu.byName[database][shard]
 }
 
-// run notes the counters in each period until ctx ends.
+// run takes a snapshot of the counters every statsPeriod until ctx is canceled.
 func (d *databaseStats) run(ctx context.Context) {
 	period := time.NewTicker(statsPeriod)
 	defer period.Stop()
@@ -97,7 +99,7 @@ func (d *databaseStats) run(ctx context.Context) {
 	}
 }
 
-// sum adds the shards up. The lock is held.
+// sum returns the totals of each database. d.mu must be held.
 func (d *databaseStats) sum() map[string]databaseTotals {
 	all := make(map[string]databaseTotals, len(d.mu.byName))
 	for name, shards := range d.mu.byName {
@@ -123,8 +125,8 @@ func (d *databaseStats) report() (names []string, totals, averages map[string]da
 	return slices.Sorted(maps.Keys(totals)), totals, averages
 }
 
-// since returns the averages from before to t: times for each transaction, query or server connection, the rest for each
-// second.
+// averagesSince returns the averages for the period between the totals before and t. Times are averaged per
+// transaction, query or acquired connection. All other counters are averaged per second.
 func (t databaseTotals) averagesSince(before databaseTotals, elapsed time.Duration) (average databaseTotals) {
 	for stat := range t {
 		t[stat] -= before[stat]
@@ -138,7 +140,7 @@ func (t databaseTotals) averagesSince(before databaseTotals, elapsed time.Durati
 	return average
 }
 
-// values returns the counters as PgBouncer shows them: times are microseconds.
+// values returns the counters as PgBouncer shows them, with times in microseconds.
 func (t databaseTotals) values() []any {
 	row := make([]any, len(t))
 	for stat, n := range t {

@@ -10,21 +10,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/shellquote"
 )
 
-// watchLack is the reason why the DDL of a database is not reported.
+// watchProblem is the reason why DDL in a database is not reported to pgproxy.
 type watchProblem uint8
 
 const (
 	watchOK           watchProblem = iota
-	watchNoTrigger                 // the event trigger is missing, disabled or somebody else's
-	watchNoConnect                 // the monitor role may not connect
-	watchLimitReached              // maxWatched others are in use
+	watchNoTrigger                 // the event trigger is missing or disabled, or its function is not owned by a superuser
+	watchNoConnect                 // the monitor role may not connect to the database
+	watchLimitReached              // maxWatched other databases are being watched
 )
 
-// maxNamedDatabases is how many databases with the same lack get a notice each. More share one notice.
+// maxNamedDatabases is the number of databases with the same problem up to which each gets its own notice.
+// Above that they share one notice.
 const maxNamedDatabases = 5
 
-// lacks records why a database is not watched, and logs a change. lackPlace has no remedy in the database, so only
-// the first database with it gets a warning.
+// setProblem records why a database is not watched, and logs the problem if it has changed. watchLimitReached
+// cannot be fixed in the database, so only the first database with that problem causes a warning.
 func (w *ddlWatch) setProblem(database string, problem watchProblem) {
 	w.mu.Lock()
 	before, known := w.mu.problems[database]
@@ -41,7 +42,7 @@ func (w *ddlWatch) setProblem(database string, problem watchProblem) {
 	}
 }
 
-// notices says which databases are not watched, and why.
+// notices returns messages that name the unwatched databases and the reasons.
 func (w *ddlWatch) notices() []string {
 	byProblem := make(map[watchProblem][]string)
 	w.mu.Lock()
@@ -64,7 +65,8 @@ func (w *ddlWatch) notices() []string {
 	return all
 }
 
-// explain says what one database lacks, or more than maxNamedDatabases do, what it costs and what an administrator can do.
+// explain returns a message that describes the problem, its cost and the remedy. databases must hold either
+// one name or more than maxNamedDatabases.
 func (w *ddlWatch) explain(problem watchProblem, databases ...string) string {
 	first := databases[0]
 	subject, does, run, target := "database "+strconv.Quote(first), "does", "run", shellquote.Word(first)

@@ -1,24 +1,24 @@
 package proxy
 
-// ddlChannel is where the event trigger notifies.
+// ddlChannel is the channel on which the event trigger sends notifications.
 const ddlChannel = "pgproxy_ddl"
 
-// ddlNewSettings is what it says when something may change settings now that nothing has changed
-// before: a function that does, or set_config in a default, a check or the like.
+// ddlNewSettings is the notification payload for DDL that may add code that changes settings. Examples are a
+// function that runs SET, and a call of set_config in a column default or a check constraint.
 const ddlNewSettings = "settings"
 
-// DDLTriggerSQL makes the event trigger that tells of each change of a database's schema. A
-// superuser runs it in that database, inside a transaction whose search_path is pg_catalog and
-// any number of times, on PostgreSQL 13 to 18.
+// DDLTriggerSQL creates the event triggers that notify pgproxy of each schema change in a database. A
+// superuser must run it in that database, in a transaction whose search_path is pg_catalog. It is idempotent
+// and works on PostgreSQL 13 to 18.
 //
-//  1. It tells of nothing that only concerns temporary objects, nor of commands that have found
-//     nothing to do (IF NOT EXISTS) or that change no definition.
-//  2. An error inside of it is taken for a change, and never fails the command.
-//  3. Its function stands in the schema pgproxy, so that pg_dump takes it along with the triggers:
-//     what a superuser restores tells of changes again.
-//  4. It fires in every session, whatever session_replication_role is.
-//  5. A transaction that it has told of cannot be prepared for a two-phase commit: PostgreSQL allows
-//     that for none that notifies.
+//  1. The triggers ignore temporary objects, commands that did nothing (IF NOT EXISTS), and commands that
+//     change no definition.
+//  2. An error inside the trigger function counts as a schema change and does not fail the command.
+//  3. The function is in the schema pgproxy, so pg_dump includes it with the triggers. A dump that a
+//     superuser restores keeps reporting changes.
+//  4. The triggers fire in every session, regardless of session_replication_role.
+//  5. A transaction that has caused a notification cannot be prepared for two-phase commit, because
+//     PostgreSQL forbids PREPARE TRANSACTION after NOTIFY.
 const DDLTriggerSQL = `-- What tells pgproxy of schema changes. To remove it: DROP EVENT TRIGGER pgproxy_ddl, pgproxy_drop.
 CREATE SCHEMA IF NOT EXISTS pgproxy;
 ALTER SCHEMA pgproxy OWNER TO CURRENT_USER;
@@ -70,8 +70,8 @@ ALTER EVENT TRIGGER pgproxy_ddl ENABLE ALWAYS;
 ALTER EVENT TRIGGER pgproxy_drop ENABLE ALWAYS;
 `
 
-// ddlTriggerQuery reports whether that trigger tells of everything: both halves are there, fire
-// always, and call a superuser's function.
+// ddlTriggerQuery checks that the event triggers report all DDL: both exist, are enabled always, have no tag
+// filter, and call a function that a superuser owns.
 const ddlTriggerQuery = `
 SELECT count(*) = 2 AND coalesce(pg_catalog.current_setting('event_triggers', true), 'on') = 'on'
 FROM pg_catalog.pg_event_trigger t

@@ -17,47 +17,48 @@ import (
 )
 
 const (
-	// maxWatched bounds the databases that are watched, one connection each.
+	// maxWatched limits the number of databases that are watched for DDL. Each needs one server connection.
 	maxWatched = 16
-	// watchCheck is how often the connection and the event trigger are looked at: nobody
-	// tells of an event trigger that was disabled.
+	// watchCheckInterval is how often the connection and the event trigger are checked. Polling is needed
+	// because disabling an event trigger causes no notification.
 	watchCheckInterval = 10 * time.Second
-	// watchRetry is the wait after a connection that was lost or refused; it doubles with each
-	// one, up to maxWatchRetry.
+	// watchRetry is the initial delay before reconnecting after a lost or refused connection. It doubles with
+	// each failure, up to maxWatchRetry.
 	watchRetry    = 100 * time.Millisecond
 	maxWatchRetry = time.Minute
-	// watchAway is the wait after a connection that had to make way for DROP DATABASE or the like:
-	// that fails while others are connected, and lets nobody in once it has begun.
+	// watchSuspendTime is the delay before reconnecting after the connection was closed for DROP DATABASE or
+	// a similar command. Such a command fails while other sessions are connected, but blocks new connections
+	// after it has started.
 	watchSuspendTime = time.Second
-	// watchAnswer bounds each question to the server.
+	// watchQueryTimeout is the timeout for each query on a listening connection.
 	watchQueryTimeout = 5 * time.Second
 )
 
-// ddlWatch listens on the primary for the DDL of each database in use, which may go past the
-// proxy, and makes void what was proven before. It needs the event trigger of DDLTriggerSQL.
+// ddlWatch listens on the primary for DDL in each database in use, and invalidates that database's catalog.
+// This catches DDL that does not pass through this member. It requires the event triggers of DDLTriggerSQL.
 type ddlWatch struct {
 	open       func(ctx context.Context, database string) (*ddlListener, error)
-	changed    func() <-chan struct{} // closed when there may be another primary
-	needed     func() bool            // reports whether anything depends on the schema
-	user       func() string          // the monitor role, which a reload can change
+	changed    func() <-chan struct{} // returns a channel that is closed when the primary may have changed
+	needed     func() bool            // reports whether routing or pooling depends on the schema
+	user       func() string          // returns the monitor role, which a reload can change
 	log        *slog.Logger
 	requests   chan *databaseCatalog
-	lastConnID atomic.Uint64 // connection
+	lastConnID atomic.Uint64 // ID of the most recent listening connection
 
-	warnedFull atomic.Bool // the log has said that more than maxWatched databases are in use
+	warnedFull atomic.Bool // true after the warning that more than maxWatched databases are in use
 
 	mu struct {
 		sync.Mutex
-		problems map[string]watchProblem                      // by database
-		cancels  map[*databaseCatalog]context.CancelCauseFunc // of the connections
+		problems map[string]watchProblem                      // keyed by database name
+		cancels  map[*databaseCatalog]context.CancelCauseFunc // each function closes the connection of one database
 	}
 }
 
 // ddlListener is a connection that listens for the DDL of one database.
 type ddlListener struct {
-	// complete asks whether the event trigger is there and tells of everything.
+	// triggerInstalled queries whether the event triggers exist and report all DDL.
 	triggerInstalled func(ctx context.Context) (bool, error)
-	// next waits for DDL and returns what the event trigger says of it: ddlNewSettings or nothing.
+	// next waits for a DDL notification and returns its payload, which is ddlNewSettings or empty.
 	next  func(ctx context.Context) (payload string, err error)
 	close func()
 }
@@ -68,7 +69,8 @@ func newDDLWatch(open func(ctx context.Context, database string) (*ddlListener, 
 	return w
 }
 
-// want has a database watched that is in use, and reports that it will be. It does not block.
+// request asks for a database to be watched, and reports whether it is watched already or the request was
+// queued. It does not block.
 func (w *ddlWatch) request(d *databaseCatalog) bool {
 	if d.watching.Load() {
 		return true
@@ -79,12 +81,12 @@ func (w *ddlWatch) request(d *databaseCatalog) bool {
 	select {
 	case w.requests <- d:
 		return true
-	default: // it is made again with the next use
+	default: // the queue is full; the next use of the database repeats the request
 		return false
 	}
 }
 
-// run watches databases until ctx ends.
+// run watches the requested databases until ctx is canceled.
 func (w *ddlWatch) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -114,10 +116,11 @@ func (w *ddlWatch) run(ctx context.Context) {
 	}
 }
 
-// errAway tells that a connection was closed by makeWay.
+// errWatchSuspended is the reason for closing a connection in ddlWatch.suspend.
 var errWatchSuspended = errors.New("the connection has made way for a change of the databases")
 
-// makeWay closes all connections for watchAway. It does not block.
+// suspend closes all connections that listen for DDL. They are reopened after watchSuspendTime. It does not
+// block.
 func (w *ddlWatch) suspend() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -126,18 +129,18 @@ func (w *ddlWatch) suspend() {
 	}
 }
 
-// madeWay reports that a connection was closed by makeWay, or by an administrator, who often drops
-// the database next.
+// wasSuspended reports whether err means that the connection was closed by suspend, or terminated by an
+// administrator, who often drops the database next.
 func wasSuspended(err error) bool {
 	ended, ok := errors.AsType[*pgconn.PgError](err)
 	return errors.Is(err, errWatchSuspended) || ok && ended.Code == pgerrcode.AdminShutdown
 }
 
-// errUnused tells that nobody has used a database for watchIdle.
+// errUnused means that no session has used the database for watchIdle.
 var errUnused = errors.New("the database is not in use")
 
-// follow watches one database until it is dropped or not used any more. After a connection that was
-// lost anything may have changed.
+// watchDatabase listens for DDL in one database until the database is dropped or falls out of use. It
+// reconnects after errors, and assumes that the schema may have changed while it was disconnected.
 func (w *ddlWatch) watchDatabase(ctx context.Context, d *databaseCatalog) {
 	for retry := watchRetry; ; retry = min(2*retry, maxWatchRetry) {
 		changed := w.changed()
@@ -148,12 +151,12 @@ func (w *ddlWatch) watchDatabase(ctx context.Context, d *databaseCatalog) {
 		}
 		d.listenerLost()
 		switch {
-		case backend.NoDatabase(err): // it was dropped
+		case backend.NoDatabase(err): // the database was dropped
 			w.mu.Lock()
 			delete(w.mu.problems, d.database)
 			w.mu.Unlock()
 			d.listenerAbsent()
-			d.invalidate(false) // what reads its catalog forgets it
+			d.invalidate(false) // triggers a load, which fails and drops the cached catalog
 			return
 		case backend.RefusesRole(err):
 			w.setProblem(d.database, watchNoConnect)
@@ -175,7 +178,8 @@ func (w *ddlWatch) watchDatabase(ctx context.Context, d *databaseCatalog) {
 	}
 }
 
-// listen does so on one connection, until that ends. listened: it could be used.
+// listen opens one connection and handles its DDL notifications until the connection ends. listened is true
+// if at least one query on the connection succeeded.
 func (w *ddlWatch) listen(ctx context.Context, d *databaseCatalog) (listened bool, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	w.mu.Lock()
@@ -226,13 +230,13 @@ func (w *ddlWatch) listen(ctx context.Context, d *databaseCatalog) (listened boo
 	}
 }
 
-// openDDLListener opens a connection of the monitor to the primary that listens for DDL.
+// openDDLListener connects to the primary as the monitor role and starts listening for DDL.
 func openDDLListener(ctx context.Context, to *backend.Connector, b cluster.Backend, t backend.Term, database string) (*ddlListener, error) {
 	conn, err := to.OpenMonitor(ctx, b, t, database, watchQueryTimeout)
 	if err != nil {
 		return nil, err
 	}
-	// PostgreSQL 13 has no such timeout.
+	// Go through pg_settings, because PostgreSQL 13 has no idle_session_timeout.
 	if _, err := conn.PgConn().Exec(ctx, "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout';"+
 		"LISTEN "+ddlChannel).ReadAll(); err != nil {
 		conn.Close()

@@ -8,7 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// installTrigger does what `pgproxy setup-sql` does in the database of the clients.
+// installTrigger installs the event trigger in the test database, as `pgproxy setup-sql` would.
 func installTrigger(t *testing.T, primary *pgtest.Server) {
 	t.Helper()
 	if err := primary.Exec(t.Context(), pgtest.AppDatabase, "BEGIN; SET LOCAL search_path = pg_catalog;"+DDLTriggerSQL+"COMMIT"); err != nil {
@@ -16,7 +16,7 @@ func installTrigger(t *testing.T, primary *pgtest.Server) {
 	}
 }
 
-// awaitSchema waits until that holds for what is known of the clients' database.
+// awaitSchema waits until holds is true for the cached schema of the test database.
 func awaitSchema(t *testing.T, s *Server, what string, holds func(*schema) bool) *schema {
 	t.Helper()
 	return awaitSchemaOf(t, s, pgtest.AppDatabase, what, holds)
@@ -39,22 +39,22 @@ func awaitSchemaOf(t *testing.T, s *Server, database, what string, holds func(*s
 
 func proven(s *schema) bool { return s.trust == trustProven }
 
-// awaitCatalog has the catalog of a database read and waits for that: a session does not wait for it
-// as long as a busy machine may take.
+// awaitCatalog loads the catalog of a database and waits for it. A session's own wait can be too short on a
+// busy machine.
 func awaitCatalog(t *testing.T, s *Server, database string) {
 	t.Helper()
 	d := s.sessions.catalogs.forDatabase(database)
 	d.awaitFirstLoad(t.Context())
 	awaitSchemaOf(t, s, database, "read", func(now *schema) bool {
-		if now.catalog == nil { // the attempt has failed, and no statement asks for another one
+		if now.catalog == nil { // the load failed, and no statement will request another
 			d.requestLoad()
 		}
 		return now.catalog != nil
 	})
 }
 
-// TestSchemaChangesAreKnown: DDL that goes past the proxy makes void what was proven, without anybody
-// asking and until the catalog has been read again.
+// TestSchemaChangesAreKnown checks that DDL run directly on the server invalidates the cached catalog,
+// without any client activity, until it has been reloaded.
 func TestSchemaChangesAreKnown(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	installTrigger(t, primary)
@@ -82,7 +82,7 @@ func TestSchemaChangesAreKnown(t *testing.T) {
 		}
 		awaitSchema(t, s, sql, func(now *schema) bool { return now.version != before.version && changes() > told })
 	}
-	// Temporary objects are nobody else's.
+	// Temporary objects affect no other session, so they cause no notification.
 	before, told := awaitSchema(t, s, "proven", proven), changes()
 	for _, sql := range []string{"CREATE TEMPORARY TABLE own (a int DEFAULT 1)", "DROP TABLE own", "CREATE TABLE last (a int)"} {
 		if _, err := direct.Exec(t.Context(), sql); err != nil {
@@ -95,7 +95,8 @@ func TestSchemaChangesAreKnown(t *testing.T) {
 	}
 }
 
-// TestRestartVoidsProofs: while the primary is away, nobody tells of DDL.
+// TestRestartVoidsProofs checks that a restart of the primary removes the trust in the catalog, because DDL
+// could go unnoticed in the meantime.
 func TestRestartVoidsProofs(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	installTrigger(t, primary)
@@ -114,7 +115,8 @@ func TestRestartVoidsProofs(t *testing.T) {
 	}
 }
 
-// TestWithoutEventTrigger: nothing is proven, and who can change that is told how.
+// TestWithoutEventTrigger checks that the catalog is not trusted without the event trigger, and that a notice
+// explains how to install it.
 func TestWithoutEventTrigger(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode = pool.Transaction })
@@ -136,7 +138,7 @@ func TestWithoutEventTrigger(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	const look = "NOTIFY " + ddlChannel // or it is found out at the next check
+	const look = "NOTIFY " + ddlChannel // triggers the check now instead of after watchCheckInterval
 	installTrigger(t, primary)
 	exec(look)
 	awaitSchema(t, s, "proven", proven)
@@ -147,7 +149,7 @@ func TestWithoutEventTrigger(t *testing.T) {
 	awaitSchema(t, s, "not proven", func(now *schema) bool { return !proven(now) })
 }
 
-// TestPostgresDropsDatabase: what pgproxy itself has open in a database is not in the way.
+// TestPostgresDropsDatabase checks that pgproxy's own connections do not prevent DROP DATABASE.
 func TestPostgresDropsDatabase(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	if err := primary.Exec(t.Context(), "postgres", "CREATE DATABASE other OWNER "+pgtest.AppUser); err != nil {
@@ -156,20 +158,21 @@ func TestPostgresDropsDatabase(t *testing.T) {
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode = pool.Transaction })
 	other := connect(t, dsn(s.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), "other", ""))
 	value(t, other, "1")
-	for len(s.Notices()) == 0 { // so that it is watched
+	for len(s.Notices()) == 0 { // a notice shows that the database is being watched
 		<-time.After(time.Millisecond)
 	}
 	client := connect(t, appDSN(s, ""))
-	eventually(t, "drop the database", func() error { // what listens comes back where that takes a second to begin
+	// retry, because the DDL listener reconnects if the DROP takes a second to start
+	eventually(t, "drop the database", func() error {
 		_, err := client.Exec(t.Context(), "DROP DATABASE other")
 		return err
 	})
 }
 
-// TestReadingAgainWritesNothing: a database without the event trigger has its catalog read every 10 s,
-// for which a quiet server is not to spend transaction ids.
+// TestReadingAgainWritesNothing checks that reloading the catalog uses no transaction IDs. Without the event
+// trigger, a reload happens every 10 s.
 func TestReadingAgainWritesNothing(t *testing.T) {
-	// The server is not to tidy up by itself meanwhile.
+	// Autovacuum could use transaction IDs during the test.
 	primary := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"autovacuum": "off"}}).Primary()
 	s := servePostgres(t, primary, nil)
 	direct := connect(t, dsn(mustResolve(t, primary.Address()), pgtest.Superuser, pgtest.Password(pgtest.Superuser), pgtest.AppDatabase, ""))

@@ -19,18 +19,18 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// watchTest is a watch whose connections the test plays.
+// watchTest is a ddlWatch with fake connections that the test controls.
 type watchTest struct {
 	*ddlWatch
 	catalogs *catalogs
 	opened   atomic.Int32
 	refusal  atomic.Pointer[pgconn.PgError]
 	complete atomic.Bool
-	behind   atomic.Bool // only a standby lets the catalog be read
-	told     chan error  // what next returns
+	behind   atomic.Bool // makes catalog loads report that they came from a standby
+	told     chan error  // results for ddlListener.next
 }
 
-// newWatchTest runs it in the bubble of a test until that ends.
+// newWatchTest runs a ddlWatch in the current synctest bubble until the test ends.
 func newWatchTest(t *testing.T) *watchTest {
 	w := &watchTest{told: make(chan error)}
 	w.complete.Store(true)
@@ -69,7 +69,7 @@ func newWatchTest(t *testing.T) *watchTest {
 	return w
 }
 
-// use is a statement in that database; the catalog is read behind it.
+// use simulates a statement in the database, which causes its catalog to be loaded.
 func (w *watchTest) use(database string) *databaseCatalog {
 	d := w.catalogs.forDatabase(database)
 	d.get(monotonic())
@@ -77,7 +77,8 @@ func (w *watchTest) use(database string) *databaseCatalog {
 	return d
 }
 
-// TestFirstSession: DDL between the first reading and the first word of the watch would be missed.
+// TestFirstSession checks that listening starts before the first catalog load. Otherwise DDL between the two
+// would be missed.
 func TestFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -127,7 +128,7 @@ func TestWatchOfADatabase(t *testing.T) {
 			t.Errorf("listening again by connection %d: %+v", w.opened.Load(), now)
 		}
 
-		w.complete.Store(false) // disabled, which nobody tells of
+		w.complete.Store(false) // disable the trigger, which causes no notification
 		advance(watchCheckInterval)
 		if now := d.current.Load(); now.trust != trustUnwatched || len(w.notices()) != 1 {
 			t.Errorf("without the trigger: %+v, %q", now, w.notices())
@@ -144,8 +145,8 @@ func TestWatchOfADatabase(t *testing.T) {
 	})
 }
 
-// TestUnheardSettings: what nobody has told of may have brought settings, also when the next DDL that is
-// told of brings none. That holds until a reading has begun behind both.
+// TestUnheardSettings checks that DDL missed while no connection listened is assumed to involve new settings,
+// even if the next reported DDL does not. This lasts until a load that started after both.
 func TestUnheardSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -156,7 +157,7 @@ func TestUnheardSettings(t *testing.T) {
 			return load(ctx, database)
 		}
 		w.told <- errors.New("connection lost")
-		advance(watchRetry + watchRetry/2) // it listens again, and the catalog is being read since before
+		advance(watchRetry + watchRetry/2) // the listener has reconnected, but the running load started earlier
 		w.told <- nil
 		for _, when := range []string{"told of DDL", "read meanwhile"} {
 			synctest.Wait()
@@ -171,8 +172,8 @@ func TestUnheardSettings(t *testing.T) {
 	})
 }
 
-// TestStandbyProvesNothing: it may not have replayed the DDL that was told of, so that a catalog that
-// was read there because the primary was full must not vouch for what that has changed.
+// TestStandbyProvesNothing checks that a catalog loaded from a standby, because the primary was full, does
+// not get trustProven. The standby may not have replayed the reported DDL.
 func TestStandbyProvesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -191,8 +192,8 @@ func TestStandbyProvesNothing(t *testing.T) {
 	})
 }
 
-// TestSlowCatalog: a reading that takes too long is a failure like any other, after which the next
-// one comes later and later.
+// TestSlowCatalog checks that a load that times out counts as a failure and is retried with increasing
+// delays.
 func TestSlowCatalog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -211,8 +212,8 @@ func TestSlowCatalog(t *testing.T) {
 	})
 }
 
-// TestWatchMakesWay: DROP DATABASE fails while others are connected, also where an administrator has
-// ended them just before.
+// TestWatchMakesWay checks that the DDL listener stays disconnected long enough for DROP DATABASE, including
+// after an administrator has terminated its connection.
 func TestWatchMakesWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -253,7 +254,7 @@ func TestRefusedWatch(t *testing.T) {
 		monitor := "old"
 		w.user = func() string { return monitor }
 		d := w.use("my app")
-		monitor = "the monitor" // by a reload
+		monitor = "the monitor" // simulates a reload that changes the monitor role
 		const run = `pgproxy setup-sql --trigger-only --user 'the monitor' | psql -h PRIMARY -U postgres -d 'my app';`
 		if n := w.notices(); len(n) != 1 || !strings.Contains(n[0], run) {
 			t.Errorf("notices: %q", n)
@@ -271,15 +272,15 @@ func TestRefusedWatch(t *testing.T) {
 	})
 }
 
-// TestDroppedDatabase: one that is gone is not asked for again, keeps none of the others waiting, and
-// does not stay in memory; nor does one that nobody uses.
+// TestDroppedDatabase checks that a dropped database is not queried again, does not delay other databases,
+// and is removed from memory. An unused database is removed from memory too.
 func TestDroppedDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
 		load := w.catalogs.load
-		var loads atomic.Int32 // of the first database
+		var loads atomic.Int32 // loads of the first database
 		forgotten := make(map[string]bool)
-		var forgetting sync.Mutex // each database has a goroutine
+		var forgetting sync.Mutex // each database is loaded in its own goroutine
 		w.catalogs.load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
 			if database == "dropped0" {
 				loads.Add(1)
@@ -309,7 +310,7 @@ func TestDroppedDatabase(t *testing.T) {
 			t.Errorf("%d logins more, %d readings, forgotten: %v", w.opened.Load()-opened, loads.Load(), forgotten)
 		}
 
-		for range 8 { // somebody still tries to use them
+		for range 8 { // clients keep trying to use the dropped databases
 			for i := range dropped {
 				w.use(fmt.Sprint("dropped", i))
 			}
@@ -332,7 +333,8 @@ func TestDroppedDatabase(t *testing.T) {
 	})
 }
 
-// TestNoticesOfManyDatabases checks that databases with the same lack share a notice, and that names are shown clean.
+// TestNoticesOfManyDatabases checks that databases with the same problem share a notice, and that names are
+// sanitized.
 func TestNoticesOfManyDatabases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)

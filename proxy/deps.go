@@ -12,62 +12,63 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// Cluster is the agreed truth about the backends.
+// Cluster provides the replicated cluster state.
 type Cluster interface {
-	// State returns the latest state. It is never nil, and another value only when
-	// something changed.
+	// State returns the latest cluster state, which is never nil. The pointer changes only when the state
+	// changes.
 	State() *cluster.State
-	// Changed returns a channel that is closed when State is about to return something
-	// newer than it did before the call.
+	// Changed returns a channel that is closed when a state newer than the current one becomes available.
 	Changed() <-chan struct{}
 }
 
-// Deps is what a Server needs of the other parts.
+// Deps holds the dependencies of a Server.
 type Deps struct {
 	Cluster Cluster
-	// Lease is the right to use the primary; nil: whenever the State has one.
+	// Lease is this member's permission to use the primary. If it is nil, the primary in the cluster state
+	// may always be used.
 	Lease pool.Lease
-	// Nudge is called when Drained or BarrierAcknowledged have changed; nil: nobody wants to know.
-	// It must not block.
+	// Nudge is called when the result of Server.Drained or Server.BarrierAcknowledged changes. It must not
+	// block, and may be nil.
 	Nudge func()
-	// Observations returns what this member last saw of the backends.
+	// Observations returns this member's latest health check result for each backend.
 	Observations func() map[string]cluster.Observation
-	// ObservationsChanged returns a channel that is closed when newer Observations are
-	// there; nil: they never change.
+	// ObservationsChanged returns a channel that is closed when Observations has newer results. It may be nil
+	// if they never change.
 	ObservationsChanged func() <-chan struct{}
-	// RequestProbe asks for a probe of a backend now: a connection to it has just failed.
+	// RequestProbe requests an immediate probe of a backend. It is called when a connection to that backend
+	// has failed.
 	RequestProbe func(backend string)
-	// GoesOn takes a fresh look at a backend and reports whether the run of the server
-	// goes on that began at that time, in microseconds since 1970 (0: the one seen last).
-	// It bounds the time that this takes.
+	// GoesOn probes a backend and reports whether the server instance that started at began is still running.
+	// began is in microseconds since the Unix epoch; 0 means the instance that was seen last. GoesOn applies
+	// its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
-	// Sampler gives log positions on demand.
+	// Sampler samples the servers' WAL positions on demand.
 	Sampler Sampler
-	// HealthStats counts the health checks of a backend.
+	// HealthStats returns the health check statistics of a backend.
 	HealthStats func(backend string) HealthStats
-	// CancelElsewhere has the other members look for the session with that cancel key;
-	// true: one of them has it, and has told its server. nil: there are no others.
+	// CancelElsewhere forwards a cancel request to the other members. It reports whether one of them has the
+	// session with that key. It is nil if there are no other members.
 	CancelElsewhere func(ctx context.Context, pid uint32, secret []byte) bool
-	// Version is what SHOW pool_version answers.
+	// Version is the pgproxy version that SHOW pool_version reports.
 	Version string
 	// MonitorPassword is the password of monitor.user.
 	MonitorPassword string
-	// ClusterSecret is shared by all members, so that they answer alike about users
-	// that do not exist. Without one it is made up.
+	// ClusterSecret is shared by all members, so that they send identical mock authentication challenges for
+	// a user that does not exist. If it is empty, a random secret is used.
 	ClusterSecret []byte
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
 }
 
-// Sampler gives log positions for read-your-writes (package health).
+// Sampler provides the WAL positions that read-your-writes consistency needs. Package health implements it.
 type Sampler interface {
 	Samples() *cluster.Samples
 	Mark() uint64
 	Request()
-	Changed() <-chan struct{} // closed when Samples is newer
+	Changed() <-chan struct{} // returns a channel that is closed when Samples has newer results
 }
 
-// HealthStats are the numbers of SHOW pool_health_check_stats for one backend.
+// HealthStats holds the values of SHOW pool_health_check_stats for one backend.
 type HealthStats struct {
 	Total, Success, Fail, Skip, Retry, MaxRetry uint64
 	AverageRetry                                float64
@@ -75,7 +76,7 @@ type HealthStats struct {
 	Last, LastSuccess, LastSkip, LastFail       time.Time
 }
 
-// always is the Lease of a Server that was given none.
+// unlimitedLease is a lease that never expires. It is used if Deps.Lease is nil.
 type unlimitedLease struct{}
 
 func (unlimitedLease) Left(string) time.Duration { return math.MaxInt64 }

@@ -13,59 +13,64 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// descriptors shares out the file descriptors of this process. Without one nobody could probe a server, control it, renew a
-// lease or hold a virtual address. So clients leave two parts of reserve: one for connections to servers, which
-// they wait for, and one that neither they nor these connections get.
+// descriptors divides the file descriptors of this process among their users. A member that runs out of
+// descriptors cannot probe or control a server, renew its lease or hold a virtual IP. Two reserves prevent
+// that. Clients can use neither. The first is for the server connections that admitted clients need, and the
+// second is left to the rest of pgproxy.
 type descriptors struct {
 	limit   int
-	reserve int // each part
+	reserve int // size of each of the two reserves
 }
 
-// mostReserved bounds descriptors.reserve. A member with an agent takes some dozens for itself.
+// maxReserve is the maximum of descriptors.reserve. A member with an agent needs a few dozen descriptors for
+// itself.
 const maxReserve = 200
 
-// allDescriptors reads the limit of this process, which an operator may change at any time (prlimit).
+// descriptorBudget computes the budget from RLIMIT_NOFILE. It reads the limit on every call, because an
+// operator can change it at any time with prlimit.
 func descriptorBudget() descriptors {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
-		return descriptors{limit: math.MaxInt32} // there is no such error for this process
+		return descriptors{limit: math.MaxInt32} // getrlimit does not fail for the calling process
 	}
 	most := int(min(limit.Cur, math.MaxInt32))
 	return descriptors{limit: most, reserve: min(most/8, maxReserve)}
 }
 
-// forClients returns how many sockets of clients and of their connections to servers there may be before no further client gets in.
+// forClients returns the number of client and server sockets above which new clients are refused.
 func (d descriptors) forClients() int { return d.limit - 2*d.reserve }
 
-// forServers is forClients for a further connection to a server.
+// forServers returns the number of client and server sockets above which no new server connection is opened.
 func (d descriptors) forServers() int { return d.limit - d.reserve }
 
-// sockets counts those of authenticated clients and of their connections to servers.
+// sockets returns the number of authenticated clients plus the number of pooled server connections.
 func (s *Server) sockets() int {
 	return int(s.clients.Load()+s.sessions.consoles.admitted.Load()) + s.pools.Open()
 }
 
-// crowded reports that a further client may only come in the place of one that has not authenticated yet. It is
-// called for each client that is accepted.
+// descriptorsLow reports whether a new client can be accepted only by evicting a client that has not
+// authenticated yet. It is called for each accepted connection, and also refreshes s.clientSockets.
 func (s *Server) descriptorsLow() bool {
 	most := descriptorBudget().forClients()
 	s.clientSockets.Store(int64(most))
 	return s.sockets()+s.admitter.Starting() >= most
 }
 
-// errFewDescriptors is for a client that has authenticated, and would take of the reserve.
+// errFewDescriptors is sent to an authenticated client whose session would use reserved file descriptors.
 var errFewDescriptors = &pgError{
 	Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already: few file descriptors are left",
 }
 
-// connectFunc is pool.Deps.Connect.
+// connectFunc is the type of pool.Deps.Connect.
 type connectFunc = func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error)
 
-// withinDescriptors has connect fail as on a server that is full where too few descriptors are left: so clients wait for the
-// connections that there are, and nobody takes the server for lost.
+// limitDescriptors wraps connect so that a shortage of file descriptors looks like a server's "too many
+// connections" error. Clients then wait for the existing connections, and the server is not mistaken for
+// down.
 func (s *Server) limitDescriptors(connect connectFunc) connectFunc {
 	return func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
-		if s.sockets()+s.admitter.Starting() > descriptorBudget().forServers() { // the one to be opened is counted
+		// the count includes the connection that is about to be opened
+		if s.sockets()+s.admitter.Starting() > descriptorBudget().forServers() {
 			return nil, errNoDescriptor(b.Name)
 		}
 		conn, err := connect(ctx, b, t, r)

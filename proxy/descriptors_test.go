@@ -16,7 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestNoDescriptorForServer: a server to which no file descriptor is left has no room, and is not lost.
+// TestNoDescriptorForServer checks that running out of file descriptors makes a server look full instead of
+// down.
 func TestNoDescriptorForServer(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState()), Deps{})
 	dial := func(failure error) error {

@@ -1,87 +1,91 @@
-// Package proxy is the data path: it runs the sessions of clients on server connections
-// from its pools.
+// Package proxy is the data path of pgproxy. It runs client sessions on pooled server connections.
 //
-// It does not decide which server is the primary or whether one is up (it follows
-// the cluster's State), what a statement is (package lb), or what a session does
-// with a message (package session, which has no I/O). Clients come authenticated from
-// package admission, and package backend logs in on the servers. Server.Run drives it;
-// cmd/pgproxy makes it.
+// Other packages make the decisions. The cluster state says which server is the primary and which servers are
+// up. Package lb classifies statements, and package session decides, without doing any I/O, how to handle
+// each message. Package admission authenticates clients, and package backend logs in to the servers.
+// cmd/pgproxy creates a [Server] and calls [Server.Run].
 //
-// A client passes through the files in this order: admit; session_start, session_input, session_attach with
-// server connections from package pool, session_output, session_end; or replication. One that only carries a
-// CancelRequest goes to cancel, with cancel_limiter and cancel_syncrep.
+// A client passes through the files in this order: admit.go, session_start.go, session_input.go,
+// session_attach.go, session_output.go and session_end.go. A replication client goes from admit.go to
+// replication.go. A CancelRequest goes to cancel.go.
 //
-// Specification: PostgreSQL manual, chapter "Frontend/Backend Protocol"; where it is
-// silent, PostgreSQL's postmaster.c, auth.c and libpq's fe-connect.c.
+// The protocol is specified in the PostgreSQL manual, chapter "Frontend/Backend Protocol". For details that
+// the manual omits, this package follows postmaster.c, auth.c and libpq's fe-connect.c.
+//
+// # Terms
+//
+//   - The core is a session's protocol state machine, session.Core.
+//   - A slot is one of the core's two places for a server connection, Primary and Standby.
+//   - A term (pool.PrimaryTerm) is a period in which one server is the primary and this member holds the
+//     lease on it.
+//   - A sample is a reading of the WAL positions of all servers. Samples are taken in numbered rounds.
 //
 // # Goroutines
 //
-//	name                owner of                      fed by                       ends when
-//	Server.Run          the stop of all others, the   its context, a timer         all others have ended
-//	                    lookups of consoleRoles
-//	eventLoop.Run       the listeners it watches, the epoll, Post                  after the last session
-//	                    startups and the reading of
-//	                    its clients and servers
-//	Server.session      the beginning of a session    its startup                  its session has begun; with replication,
-//	                    that has to wait for a server                              its end
-//	attach, endLinger,  one step of a session that    the session's core           the step is done; the session waits
-//	awaitSamples,       may wait                                                   for them
-//	checkShutdown,
-//	closeUnsuitable,
-//	holdsVacuum
-//	shownRounds.run     the questions about one       sessions that move from it   no session asks
-//	                    standby                       to the primary
-//	awaitClientClose    the connection of a client    the end of its session       the client has closed it, or after
-//	                    that still sends                                           lingerTime; the session waits for it
-//	serveReplication    one direction of a            the client's bytes           either side is gone
-//	                    replication client
-//	serveConsole        a client of PgBouncer's       its messages                 it leaves, is killed, or pgproxy stops
-//	                    console
-//	stallWatch.run      the CPU time of the loops     a timer                      after the last session
-//	databaseStats.run   the counters of a minute ago  a timer                      after the last session
-//	sessions.run        the routing, the drain of a   Cluster.Changed, the lease,  after the last session
-//	                    switchover                    observations, reloads, a
-//	                                                  timer for the lease's end
-//	sessions.enforce    the sweep over the sessions,  a timer, setLimits           after the last session
-//	                    what it knows of each
-//	sessions.act        one cancel or end of a        the sweep                    it is done; enforce waits
-//	                    session beyond its limits
-//	loginLog.run        the log's lines on clients    logins and the ends of       after the last session
-//	                                                  sessions
-//	catalogs.run        who reads each catalog        sessions that miss one       after the last session
-//	limitMemory         which catalogs are dropped    a timer, larger catalogs     catalogs.run ends
-//	ddlWatch.run        one connection for each       databases in use, the        after the last session
-//	                    database, which listens       event trigger's word
-//	                    for DDL
-//	listeners.run       one connection for each       sessions that listen,        after the last session
-//	                    database, which listens       notifications
-//	                    for clients
+//	name                   task                             triggered by               ends
+//	Server.Run             refreshes consoleRoles, stops    its context, a timer       after all others
+//	                       all other goroutines
+//	eventLoop.Run          accepts clients, runs startups,  epoll, Post                after the last session
+//	                       reads and writes sockets
+//	Server.serveClient     starts a session that has to     authentication             when the session has begun
+//	                       wait for a server
+//	clientSession.spawn    runs one blocking step, such as  the session's core         when the step is done; the
+//	                       attach, awaitSamples, endLinger                             session waits for it
+//	                       or checkShutdown
+//	visibilityChecker.run  compares one standby with the    sessions that move from    when no request is left
+//	                       primary                          it to the primary
+//	awaitClientClose       discards a client's last input   the end of its session     on close or after lingerTime;
+//	                                                                                   the session waits for it
+//	serveReplication       copies a replication stream,     data from either side      when both sides have closed
+//	                       one goroutine per direction
+//	serveConsole           serves one client of the         the client's messages      on disconnect, kill or
+//	                       PgBouncer console                                           shutdown
+//	stallWatch.run         samples the loops' CPU time      a timer                    after the last session
+//	databaseStats.run      takes snapshots of counters      a timer                    after the last session
+//	sessions.run           updates the routing, announces   cluster state, lease,      after the last session
+//	                       pauses and switchover drains     probes, reloads, a timer
+//	enforceLimits          checks sessions for timeouts     a timer, setLimits         after the last session
+//	handleViolation        cancels one statement or ends    enforceLimits              when done; enforceLimits
+//	                       one session                                                 waits for it
+//	notifyCommitWaits      explains waiting commits         a timer                    after the last session
+//	loginLog.run           logs logins and disconnects      sessions                   after the last session
+//	catalogs.run           loads catalogs                   sessions, DDL              after the last session
+//	limitMemory            evicts catalogs                  a timer, catalog growth    with catalogs.run
+//	ddlWatch.run           listens for DDL, with one        databases in use, the      after the last session
+//	                       connection per database          event trigger
+//	listenHub.run          runs LISTEN for clients, with    LISTEN, notifications      after the last session
+//	                       one connection per database
 //
-// Package pool has goroutines of its own. A server connection belongs to it while it is idle or
-// reset, and to the session while it is lent; only the cancel registry reads its key meanwhile.
+// Package pool has its own goroutines. The pool owns a server connection while it is idle or being reset. A
+// session owns it from acquire to release, and during that time only the cancel registry also reads its
+// cancel key.
 //
 // # Event loops
 //
-// A client and its server connections are watched by an event loop (admit.go,
-// session_input.go, session_output.go, socket.go). A login whose role is known, and a session whose initial parameters and
-// catalog are, begin there without anybody else. Nothing blocks: a session's lock is held while its
-// sockets are read and written. Whatever may wait (a TLS handshake, the auth query, the hashing of a
-// password, a connection that must be opened, a sample, a probe) is done by a goroutine. A server
-// connection goes from loop to loop with the sessions that have it.
+// An event loop serves a client and its server connections (admit.go, session_input.go, session_output.go,
+// socket.go). If the client's role, the initial parameters and the catalog are cached, the login and the
+// start of the session need no other goroutine. A loop never blocks, so it can hold a session's lock while it
+// reads and writes the session's sockets. Anything that may block runs in a goroutine: a TLS handshake, the
+// auth query, password hashing, opening a connection, and waiting for a sample or a probe. A server
+// connection moves to the loop of the session that acquires it.
 //
-// Only a replication client leaves its loop: it has a server connection of its own, and goroutines
-// copy their bytes.
+// Replication clients and console clients leave their event loop after authentication and are served by
+// goroutines. A replication client has a dedicated server connection.
 //
 // # Server connections
 //
-// Package pool lends them, bounds their number, serves who waits in order, and closes those to a
-// primary with the lease. A session waits in its queue without a goroutine: its loop is told when it is
-// served (session_attach.go). The connections that package backend opens by itself, for the auth
-// query and the catalogs, are under the same lease. Not under it are CancelRequests, which carry no
-// statement, and package health.
+// Package pool hands out server connections, limits their number, serves waiting sessions in order, and
+// closes the connections to the primary when the lease ends. A session waits in the pool's queue without a
+// goroutine, and the pool posts a task to its loop when a connection is available (session_attach.go). The
+// lease also covers the connections that package backend opens for the auth query and the catalogs. It does
+// not cover CancelRequests, which carry no statement, or the probes of package health.
 //
-// Everything that several goroutines use is behind a mutex (cancelRegistry,
-// the session's mu) that is never held across I/O that blocks,
-// immutable (client once its session has begun, but for requested and served; routing; cluster.State),
-// or made of atomics (catalogOf, userLastWrite, the counters).
+// # Shared data
+//
+// Data that several goroutines use is protected in one of three ways:
+//
+//   - by a mutex that is never held during blocking I/O (cancelRegistry, clientSession.mu);
+//   - by being immutable (routing, cluster.State, and client after its session has begun, except for
+//     poolRequest and lastServer);
+//   - by atomics (databaseCatalog, userLastWrite, the counters).
 package proxy

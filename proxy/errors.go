@@ -6,23 +6,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// codeTransactionTimeout is an SQLSTATE that PostgreSQL has since version 17, and pgerrcode has not.
+// codeTransactionTimeout is the SQLSTATE transaction_timeout of PostgreSQL 17, which package pgerrcode does
+// not define.
 const codeTransactionTimeout = "25P04"
 
-// The errors that clients are told: pgproxy's own, and those of a server that refuses a login.
+// Errors that are sent to clients. A pgError comes from pgproxy itself, and a ServerError from a server that
+// refused a login.
 type (
 	pgError     = pgwire.Error
 	ServerError = pgwire.ServerError
 )
 
-// errCanceled is what a client is told whose statement was cancelled before a server
-// had it.
+// errCanceled is sent to a client whose statement was canceled before it reached a server.
 var errCanceled = &pgError{Code: pgerrcode.QueryCanceled, Message: "canceling statement due to user request"}
 
-// errShutdown is what sessions and connections are told when pgproxy stops.
+// errShutdown is sent to clients when pgproxy stops.
 var errShutdown = &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: shutting down"}
 
-// errShutdownUnknown is errShutdown for a client whose statement may have been committed.
+// errShutdownUnknown replaces errShutdown if the client's statement may have been committed.
 var errShutdownUnknown = &pgError{
 	Code: pgerrcode.TransactionResolutionUnknown, Message: "pgproxy: shutting down, the outcome of the statement is unknown",
 }

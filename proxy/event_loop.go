@@ -9,13 +9,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
-// eventLoop is a loop and what the sessions use while it serves them.
+// eventLoop is a netpoll.Loop with the buffers that its sessions share.
 type eventLoop struct {
 	*netpoll.Loop
-	index         int              // among the loops
-	outputs       outputs          // of the session that is served
-	deferred      []*clientSession // those that wait for the end of the turn
-	deferredBytes []byte           // their output
+	index         int              // position in sessions.loops
+	outputs       outputs          // scratch space for the output of the session being served
+	deferred      []*clientSession // sessions with work deferred to the end of the iteration
+	deferredBytes []byte           // buffer for the deferred output of those sessions
 	batch         deferredBatch
 }
 
@@ -26,10 +26,10 @@ func newEventLoop(index int) (*eventLoop, error) {
 	return l, err
 }
 
-// ownerOf returns the eventLoop that a loop is of.
+// eventLoopOf returns the eventLoop that wraps l.
 func eventLoopOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
 
-// newLoops makes the event loops that the configuration asks for, and says in the log what they run on.
+// newLoops creates the configured number of event loops and logs whether they use io_uring or epoll.
 func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	n := cfg.Loops
 	if n == 0 {
@@ -60,7 +60,7 @@ func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	return loops, nil
 }
 
-// AutoDriver returns what DriverAuto stands for in this process.
+// AutoDriver returns the driver that DriverAuto selects in this process.
 func AutoDriver() Driver {
 	if netpoll.RingWorks() != nil {
 		return DriverEpoll

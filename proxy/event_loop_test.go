@@ -15,7 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// TestRingForbidden: pgproxy does without io_uring and says why, unless it was told to use it.
+// TestRingForbidden checks that pgproxy falls back to epoll and logs the reason if io_uring is forbidden,
+// unless listen.driver requires io_uring.
 func TestRingForbidden(t *testing.T) {
 	if err := noring.Forbid(); err != nil {
 		t.Fatal(err)
@@ -40,13 +41,13 @@ func TestRingForbidden(t *testing.T) {
 			t.Errorf("%s: %v; it says %s", driver, err, &said)
 		}
 		for _, l := range loops {
-			_ = l.Run(over) // closes it
+			_ = l.Run(over) // Run returns at once and closes the loop
 		}
 	}
 }
 
-// TestLateWriteWithoutLease: what was queued for the end of a turn while the lease was held does not reach the primary when the lease
-// has ended by then (S1). Other servers get theirs.
+// TestLateWriteWithoutLease checks that a deferred write is not sent to the primary if the lease expires
+// before the end of the iteration (rule S1). Writes to other servers are still sent.
 func TestLateWriteWithoutLease(t *testing.T) {
 	st := newFakeLeasedCluster(testState("h:1"))
 	l := &eventLoop{Loop: runLoop(t)}

@@ -24,12 +24,12 @@ func newBalancing(cfg lb.Config) (*lb.Classifier, *lb.Redirects, error) {
 	return c, r, nil
 }
 
-// admission is the part of the section that holds until a client is authenticated.
+// admission returns the settings that apply to clients until they are authenticated.
 func (l *ListenConfig) admission() admission.Config {
 	return admission.Config{Address: l.Address, ReadOnly: l.ReadOnly, UnixSocketDir: l.UnixSocketDir, TLS: l.TLS, Startup: l.Startup, Keepalive: l.Keepalive}
 }
 
-// pools is what the configuration says of the pools.
+// pools returns the settings for package pool.
 func (c *Config) pools() pool.Settings {
 	limits := make([]pool.Limit, len(c.Limits))
 	for i := range c.Limits {
@@ -38,12 +38,12 @@ func (c *Config) pools() pool.Settings {
 	return pool.Settings{Config: c.Pool, Hold: c.Hold, Limits: limits, Trust: c.Auth.Cache, Retry: pool.RetryPrimary}
 }
 
-// connections is what the entry says of server connections.
+// connections returns the entry's limit on server connections.
 func (e *LimitConfig) connections() pool.Limit {
 	return pool.Limit{User: e.User, Database: e.Database, MaxConnections: e.MaxConnections}
 }
 
-// newRules reads what connections to backends follow.
+// newRules builds the rules for connecting to the servers, and reads the files that they name.
 func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	return backend.NewRules(backend.Config{
 		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile,
@@ -51,8 +51,8 @@ func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	})
 }
 
-// loadHBA reads the rules for clients and the maps of their names. It returns the built-in rules where no file is
-// named.
+// loadHBA loads the HBA rules and the user name maps. It returns the built-in rules if auth.hba_file is not
+// set.
 func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
 	maps, err := loadFile("auth.ident_file", cfg.Auth.IdentFile, auth.ParseIdentMap)
 	if err != nil {
@@ -68,7 +68,8 @@ func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
 	return hba, maps, err
 }
 
-// loadFile reads the file that a key names; the zero value where it names none.
+// loadFile parses the file at path. key is the configuration key to name in errors. It returns nil if path is
+// empty.
 func loadFile[T any](key, path string, parse func(r io.Reader, name string) (*T, error)) (*T, error) {
 	if path == "" {
 		return nil, nil

@@ -12,13 +12,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// onePerConnection serves transactions on a single connection to the primary.
+// onePerConnection configures transaction mode with a single connection to the primary.
 func onePerConnection(cfg *Config) {
 	cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Wait = pool.Transaction, 1, testPatience
 }
 
-// TestHardenedDatabase: where the monitor role may not connect, the catalog is read as a client, and
-// the missing right is named.
+// TestHardenedDatabase checks that the catalog is loaded with a client's credentials if the monitor role may
+// not connect, and that a notice names the missing privilege.
 func TestHardenedDatabase(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	for _, sql := range []string{"REVOKE CONNECT ON DATABASE app FROM PUBLIC", "GRANT CONNECT ON DATABASE app TO app"} {
@@ -27,7 +27,7 @@ func TestHardenedDatabase(t *testing.T) {
 		}
 	}
 	s := servePostgres(t, primary, onePerConnection)
-	for range 3 { // all of them stay
+	for range 3 { // all three clients stay connected
 		if got := value(t, connect(t, appDSN(s, "")), "SELECT count(*) FROM pg_class WHERE relname = 'pg_class'"); got != "1" {
 			t.Errorf("count is %s", got)
 		}
@@ -39,8 +39,8 @@ func TestHardenedDatabase(t *testing.T) {
 	}
 }
 
-// TestNobodyIsKeptForADoubt: who calls what is not in the catalog, and idles then, gives the
-// connection back.
+// TestNobodyIsKeptForADoubt checks that a session releases its connection when it goes idle after calling a
+// function that is not in the catalog.
 func TestNobodyIsKeptForADoubt(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, onePerConnection)

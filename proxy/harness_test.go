@@ -28,7 +28,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// testConfig listens on a free port and lets everyone in.
+// testConfig returns a configuration that listens on a free port and trusts all clients.
 func testConfig(t *testing.T) Config {
 	cfg := Config{
 		Listen: DefaultListen(), Auth: DefaultAuth(), BackendTLS: backend.DefaultTLS(),
@@ -39,7 +39,7 @@ func testConfig(t *testing.T) Config {
 	return cfg
 }
 
-// writeFile makes a private file with that content.
+// writeFile creates a private temporary file with the given content and returns its path.
 func writeFile(t *testing.T, content string) string {
 	t.Helper()
 	f, err := os.CreateTemp(t.TempDir(), "")
@@ -53,7 +53,7 @@ func writeFile(t *testing.T, content string) string {
 	return f.Name()
 }
 
-// testState is a cluster of backends that are up, the first one the primary.
+// testState returns a cluster state in which all backends are up and the first is the primary.
 func testState(addresses ...string) cluster.State {
 	s := cluster.State{Epoch: 1, Timeline: 1, Primary: "h1"}
 	for i, a := range addresses {
@@ -66,12 +66,12 @@ func testState(addresses ...string) cluster.State {
 	return s
 }
 
-// fakeCluster is a Cluster that a test changes.
+// fakeCluster is a Cluster whose state the test controls.
 type fakeCluster struct{ *clustertest.Log }
 
 func newFakeCluster(s cluster.State) *fakeCluster { return &fakeCluster{clustertest.NewLog(s)} }
 
-// knows makes a Server know roles by that function instead of the auth query.
+// setRoleLookup makes the Server look up roles with lookup instead of the auth query.
 func (s *Server) setRoleLookup(t *testing.T, lookup func(ctx context.Context, user string) (auth.Role, error)) {
 	t.Helper()
 	var err error
@@ -82,8 +82,7 @@ func (s *Server) setRoleLookup(t *testing.T, lookup func(ctx context.Context, us
 	s.accounts = func(context.Context, auth.AccountName) *auth.Access { return nil }
 }
 
-// newTest makes a Server that knows every role and whose session is an answer of
-// ReadyForQuery and the end.
+// newTest creates a Server that accepts every role. Its sessions only send ReadyForQuery and end.
 func newTest(t *testing.T, cfg Config, c Cluster, deps Deps) *Server {
 	t.Helper()
 	deps.Cluster = c
@@ -107,7 +106,7 @@ func newTest(t *testing.T, cfg Config, c Cluster, deps Deps) *Server {
 	return s
 }
 
-// testConnector connects to servers without TLS, of which it does not know what they are.
+// testConnector returns a Connector that uses no TLS and has no information about the servers.
 func testConnector(t testing.TB) *backend.Connector {
 	t.Helper()
 	r, err := backend.NewRules(backend.Config{TLS: backend.TLSConfig{Mode: backend.SSLDisable}})
@@ -124,12 +123,12 @@ func testConnector(t testing.TB) *backend.Connector {
 	})
 }
 
-// testClient is a client that has the password secret, and a database of its name.
+// testClient returns a client with the password "secret" and a database named after the user.
 func testClient(user string) *client {
 	return &client{ClientInfo: admission.ClientInfo{User: user, Database: user, Credential: auth.NewPasswordCredential("secret")}}
 }
 
-// watch hands the client's connection to a loop, as its startup does.
+// watch registers conn with loop l as the client's connection, as a real startup would.
 func (c *client) watch(t testing.TB, l *eventLoop, conn net.Conn) {
 	t.Helper()
 	k, err := newSocket(l.Loop, conn, nil)
@@ -139,7 +138,7 @@ func (c *client) watch(t testing.TB, l *eventLoop, conn net.Conn) {
 	c.conn, c.raw, c.sock, c.loop = k, k, k, l
 }
 
-// runTest runs a Server until stop, or the end of the test.
+// runTest runs a Server until stop is called or the test ends.
 func runTest(t testing.TB, s *Server) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -161,7 +160,7 @@ func runTest(t testing.TB, s *Server) (stop func()) {
 	return stop
 }
 
-// serveTest makes and runs a Server; change may replace parts of it first.
+// serveTest creates and runs a Server. change can modify the Server before it starts.
 func serveTest(t *testing.T, cfg Config, c Cluster, deps Deps, change func(*Server)) *Server {
 	t.Helper()
 	s := newTest(t, cfg, c, deps)
@@ -190,7 +189,7 @@ func send(t *testing.T, conn net.Conn, parts ...[]byte) {
 	}
 }
 
-// startupFor is a StartupMessage of protocol 3.0; words are names and values.
+// startupFor returns a StartupMessage for protocol 3.0. words alternates between parameter names and values.
 func startupFor(words ...string) []byte { return startupVersion(pgwire.Version30, words...) }
 
 func startupVersion(version uint32, words ...string) []byte {
@@ -201,7 +200,7 @@ func startupVersion(version uint32, words ...string) []byte {
 	return pgwire.AppendStartup(nil, version, params)
 }
 
-// wantByte reads one byte.
+// wantByte reads one byte and checks that it equals want.
 func wantByte(t *testing.T, conn net.Conn, want byte) {
 	t.Helper()
 	var b [1]byte
@@ -221,7 +220,7 @@ func readOne(t *testing.T, conn net.Conn) (byte, []byte) {
 	return typ, body
 }
 
-// wantMessage reads one message of that type.
+// wantMessage reads one message, checks that it has the type want, and returns its body.
 func wantMessage(t *testing.T, conn net.Conn, want byte) []byte {
 	t.Helper()
 	typ, body := readOne(t, conn)
@@ -231,7 +230,7 @@ func wantMessage(t *testing.T, conn net.Conn, want byte) []byte {
 	return body
 }
 
-// wantIn reads what a client is told that gets in.
+// wantLoggedIn reads and checks the messages of a successful login.
 func wantLoggedIn(t *testing.T, conn net.Conn) {
 	t.Helper()
 	if body := wantMessage(t, conn, pgwire.Authentication); !bytes.Equal(body, make([]byte, 4)) {
@@ -240,7 +239,7 @@ func wantLoggedIn(t *testing.T, conn net.Conn) {
 	wantMessage(t, conn, pgwire.ReadyForQuery)
 }
 
-// wantError reads an ErrorResponse FATAL with that code and message.
+// wantError reads a FATAL ErrorResponse and checks its code and message.
 func wantError(t *testing.T, conn net.Conn, code, message string) {
 	t.Helper()
 	body := wantMessage(t, conn, pgwire.ErrorResponse)
@@ -252,7 +251,7 @@ func wantError(t *testing.T, conn net.Conn, code, message string) {
 	}
 }
 
-// wantClosed waits for the end of a connection on which nothing more comes.
+// wantClosed checks that the peer closes the connection without sending more data.
 func wantClosed(t *testing.T, conn net.Conn) {
 	t.Helper()
 	rest, err := io.ReadAll(conn)
@@ -261,13 +260,13 @@ func wantClosed(t *testing.T, conn net.Conn) {
 	}
 }
 
-// withTLS gives the listener a certificate for 127.0.0.1.
+// withTLS configures TLS for the listener, with a certificate for 127.0.0.1.
 func withTLS(cfg *Config, a *fake.Authority, mode admission.TLSMode) {
 	cfg.Listen.TLS.Mode = mode
 	cfg.Listen.TLS.CertFile, cfg.Listen.TLS.KeyFile = a.Files("127.0.0.1")
 }
 
-// serveCertificates serves clients who have a certificate of that authority.
+// serveCertificates runs a Server that authenticates clients by certificates from authority a.
 func serveCertificates(t *testing.T, a *fake.Authority) (Config, *Server) {
 	t.Helper()
 	cfg := testConfig(t)
@@ -277,7 +276,7 @@ func serveCertificates(t *testing.T, a *fake.Authority) (Config, *Server) {
 	return cfg, serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 }
 
-// tlsOver is a client's handshake after the server's 'S'.
+// tlsOver performs the client side of the TLS handshake, after the server has sent 'S'.
 func tlsOver(t *testing.T, conn net.Conn, a *fake.Authority, protos ...string) *tls.Conn {
 	t.Helper()
 	pool := x509.NewCertPool()
@@ -296,8 +295,8 @@ func contains(t *testing.T, err error, text string) {
 	}
 }
 
-// advance moves the clock of the synctest bubble that its caller is in, and returns when
-// all that was due has been done. Outside of a bubble it panics before it would wait.
+// advance moves the clock of the current synctest bubble forward by d, and returns when all work that became
+// due has finished. Outside a bubble it panics instead of sleeping.
 func advance(d time.Duration) {
 	synctest.Wait()
 	<-time.After(d)

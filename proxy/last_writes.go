@@ -5,24 +5,24 @@ import (
 	"sync/atomic"
 )
 
-// lastWrites remembers the last write of each user in each database, so that a user's next
-// session does not read older data than the last one wrote.
+// lastWrites records the last write of each user in each database, so that a user's next session sees what
+// the previous one wrote.
 type lastWrites struct {
 	boundedMap[userDatabase, userLastWrite]
 }
 
-// userOf is a user in a database.
+// userDatabase is a pair of user name and database name, used as a map key.
 type userDatabase struct{ user, database string }
 
-// userLastWrite is the last write of one user: 1 + Sampler.Mark when its answer was read.
-// Sessions keep it, and note their writes in it without a lock.
+// userLastWrite is the last write of one user. mark is 1 + the value of Sampler.Mark at the time that the
+// server's response was read. Sessions keep a pointer to it and update it without a lock.
 type userLastWrite struct{ mark atomic.Uint64 }
 
-// forgotten is the mark of a userLastWrite that is not in lastWrites any more.
+// evictedMark is the mark of a userLastWrite that was evicted from lastWrites.
 const evictedMark = math.MaxUint64
 
-// maxLastWrites bounds the users remembered. With more, one of them is forgotten for each new one:
-// its next session may read from a standby that has not replayed its last write.
+// maxLastWrites limits the number of entries in lastWrites. Beyond that, each new user evicts another one,
+// whose next session may then read from a standby that has not replayed the user's last write.
 const maxLastWrites = 100_000
 
 func newLastWrites() *lastWrites {
@@ -31,8 +31,8 @@ func newLastWrites() *lastWrites {
 	}}
 }
 
-// note remembers a write. at is what the session's last call has returned; nil: this is
-// the first one.
+// note records a write and returns the user's entry. at is the entry that the session's previous call
+// returned, or nil on the first call.
 func (w *lastWrites) note(at *userLastWrite, user userDatabase, mark uint64) *userLastWrite {
 	for at == nil || !at.record(mark) {
 		at = w.get(user)
@@ -40,13 +40,13 @@ func (w *lastWrites) note(at *userLastWrite, user userDatabase, mark uint64) *us
 	return at
 }
 
-// raise takes a write; false: the user was forgotten.
+// record records a write. It returns false if the entry has been evicted.
 func (u *userLastWrite) record(mark uint64) bool {
-	storeMax(&u.mark, mark+1) // no mark is above forgotten
+	storeMax(&u.mark, mark+1) // cannot overwrite evictedMark, which is the largest value
 	return u.mark.Load() != evictedMark
 }
 
-// of returns the mark of a user's last write; false: none is known.
+// of returns the Sampler.Mark of the user's last write. ok is false if no write is recorded.
 func (w *lastWrites) of(user userDatabase) (mark uint64, ok bool) {
 	u := w.peek(user)
 	if u == nil {

@@ -15,11 +15,11 @@ func TestLastWrites(t *testing.T) {
 		}
 	}
 	want("a", 0, false)
-	first := f.note(nil, userDatabase{"a", "d"}, 0) // before any sample was asked for
+	first := f.note(nil, userDatabase{"a", "d"}, 0) // mark 0: no sample has been requested yet
 	want("a", 0, true)
 	want("b", 0, false)
 	second := f.note(nil, userDatabase{"a", "d"}, 7)
-	if f.note(first, userDatabase{"a", "d"}, 5) != second { // read before the other one's, noted after it
+	if f.note(first, userDatabase{"a", "d"}, 5) != second { // an older mark that is recorded after a newer one
 		t.Error("two sessions of a user have last writes of their own")
 	}
 	want("a", 7, true)
@@ -27,8 +27,8 @@ func TestLastWrites(t *testing.T) {
 	want("a", 8, true)
 }
 
-// A user who was forgotten is remembered again at the next write of a session that knew
-// the old last write.
+// TestLastWritesAreBounded checks that an evicted user is recorded again at the next write of a session that
+// still holds the old entry.
 func TestLastWritesAreBounded(t *testing.T) {
 	f := newLastWrites()
 	kept := f.note(nil, userDatabase{"kept", "d"}, 1)
@@ -47,7 +47,7 @@ func TestLastWritesAreBounded(t *testing.T) {
 	}
 }
 
-// The last write is that of the highest mark, however the sessions meet.
+// TestLastWritesOfManySessions checks that the highest mark wins, however concurrent sessions interleave.
 func TestLastWritesOfManySessions(t *testing.T) {
 	f := newLastWrites()
 	var sessions sync.WaitGroup
@@ -65,8 +65,8 @@ func TestLastWritesOfManySessions(t *testing.T) {
 	}
 }
 
-// BenchmarkLastWrites is a write of each of several sessions of one user, many of them
-// between two samples.
+// BenchmarkLastWrites measures concurrent writes by several sessions of one user, with many writes per
+// sampling round.
 func BenchmarkLastWrites(b *testing.B) {
 	f := newLastWrites()
 	b.ReportAllocs()

@@ -2,18 +2,19 @@ package proxy
 
 import "github.com/pgproxy/pgproxy/proxy/netpoll"
 
-// Short output, and the end of a session, that wait for the end of an event loop's turn.
+// This file defers short writes, and the closing of sessions, to the end of an event loop's iteration.
 
-// maxLate bounds one such write, and maxKept all of them, in bytes.
+// maxDeferredWrite is the size limit of one deferred write, and maxDeferredBytes that of all deferred writes
+// of a loop, in bytes.
 const (
 	maxDeferredWrite = 4 << 10
 	maxDeferredBytes = 64 << 10
 )
 
-// deferWrite copies short output that can wait for the end of the turn; nil: it is to be written now.
-// Where several connections are served, all that the kernel does to write is then done at once,
-// with its code and data in the processor's caches, and no server that has got its statement
-// takes the processor from those who are still to be served.
+// deferWrite copies short output into the loop's buffer, to be sent at the end of the iteration, and returns
+// the copy. It returns nil if the output must be written now. Sending the output of several connections
+// together keeps the kernel's code and data in the CPU caches. It also keeps a server that has just received
+// a statement from preempting the loop while other sessions are waiting.
 func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 	size := 0
 	for _, p := range pieces {
@@ -30,11 +31,13 @@ func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 	return l.deferredBytes[from:len(l.deferredBytes):len(l.deferredBytes)]
 }
 
-// defers reports that the session may leave work to the end of this turn. Another loop than its client's has a buffer of its own,
-// and ends its turn at another time.
+// canDefer reports whether s may defer work to the end of this iteration. That requires that the loop has
+// other work too, and that it is the client's own loop. Another loop has a different buffer and ends its
+// iterations at different times.
 func (l *eventLoop) canDefer(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
 
-// serveLate has the session served again at the end of the turn. Until then it does not end, unless it is aborted.
+// deferSession schedules s to be served again at the end of the iteration. The session does not end before
+// then, unless it is aborted.
 func (l *eventLoop) deferSession(s *clientSession) {
 	if !s.io.deferred {
 		s.io.deferred = true
@@ -44,10 +47,10 @@ func (l *eventLoop) deferSession(s *clientSession) {
 	}
 }
 
-// Turn is the end of a turn.
+// Turn runs at the end of an iteration. It sends the deferred output and serves the deferred sessions again.
 func (l *eventLoop) Turn(*netpoll.Loop) {
 	l.sendDeferred()
-	for i := 0; i < len(l.deferred); i++ { // one that goes on may have more
+	for i := 0; i < len(l.deferred); i++ { // serving a session can append to l.deferred
 		s := l.deferred[i]
 		l.deferred[i] = nil
 		s.serve(l, func() {
@@ -58,29 +61,30 @@ func (l *eventLoop) Turn(*netpoll.Loop) {
 	l.deferred, l.deferredBytes = l.deferred[:0], l.deferredBytes[:0]
 }
 
-// lateBatch is what sendLate hands over.
+// deferredBatch is the reusable scratch space of sendDeferred.
 type deferredBatch struct {
 	locked []*clientSession
 	sends  []netpoll.Send
-	from   []deferredWrite // of each of sends
+	from   []deferredWrite // origin of each element of sends
 }
 
-// lateWrite is whose bytes they are.
+// deferredWrite identifies the session and the peer that a deferred send belongs to.
 type deferredWrite struct {
 	session *clientSession
 	peer    *outbound
 }
 
-// sendLate hands what waits to all sockets at once, and takes what they have taken out of the queues. All else is left to
-// writeLate: TLS, a full socket, an error, a lease that has ended, and a session that somebody else has locked.
+// sendDeferred sends the deferred output of all sessions in one batch, and removes the sent bytes from their
+// queues. It leaves the other cases to flushDeferred: TLS, a full socket, an error, an expired lease, and a
+// session that another goroutine has locked.
 func (l *eventLoop) sendDeferred() {
 	b := &l.batch
 	for _, s := range l.deferred {
-		if !s.mu.TryLock() { // the loop holds the locks of others
+		if !s.mu.TryLock() { // must not block while holding the locks of other sessions
 			continue
 		}
 		b.locked = append(b.locked, s)
-		for _, sv := range s.mu.servers { // first, as emit has it
+		for _, sv := range s.mu.servers { // servers before the client, as in emit
 			if sv != nil {
 				b.add(s, &sv.outbound)
 			}
@@ -101,7 +105,8 @@ func (l *eventLoop) sendDeferred() {
 	b.locked, b.sends, b.from = b.locked[:0], b.sends[:0], b.from[:0]
 }
 
-// add takes what waits for a peer. The lease is compared here, and not when the bytes were queued (S1).
+// add adds the deferred output for p to the batch. The lease is checked here, just before sending, because it
+// may have expired since the bytes were queued (rule S1 in docs/failover.md).
 func (b *deferredBatch) add(s *clientSession, p *outbound) {
 	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leaseValid() {
 		b.sends = append(b.sends, netpoll.Send{To: &p.sock.conn, Bytes: p.queue})

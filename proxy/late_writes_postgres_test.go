@@ -10,8 +10,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestClientsComeAndGoInOneTurn: clients that have left before a loop is told of new ones make room for them, although both wait
-// for the end of the turn. A statement behind a startup packet is answered behind the response to it, which is not counted as sent.
+// TestClientsComeAndGoInOneTurn checks that clients that have disconnected free their places for new clients
+// in the same loop iteration, although both are handled at its end. It also checks that a statement sent
+// right after the startup packet is answered after the startup response, and that this response is not
+// counted in statSent.
 func TestClientsComeAndGoInOneTurn(t *testing.T) {
 	const clients = 4
 	trust := "local all all trust\nhost all all all trust\n"
@@ -52,14 +54,15 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 			}
 		}
 	}
-	betweenIterations(s.sessions.loops[0], func() { // the last answer has been counted
+	betweenIterations(s.sessions.loops[0], func() { // between iterations, the last response has been counted
 		if _, totals, _ := s.sessions.databases.report(); totals["app"][statSent] != answered {
 			t.Errorf("%d bytes are counted as sent, want %d", totals["app"][statSent], answered)
 		}
 	})
 }
 
-// noneSpawned returns an error while a goroutine works for a session, which cannot end before it.
+// noneSpawned returns an error while any session has a goroutine running, which would delay the end of that
+// session.
 func noneSpawned(sh *sessions) error {
 	for _, s := range sh.all() {
 		s.mu.Lock()
@@ -72,7 +75,7 @@ func noneSpawned(sh *sessions) error {
 	return nil
 }
 
-// betweenTurns calls f while the loop stands still: all that f sends comes in one turn.
+// betweenIterations calls f while the loop is blocked, so that everything f sends arrives in one iteration.
 func betweenIterations(l *eventLoop, f func()) {
 	stands, goOn := make(chan struct{}), make(chan struct{})
 	defer close(goOn)

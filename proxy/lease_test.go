@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestLeaseOfAnIdleSession: its connection is closed when the lease ends, its next
-// statement is queued until there is a lease again, and it has all that it had.
+// TestLeaseOfAnIdleSession checks that an idle session loses its connection when the lease ends. Its next
+// statement is queued until the lease returns, and its session state is restored.
 func TestLeaseOfAnIdleSession(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -46,7 +46,7 @@ func TestLeaseOfAnIdleSession(t *testing.T) {
 	if name, pid := value(t, conn, "current_setting('application_name')"), value(t, conn, "pg_backend_pid()"); name != "mine" || pid == before {
 		t.Errorf("application_name %q, server process %s after %s", name, pid, before)
 	}
-	// A renewal disturbs nothing.
+	// Renewing the lease must not affect the connection.
 	pid := value(t, conn, "pg_backend_pid()")
 	for range 20 {
 		l.lease(time.Hour)
@@ -56,8 +56,8 @@ func TestLeaseOfAnIdleSession(t *testing.T) {
 	}
 }
 
-// TestLeaseNobodyLookedAt: a session of a process that was paused does not hand its
-// next statement to a primary of which the lease has run out meanwhile.
+// TestLeaseNobodyLookedAt checks that a session does not send its next statement to the primary if the lease
+// expired unnoticed, as happens when the process is suspended.
 func TestLeaseNobodyLookedAt(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -77,8 +77,8 @@ func TestLeaseNobodyLookedAt(t *testing.T) {
 	}
 }
 
-// TestLeaseOfWhatRuns: an answer that is read without a lease is dropped, whatever the
-// server has done.
+// TestLeaseOfWhatRuns checks that a response that arrives after the lease has ended is discarded, whatever
+// the statement's outcome on the server.
 func TestLeaseOfWhatRuns(t *testing.T) {
 	for name, end := range map[string]func(*leased){
 		"unnoticed": (*leased).lapse,
@@ -110,7 +110,8 @@ func TestLeaseOfWhatRuns(t *testing.T) {
 	}
 }
 
-// TestLeaseOfATransaction: it is lost, which is certain, for COMMIT was not sent.
+// TestLeaseOfATransaction checks that an open transaction is reported as lost when the lease ends. The
+// outcome is certain, because COMMIT was not sent.
 func TestLeaseOfATransaction(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	for name, end := range map[string]func(){"unnoticed": l.lapse, "noticed": func() { l.lease(0) }} {
@@ -135,7 +136,7 @@ func TestLeaseOfATransaction(t *testing.T) {
 	}
 }
 
-// TestLeaseOfACopy: nothing of it is handed over any more.
+// TestLeaseOfACopy checks that no more COPY data is forwarded after the lease has ended.
 func TestLeaseOfACopy(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -161,7 +162,8 @@ func TestLeaseOfACopy(t *testing.T) {
 	}
 }
 
-// TestLeaseOfAPipeline: of several batches in flight none is answered any more.
+// TestLeaseOfAPipeline checks that the pipelined batches that are still in flight when the lease ends do not
+// get their results.
 func TestLeaseOfAPipeline(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	open := l.blockStatements("h1")
@@ -193,11 +195,11 @@ func TestLeaseOfAPipeline(t *testing.T) {
 	wantCode(t, err, "08007")
 }
 
-// TestLeaseOfALogin: nobody is logged in on the primary without a lease; who comes is
-// queued as long as the others.
+// TestLeaseOfALogin checks that pgproxy does not log in to the primary without a lease. A new client is
+// queued for as long as existing sessions are.
 func TestLeaseOfALogin(t *testing.T) {
 	l := newLeased(t, 0, nil)
-	l.client() // its verifier is known now
+	l.client() // caches the role's password verifier
 	l.lease(0)
 	l.await("h1", ofClients("true"), "0")
 	l.hold(200 * time.Millisecond)
@@ -208,7 +210,8 @@ func TestLeaseOfALogin(t *testing.T) {
 	}
 }
 
-// TestLeaseHoldTimeout: who was queued for too long is told, and his session goes on.
+// TestLeaseHoldTimeout checks that a statement that is queued for longer than hold.timeout fails, and that
+// its session survives.
 func TestLeaseHoldTimeout(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -223,7 +226,7 @@ func TestLeaseHoldTimeout(t *testing.T) {
 	}
 }
 
-// TestLeaseOfAReplicationClient: its stream ends with the lease.
+// TestLeaseOfAReplicationClient checks that a replication stream ends with the lease.
 func TestLeaseOfAReplicationClient(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
 		cfg.Auth.HBAFile = writeFile(t, "host replication repl all scram-sha-256\nhost all all all scram-sha-256\n")
@@ -239,8 +242,8 @@ func TestLeaseOfAReplicationClient(t *testing.T) {
 	}
 }
 
-// TestLeaseReadsGoOn: standbys answer without a lease of the primary, also clients
-// that come then.
+// TestLeaseReadsGoOn checks that standbys keep serving reads without a lease on the primary, even for new
+// clients.
 func TestLeaseReadsGoOn(t *testing.T) {
 	l := newLeased(t, 1, func(_ *Config, s *Server) {
 		if s != nil {
@@ -249,12 +252,12 @@ func TestLeaseReadsGoOn(t *testing.T) {
 			}
 		}
 	})
-	// Before the schema is known reads go to the primary, and what has seen that stays there.
+	// Until the catalog is loaded, reads go to the primary, and a session that has read there stays there.
 	for d := l.sessions.catalogs.forDatabase(pgtest.AppDatabase); d.current.Load().catalog == nil; {
 		d.awaitFirstLoad(t.Context())
 	}
 	conn := l.client()
-	if got := value(t, conn, "SELECT count(*) FROM t"); got != "0" { // its home is somewhere now
+	if got := value(t, conn, "SELECT count(*) FROM t"); got != "0" { // makes the session choose a server for its reads
 		t.Error(got)
 	}
 	l.lease(0)

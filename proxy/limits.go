@@ -9,16 +9,16 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// limits are the entries of the section `limits` in force.
+// limits holds the active entries of the configuration section `limits`.
 type limits struct {
 	entries []LimitConfig
-	// shortest is the shortest bound of time among them, which says how often the
-	// sessions are looked at; 0: there is none, and nobody looks.
+	// shortest is the shortest timeout in the entries, and determines how often sessions are checked. It is 0
+	// if there are no timeouts, and sessions are then not checked.
 	shortest time.Duration
 }
 
-// stallLooks is how often a client that takes nothing is looked at within the time
-// that it has: what it took is only seen by comparing.
+// stallChecks is how many times a client with pending output is checked within its `stalled` timeout.
+// Progress can be detected only by comparing two checks.
 const stallChecks = 4
 
 func newLimits(entries []LimitConfig) *limits {
@@ -34,12 +34,12 @@ func newLimits(entries []LimitConfig) *limits {
 	return l
 }
 
-// find returns the index of the first entry that matches, -1 none.
+// find returns the index of the first matching entry, or -1 if none matches.
 func (l *limits) find(user, database string) int {
 	return slices.IndexFunc(l.entries, func(e LimitConfig) bool { return e.connections().Matches(user, database) })
 }
 
-// of returns the first entry that matches, nil none.
+// of returns the first matching entry, or nil if none matches.
 func (l *limits) of(user, database string) *LimitConfig {
 	if i := l.find(user, database); i >= 0 {
 		return &l.entries[i]
@@ -47,12 +47,12 @@ func (l *limits) of(user, database string) *LimitConfig {
 	return nil
 }
 
-// clientCounts counts the authenticated clients by the entries of `limits`.
+// clientCounts counts the authenticated clients for each entry of `limits`.
 type clientCounts struct {
 	mu struct {
 		sync.Mutex
 		byKey map[userDatabase]int
-		// byEntry counts those of each entry of limits, by its index.
+		// byEntry holds the number of clients for each element of limits.entries.
 		byEntry []int
 		limits  *limits
 	}
@@ -64,7 +64,7 @@ func newClientCounts() *clientCounts {
 	return c
 }
 
-// enter counts a client, unless its entry has as many as it may have.
+// enter counts a new client. It returns an error instead if the matching entry has reached its max_clients.
 func (c *clientCounts) enter(l *limits, user, database string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -85,7 +85,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 	return nil
 }
 
-// leave counts a client out.
+// leave undoes enter.
 func (c *clientCounts) leave(user, database string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,7 +98,7 @@ func (c *clientCounts) leave(user, database string) {
 	}
 }
 
-// recount counts by other entries. The lock is held.
+// recount rebuilds byEntry for a new set of limits. c.mu must be held.
 func (c *clientCounts) recount(l *limits) {
 	c.mu.limits, c.mu.byEntry = l, make([]int, len(l.entries))
 	for key, n := range c.mu.byKey {
@@ -108,10 +108,10 @@ func (c *clientCounts) recount(l *limits) {
 	}
 }
 
-// limitKey names a limit as the configuration does.
+// limitKey is the configuration key of a limit.
 type limitKey string
 
-// The limits that strike.
+// The limits that a client or session can exceed.
 const (
 	limitMaxClients        limitKey = "max_clients"
 	limitQuery             limitKey = "query"

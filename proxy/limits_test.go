@@ -31,7 +31,7 @@ func TestClientCounts(t *testing.T) {
 	}
 	enter(first, "app", "shop", "")
 	enter(first, "app", "shop", ` for database "shop", user "app": at most 1 at a time`)
-	enter(first, "app", "a", "") // the entry counts all databases together
+	enter(first, "app", "a", "") // the entry counts the clients of all databases together
 	enter(first, "app", "b", "")
 	enter(first, "app", "c", ` for user "app": at most 2 at a time`)
 	for range 10 {
@@ -44,7 +44,8 @@ func TestClientCounts(t *testing.T) {
 	enter(first, "app", "c", "")
 	enter(first, "y", "a", "")
 
-	second := newLimits([]LimitConfig{{Database: "shop", MaxClients: 12}}) // 1 of app and 10 of free are there
+	// already connected: 1 client of app and 10 of free
+	second := newLimits([]LimitConfig{{Database: "shop", MaxClients: 12}})
 	enter(second, "z", "shop", "")
 	enter(second, "z", "shop", ` for database "shop": at most 12 at a time`)
 	enter(second, "z", "other", "")
@@ -63,8 +64,7 @@ func TestClientCounts(t *testing.T) {
 	}
 }
 
-// BenchmarkSweep is one look at 10,000 idle sessions; between two of them is at least
-// a tenth of a second.
+// BenchmarkSweep measures one timeout sweep over 10,000 idle sessions. Real sweeps are at least 100 ms apart.
 func BenchmarkSweep(b *testing.B) {
 	var entries []LimitConfig
 	for i := range 10 {

@@ -14,19 +14,20 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// listenConn is a connection to the primary that listens. One goroutine writes to it, another one reads.
+// listenConn is a connection to the primary that runs LISTEN on behalf of clients. One goroutine writes to it
+// and another reads from it.
 type listenConn struct {
 	conn     net.Conn
 	messages *pgproto3.Frontend
-	encoding string // of what it hears
+	encoding string // client_encoding of the notifications
 }
 
-// prepareListening has the connection last, and speak UTF-8 where the database can. PostgreSQL 13 has no such
-// timeout.
+// prepareListening disables the timeouts that could end the connection, and selects UTF8 unless the database
+// uses SQL_ASCII. It goes through pg_settings because PostgreSQL 13 has no idle_session_timeout.
 const prepareListening = "SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('idle_session_timeout', 'statement_timeout');" +
 	"SELECT set_config('client_encoding', CASE current_setting('server_encoding') WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END, false)"
 
-// listenComment is a query that does nothing, and says in pg_stat_activity what the connection is for.
+// listenComment is an empty query that shows the purpose of the connection in pg_stat_activity.
 const listenComment = "-- LISTEN for the clients of pgproxy"
 
 var (
@@ -55,7 +56,7 @@ func openListener(ctx context.Context, to *backend.Connector, b cluster.Backend,
 
 func (c *listenConn) close() { _ = c.conn.Close() }
 
-// send sends Queries.
+// send sends each statement as a simple query, without waiting for the responses.
 func (c *listenConn) send(statements []string) error {
 	var b []byte
 	for _, sql := range statements {
@@ -66,8 +67,9 @@ func (c *listenConn) send(statements []string) error {
 	return err
 }
 
-// listenedDatabase is a database as a client knows it. It may have another name now, and another one its name.
+// listenedDatabase identifies the database that a client logged in to. The OID is needed because the database
+// may have been renamed since, and another database may have taken its name.
 type listenedDatabase struct {
 	name string
-	oid  uint32 // 0: not known
+	oid  uint32 // 0 if unknown
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/admission"
 )
 
-// keepaliveOf reads the keepalive of a socket.
+// keepaliveOf returns the keepalive settings of a socket.
 func keepaliveOf(t *testing.T, fd int) (k admission.KeepaliveConfig) {
 	t.Helper()
 	option := func(level, name int) int {
@@ -35,7 +35,8 @@ func keepaliveOf(t *testing.T, fd int) (k admission.KeepaliveConfig) {
 	return k
 }
 
-// Every connection has the keepalive that is configured when it is accepted.
+// TestKeepaliveOfClients checks that each connection gets the keepalive settings that are configured when it
+// is accepted.
 func TestKeepaliveOfClients(t *testing.T) {
 	read := func(conn net.Conn) (k admission.KeepaliveConfig) {
 		rc, err := conn.(syscall.Conn).SyscallConn()
@@ -52,7 +53,7 @@ func TestKeepaliveOfClients(t *testing.T) {
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
 			seen <- c.raw
-			seen <- nil // it was looked at
+			seen <- nil // blocks until the test has inspected the socket
 			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})

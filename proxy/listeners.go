@@ -18,24 +18,25 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// maxListenRetry bounds the wait between two tries to get a connection for clients that listen: they miss what is
-// notified meanwhile.
+// maxListenRetry is the longest delay between attempts to reopen a shared LISTEN connection. It is short
+// because clients miss all notifications in the meantime.
 const maxListenRetry = 5 * time.Second
 
-// listeners has one connection for each database in which clients of transaction mode listen. It listens for all
-// of them, and hands each notification to those who have asked for its channel, in order.
+// listenHub implements LISTEN for transaction mode. It keeps one shared connection for each database in which
+// clients listen, and delivers each notification, in order, to the sessions that subscribed to its channel.
 //
-// A session tells what it listens to by set, under its lock. What it is told comes from the goroutine that reads
-// the connection, so that everything has its order: a session is told that it is heard before the first
-// notification that is for it. Each LISTEN is sent, also one for a channel that others listen to: behind its answer
-// no notification comes that was committed before it was sent.
+// A session calls set, with its own lock held, to change its channels. Confirmations and notifications come
+// from the goroutine that reads the connection, so a session gets the confirmation before its first
+// notification. Every LISTEN is sent to the server, even for a channel that other sessions already listen on.
+// Its response is a barrier: notifications that were committed before the LISTEN was sent arrive before that
+// response.
 type listenHub struct {
 	open         func(ctx context.Context, of listenedDatabase) (*listenConn, error)
-	changed      func() <-chan struct{} // closed when there may be another primary,
-	leaseChanged func() <-chan struct{} // and when it may be used from now on
-	keepSessions func() bool            // sessions outlive the connection
+	changed      func() <-chan struct{} // returns a channel that is closed when the primary may have changed
+	leaseChanged func() <-chan struct{} // returns a channel that is closed when the lease on the primary changes
+	keepSessions func() bool            // reports whether sessions survive the loss of the shared connection
 	log          *slog.Logger
-	hasStarting  notify.Signal // starting has some
+	hasStarting  notify.Signal // set when mu.starting is not empty
 
 	mu struct {
 		sync.Mutex
@@ -44,43 +45,44 @@ type listenHub struct {
 	}
 }
 
-// listener is the connection of one database. The mutex of listeners guards it.
+// sharedListener manages the shared LISTEN connection of one database. hub.mu guards its fields.
 type sharedListener struct {
 	hub      *listenHub
 	database listenedDatabase
-	wake     notify.Signal // there are requests, or nobody listens any more
+	wake     notify.Signal // set when there are new requests or the last subscriber has left
 
-	wanted      map[subscriber]*channelSet // what each session listens to, or is about to
-	refCounts   map[string]int             // how many sessions that are, by channel
-	subscribers map[string][]subscriber    // by channel; the slices are not changed
-	requests    []listenRequest            // not sent yet
-	sent        []listenRequest            // not answered yet
-	responses   uint64                     // of the connection
+	wanted      map[subscriber]*channelSet // channels of each session, including unconfirmed ones
+	refCounts   map[string]int             // number of sessions in wanted for each channel
+	subscribers map[string][]subscriber    // confirmed subscribers of each channel; slice elements are never overwritten
+	requests    []listenRequest            // requests that have not been sent yet
+	sent        []listenRequest            // requests that are waiting for a response
+	responses   uint64                     // number of responses received from the server
 }
 
-// channelSet is what a session listens to.
+// channelSet is the set of channels that one session listens on.
 type channelSet struct {
 	names  []string
-	active bool // the session gets notifications, of these channels or of some before
+	active bool // true if the session already receives notifications, for this set or an earlier one
 }
 
-// hearer is a session that listens.
+// subscriber is a session that receives notifications through a shared LISTEN connection.
 type subscriber interface {
-	// joined tells it that the connection listens to what it wants, or cannot.
+	// subscribed is called when the shared connection has started listening on the session's channels (ok),
+	// or has failed to.
 	subscribed(ok bool)
-	// hear gives it the body of a NotificationResponse.
+	// deliver passes the body of a NotificationResponse to the session.
 	deliver(body []byte)
-	// deafen tells it that the connection has ended, and that it is to end, too.
+	// disconnected is called when the shared connection was lost and the session must end.
 	disconnected()
 }
 
-// listenRequest is a statement for the connection.
+// listenRequest is a query to be sent on the shared LISTEN connection.
 type listenRequest struct {
-	subscriber   subscriber  // the session that waits for the answer; nil: none does
-	wants        *channelSet // of by
-	addsChannels bool        // wants has channels that by has not listened to
-	encoding     string      // of by
-	resumes      bool        // it listens to what the connection before has
+	subscriber   subscriber  // session that waits for the response, or nil
+	wants        *channelSet // all channels that the subscriber wants
+	addsChannels bool        // true if wants has channels that are new for the subscriber
+	encoding     string      // client_encoding of the subscriber
+	resumes      bool        // true if the request restores the channels after a reconnect
 	sql          string
 }
 
@@ -90,7 +92,7 @@ func newListenHub(open func(ctx context.Context, of listenedDatabase) (*listenCo
 	return ls
 }
 
-// run keeps the connections until ctx ends.
+// run starts a goroutine for each new sharedListener, until ctx is canceled.
 func (ls *listenHub) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -110,8 +112,8 @@ func (ls *listenHub) run(ctx context.Context) {
 	}
 }
 
-// set notes to what a session listens. It does not block. answer: the session is told when the connection listens to that,
-// and has brought what was notified before.
+// set replaces the channels that sub listens on. It does not block. If answer is true, sub.subscribed is
+// called after the connection listens on these channels and has delivered all earlier notifications.
 func (ls *listenHub) set(sub subscriber, of listenedDatabase, channels []string, encoding string, answer bool) {
 	ls.mu.Lock()
 	defer ls.mu.Unlock()
@@ -128,7 +130,7 @@ func (ls *listenHub) set(sub subscriber, of listenedDatabase, channels []string,
 		ls.mu.starting = append(ls.mu.starting, l)
 		ls.hasStarting.Set()
 	}
-	if l.wanted[sub] == nil && !answer { // each session says so when it ends
+	if l.wanted[sub] == nil && !answer { // not a subscriber; every session calls set when it ends
 		return
 	}
 	before, now := l.wanted[sub], &channelSet{names: channels}
@@ -152,7 +154,8 @@ func (ls *listenHub) set(sub subscriber, of listenedDatabase, channels []string,
 	l.wake.Set()
 }
 
-// forget ends what a session does not listen to any more. The lock is held.
+// unsubscribe removes sub from the channels that are in before but not in now. It queues UNLISTEN for
+// channels with no subscribers left. hub.mu must be held.
 func (l *sharedListener) unsubscribe(sub subscriber, before, now []string) {
 	var unused []string
 	for _, name := range session.Without(before, now) {
@@ -169,7 +172,7 @@ func (l *sharedListener) unsubscribe(sub subscriber, before, now []string) {
 	}
 }
 
-// drop takes out a session that does not get notifications from the connection any more. The lock is held.
+// drop unsubscribes sub from all its channels. hub.mu must be held.
 func (l *sharedListener) drop(sub subscriber) {
 	if set := l.wanted[sub]; set != nil {
 		delete(l.wanted, sub)
@@ -177,12 +180,12 @@ func (l *sharedListener) drop(sub subscriber) {
 	}
 }
 
-// without returns a new list without one session.
+// without returns a copy of list with sub removed.
 func without(list []subscriber, sub subscriber) []subscriber {
 	return slices.DeleteFunc(slices.Clone(list), func(h subscriber) bool { return h == sub })
 }
 
-// run keeps the connection as long as anybody listens.
+// run keeps the shared connection open, reconnecting if necessary, as long as it has subscribers.
 func (l *sharedListener) run(ctx context.Context) {
 	logged := ""
 	for retry := watchRetry; !l.unused() && ctx.Err() == nil; retry = min(2*retry, maxListenRetry) {
@@ -202,7 +205,7 @@ func (l *sharedListener) run(ctx context.Context) {
 		if l.unused() {
 			return
 		}
-		if why := err.Error(); why != logged { // else the same as before
+		if why := err.Error(); why != logged { // do not log the same error repeatedly
 			l.hub.log.Warn("clients miss notifications: the connection that listens for them has ended", "database", l.database.name, "error", err)
 			logged = why
 		}
@@ -210,13 +213,14 @@ func (l *sharedListener) run(ctx context.Context) {
 		case <-time.After(retry):
 		case <-changed:
 		case <-leased:
-		case <-l.wake: // a client waits for an answer
+		case <-l.wake: // retry now, because a client may be waiting for its LISTEN
 		case <-ctx.Done():
 		}
 	}
 }
 
-// unused reports that nobody listens. Then the next one who does gets another listener.
+// unused reports whether l has no subscribers. If so, it removes l from the hub, and the next subscriber gets
+// a new sharedListener.
 func (l *sharedListener) unused() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
@@ -229,7 +233,7 @@ func (l *sharedListener) unused() bool {
 	return true
 }
 
-// serve sends the requests until the connection ends or nobody listens.
+// serve sends the queued requests on conn until the connection fails or the last subscriber leaves.
 func (l *sharedListener) serve(ctx context.Context, conn *listenConn) error {
 	read := make(chan error, 1)
 	go func() { read <- l.read(conn) }()
@@ -266,15 +270,16 @@ func (l *sharedListener) serve(ctx context.Context, conn *listenConn) error {
 	}
 }
 
-// idle reports that nobody listens.
+// idle reports whether l has no subscribers.
 func (l *sharedListener) idle() bool {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	return len(l.wanted) == 0
 }
 
-// ask has the server say something, since a connection that was lost on its way says nothing either. seen is how
-// many answers there were the last time.
+// ping detects a dead connection, which otherwise looks like one without notifications. It queues an empty
+// query if no request is outstanding. It fails if a request is outstanding and no response has arrived since
+// the previous call, which returned seen.
 func (l *sharedListener) ping(seen uint64) (answers uint64, err error) {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
@@ -287,7 +292,7 @@ func (l *sharedListener) ping(seen uint64) (answers uint64, err error) {
 	return l.responses, nil
 }
 
-// resume puts first what was listened to on the connection before.
+// resume queues, ahead of all other requests, a LISTEN for the channels of the previous connection.
 func (l *sharedListener) resume() {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
@@ -296,7 +301,8 @@ func (l *sharedListener) resume() {
 	}
 }
 
-// nextRequests returns what is to be sent next.
+// nextRequests dequeues the pending requests and returns their SQL. It rejects a new subscriber whose
+// client_encoding differs from that of the connection.
 func (l *sharedListener) nextRequests(conn *listenConn) (requests []string) {
 	l.hub.mu.Lock()
 	var refused []subscriber
@@ -304,7 +310,8 @@ func (l *sharedListener) nextRequests(conn *listenConn) (requests []string) {
 	l.requests = nil
 	for _, r := range taken {
 		switch {
-		case r.subscriber != nil && l.wanted[r.subscriber] != r.wants: // it has left, or has lost its connection meanwhile
+		case r.subscriber != nil && l.wanted[r.subscriber] != r.wants:
+			// obsolete: the session has since left, been dropped or changed its channels
 		case r.subscriber != nil && r.encoding != conn.encoding && !r.wants.active:
 			refused = append(refused, r.subscriber)
 			l.drop(r.subscriber)
@@ -320,7 +327,8 @@ func (l *sharedListener) nextRequests(conn *listenConn) (requests []string) {
 	return requests
 }
 
-// answered is called when the oldest request that was sent is answered.
+// handleResponse handles the server's response to the oldest outstanding request. ok is false if the query
+// failed.
 func (l *sharedListener) handleResponse(ok bool) error {
 	l.hub.mu.Lock()
 	l.responses++
@@ -352,7 +360,7 @@ func (l *sharedListener) handleResponse(ok bool) error {
 	return nil
 }
 
-// hear hands a notification to those who listen to its channel.
+// deliver passes a notification to the subscribers of its channel.
 func (l *sharedListener) deliver(channel string, body []byte) {
 	l.hub.mu.Lock()
 	to := l.subscribers[channel]
@@ -362,7 +370,8 @@ func (l *sharedListener) deliver(channel string, body []byte) {
 	}
 }
 
-// refuse is called when there is no connection. A session that waits for more channels keeps a connection of its own.
+// failPending completes the queued requests when no connection could be opened. A session that wanted
+// additional channels is rejected, and then listens on a server connection of its own.
 func (l *sharedListener) failPending() {
 	l.hub.mu.Lock()
 	var waiting []listenRequest
@@ -375,14 +384,16 @@ func (l *sharedListener) failPending() {
 			}
 		}
 	}
-	l.requests = nil // nobody listens to what is to end
+	l.requests = nil // without a connection, queued UNLISTENs are unnecessary
 	l.hub.mu.Unlock()
 	for _, r := range waiting {
 		r.subscriber.subscribed(!r.addsChannels)
 	}
 }
 
-// lost is called when the connection has ended: notifications may be lost.
+// connectionLost handles the end of the shared connection, after which notifications may be missed. Unless
+// keeps is true, it ends the sessions that were receiving notifications. Requests that a session still waits
+// for are queued again.
 func (l *sharedListener) connectionLost(keeps bool) {
 	l.hub.mu.Lock()
 	var ended []subscriber
@@ -401,7 +412,7 @@ func (l *sharedListener) connectionLost(keeps bool) {
 	}
 }
 
-// read takes what the connection says until it ends.
+// read handles the messages from the server until the connection fails.
 func (l *sharedListener) read(conn *listenConn) error {
 	for failed := false; ; {
 		message, err := conn.messages.Receive()

@@ -16,7 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// hearing is a client that notes the payloads of its notifications; its own process is "own".
+// listeningClient is a client that records the payloads of its notifications, and marks those from its own
+// process with "own".
 type listeningClient struct {
 	*pgx.Conn
 	payloads []string
@@ -52,7 +53,7 @@ func (h *listeningClient) run(t *testing.T, statements ...string) {
 	}
 }
 
-// await waits for so many notifications.
+// await waits until the client has received n notifications.
 func (h *listeningClient) await(t *testing.T, n int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), testPatience)
@@ -64,8 +65,8 @@ func (h *listeningClient) await(t *testing.T, n int) {
 	}
 }
 
-// TestListenersShareAConnection: more clients listen than there are connections, and each hears all that it has
-// asked for, once and in order, whatever it does meanwhile.
+// TestListenersShareAConnection checks that more clients can listen than there are server connections. Each
+// must get all its notifications exactly once and in order, whatever else it does.
 func TestListenersShareAConnection(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 2 })
 	clients := make([]*listeningClient, 6)
@@ -126,8 +127,8 @@ func TestListenersShareAConnection(t *testing.T) {
 	l.await("h1", "SELECT count(*) FROM pg_stat_activity WHERE query LIKE '%LISTEN%' AND application_name = 'pgproxy' AND datname = 'app'", "0")
 }
 
-// TestListenHoldsFromItsCommit: whoever sees what a transaction with a LISTEN has done can notify it, also before
-// the client has its answer. No notification comes twice.
+// TestListenHoldsFromItsCommit checks that a LISTEN is in effect as soon as its transaction is visible to
+// other sessions, even before the client has its response. No notification may arrive twice.
 func TestListenHoldsFromItsCommit(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	c := newListeningClient(t, l.Server)
@@ -162,7 +163,8 @@ func TestListenHoldsFromItsCommit(t *testing.T) {
 	}
 }
 
-// TestListenersHearEverything: names that need quotes or are cut, long payloads, and one who does not read.
+// TestListenersHearEverything checks channel names that need quoting or truncation, long payloads, and a
+// client that does not read.
 func TestListenersHearEverything(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	c := newListeningClient(t, l.Server)
@@ -181,7 +183,7 @@ func TestListenersHearEverything(t *testing.T) {
 		notify(name, payload)
 		want = append(want, name+" "+payload)
 	}
-	c.run(t, `LISTEN "`+long+`y"`) // is cut, as PostgreSQL does
+	c.run(t, `LISTEN "`+long+`y"`) // the name is truncated to 63 bytes, as in PostgreSQL
 	notify(long, "cut")
 	want = append(want, long+" cut")
 	if c.await(t, len(want)); !slices.Equal(c.payloads, want) {
@@ -197,7 +199,7 @@ func TestListenersHearEverything(t *testing.T) {
 		if _, err := other.Exec(t.Context(), fmt.Sprintf("SELECT pg_notify('a', i || repeat('x', 7900)) FROM generate_series(%d, %d) i", sent, sent+each-1)); err != nil {
 			t.Fatal(err)
 		}
-		c.await(t, sent+each) // one who does not read holds up nobody
+		c.await(t, sent+each) // the client that does not read must not delay the others
 		for i, heard := range c.payloads[sent:] {
 			if !strings.HasPrefix(heard, fmt.Sprintf("a %dx", sent+i)) {
 				t.Fatalf("notification %d is %.20q", sent+i, heard)
@@ -209,20 +211,23 @@ func TestListenersHearEverything(t *testing.T) {
 	}
 }
 
-// TestListenWithoutASharedConnection: where the server gives none, clients hear by their own connections.
+// TestListenWithoutASharedConnection checks that clients listen on their own server connections if the server
+// refuses the shared one.
 func TestListenWithoutASharedConnection(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Listen.OnFailover = pool.Transaction, ListenKeep })
 	c, late := newListeningClient(t, l.Server), newListeningClient(t, l.Server)
-	for _, sql := range []string{"BEGIN", "SELECT 1", "COMMIT"} { // so that there is a connection for each
+	// open transactions concurrently, so that the pool has a connection for each client
+	for _, sql := range []string{"BEGIN", "SELECT 1", "COMMIT"} {
 		late.run(t, sql)
 		c.run(t, sql)
 	}
 	c.run(t, "LISTEN a")
 	const shared = "query LIKE '%LISTEN%' AND application_name = 'pgproxy' AND datname = 'app'"
-	l.exec("h1", "postgres", "ALTER DATABASE app ALLOW_CONNECTIONS false") // is committed before there can be another try
+	// do this first, so that the shared connection cannot be reopened
+	l.exec("h1", "postgres", "ALTER DATABASE app ALLOW_CONNECTIONS false")
 	l.exec("h1", "postgres", "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE "+shared)
 	late.run(t, "LISTEN a; LISTEN late", "NOTIFY late, '0'")
-	c.run(t, "NOTIFY a, '1'") // nobody notifies c
+	c.run(t, "NOTIFY a, '1'") // c misses this one, because its shared connection is gone
 	c.run(t, "LISTEN b", "NOTIFY a, '2'")
 	l.exec("h1", "postgres", "ALTER DATABASE app ALLOW_CONNECTIONS true")
 	l.exec("h1", pgtest.AppDatabase, "NOTIFY a, '3'; NOTIFY b, '4'")
@@ -236,11 +241,12 @@ func TestListenWithoutASharedConnection(t *testing.T) {
 	}
 }
 
-// TestListenersOfARenamedDatabase: each client hears its own database, whatever that is called now.
+// TestListenersOfARenamedDatabase checks that each client gets the notifications of its own database after
+// databases are renamed.
 func TestListenersOfARenamedDatabase(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Listen.OnFailover = pool.Transaction, ListenKeep
-		cfg.Auth.Cache = 0 // no login goes by which database had the name a moment ago
+		cfg.Auth.Cache = 0 // logins must not use a cached database that had this name before
 	})
 	const leave = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE datname = 'app'"
 	execAlone(t, l.pg.Primary(), leave, "CREATE DATABASE other TEMPLATE app")
@@ -261,7 +267,8 @@ func TestListenersOfARenamedDatabase(t *testing.T) {
 	}
 }
 
-// TestListenersKeepListening: with listen.on_failover keep clients hear again when there is a primary.
+// TestListenersKeepListening checks that with listen.on_failover set to keep, clients get notifications again
+// when a primary is back.
 func TestListenersKeepListening(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Listen.OnFailover = pool.Transaction, ListenKeep })
 	c := newListeningClient(t, l.Server)
@@ -273,7 +280,7 @@ func TestListenersKeepListening(t *testing.T) {
 	l.change(func(*cluster.State) {})
 	other := connect(t, server.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	heard, told := make(chan struct{}), make(chan error, 1)
-	go func() { // nothing tells from when on the client hears again
+	go func() { // notify repeatedly, because nothing signals when listening has resumed
 		again := time.NewTicker(10 * time.Millisecond)
 		defer again.Stop()
 		for {

@@ -6,15 +6,15 @@ import (
 	"testing"
 )
 
-// deafHearer is a session that nobody tells anything.
+// noopSubscriber is a subscriber that ignores all calls.
 type noopSubscriber struct{ _ byte }
 
 func (*noopSubscriber) subscribed(bool) {}
 func (*noopSubscriber) deliver([]byte)  {}
 func (*noopSubscriber) disconnected()   {}
 
-// TestLeavingWakesNoListener: each client of transaction mode says at its end that it listens to nothing. While
-// there is no connection each wake is another try to get one.
+// TestLeavingWakesNoListener checks that the end of a session that never listened does not wake the
+// sharedListener. While it has no connection, each wakeup would cause another connection attempt.
 func TestLeavingWakesNoListener(t *testing.T) {
 	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
 	of := listenedDatabase{name: "app"}
@@ -30,7 +30,7 @@ func TestLeavingWakesNoListener(t *testing.T) {
 	}
 }
 
-// toldHearer notes what it is told.
+// recordingSubscriber records the calls of subscribed and disconnected.
 type recordingSubscriber struct{ calls []string }
 
 func (h *recordingSubscriber) subscribed(ok bool) {
@@ -39,15 +39,15 @@ func (h *recordingSubscriber) subscribed(ok bool) {
 func (*recordingSubscriber) deliver([]byte)  {}
 func (h *recordingSubscriber) disconnected() { h.calls = append(h.calls, "deafened") }
 
-// TestRefusedListensAnew: who was refused listens to nothing. What it says without waiting for an answer does not change
-// that, and its next LISTEN is for all its channels.
+// TestRefusedListensAnew checks that a rejected subscriber has no channels, even after a call of set that
+// waits for no confirmation. Its next LISTEN must cover all its channels.
 func TestRefusedListensAnew(t *testing.T) {
 	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
 	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &recordingSubscriber{}
 	ls.set(h, of, []string{"a"}, "UTF8", true)
 	l := ls.mu.byDatabase[of]
 	l.failPending()
-	ls.set(h, of, []string{"a"}, "UTF8", false) // UNLISTEN of another channel
+	ls.set(h, of, []string{"a"}, "UTF8", false) // as after an UNLISTEN of another channel
 	ls.set(h, of, []string{"a", "c"}, "UTF8", true)
 	want := []string{`LISTEN "a";LISTEN "c";` + listenComment}
 	if got := l.nextRequests(conn); !slices.Equal(got, want) {
@@ -58,8 +58,8 @@ func TestRefusedListensAnew(t *testing.T) {
 	}
 }
 
-// TestLostWhileJoining: who waits for the answer to another LISTEN when the connection is lost is told once, and nothing is
-// left of it.
+// TestLostWhileJoining checks that a subscriber that is waiting for another LISTEN when the connection is
+// lost is notified once and removed completely.
 func TestLostWhileJoining(t *testing.T) {
 	ls := newListenHub(nil, nil, nil, nil, slog.New(slog.DiscardHandler))
 	of, conn, h := listenedDatabase{name: "app"}, &listenConn{encoding: "UTF8"}, &recordingSubscriber{}

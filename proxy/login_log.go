@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// maxLoginLines bounds the lines on clients that wait for a slow log. What is more is counted.
+	// maxLoginLines limits the number of lines that are buffered while the log output is slow. Further lines
+	// are dropped and counted.
 	maxLoginLines = 4096
-	// loginLogDelay is how long lines are collected, unless they are many: to wake the writer costs more than a line.
+	// loginLogDelay is how long lines are collected before they are written, unless the buffer fills to half.
+	// Waking the writer costs more than writing one line.
 	loginLogDelay = 100 * time.Millisecond
 )
 
-// loginLog writes lines on clients in their order, with the time at which they were added. No client waits for it.
+// loginLog logs client logins and disconnects in the background, so that a slow log never delays a client.
+// Lines keep their order and their original timestamps.
 type loginLog struct {
 	log   *slog.Logger
-	on    func() bool // log.connections
+	on    func() bool // reports whether log.connections is enabled
 	added notify.Signal
 	mu    struct {
 		sync.Mutex
@@ -48,7 +51,7 @@ func (l *loginLog) add(at time.Time, message string, about []slog.Attr) {
 	}
 }
 
-// run writes the lines until ctx ends, and then those that are left.
+// run writes buffered lines until ctx is canceled, and then writes the remaining lines.
 func (l *loginLog) run(ctx context.Context) {
 	for {
 		select {
@@ -60,7 +63,7 @@ func (l *loginLog) run(ctx context.Context) {
 		case <-l.added:
 		case <-ctx.Done():
 		}
-		last := ctx.Err() != nil // before write: lines may be added while it writes
+		last := ctx.Err() != nil // check before writing, because lines can be added during the write
 		l.write()
 		if last {
 			return
@@ -76,7 +79,7 @@ func (l *loginLog) write() {
 	handler := l.log.Handler()
 	for _, line := range lines {
 		if handler.Enabled(context.Background(), line.Level) {
-			_ = handler.Handle(context.Background(), line) // as slog.Logger does
+			_ = handler.Handle(context.Background(), line) // slog.Logger also ignores this error
 		}
 	}
 	if missed > 0 {
@@ -84,8 +87,8 @@ func (l *loginLog) write() {
 	}
 }
 
-// loggedIn logs that the client's session begins. loan is nil where it gets a server connection with its
-// first statement.
+// loggedIn logs the start of a client's session. serverConn is nil if the session has no server connection
+// yet.
 func (l *loginLog) loggedIn(c *client, serverConn *pool.LeasedConn) {
 	if !l.on() {
 		return
@@ -99,8 +102,8 @@ func (l *loginLog) loggedIn(c *client, serverConn *pool.LeasedConn) {
 	l.add(c.loggedInAt, "client logged in", about)
 }
 
-// loggedOut logs the end of a session whose beginning was logged, with the server process that it had last. The servers'
-// logs have pgproxy's address and that process.
+// loggedOut logs the end of a session whose start was logged. The line includes the last server process that
+// the session used. That links it to the server log, which shows pgproxy's address instead of the client's.
 func (l *loginLog) loggedOut(c *client) {
 	if c.loggedInAt.IsZero() {
 		return

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestNoLoginForWhatCanBeCleaned: a connection that can be cleaned is used again, also while the schema changes.
+// TestNoLoginForWhatCanBeCleaned checks that a connection that can be reset is reused instead of replaced,
+// even while the schema changes.
 func TestNoLoginForWhatCanBeCleaned(t *testing.T) {
 	const size = 3
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {

@@ -17,15 +17,15 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestProvenLoginsAreNotShared: whoever has shown no password does not get the connection that a password has
-// opened, in either mode of the pool.
+// TestProvenLoginsAreNotShared checks, in both pool modes, that a client admitted without a password does not
+// get a connection that was opened with one.
 func TestProvenLoginsAreNotShared(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = mode })
 		if err := l.client().Close(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		l.await("h1", ofClients("true"), "1") // it is kept
+		l.await("h1", ofClients("true"), "1") // the connection stays in the pool
 		l.mustReload(func(cfg *Config) { cfg.Auth.HBAFile = writeFile(t, "host all all all trust\n") })
 		if got := attempt(t.Context(), appDSN(l.Server, "")); !strings.HasPrefix(got, "FATAL|57P03|") {
 			t.Errorf("mode %s: by trust: %s", mode, got)
@@ -33,7 +33,8 @@ func TestProvenLoginsAreNotShared(t *testing.T) {
 	}
 }
 
-// TestWhatServersTellOfRoles: the built-in rules and groups go by what the catalog says of a role.
+// TestWhatServersTellOfRoles checks that the built-in HBA rules and group matching use the role attributes
+// from the server's catalog.
 func TestWhatServersTellOfRoles(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	for _, sql := range []string{
@@ -78,12 +79,13 @@ func TestWhatServersTellOfRoles(t *testing.T) {
 	}
 }
 
-// logLines is where a log goes whose lines a test waits for.
+// logLines is a log destination from which a test can receive each line.
 type logLines chan string
 
 func (l logLines) Write(b []byte) (int, error) { l <- string(b); return len(b), nil }
 
-// TestConnectionsAreLogged: the log tells who was there, from where, and as which process of which server.
+// TestConnectionsAreLogged checks that the log shows each client's user and address, and the server and
+// process that it used.
 func TestConnectionsAreLogged(t *testing.T) {
 	lines := make(logLines, 1000)
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
@@ -123,7 +125,8 @@ func TestConnectionsAreLogged(t *testing.T) {
 	}
 }
 
-// TestApplicationNameHasTheHost: the servers tell whose work it is, also where clients share connections.
+// TestApplicationNameHasTheHost checks that the server sees each client's address in application_name, even
+// if clients share connections.
 func TestApplicationNameHasTheHost(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.AddHost, cfg.Pool.Mode = true, mode })
@@ -154,8 +157,8 @@ func TestApplicationNameHasTheHost(t *testing.T) {
 	}
 }
 
-// TestSlowLoginLog: no client waits for a log that stands still. The lines keep their order and their time, and how many are
-// missing is said afterwards.
+// TestSlowLoginLog checks that a blocked log does not delay clients. Lines must keep their order and
+// timestamps, and the number of dropped lines must be logged afterwards.
 func TestSlowLoginLog(t *testing.T) {
 	var out strings.Builder
 	l := newLoginLog(slog.New(slog.NewTextHandler(&out, nil)), func() bool { return true })
@@ -181,8 +184,8 @@ func TestSlowLoginLog(t *testing.T) {
 	}
 }
 
-// TestLoginLogKeepsAll: no line is missing when many clients leave at once, nor when the last ones leave while others
-// are being written.
+// TestLoginLogKeepsAll checks that no line is lost when many clients disconnect at once, or when the last
+// lines are added during a write.
 func TestLoginLogKeepsAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const many = 2 * maxLoginLines
@@ -200,7 +203,7 @@ func TestLoginLogKeepsAll(t *testing.T) {
 		}
 		l.add(time.Now(), "client left", nil)
 		<-time.After(2 * loginLogDelay)
-		synctest.Wait() // it is being written
+		synctest.Wait() // wait until the writer is in the middle of a write
 		l.add(time.Now(), "the last one has left", nil)
 		cancel()
 		var last string

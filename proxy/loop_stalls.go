@@ -10,27 +10,28 @@ import (
 )
 
 const (
-	// stallTime is the CPU time in one turn from which on an event loop counts as stalled. Elapsed time would also count
-	// a suspended or overloaded host.
+	// stallTime is the CPU time in one iteration at which an event loop counts as stalled. Wall-clock time is
+	// not used, because it would also flag a suspended or overloaded host.
 	stallTime = time.Second
-	// stallInterval is how often the loops are sampled.
+	// stallInterval is how often the CPU time of the event loops is sampled.
 	stallInterval = 100 * time.Millisecond
 )
 
-// stallWatch reports event loops that spend stallTime in one turn, while the turn is still running.
+// stallWatch detects an event loop that spends stallTime in one iteration, and reports it while that
+// iteration is still running.
 type stallWatch struct {
-	stalled atomic.Bool               // a loop is stalled
-	last    atomic.Pointer[time.Time] // when one was last seen stalled; nil: never
+	stalled atomic.Bool               // true while any event loop is stalled
+	last    atomic.Pointer[time.Time] // when a loop was last seen stalled; nil if never
 }
 
-// sampledTurn is the turn in which a loop was last sampled.
+// sampledIteration is the iteration that an event loop was in when it was last sampled.
 type sampledIteration struct {
 	began   int64
-	start   time.Duration // the CPU time of the loop's thread when the turn began
+	start   time.Duration // CPU time of the loop's thread when the iteration began
 	stalled bool
 }
 
-// run samples the loops until ctx ends.
+// run samples the event loops until ctx is canceled.
 func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometheus.Counter, log *slog.Logger) {
 	iterations := make([]sampledIteration, len(loops))
 	tick := time.NewTicker(stallInterval)
@@ -51,9 +52,11 @@ func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometh
 			}
 			switch {
 			case !running:
-			case began != iteration.began: // it is assumed to have been on a CPU so far, for one interval at most
+			case began != iteration.began:
+				// a new iteration; assume that it has been on a CPU since it began, for at most one interval
 				*iteration = sampledIteration{began: began, start: cpu - min(time.Duration(monotonic()-began), stallInterval)}
-			case !iteration.stalled && cpu-iteration.start >= stallTime-stallInterval: // the turn may end before the next sample
+			case !iteration.stalled && cpu-iteration.start >= stallTime-stallInterval:
+				// report one interval early, because the iteration may end before the next sample
 				iteration.stalled = true
 				stalls.Inc()
 				log.Warn("event loop is stalled: one turn has taken a second of CPU time, and its clients wait", "loop", i, "connections", l.Conns())
@@ -67,8 +70,9 @@ func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometh
 	}
 }
 
-// LoopStall reports whether an event loop is stalled now: its running turn has taken a second of CPU time, so that its
-// clients get no answers. last is when a loop was last seen stalled, or the zero time if none ever was.
+// LoopStall reports whether an event loop is stalled now. A loop is stalled if its current iteration has used
+// a second of CPU time, during which its clients get no responses. last is when a loop was last seen stalled,
+// or the zero time if none ever was.
 func (s *Server) LoopStall() (now bool, last time.Time) {
 	now = s.stalls.stalled.Load()
 	if t := s.stalls.last.Load(); t != nil {

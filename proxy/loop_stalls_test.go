@@ -29,7 +29,8 @@ type countedStalls struct {
 
 func (c *countedStalls) Inc() { c.n.Add(1) }
 
-// TestStalledLoop: a turn that does not end is reported while it runs, and once.
+// TestStalledLoop checks that an iteration that does not end is reported exactly once, while it is still
+// running.
 func TestStalledLoop(t *testing.T) {
 	l, err := newEventLoop(0)
 	if err != nil {
@@ -69,11 +70,12 @@ func TestStalledLoop(t *testing.T) {
 	}
 }
 
-// TestLongPipeline: a pipeline that takes many turns, and more answers than a server may owe, is answered in full.
+// TestLongPipeline checks that a pipeline gets all its responses if it spans many loop iterations and exceeds
+// the limit on outstanding responses.
 func TestLongPipeline(t *testing.T) {
 	r := newLeased(t, 0, func(*Config, *Server) {})
 	ctx, conn := t.Context(), r.client().PgConn()
-	// The core searches this text for each Execute, so that the turns become long.
+	// The core scans this query string for each Execute, which makes the iterations long.
 	if _, err := conn.Prepare(ctx, "s", "SET LOCAL work_mem = '1MB' -- "+strings.Repeat("É", 5000), nil); err != nil {
 		t.Fatal(err)
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// lostModes are the modes of the pools in which a server is lost.
+// lostModes lists the pool modes in which the loss of a server is tested.
 var lostModes = []pool.Mode{pool.Session, pool.Transaction}
 
-// TestServerStops: a session goes on behind a server that stops and starts again, and is
-// told what became of what was under way.
+// TestServerStops checks that a session survives a server restart, and that its client learns the outcome of
+// the work that was in progress.
 func TestServerStops(t *testing.T) {
 	for _, mode := range lostModes {
 		for _, stop := range []string{"fast", "immediate", "kill"} {
@@ -98,9 +98,9 @@ func testServerStops(t *testing.T, mode pool.Mode, stop string) {
 	}
 }
 
-// TestLostStateEndsTheSession: what lived in a session's connection only ends the session
-// with the server, at once; who has given it back, or made it in the transaction that is
-// lost, goes on.
+// TestLostStateEndsTheSession checks that a session ends immediately with its server if it had state that
+// existed only in that connection. It survives if it had dropped that state, or had created it in the lost
+// transaction.
 func TestLostStateEndsTheSession(t *testing.T) {
 	for _, mode := range lostModes {
 		t.Run(string(mode), func(t *testing.T) { testLostState(t, mode) })
@@ -112,7 +112,7 @@ func testLostState(t *testing.T, mode pool.Mode) {
 	ctx := t.Context()
 	sessions := []struct {
 		statements []string
-		lost       string // "": it goes on
+		lost       string // empty if the session survives
 		conn       *pgx.Conn
 	}{
 		{statements: []string{"SELECT pg_advisory_lock(1)"}, lost: "its advisory lock was lost"},
@@ -139,7 +139,7 @@ func testLostState(t *testing.T, mode pool.Mode) {
 	}
 	for i := range sessions {
 		if s := &sessions[i]; s.lost != "" {
-			_, err := s.conn.WaitForNotification(ctx) // it has asked for nothing
+			_, err := s.conn.WaitForNotification(ctx) // the error must arrive although the client sent no query
 			wantCode(t, err, "57P01")
 			if err != nil && !strings.Contains(err.Error(), "pgproxy: terminating connection: "+s.lost) {
 				t.Errorf("%s: %v", s.statements, err)
@@ -164,8 +164,8 @@ func testLostState(t *testing.T, mode pool.Mode) {
 	}
 }
 
-// TestKilledServerIsLostOnce: who has lost a connection to a server that was killed is not
-// lent another one whose server process has not noticed yet.
+// TestKilledServerIsLostOnce checks that a session that lost its connection to a killed server does not get
+// another connection whose server process has not exited yet.
 func TestKilledServerIsLostOnce(t *testing.T) {
 	var l *leased
 	l = newLeased(t, 0, func(cfg *Config, s *Server) {
@@ -195,13 +195,13 @@ func TestKilledServerIsLostOnce(t *testing.T) {
 	if err := syscall.Kill(slow, syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	notices := sync.OnceFunc(func() { _ = syscall.Kill(slow, syscall.SIGCONT) }) // it may be gone
+	notices := sync.OnceFunc(func() { _ = syscall.Kill(slow, syscall.SIGCONT) }) // the process may have exited already
 	t.Cleanup(notices)
 	server := l.pg.Primary()
 	if err := server.KillPostmaster(); err != nil {
 		t.Fatal(err)
 	}
-	for err == nil { // until its server process has noticed
+	for err == nil { // repeat until the session's server process has noticed the kill
 		_, err = loser.Exec(ctx, "INSERT INTO t SELECT 1 + count(*) FROM t")
 	}
 	wantCode(t, err, "40001")
@@ -223,7 +223,7 @@ func TestKilledServerIsLostOnce(t *testing.T) {
 	}
 }
 
-// TestTerminated: what an administrator ends is over.
+// TestTerminated checks that a session ends if an administrator terminates its server process.
 func TestTerminated(t *testing.T) {
 	l := newLeased(t, 0, func(_ *Config, s *Server) {
 		if s != nil {
@@ -245,7 +245,8 @@ func TestTerminated(t *testing.T) {
 	}
 }
 
-// TestCancelledWait: a commit of which no standby has heard is not called successful.
+// TestCancelledWait checks that a commit is not reported as successful if its wait for a synchronous standby
+// was canceled.
 func TestCancelledWait(t *testing.T) {
 	l := newWaiting(t, true, nil)
 	conn := l.client()

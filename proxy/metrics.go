@@ -11,18 +11,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// metrics are the instruments of the data path, and the counters of SHOW.
+// metrics holds the Prometheus metrics of the data path and the counters for the SHOW commands.
 type metrics struct {
-	shards   int                  // of each counter and histogram
-	duration [numRoutes]histogram // of statements
+	shards   int                  // number of shards of each counter and histogram
+	duration [numRoutes]histogram // statement durations
 	poolWait histogram
 	stalls   prometheus.Counter
-	limits   *prometheus.CounterVec // by limit
+	limits   *prometheus.CounterVec // exceeded limits, labeled by configuration key
 
-	// byBackend has all backends that there ever were: who holds counters need not ask
-	// whether they still count.
+	// byBackend holds the counters of every backend that was ever configured. Entries are never removed, so
+	// sessions can cache pointers to them.
 	byBackend atomic.Pointer[map[string]backendCounters]
-	adding    sync.Mutex // held by who makes the next byBackend
+	adding    sync.Mutex // serializes updates of byBackend
 }
 
 func newMetrics() *metrics {
@@ -45,14 +45,14 @@ func newMetrics() *metrics {
 	return m
 }
 
-// configure makes the counters of the backends.
+// configure creates the counters of any backends that have none yet.
 func (m *metrics) configure(backends []cluster.Backend) {
 	for i := range backends {
 		m.of(backends[i].Name)
 	}
 }
 
-// of returns the counters of a backend.
+// of returns the counters of a backend, creating them if necessary.
 func (m *metrics) of(backend string) backendCounters {
 	if c := (*m.byBackend.Load())[backend]; c != nil {
 		return c
@@ -69,7 +69,7 @@ func (m *metrics) of(backend string) backendCounters {
 
 func (m *metrics) limited(limit limitKey) { m.limits.WithLabelValues(string(limit)).Inc() }
 
-// statementCollector adds up the shards when it is asked.
+// statementCollector sums the sharded counters and histograms at scrape time.
 type statementCollector struct {
 	metrics *metrics
 }

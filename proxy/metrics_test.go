@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// exposed returns the metrics of a registry that have a value, a line for each.
+// exposed returns one line for each series of the named metric that has a value.
 func exposed(t *testing.T, reg *prometheus.Registry, name string) (lines []string) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -46,7 +46,7 @@ func exposed(t *testing.T, reg *prometheus.Registry, name string) (lines []strin
 	return lines
 }
 
-// TestStatementsAreCounted has sessions on all shards count at the same time.
+// TestStatementsAreCounted checks the totals after sessions on all shards have counted concurrently.
 func TestStatementsAreCounted(t *testing.T) {
 	m, reg := newMetrics(), prometheus.NewRegistry()
 	reg.MustRegister(statementCollector{m})
@@ -93,8 +93,8 @@ func TestStatementsAreCounted(t *testing.T) {
 	}
 }
 
-// TestHistogramIsPrometheuss: the same observations give the same metric as the
-// library's own histogram, at the bounds and beyond them, too.
+// TestHistogramIsPrometheuss checks that histogram yields the same metric as the Prometheus library's
+// histogram, including for values on and above the bucket bounds.
 func TestHistogramIsPrometheuss(t *testing.T) {
 	m, reg, theirs := newMetrics(), prometheus.NewRegistry(), prometheus.NewRegistry()
 	reg.MustRegister(statementCollector{m})
@@ -131,8 +131,8 @@ func TestKindOf(t *testing.T) {
 	}
 }
 
-// BenchmarkCounting is what a transaction costs to be counted, with -cpu 1,2 beside another
-// session's.
+// BenchmarkCounting measures the cost of counting one transaction. Run it with -cpu 1,2 to see the contention
+// with another session.
 func BenchmarkCounting(b *testing.B) {
 	m := newMetrics()
 	m.configure([]cluster.Backend{{Name: "h1"}})

@@ -2,7 +2,7 @@ package proxy
 
 import "time"
 
-// monotonic reads the monotonic clock, in nanoseconds since the start.
+// monotonic returns the nanoseconds since the process started, read from the monotonic clock.
 func monotonic() int64 { return int64(time.Since(processStart)) }
 
 var processStart = time.Now()

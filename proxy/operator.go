@@ -15,22 +15,22 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// SessionInfo describes a client's session for operators. Its texts have no control characters.
+// SessionInfo describes a client's session for operators. Its strings contain no control characters.
 type SessionInfo struct {
 	ID                          uint64
-	Client                      string // its address; [local] for a Unix socket
+	Client                      string // client address; [local] for a Unix socket
 	User, Database, Application string
-	State                       string        // idle, active, idle in transaction, held
-	For                         time.Duration // since State began; while it is active: since the statement did
-	Transaction                 time.Duration // since its transaction block began; 0: it is in none
+	State                       string        // "idle", "active", "idle in transaction" or "held"
+	For                         time.Duration // time in the current State; if active, age of the statement
+	Transaction                 time.Duration // age of the open transaction block; 0 if there is none
 	Began                       time.Time
-	Backends                    []string // of the server connections that it has now
-	PIDs                        []uint32 // of the server processes, in the order of Backends
+	Backends                    []string // backends of the server connections that the session holds
+	PIDs                        []uint32 // server process IDs, in the order of Backends
 	Pinned                      []session.Pin
 }
 
-// Sessions describes all sessions, in the order of their start. Clients of PgBouncer's console are among
-// them; replication clients are not.
+// Sessions describes all sessions, oldest first. It includes clients of the PgBouncer console, but not
+// replication clients.
 func (s *Server) Sessions() []SessionInfo {
 	var all []SessionInfo
 	now := monotonic()
@@ -58,8 +58,8 @@ func (s *Server) Sessions() []SessionInfo {
 	return all
 }
 
-// bound names the servers that the session is connected to, and what pins it to the
-// primary.
+// serversAndPins returns the backend names and process IDs of the session's server connections, and the
+// reasons why the session is pinned.
 func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned []session.Pin) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,11 +71,10 @@ func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned 
 	return names, pids, s.mu.core.Pins()
 }
 
-// ErrNoSession tells that there is no session of that ID.
+// ErrNoSession is returned by Kill if no session has the given ID.
 var ErrNoSession = errors.New("no such session")
 
-// Kill ends a session: its client is told 57P01, and the statement that runs for it
-// is cancelled.
+// Kill ends a session with SQLSTATE 57P01 and cancels its running statement.
 func (s *Server) Kill(id uint64) error {
 	if s.sessions.consoles.kill(id) {
 		return nil
@@ -98,21 +97,23 @@ func (s *Server) Kill(id uint64) error {
 	return nil
 }
 
-// ServerActivity is what a server says of one of its processes (pg_stat_activity).
+// ServerActivity is the pg_stat_activity information about one server process.
 type ServerActivity struct {
-	WaitType, Wait string // wait_event_type and wait_event; "" for nothing
-	Statement      string // that runs, or ran last; its beginning
+	WaitType, Wait string // wait_event_type and wait_event; empty if the process is not waiting
+	Statement      string // first 200 characters of the current or last statement
 }
 
 const (
 	activityTimeout = time.Second
-	// Who may not see what a process does gets no state.
+	// activityQuery returns an empty statement if state is NULL, which means that the monitor role may not
+	// see the process's activity.
 	activityQuery = `SELECT pid, coalesce(wait_event_type, ''), coalesce(wait_event, ''),
 	CASE WHEN state IS NULL THEN '' ELSE substr(query, 1, 200) END
 FROM pg_stat_activity WHERE pid = ANY($1)`
 )
 
-// Activity asks a backend what its processes do. It logs in anew, for operators only.
+// Activity queries pg_stat_activity on the named backend for the given processes. It opens a new connection
+// each time, so it is meant only for operator commands.
 func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[uint32]ServerActivity, error) {
 	b := s.deps.Cluster.State().Backend(name)
 	if b == nil {
@@ -142,7 +143,7 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 	return all, nil
 }
 
-// Pools counts the server connections, by backend, database and user.
+// Pools returns the number of server connections for each backend, database and user.
 func (s *Server) Pools() []pool.Info {
 	all := s.pools.Users()
 	for i := range all {

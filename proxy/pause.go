@@ -1,13 +1,13 @@
 package proxy
 
-// primaryPause is why nothing new begins on the primary.
+// primaryPause holds the reasons why sessions must not start new work on the primary.
 type primaryPause struct {
-	drain  uint64 // ID of the switchover; 0 none
+	drain  uint64 // ID of the switchover that is draining the primary; 0 if none
 	paused bool
 }
 
-// yield tells every session when nothing new is to begin on the primary, or it may
-// again. before is what it returned last.
+// announcePause makes all sessions recheck the cluster state when a pause or a switchover drain starts or
+// ends. before is the result of the previous call.
 func (sh *sessions) announcePause(before primaryPause) primaryPause {
 	state := sh.cluster.State()
 	now := primaryPause{paused: state.Paused != nil}
@@ -28,8 +28,8 @@ func (sh *sessions) announcePause(before primaryPause) primaryPause {
 	return now
 }
 
-// Paused tells whether the primary is paused here, so that no session begins anything on
-// the primary, and in how many something still runs there.
+// Paused reports whether all sessions of this member have stopped starting new work on the primary because of
+// a pause. running is the number of sessions that still have work in progress there.
 func (s *Server) Paused() (paused bool, running int) {
 	if !s.sessions.paused.Load() {
 		return false, 0

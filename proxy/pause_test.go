@@ -24,7 +24,7 @@ func (st *fakeLeasedCluster) pause(on bool) {
 	})
 }
 
-// awaitPaused waits until a pause is in force and so many transactions run.
+// awaitPaused waits until the primary is paused and the given number of transactions are still running.
 func (l *leased) awaitPaused(running int) {
 	l.t.Helper()
 	for deadline := time.Now().Add(testPatience); ; {
@@ -38,7 +38,7 @@ func (l *leased) awaitPaused(running int) {
 	}
 }
 
-// execLater runs a statement for which the test does not wait.
+// execLater runs a statement in the background and returns a channel for its result.
 func execLater(t *testing.T, conn *pgx.Conn, sql string) <-chan error {
 	done := make(chan error, 1)
 	go func() {
@@ -48,8 +48,8 @@ func execLater(t *testing.T, conn *pgx.Conn, sql string) <-chan error {
 	return done
 }
 
-// TestPause: what runs ends, what comes waits through a failover, and all of it runs
-// behind resume. Nothing of it is acknowledged as a drain.
+// TestPause checks that during a pause running transactions finish and new ones wait, even across a failover,
+// and that they run after resume. A pause must not be reported as a completed drain.
 func TestPause(t *testing.T) {
 	l := newLeased(t, 1, func(cfg *Config, _ *Server) { cfg.Balance.Mode = "off" })
 	ctx := t.Context()
@@ -76,7 +76,7 @@ func TestPause(t *testing.T) {
 		}
 		newcomer <- err
 	}()
-	l.awaitQueued(2) // he who is new has got in
+	l.awaitQueued(2) // the new client has logged in, and its statement is queued too
 	if err := tx.Commit(ctx); err != nil {
 		t.Errorf("the transaction that was open: %v", err)
 	}
@@ -114,8 +114,8 @@ func TestPause(t *testing.T) {
 	}
 }
 
-// TestLoginDuringAPause: who is new gets in although the primary is paused and there is no standby. He waits
-// only for what he would wait for without a pause, and nothing of his runs there.
+// TestLoginDuringAPause checks that a new client can log in while the primary is paused and there is no
+// standby. The login must wait no longer than without the pause, and none of the client's statements may run.
 func TestLoginDuringAPause(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -131,11 +131,12 @@ func TestLoginDuringAPause(t *testing.T) {
 			l.pause(true)
 			l.awaitPaused(1)
 			in := []*pgx.Conn{
-				l.client(), // known
-				connect(t, dsn(l.Addr(), "late", "late", pgtest.AppDatabase, "")), // asked for, and logged in
+				l.client(), // this role is cached
+				// this role needs a lookup and a server login
+				connect(t, dsn(l.Addr(), "late", "late", pgtest.AppDatabase, "")),
 			}
 			l.awaitPaused(1)
-			other := make(chan *pgx.Conn, 1) // needs a connection of its own, which the pool has no room for
+			other := make(chan *pgx.Conn, 1) // this client needs its own connection, but the pool is full
 			go func() {
 				defer close(other)
 				if conn, err := pgx.Connect(ctx, appDSN(l.Server, "timezone=Asia/Tokyo")); err != nil {
@@ -173,8 +174,9 @@ func TestLoginDuringAPause(t *testing.T) {
 	}
 }
 
-// TestLoginDuringAPauseBeginsOnAStandby: what the primary is paused for may keep it from answering. The
-// session is told what it would be told there, and sees what its user has written.
+// TestLoginDuringAPauseBeginsOnAStandby checks that a session starts on a standby during a pause, because the
+// primary may not respond. It must get the same parameters as on the primary, and see its user's earlier
+// writes.
 func TestLoginDuringAPauseBeginsOnAStandby(t *testing.T) {
 	l := newLeased(t, 1, func(_ *Config, s *Server) {
 		if s != nil {
@@ -202,15 +204,15 @@ func TestLoginDuringAPauseBeginsOnAStandby(t *testing.T) {
 		t.Errorf("in_hot_standby is %s", got)
 	}
 	read := execLater(t, conn, "SELECT count(*) FROM t")
-	l.awaitQueued(1) // nothing is sampled here: no standby is known to have the row
+	l.awaitQueued(1) // the read waits, because this test has no sampler to show that a standby has the row
 	l.pause(false)
 	if err := <-read; err != nil {
 		t.Error(err)
 	}
 }
 
-// TestPauseIsBounded: after hold.timeout a statement that is queued is answered, also of
-// a session that keeps its connection for a temporary table; both go on afterwards.
+// TestPauseIsBounded checks that a queued statement fails after hold.timeout, even in a session that is
+// pinned by a temporary table. Both sessions remain usable.
 func TestPauseIsBounded(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	ctx := t.Context()

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// TestPinned: an operator sees what keeps a session on its connection, and what is said
-// to end it does.
+// TestPinned checks that an operator can see why a session is pinned, and that the suggested statement unpins
+// it.
 func TestPinned(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	conn := l.client()
@@ -50,10 +50,11 @@ func TestPinned(t *testing.T) {
 		{"CREATE TEMP TABLE x (n int)", "temporary table", "DROP TABLE x"},
 		{"CREATE TEMP TABLE x (n int)", "temporary table", "DISCARD ALL"},
 		{"CREATE TEMP TABLE x (n int)", "temporary table", "DISCARD TEMP"},
-		{"DO $$ BEGIN LISTEN c; END $$", "LISTEN", "UNLISTEN *"}, // out of sight
+		{"DO $$ BEGIN LISTEN c; END $$", "LISTEN", "UNLISTEN *"}, // a LISTEN that is hidden in a DO block
 		{"SELECT pg_advisory_lock(1)", "advisory lock", "SELECT pg_advisory_unlock_all()"},
 		{"DECLARE c CURSOR WITH HOLD FOR SELECT 1", "WITH HOLD cursor", "CLOSE ALL"},
-		{"DO $$ DECLARE n text := 'work_mem'; BEGIN EXECUTE 'SET ' || n || ' = 100'; END $$", "unknown state", "DISCARD ALL"}, // what only the server knows
+		// dynamic SQL, whose effect pgproxy cannot determine
+		{"DO $$ DECLARE n text := 'work_mem'; BEGIN EXECUTE 'SET ' || n || ' = 100'; END $$", "unknown state", "DISCARD ALL"},
 	} {
 		exec(tt.begin)
 		await(tt.reason)
@@ -67,7 +68,7 @@ func TestPinned(t *testing.T) {
 	for _, sql := range []string{"CREATE TEMP TABLE x (n int)", "BEGIN", "DISCARD TEMP", "ROLLBACK"} {
 		exec(sql)
 	}
-	await("temporary table") // it is there again
+	await("temporary table") // the temporary table exists again
 	exec("SELECT n FROM x")
 	exec("SET work_mem = 100; DISCARD TEMP")
 	await("")
@@ -93,7 +94,7 @@ func TestPinned(t *testing.T) {
 	if _, err := other.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Fatal(err)
 	}
-	await("LISTEN") // while the catalog is read the server is asked what has become of the session
+	await("LISTEN") // during a catalog reload, pgproxy queries the server for the session's state
 	metrics := make(chan prometheus.Metric, 1000)
 	connectionCollector{l.sessions}.Collect(metrics)
 	close(metrics)

@@ -26,7 +26,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// realPools is a pools of one connection to a real server.
+// realPools returns a pool with a limit of one connection to a real server.
 func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *client) {
 	t.Helper()
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -44,7 +44,7 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	c := &client{loop: &eventLoop{Loop: runLoop(t)}, ClientInfo: admission.ClientInfo{
 		User: pgtest.AppUser, Database: pgtest.AppDatabase, Credential: auth.NewPasswordCredential(pgtest.Password(pgtest.AppUser)),
 	}}
-	t.Cleanup(func() { // before the loop ends
+	t.Cleanup(func() { // runs before the event loop is stopped
 		stop()
 		run.Wait()
 	})
@@ -72,8 +72,9 @@ func query(t *testing.T, sc *pool.LeasedConn, sql string) (code string) {
 	}
 }
 
-// A cancel request that comes when its statement is over hits nobody else's, in
-// transaction mode too, where nothing but an empty query stands between two loans.
+// TestPostgresLateCancelHitsNobodyElse checks that a cancel request that arrives after its statement has
+// finished does not hit another session. This includes transaction mode, where only an empty query separates
+// two users of a connection.
 func TestPostgresLateCancelHitsNobodyElse(t *testing.T) {
 	p, to, b, c := realPools(t)
 	rounds := 300
@@ -86,7 +87,7 @@ func TestPostgresLateCancelHitsNobodyElse(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.adoptAccount(sc.BackendConn, p) // as each session does
+		c.adoptAccount(sc.BackendConn, p) // as every session does at its start
 		var cancels sync.WaitGroup
 		for range 3 {
 			if !sc.BeginCancel() {
@@ -141,8 +142,8 @@ func TestPostgresLoginTellsTheRunOfTheServer(t *testing.T) {
 	}
 }
 
-// TestWaitingTakesNoGoroutine: sessions on event loops wait in the queue by themselves, and
-// are served in the order of arrival.
+// TestWaitingTakesNoGoroutine checks that sessions wait in the pool's queue without a goroutine each, and are
+// served in order of arrival.
 func TestWaitingTakesNoGoroutine(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
@@ -178,7 +179,7 @@ func TestWaitingTakesNoGoroutine(t *testing.T) {
 	}
 }
 
-// awaitWaiting waits until so many sessions are queued.
+// awaitWaiting waits until n sessions are in the pool's queue.
 func (l *leased) awaitWaiting(n int) {
 	l.t.Helper()
 	for deadline := time.Now().Add(testPatience); l.pools.Queued() != n; {
@@ -189,8 +190,8 @@ func (l *leased) awaitWaiting(n int) {
 	}
 }
 
-// TestWaitOfASessionEnds: who waits in the queue without a goroutine is told when pool.wait is
-// over, and can go on.
+// TestWaitOfASessionEnds checks that a session in the pool's queue gets an error after pool.wait, and remains
+// usable.
 func TestWaitOfASessionEnds(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
@@ -205,7 +206,8 @@ func TestWaitOfASessionEnds(t *testing.T) {
 	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != pgerrcode.TooManyConnections {
 		t.Fatalf("error %v, want %s", err, pgerrcode.TooManyConnections)
 	}
-	l.mustReload(func(cfg *Config) { cfg.Pool.Wait = testPatience }) // who comes now is served in the end
+	// long enough for the next statement to get a connection
+	l.mustReload(func(cfg *Config) { cfg.Pool.Wait = testPatience })
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -217,8 +219,9 @@ func TestWaitOfASessionEnds(t *testing.T) {
 	}
 }
 
-// TestPostgresPathsShareThePool: where a connection can serve one search_path only, tenants on fewer
-// connections than there are clients all get on, each with its own types.
+// TestPostgresPathsShareThePool checks that tenants with different search_paths all make progress, each with
+// its own types. There are fewer connections than clients, and each connection can serve only one
+// search_path.
 func TestPostgresPathsShareThePool(t *testing.T) {
 	ctx := t.Context()
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()

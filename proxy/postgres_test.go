@@ -38,7 +38,7 @@ AS 'SELECT rolname::text, rolpassword, rolcanlogin, rolvaliduntil FROM pg_authid
 REVOKE ALL ON FUNCTION pgproxy.user_lookup(text) FROM PUBLIC;
 GRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO pgproxy`
 
-// noSampler is a Sampler where there is nothing to sample.
+// noSampler is a Sampler that never provides WAL positions.
 type noSampler struct{}
 
 func (noSampler) Samples() *cluster.Samples { return &cluster.Samples{} }
@@ -88,10 +88,11 @@ func connect(t *testing.T, conninfo string) *pgx.Conn {
 	return conn
 }
 
-// hijack takes the connection of an idle session from pgx.
+// hijack takes over the network connection of an idle pgx session.
 func hijack(t *testing.T, conn *pgx.Conn) net.Conn {
 	t.Helper()
-	if err := conn.PgConn().SyncConn(t.Context()); err != nil { // pgx reads ahead where a write has taken long
+	// pgx may have started a background read after a slow write
+	if err := conn.PgConn().SyncConn(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	hijacked, err := conn.PgConn().Hijack()
@@ -114,15 +115,14 @@ func appDSN(s *Server, more string) string {
 	return dsn(s.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), pgtest.AppDatabase, more)
 }
 
-// awaitIdle waits until all connections of the pools are idle, and returns how many
-// there are.
+// awaitIdle waits until all pooled connections are idle, and returns their number.
 func awaitIdle(t *testing.T, s *Server) int {
 	t.Helper()
 	return awaitUsed(t, s, 0)
 }
 
-// awaitUsed waits until all connections of the pools but so many are idle, and returns how
-// many are: sessions give theirs back in the background.
+// awaitUsed waits until all pooled connections except used are idle, and returns the number of idle ones. The
+// wait is needed because sessions release connections asynchronously.
 func awaitUsed(t *testing.T, s *Server, used int) int {
 	t.Helper()
 	for deadline := time.Now().Add(testPatience); ; {
@@ -224,7 +224,8 @@ func TestPostgresConnectionIsReused(t *testing.T) {
 		conn.Close(t.Context())
 		return pid
 	}
-	awaitCatalog(t, s, pgtest.AppDatabase) // without it a connection is closed, for the functions that may have been called
+	// without the catalog, a connection that may have called functions is closed instead of reused
+	awaitCatalog(t, s, pgtest.AppDatabase)
 	first := visit("", "SET TimeZone = 'Asia/Tokyo'; CREATE TEMP TABLE t (n int); LISTEN c; PREPARE p AS SELECT 1")
 	wantIdle(t, s, 1)
 	conn := connect(t, appDSN(s, ""))
@@ -245,11 +246,11 @@ func TestPostgresConnectionIsReused(t *testing.T) {
 		t.Errorf("client was told TimeZone %s", tz)
 	}
 	conn.Close(t.Context())
-	awaitIdle(t, s) // it may have been closed, for the functions that were called
+	awaitIdle(t, s) // the connection may have been closed because of the functions that it called
 	first = visit("", "SELECT 1")
 	wantIdle(t, s, 1)
 
-	// The server ends the idle one: nobody notices.
+	// Terminate the idle connection on the server. Clients must not notice.
 	if err := primary.Exec(t.Context(), "postgres", fmt.Sprintf("SELECT pg_terminate_backend(%d, 10000)", first)); err != nil {
 		t.Fatal(err)
 	}
@@ -313,8 +314,8 @@ func TestPostgresPasswordRotation(t *testing.T) {
 	if err := primary.Exec(ctx, "postgres", "ALTER ROLE app PASSWORD 'new'"); err != nil {
 		t.Fatal(err)
 	}
-	// The verifier of the old password is still trusted here, but not by the server,
-	// which has to be asked for a connection of another key.
+	// pgproxy still has the old password's verifier cached. But the new application_name needs a new server
+	// connection, and the server rejects the old password.
 	_, err := pgx.Connect(ctx, appDSN(s, "application_name=other"))
 	if pe, ok := errors.AsType[*pgconn.PgError](err); !ok || pe.Code != "28P01" ||
 		pe.Message != `password authentication failed for user "app"` {
@@ -350,18 +351,18 @@ func TestPostgresMD5AndPassword(t *testing.T) {
 		cfg.Auth.HBAFile = writeFile(t, "host all m,app all md5\nhost all postgres all password\n")
 	})
 	connect(t, dsn(s.Addr(), "m", "pw", "postgres", ""))
-	connect(t, appDSN(s, "")) // md5 in the rule, a SCRAM verifier
+	connect(t, appDSN(s, "")) // the HBA rule says md5, but the role has a SCRAM verifier
 	connect(t, dsn(s.Addr(), "postgres", pgtest.Password("postgres"), "postgres", ""))
 }
 
-// TestPostgresSlowAuthQuery: an operator's own auth query may take its time. What a role may do is
-// known without it, or the built-in rules would refuse whoever comes from another host.
+// TestPostgresSlowAuthQuery checks that a role's attributes are available even if a custom auth query is
+// slow. Otherwise the built-in HBA rules would refuse all remote clients.
 func TestPostgresSlowAuthQuery(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, func(cfg *Config) {
 		cfg.Auth.Query = "SELECT u.* FROM pgproxy.user_lookup($1) AS u, pg_sleep(1.5)"
 	})
-	s.connector.Patience = 5 * time.Second // a quarter of it is for the auth query
+	s.connector.Patience = 5 * time.Second // the auth query gets a quarter of this time
 	name := auth.AccountName{User: pgtest.AppUser, Database: pgtest.AppDatabase}
 	eventually(t, "know the role", func() error {
 		if a := s.connector.Access(t.Context(), name); a == nil || a.Role == 0 {
@@ -390,7 +391,7 @@ func TestPostgresPasswordFile(t *testing.T) {
 	}
 }
 
-// enableTLS gives a running server a certificate.
+// enableTLS installs a certificate on a running server and enables TLS.
 func enableTLS(t *testing.T, server *pgtest.Server, a *fake.Authority, name string) {
 	t.Helper()
 	crt, key := filepath.Join(server.DataDir, "server.crt"), filepath.Join(server.DataDir, "server.key")
@@ -453,8 +454,8 @@ func TestPostgresOverTLSOnBothSides(t *testing.T) {
 	stream.Close(t.Context())
 }
 
-// What a client sends behind its startup packet is answered, whether its session can begin at
-// once, since another has begun before, or has to wait for a server.
+// TestPostgresClientDoesNotWait checks that messages sent right after the startup packet are answered, both
+// if the session starts from cached parameters and if it has to wait for a server.
 func TestPostgresClientDoesNotWait(t *testing.T) {
 	trust := "local all all trust\nhost all all all trust\n"
 	primary := pgtest.StartCluster(t, pgtest.Options{HBA: trust}).Primary()
@@ -503,7 +504,7 @@ func TestPostgresReplication(t *testing.T) {
 		t.Error("the server's startup answers were not forwarded")
 	}
 	conn.Close(ctx)
-	wantIdle(t, s, 0) // such connections are not kept
+	wantIdle(t, s, 0) // replication connections are not pooled
 	if _, err := pgconn.Connect(ctx, appDSN(s, "replication=true")); err == nil {
 		t.Error("a role without REPLICATION got in")
 	}
@@ -518,7 +519,7 @@ func TestPostgresRestart(t *testing.T) {
 	if err := primary.Restart(ctx, pgtest.StopFast); err != nil {
 		t.Fatal(err)
 	}
-	// The kept connection of the auth query and the idle one are dead by now.
+	// The restart has broken both the auth query's connection and the idle pooled connection.
 	if got := value(t, connect(t, appDSN(s, "")), "1"); got != "1" {
 		t.Error(got)
 	}

@@ -7,24 +7,28 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// A promotion ends no session in PostgreSQL. A read-only session that needs its connection, for an open transaction or for
-// state such as a cursor, therefore keeps it when its standby becomes the primary:
+// In PostgreSQL, sessions on a standby survive its promotion. A read-only session that needs its connection,
+// for an open transaction or for state such as a cursor, therefore keeps it when its standby becomes the
+// primary:
 //
-//  1. The connection joins the primary's term. From then on it is used only under the lease (S1), and a pause or a
-//     switchover treats it like any other connection to the primary.
-//  2. A member learns of the new primary a moment before it gets the lease. Until then the session takes nothing from its
-//     client. If there is no lease within hold.timeout, the connection is closed.
+//  1. The connection joins the primary's term (pool.PrimaryTerm). From then on it is used only under the
+//     lease (rule S1 in docs/failover.md), and a pause or a switchover treats it like any other connection to
+//     the primary.
+//  2. A member learns of the new primary shortly before it gets the lease. Until then the session holds back
+//     its client's input. If no lease arrives within hold.timeout, the connection is closed.
 //
-// The pool has retired the connection at the promotion, so no other session gets it afterwards.
+// The pool retires the connection at the promotion, so no other session acquires it afterwards.
 
-// toPrimary reports whether the connection belongs to a term of the primary.
+// toPrimary reports whether this is a connection to the primary, that is, whether it belongs to a
+// pool.PrimaryTerm.
 func (sv *attachedConn) toPrimary() bool { return sv.sock.term.Load() != nil }
 
-// keepPromoted applies both rules to a connection whose server the state names as the primary. The lock is held.
+// keepPromoted keeps a connection whose standby has become the primary. It adds the connection to the
+// primary's term, or starts waiting for the lease if this member has none yet. s.mu must be held.
 func (s *clientSession) keepPromoted(sv *attachedConn) {
 	b := s.shared.cluster.State().Backend(sv.serverConn.Backend)
 	if b == nil {
-		return // it was removed just now, and the pool closes the connection
+		return // the backend was just removed, and the pool will close the connection
 	}
 	term, err := s.shared.pools.Term(*b)
 	switch {
@@ -40,13 +44,15 @@ func (s *clientSession) keepPromoted(sv *attachedConn) {
 	}
 }
 
-// awaitsLease reports whether rule 2 holds the client's input back. The lock is held.
+// awaitsLease reports whether the client's input is held back until this member gets the lease on the
+// session's promoted standby. s.mu must be held.
 func (s *clientSession) awaitsLease() bool {
 	sv := s.mu.servers[session.Primary]
 	return sv != nil && sv.awaitsLease
 }
 
-// awaitLease has the session try again whenever the lease or the state changes, until it no longer waits.
+// awaitLease rechecks the session whenever the lease or the cluster state changes, until the session stops
+// waiting for the lease. After hold.timeout it closes the server connection.
 func (s *clientSession) awaitLease(ctx context.Context) {
 	timeout := time.NewTimer(s.shared.cfg.Load().Hold.Timeout)
 	defer timeout.Stop()

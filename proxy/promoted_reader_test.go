@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// readerAfter returns a read-only session that has run these statements.
+// readerAfter returns a read-only session that has run the given statements.
 func (r *readers) readerAfter(statements ...string) *pgx.Conn {
 	r.t.Helper()
 	conn := r.reader()
@@ -35,7 +35,7 @@ func (r *readers) promoteWithoutLease() {
 	r.adopt("h2", 2)
 }
 
-// awaitLeaseWaiters waits until n sessions hold back a statement for lack of a lease.
+// awaitLeaseWaiters waits until n sessions are holding back a statement until the lease arrives.
 func (r *readers) awaitLeaseWaiters(n int) {
 	r.t.Helper()
 	eventually(r.t, "sessions that wait for the lease", func() error {
@@ -109,7 +109,7 @@ func TestPromotedReaderKeepsState(t *testing.T) {
 				t.Errorf("%s rows were written", n)
 			}
 
-			r.lease(0) // the connections end with the lease, though their sessions are idle
+			r.lease(0) // the end of the lease must close the connections, although their sessions are idle
 			r.await("h2", ofClients("true"), "0")
 			_, err := sessions["lock"].Exec(ctx, "SELECT 1")
 			wantCode(t, err, "57P01")
@@ -117,7 +117,7 @@ func TestPromotedReaderKeepsState(t *testing.T) {
 	}
 }
 
-// TestPromotedReaderWithoutLease checks that the wait for the lease is bounded by hold.timeout.
+// TestPromotedReaderWithoutLease checks that the wait for the lease ends after hold.timeout.
 func TestPromotedReaderWithoutLease(t *testing.T) {
 	r := newReaders(t, pool.Transaction)
 	r.lag(map[string]float64{"h3": 60}, 1)

@@ -18,27 +18,30 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// A session is read-only that has come by listen.read_only or by a virtual address for standbys. All of it runs on one
-// server, which its core has in slot Primary: a standby within balance.max_lag or, while there is none, the primary. It
-// stays there until that server takes no reads any more, or the primary is relieved by a standby.
+// A session is read-only if its client connected to listen.read_only or to the virtual IP for reads. All its
+// statements run on one server, which the core holds in slot Primary. That server is a standby within
+// balance.max_lag, or the primary while no such standby exists. The session moves when its standby stops
+// serving reads, or when it is on the primary and a standby becomes available.
 
-// ReadAddress is a virtual address whose sessions are read-only.
+// ReadAddress is a virtual IP whose sessions are read-only.
 type ReadAddress struct {
 	Addr netip.Addr
-	// StandbysOnly: the primary does not serve them.
+	// StandbysOnly is true if these sessions must never fall back to the primary.
 	StandbysOnly bool
 }
 
-// readerRetry is how often a read-only session looks for a server while there is none.
+// readOnlyServerRetry is how often a read-only session tries again to find a server while none is available.
 const readOnlyServerRetry = 50 * time.Millisecond
 
-// makeReadOnly has all transactions of a client's session begin read-only. The last value of a parameter counts.
+// makeReadOnly marks the client as read-only and turns on default_transaction_read_only. The parameter is
+// appended last, so it overrides a value that the client sent.
 func (c *client) makeReadOnly() {
 	c.readOnly = true
 	c.Params = append(slices.Clone(c.Params), pgwire.Parameter{Name: "default_transaction_read_only", Value: "on"})
 }
 
-// readAddress returns the address for read-only sessions by which the client has come; nil: another one.
+// readAddress returns the virtual IP for reads to which the client connected, or nil if it connected to
+// another address.
 func (c *Config) readAddress(by *client) *ReadAddress {
 	i := slices.IndexFunc(c.ReadAddresses, func(a ReadAddress) bool { return a.Addr == arrivalAddr(by) })
 	if i < 0 {
@@ -47,18 +50,19 @@ func (c *Config) readAddress(by *client) *ReadAddress {
 	return &c.ReadAddresses[i]
 }
 
-// standbysOnly reports that the primary does not serve a read-only client, because of its port or of its address.
+// standbysOnly reports whether the port or address of a read-only client forbids falling back to the primary.
 func (c *Config) standbysOnly(by *client) bool {
 	address := c.readAddress(by)
 	return address != nil && address.StandbysOnly || by.byReadOnlyPort && c.Listen.ReadOnlyFallback == FallbackNone
 }
 
-// reads reports that a standby serves read-only sessions.
+// servesReadOnly reports whether the named standby may serve read-only sessions.
 func (r *routing) servesReadOnly(name string) bool {
 	return r != nil && slices.ContainsFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
 }
 
-// reader returns the server of a read-only session; nil: there is none now. The lock is held.
+// readOnlyServer chooses the server for a read-only session. It returns nil if none is available. s.mu must
+// be held.
 func (s *clientSession) readOnlyServer() *cluster.Backend {
 	sh, e, state := s.shared, s.env, s.shared.cluster.State()
 	r, cfg := sh.routing.Load(), sh.cfg.Load()
@@ -69,7 +73,8 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 		return r.servesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
 	}
 	address := cfg.readAddress(s.client)
-	if e.readBackend == "" && address != nil { // its holder was chosen for the server there
+	// prefer the local server, because this member holds the virtual IP on account of it
+	if e.readBackend == "" && address != nil {
 		if i := slices.IndexFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" && b.Agent == cfg.Member }); i >= 0 {
 			e.readBackend = state.Backends[i].Name
 		}
@@ -78,7 +83,8 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 		e.readBackend = ""
 		if i := sh.readOnlyRoundRobin.Next(r.readOnlyStandbys); i >= 0 && fit(r.readOnlyStandbys[i].Name) {
 			e.readBackend = r.readOnlyStandbys[i].Name
-		} else if i := slices.IndexFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 { // none has a weight
+		} else if i := slices.IndexFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
+			// no usable standby was picked by weight; take any
 			e.readBackend = r.readOnlyStandbys[i].Name
 		}
 	}
@@ -91,7 +97,7 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 	return upPrimary(state)
 }
 
-// anyReader returns a standby for a replication client; nil: there is none.
+// anyReadOnlyStandby picks a standby for a read-only replication client. It returns nil if none is available.
 func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
 	r := sh.routing.Load()
 	if r == nil || len(r.readOnlyStandbys) == 0 {
@@ -101,7 +107,8 @@ func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
 	return upStandby(sh.cluster.State(), r.readOnlyStandbys[i].Name)
 }
 
-// onReader calls try with the session's server, and with the next one as long as that may help, for hold.timeout at most.
+// tryReadOnlyServers calls try with the server of a read-only session. After a retryable error it chooses a
+// server again and repeats, for at most hold.timeout.
 func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
 	timeout := s.shared.cfg.Load().Hold.Timeout
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &pgError{
@@ -128,8 +135,8 @@ func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx con
 	}
 }
 
-// acquireReader returns a connection for a read-only session, the one for which w waits unless that is nil or its server
-// is lost.
+// acquireReadOnly acquires a server connection for a read-only session. If w is not nil, it first waits for
+// w, and tries other servers only after a retryable error.
 func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	if w != nil {
 		if serverConn, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
@@ -144,7 +151,8 @@ func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (se
 	return serverConn, err
 }
 
-// avoidReader keeps the session from trying a server again at once; "": the standby that it has chosen last.
+// avoidReadOnlyServer stops the session from using a server for standbyAvoidTime. An empty name means the
+// standby that it chose last.
 func (s *clientSession) avoidReadOnlyServer(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -152,7 +160,7 @@ func (s *clientSession) avoidReadOnlyServer(name string) {
 	s.env.setTime(0)
 }
 
-// firstReader is firstServer for a read-only session.
+// firstReadOnlyServer is firstServer for a read-only session.
 func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startState, err error) {
 	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
 		first, err = s.startOn(ctx, session.Primary, b)
@@ -161,8 +169,9 @@ func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startSta
 	return first, err
 }
 
-// changeReader has the core let go of a server that is not the session's any more, as soon as nothing runs there. The
-// lock is held.
+// recheckReadOnlyServer makes the core release a server that should no longer serve this read-only session,
+// as soon as nothing is running there. It also handles a pause and the promotion of the session's standby.
+// s.mu must be held.
 func (s *clientSession) recheckReadOnlyServer() {
 	state, core := s.shared.cluster.State(), s.mu.core
 	blocked := false
@@ -188,26 +197,28 @@ func (s *clientSession) recheckReadOnlyServer() {
 	}
 }
 
-// onPrimary reports that something is unfinished on the primary. The lock is held.
+// onPrimary reports whether the session has an unfinished batch or transaction on the primary. s.mu must be
+// held.
 func (s *clientSession) onPrimary() bool {
 	sv := s.mu.servers[session.Primary]
 	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.toPrimary())
 }
 
-// ranOn returns the slot that stands for the kind of server on which something has run: a read-only session has a standby
-// in that of the primary. The lock is held.
+// effectiveSlot returns the slot that matches the actual role of the server in slot. They differ for a
+// read-only session, which holds its standby in slot Primary. s.mu must be held.
 func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
-	if s.client.readOnly && s.client.lastServer.standby { // it may have given the connection back
+	// use lastServer, because the connection may have been released already
+	if s.client.readOnly && s.client.lastServer.standby {
 		return session.Standby
 	}
 	return slot
 }
 
-// primaryBlocked reports that nothing may begin on the server in that slot, because it is the primary.
+// primaryBlocked reports whether slot refers to the primary and the cluster state forbids new work there.
 func (s *clientSession) primaryBlocked(slot session.Slot) bool {
 	return slot == session.Primary && !s.client.readOnly && s.shared.cluster.State().PrimaryBlocked()
 }
 
-// ReadOnlyAddr returns the address of listen.read_only; nil: there is none. It must not be called before Ready is
-// closed.
+// ReadOnlyAddr returns the address of listen.read_only, or nil if that is not configured. It must not be
+// called before Ready is closed.
 func (s *Server) ReadOnlyAddr() net.Addr { return s.admitter.ReadOnlyAddr() }

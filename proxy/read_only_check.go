@@ -7,29 +7,33 @@ import (
 )
 
 const (
-	// maxReadOnlyWait is how long a statement of a read-only session waits on the primary for the catalog.
+	// maxReadOnlyWait is how long a statement of a read-only session on the primary waits for a catalog
+	// reload.
 	maxReadOnlyWait = 5 * time.Second
-	// readOnlyRetry is how often it is checked again meanwhile, besides after each reading.
+	// readOnlyRetry is how often a statement that waits for a catalog reload is checked again, in addition to
+	// the check after each load.
 	readOnlyRetry = 100 * time.Millisecond
 )
 
-// readOnlyWait is the wait of a read-only session for a reading of the catalog. It counts for the whole batch.
+// readOnlyWait is the state of a read-only session that waits for a catalog reload. One wait covers the whole
+// batch.
 type readOnlyWait struct {
-	until int64  // monotonic time
-	loads uint64 // the count of readings after one that began during the wait
+	until int64  // deadline, in monotonic time
+	loads uint64 // load count that proves that a load started after the wait began
 	retry *time.Timer
 }
 
-// CheckReadOnly tells whether the primary may run a text for a read-only session. If the catalog is outdated, or may
-// lack something new that the text names, the text waits for the next reading.
+// CheckReadOnly decides whether the primary may run a query string for a read-only session. If the catalog is
+// outdated, or may be missing a new object that the query names, the query waits for the next catalog load.
 func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
-	readings := e.catalog.loads.Load() // before the catalog, which is then at least as new
+	readings := e.catalog.loads.Load() // read the count first, so that the catalog is at least as new
 	known := e.catalog.get(e.time())
 	buf, _ := scratches.Get().(*scratch)
 	defer scratches.Put(buf)
 	v := e.shared.classifier.Load().Classify(known.catalog, e.settings, sql, &buf.Scratch)
 
-	if w := e.catalogWait; w != nil && e.time() > w.until+int64(time.Second) { // the batch has gone on since
+	// the wait is left over from an earlier statement
+	if w := e.catalogWait; w != nil && e.time() > w.until+int64(time.Second) {
 		e.catalogWait = nil
 	}
 	w := e.catalogWait

@@ -14,10 +14,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// readers is a leased one with a port for read-only sessions, where all standbys are as far as late says.
+// readers is a leased test server with a read-only port, whose standbys have a simulated replication lag.
 type readers struct {
 	*leased
-	late atomic.Pointer[map[string]float64] // seconds
+	late atomic.Pointer[map[string]float64] // lag of each standby, in seconds
 }
 
 func newReaders(t *testing.T, mode pool.Mode) *readers {
@@ -39,7 +39,7 @@ func newReaders(t *testing.T, mode pool.Mode) *readers {
 	return r
 }
 
-// lag makes standbys that late, and waits until that is known.
+// lag sets the simulated lag of the standbys, and waits until the routing reflects it.
 func (r *readers) lag(late map[string]float64, standbys int) {
 	r.t.Helper()
 	r.late.Store(&late)
@@ -56,7 +56,8 @@ func (r *readers) reader() *pgx.Conn {
 	return connect(r.t, dsn(r.ReadOnlyAddr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), pgtest.AppDatabase, ""))
 }
 
-// writesRefused are texts that a read-only session does not get through on the primary, whatever came before.
+// writesRefused lists query strings that a read-only session must not be able to run on the primary, whatever
+// it ran before.
 var writesRefused = []string{
 	"INSERT INTO t VALUES (1)",
 	"SET default_transaction_read_only = off",
@@ -74,8 +75,8 @@ var writesRefused = []string{
 	"CREATE TABLE u ()",
 }
 
-// TestReadOnlySession: a session of that port is one of a standby, and goes on elsewhere when that is lost or late. On the
-// primary it writes nothing either.
+// TestReadOnlySession checks that a session on the read-only port runs on a standby, and moves if that
+// standby is lost or lags. It must not be able to write on the primary either.
 func TestReadOnlySession(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -131,7 +132,8 @@ func TestReadOnlySession(t *testing.T) {
 			if value(t, conn, recovers) != "true" {
 				t.Error("the session has stayed on the primary")
 			}
-			r.begin(7, cluster.Failover, cluster.PhaseBarrier) // sessions of the other port start on a standby, and may write
+			// sessions on the normal port then start on a standby, but must not look read-only
+			r.begin(7, cluster.Failover, cluster.PhaseBarrier)
 			for _, name := range []string{"in_hot_standby", "default_transaction_read_only"} {
 				if got := r.client().PgConn().ParameterStatus(name); got != "off" {
 					t.Errorf("%s of a session that may write is %q", name, got)
@@ -141,8 +143,8 @@ func TestReadOnlySession(t *testing.T) {
 	}
 }
 
-// TestLostReader: a read-only session outlives its standby, and what runs there runs again on another one, also what is
-// not proven to be a read.
+// TestLostReader checks that a read-only session survives the loss of its standby. Its running statement is
+// retried on another standby, even if it is not classified as a read.
 func TestLostReader(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		t.Run(string(mode), func(t *testing.T) {
@@ -191,7 +193,8 @@ func TestLostReader(t *testing.T) {
 	}
 }
 
-// TestReadOnlyInSteps: a session that the primary serves writes nothing either by what it has done in queries before.
+// TestReadOnlyInSteps checks that a read-only session on the primary cannot write by preparing the ground in
+// earlier queries.
 func TestReadOnlyInSteps(t *testing.T) {
 	r := newReaders(t, pool.Session)
 	r.lag(map[string]float64{"h2": 60, "h3": 60}, 0)
@@ -220,8 +223,8 @@ func TestReadOnlyInSteps(t *testing.T) {
 	}
 }
 
-// TestReaderPromoted: a read-only session writes nothing on its standby either while that is promoted, when nobody may write,
-// and after that. A transaction that only reads goes on there as long as there is a lease.
+// TestReaderPromoted checks that a read-only session cannot write during or after the promotion of its
+// standby. A transaction that only reads continues there as long as the lease is held.
 func TestReaderPromoted(t *testing.T) {
 	r := newReaders(t, pool.Session)
 	r.lag(map[string]float64{"h3": 60}, 1)
@@ -258,7 +261,7 @@ func TestReaderPromoted(t *testing.T) {
 	wantCode(t, err, "40001")
 }
 
-// TestReaderWithoutFallback: with listen.read_only_fallback: none a session waits for a standby.
+// TestReaderWithoutFallback checks that a session waits for a standby if listen.read_only_fallback is none.
 func TestReaderWithoutFallback(t *testing.T) {
 	r := newReaders(t, pool.Transaction)
 	cfg := *r.cfg.Load()

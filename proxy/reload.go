@@ -7,15 +7,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/admission"
 )
 
-// PrepareReload reads all that another configuration needs, and returns what puts it in force. That cannot fail: where
-// something in the configuration or in the files that it names is wrong, PrepareReload returns the error and nothing
-// has changed. monitorPassword is the password of its monitor.user. The files are read anew whether their names have
-// changed or not.
+// PrepareReload validates a new configuration and reads the files that it names, even if their paths have not
+// changed. It returns a function that applies the configuration and cannot fail. If PrepareReload returns an
+// error, nothing has changed. monitorPassword is the password of the new monitor.user.
 //
-// Connections that come later are let in by the new rules; sessions that exist keep
-// what they were authenticated by, and get the new bounds, weights and routing at
-// once. What a listener is made of, and pool.mode, must be as before. One goroutine at a
-// time prepares a configuration and puts it in force.
+// New clients are authenticated by the new rules. Existing sessions stay logged in, and get the new limits,
+// weights and routing immediately. The listening addresses and pool.mode must not change. Only one goroutine
+// at a time may prepare and apply a configuration.
 func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), err error) {
 	old := s.cfg.Load()
 	hba, maps, err := loadHBA(&cfg)

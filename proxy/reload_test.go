@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// Reload puts a configuration in force that can be.
+// Reload prepares a configuration and applies it if it is valid.
 func (s *Server) Reload(cfg Config, monitorPassword string) error {
 	use, err := s.PrepareReload(cfg, monitorPassword)
 	if err == nil {
@@ -23,7 +23,7 @@ func (s *Server) Reload(cfg Config, monitorPassword string) error {
 	return err
 }
 
-// reload puts the configuration in force that change makes of the present one.
+// reload applies a copy of the current configuration after change has modified it.
 func (l *leased) reload(change func(*Config)) error {
 	cfg := *l.cfg.Load()
 	change(&cfg)
@@ -37,14 +37,14 @@ func (l *leased) mustReload(change func(*Config)) {
 	}
 }
 
-// hold puts another hold.timeout in force. A short one is for when there is no primary only: it bounds
-// logins on the servers, too.
+// hold changes hold.timeout. Use a short value only while there is no primary, because the timeout also
+// applies to server logins.
 func (l *leased) hold(timeout time.Duration) {
 	l.t.Helper()
 	l.mustReload(func(cfg *Config) { cfg.Hold.Timeout = timeout })
 }
 
-// refused connects and wants to be told that code.
+// refused checks that a new connection fails with the given SQLSTATE.
 func (l *leased) refused(code string) {
 	l.t.Helper()
 	conn, err := pgx.Connect(l.t.Context(), appDSN(l.Server, ""))
@@ -54,8 +54,7 @@ func (l *leased) refused(code string) {
 	wantCode(l.t, err, code)
 }
 
-// TestReloadRules: an HBA file that was changed in place counts when it is read again,
-// for those who come then.
+// TestReloadRules checks that changes to the HBA file take effect at the next reload, for new clients.
 func TestReloadRules(t *testing.T) {
 	path := writeFile(t, "host all all all scram-sha-256\n")
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.HBAFile = path })
@@ -66,7 +65,7 @@ func TestReloadRules(t *testing.T) {
 		}
 	}
 	write("host all all all reject\n")
-	l.client() // it was not read again
+	l.client() // still succeeds, because the file has not been reloaded
 	l.mustReload(func(*Config) {})
 	l.refused("28000")
 	if got := value(t, old, "1"); got != "1" {
@@ -82,7 +81,7 @@ func TestReloadRules(t *testing.T) {
 	l.client()
 }
 
-// TestReloadBounds: bounds hold for those who come, and for what waits from now on.
+// TestReloadBounds checks that reloaded limits apply to new clients and to waits that start after the reload.
 func TestReloadBounds(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	first := l.client()
@@ -100,7 +99,7 @@ func TestReloadBounds(t *testing.T) {
 	contains(t, err, "within 100ms")
 }
 
-// TestReloadBackendTLS: connections made by the old rules are not lent again.
+// TestReloadBackendTLS checks that connections opened under the old TLS settings are not reused.
 func TestReloadBackendTLS(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.BackendTLS.Mode = backend.SSLDisable })
 	enableTLS(t, l.pg.Primary(), fake.NewAuthority(t), "127.0.0.1")
@@ -120,7 +119,7 @@ func TestReloadBackendTLS(t *testing.T) {
 	}
 }
 
-// TestReloadListenTLS: TLS is offered and demanded from now on.
+// TestReloadListenTLS checks that a reload can make the listener offer and require TLS.
 func TestReloadListenTLS(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	l.client()
@@ -132,7 +131,7 @@ func TestReloadListenTLS(t *testing.T) {
 	contains(t, l.reload(func(cfg *Config) { cfg.Listen.TLS.CertFile = "/nonexistent" }), "nonexistent")
 }
 
-// TestReloadBalancing: sessions that are there are routed by the new rules.
+// TestReloadBalancing checks that existing sessions are routed by the reloaded rules.
 func TestReloadBalancing(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
@@ -147,7 +146,7 @@ func TestReloadBalancing(t *testing.T) {
 		t.Fatal("no session")
 		return false
 	}
-	if got := value(t, conn, "1"); got != "1" { // now the session is there
+	if got := value(t, conn, "1"); got != "1" { // ensures that the session is registered
 		t.Fatal(got)
 	}
 	awaitCatalog(t, l.Server, pgtest.AppDatabase)

@@ -17,13 +17,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// halfClosed is how long the client of a replication connection may go on after
-// its server has ended.
+// halfCloseTimeout is how long a replication client may keep sending after the server has closed its side.
 const halfCloseTimeout = 10 * time.Second
 
-// serveReplication gives a replication client (pg_basebackup, pg_receivewal, a
-// standby) a connection of its own to the primary and copies bytes both ways until
-// both have ended.
+// serveReplication opens a dedicated server connection for a replication client, such as pg_basebackup,
+// pg_receivewal or a standby. It copies bytes in both directions until both sides have closed.
 func (s *Server) serveReplication(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
 	serverConn, err := s.acquireDedicated(ctx, c)
@@ -49,7 +47,7 @@ func (s *Server) serveReplication(ctx context.Context, c *client) error {
 	var up sync.WaitGroup
 	up.Go(func() {
 		if _, err := io.Copy(serverConn.Conn, c.conn); errors.Is(err, pool.ErrNoLease) {
-			_ = pool.Abandon(serverConn.Raw) // what the server still has to say must not be forwarded
+			_ = pool.Abandon(serverConn.Raw) // without the lease, the server's remaining output must not be forwarded
 		}
 		closeWrite(serverConn.Conn)
 	})
@@ -60,7 +58,8 @@ func (s *Server) serveReplication(ctx context.Context, c *client) error {
 	return err
 }
 
-// dedicated logs a replication client in on the primary, or on a standby where it has come for that.
+// acquireDedicated opens a server connection for a replication client. It connects to a standby if the client
+// is read-only, and otherwise to the primary.
 func (s *Server) acquireDedicated(ctx context.Context, c *client) (*pool.LeasedConn, error) {
 	if c.readOnly {
 		b := s.sessions.anyReadOnlyStandby()
@@ -77,7 +76,7 @@ func (s *Server) acquireDedicated(ctx context.Context, c *client) (*pool.LeasedC
 	return s.pools.Acquire(ctx, *b, c.request())
 }
 
-// loanTarget makes one loan the target of cancel requests.
+// connCanceler is the canceler of a replication client, which always uses the same server connection.
 type connCanceler struct{ serverConn *pool.LeasedConn }
 
 func (t connCanceler) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
@@ -89,14 +88,14 @@ func (t connCanceler) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool
 
 func (t connCanceler) cancelWaiting(context.Context) bool { return false }
 
-// unwatch makes the client's connection one that blocks.
+// unwatch takes the client's connection out of its event loop and switches it to blocking I/O.
 func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	k := c.sock
 	conn, err := k.unwatch()
 	if err != nil {
 		return fmt.Errorf("take the client from an event loop: %w", err)
 	}
-	if tcp, ok := conn.(*net.TCPConn); ok { // package net has given it another one
+	if tcp, ok := conn.(*net.TCPConn); ok { // package net has replaced the keepalive settings with its defaults
 		_ = tcp.SetKeepAliveConfig(keepalive.Net())
 	}
 	c.loop, c.sock, c.conn, c.raw = nil, nil, conn, conn
@@ -109,8 +108,8 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	return nil
 }
 
-// unwatch takes the socket from its loop, for reads and writes that block; TLS stays above
-// it.
+// unwatch removes the socket from its event loop and returns it as a blocking net.Conn. An existing TLS
+// session continues on the returned connection.
 func (s *socket) unwatch() (net.Conn, error) {
 	if s.hasPendingWrite() {
 		return nil, errors.New("the client has not taken what it was told")

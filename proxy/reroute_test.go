@@ -13,9 +13,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestRoutingChangesWhileASessionAttaches: a session that has just got a connection to a
-// standby may choose another one, because the first is not to be used any more. It gives
-// that connection back and goes on with the other.
+// TestRoutingChangesWhileASessionAttaches checks the case that a standby becomes unusable just after a
+// session has acquired a connection to it. The session must release that connection and continue on another
+// standby.
 func TestRoutingChangesWhileASessionAttaches(t *testing.T) {
 	l := newLeased(t, 2, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode = pool.Transaction
@@ -37,7 +37,7 @@ func TestRoutingChangesWhileASessionAttaches(t *testing.T) {
 			select {
 			case <-done:
 				return
-			case <-time.After(20 * time.Microsecond): // the sessions need the processor, too
+			case <-time.After(20 * time.Microsecond): // leave CPU time for the sessions
 				l.sessions.routing.Store(r[0])
 			}
 		}
@@ -60,7 +60,7 @@ func TestRoutingChangesWhileASessionAttaches(t *testing.T) {
 	close(done)
 	flipping.Wait()
 	awaitIdle(t, l.Server)
-	for _, name := range []string{"h2", "h3"} { // a race may have left one out
+	for _, name := range []string{"h2", "h3"} { // the race above may never have used one of the standbys
 		l.sessions.routing.Store(only(name))
 		value(t, conns[0], "SELECT count(*) FROM t")
 		if l.ask(name, ofClients("true")) == "0" {

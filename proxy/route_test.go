@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// TestShowRoute: a client can ask why its statement went to the primary.
+// TestShowRoute checks that SHOW pgproxy_route tells a client why its statement went to the primary.
 func TestShowRoute(t *testing.T) {
 	l := newLeased(t, 1, nil)
 	conn := l.client()
@@ -25,7 +25,7 @@ func TestShowRoute(t *testing.T) {
 		{"/*pgproxy:primary*/ SELECT 4", "primary", "its comment says so"},
 	} {
 		exec(tt.sql)
-		for range 2 { // the question itself changes nothing
+		for range 2 { // the SHOW itself must not change the result
 			var route, why string
 			if err := conn.QueryRow(t.Context(), "SHOW pgproxy_route", pgx.QueryExecModeSimpleProtocol).Scan(&route, &why); err != nil || route != tt.route || why == "" || tt.why != "" && why != tt.why {
 				t.Errorf("%s: %s, %q, %v; want %s, %q", tt.sql, route, why, err, tt.route, tt.why)

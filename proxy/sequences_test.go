@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestLastValueIsOnesOwn: lastval gives the session's own value or none, also on a
-// connection on which another session has used a sequence.
+// TestLastValueIsOnesOwn checks that lastval never returns another session's value, even on a connection
+// where another session has used a sequence.
 func TestLastValueIsOnesOwn(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.Loops = pool.Transaction, 2, 1 })
 	exec := func(c *pgx.Conn, sql string) {
@@ -30,13 +30,13 @@ func TestLastValueIsOnesOwn(t *testing.T) {
 	}
 	for range 2 {
 		exec(a, "BEGIN")
-		exec(b, "SELECT nextval('s')") // on the other connection
+		exec(b, "SELECT nextval('s')") // runs on the other connection
 		awaitUsed(t, l.Server, 1)
 		exec(a, "SELECT nextval('s')")
 		own := lastval()
 		exec(a, "COMMIT")
 		awaitIdle(t, l.Server)
-		exec(b, "BEGIN") // takes the connection that was given back last
+		exec(b, "BEGIN") // b acquires the most recently released connection
 		exec(a, "INSERT INTO counted VALUES (1)")
 		exec(b, "COMMIT")
 		var got int64
@@ -61,8 +61,8 @@ func TestLastValueIsOnesOwn(t *testing.T) {
 	}
 }
 
-// TestLastValueIsRemembered: lastval is the session's own also when it asks for the first time after
-// many writes, and another one has used its connection in between.
+// TestLastValueIsRemembered checks that lastval is correct if a session first calls it after many writes, and
+// another session has used its connection in between.
 func TestLastValueIsRemembered(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.Loops = pool.Transaction, 1, 1 })
 	a, b := l.client(), l.client()
@@ -84,7 +84,8 @@ func TestLastValueIsRemembered(t *testing.T) {
 		awaitIdle(t, l.Server)
 		insert(b)
 		awaitIdle(t, l.Server)
-		if _, err := a.Exec(t.Context(), "INSERT INTO numbered VALUES (0, 1)"); err != nil { // draws no number
+		// does not use the sequence
+		if _, err := a.Exec(t.Context(), "INSERT INTO numbered VALUES (0, 1)"); err != nil {
 			t.Fatal(err)
 		}
 		awaitIdle(t, l.Server)

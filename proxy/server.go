@@ -23,16 +23,16 @@ import (
 
 // Server accepts clients, authenticates them and runs their sessions.
 type Server struct {
-	cfg  atomic.Pointer[Config] // in force; see Reload
+	cfg  atomic.Pointer[Config] // active configuration; replaced on reload
 	deps Deps
 	log  *slog.Logger
 
 	store *auth.Store
 	auth  *auth.Authenticator
-	// connector connects to the backends, by dial.
+	// connector opens connections to the servers, using dial.
 	connector *backend.Connector
 	dial      func(ctx context.Context, network, address string) (net.Conn, error)
-	// accounts is Connector.Access.
+	// accounts looks up a role and a database. It is connector.Access except in tests.
 	accounts func(ctx context.Context, name auth.AccountName) *auth.Access
 	pools    *pool.Pool
 	cancels  *cancelRegistry
@@ -43,20 +43,19 @@ type Server struct {
 	consoleRoles consoleRoles
 	stalls       stallWatch
 
-	// handle replaces the session of an authenticated client in tests that need no server. The
-	// client is closed when it returns. nil: clients get sessions.
+	// handle, if not nil, runs instead of a session for each authenticated client. The client is closed when
+	// handle returns. It is for tests that need no server.
 	handle func(ctx context.Context, c *client) error
 
 	ready   chan struct{}
-	addr    net.Addr       // of the first listener; set before ready is closed
-	clients atomic.Int64   // authenticated ones
-	conns   sync.WaitGroup // clients, from their admission to the end of their session
+	addr    net.Addr       // address of the first listener; set before ready is closed
+	clients atomic.Int64   // number of authenticated clients, excluding console clients
+	conns   sync.WaitGroup // tracks each client from its admission to the end of its session
 
-	clientSockets atomic.Int64 // descriptors.forClients, when the last client was accepted
+	clientSockets atomic.Int64 // value of descriptors.forClients when the last client was accepted
 }
 
-// New makes a Server. It reads the files that the configuration names, and opens
-// no connection.
+// New creates a Server. It reads the files that the configuration names, but opens no connections.
 func New(cfg Config, deps Deps) (*Server, error) {
 	if deps.Lease == nil {
 		deps.Lease = unlimitedLease{}
@@ -106,38 +105,38 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	return s, nil
 }
 
-// MonitorConfig is how the monitor connects to a backend, for the probes: by the
-// rules of backend_tls, which AfterNetConnect follows: a cancel request would go without TLS.
-// They bound the time that it takes (health.timeout).
+// MonitorConfig returns the configuration with which health probes connect to the server at address. It
+// applies backend_tls in AfterNetConnect, so a cancel request from pgconn would be sent without TLS. The
+// caller must apply its own timeout (health.timeout).
 func (s *Server) MonitorConfig(address string) (*pgconn.Config, error) {
 	return s.connector.ProbeConfig(address)
 }
 
-// Drained returns the ID of the last switchover for which nothing runs on the old
-// primary any more and nothing begins there; 0 none. Replication clients do not count:
-// their streams have no end.
+// Drained returns the ID of the last switchover that this member has drained for, or 0 if there is none.
+// Drained means that no session has work in progress on the old primary or can start any. Replication clients
+// are ignored, because their streams never end.
 func (s *Server) Drained() uint64 { return s.sessions.switchoverDrain.done.Load() }
 
-// BarrierAcknowledged returns the ID of the last operation with a barrier for which every
-// connection to the old primary is closed, those that were being opened, too, and no
-// write to one is under way (S2); 0 none.
+// BarrierAcknowledged returns the ID of the last operation whose barrier this member has completed, or 0 if
+// there is none. At that point all connections to the old primary are closed, including those that were being
+// opened, and no write to one is in progress (rule S2 in docs/failover.md).
 func (s *Server) BarrierAcknowledged() uint64 { return s.pools.BarrierAcknowledged() }
 
-// Notices says what the databases in use lack that an administrator can give them, and whom the built-in
-// rules have refused.
+// Notices returns messages for the operator. They name the databases whose schema changes are not reported,
+// and the clients that the built-in HBA rules have refused.
 func (s *Server) Notices() []string {
 	return append(s.sessions.ddlWatch.notices(), s.auth.Notices()...)
 }
 
-// Ready is closed when all listeners accept.
+// Ready returns a channel that is closed when all listeners accept connections.
 func (s *Server) Ready() <-chan struct{} { return s.ready }
 
-// Addr returns the address of the TCP listener, or of the Unix socket where there
-// is no other. It must not be called before Ready is closed.
+// Addr returns the address of the TCP listener, or of the Unix socket if there is no TCP listener. It must
+// not be called before Ready is closed.
 func (s *Server) Addr() net.Addr { return s.addr }
 
-// Run serves until ctx ends; then it stops accepting, lets sessions come to an idle
-// point for listen.drain, closes what is left, and returns nil.
+// Run serves clients until ctx is canceled. It then stops accepting connections, gives busy sessions
+// listen.drain to become idle, closes the remaining sessions, and returns nil.
 func (s *Server) Run(ctx context.Context) error {
 	err := s.admitter.Listen(ctx)
 	if err != nil {
@@ -149,7 +148,8 @@ func (s *Server) Run(ctx context.Context) error {
 		return fmt.Errorf("make event loops: %w", err)
 	}
 
-	// Not children of ctx, whose cause says nothing to a client.
+	// These contexts are detached from ctx, because their cause is sent to clients and the cause of ctx would
+	// mean nothing to them.
 	accepting, stopAccepting := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, func() { stopAccepting(errShutdown) })()
 	serving, stopServing := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -180,7 +180,7 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Warn("the limit of open files (LimitNOFILE, ulimit -n) does not allow listen.max_clients", "max_clients", wanted, "allows", limit)
 	}
 
-	s.followConsoleRoles(accepting) // until pgproxy stops
+	s.followConsoleRoles(accepting) // blocks until pgproxy stops
 	s.admitter.Stop(context.Cause(accepting))
 	s.sessions.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
 	s.sessions.consoles.shutDown()
@@ -202,9 +202,8 @@ func (s *Server) Run(ctx context.Context) error {
 	return nil
 }
 
-// CancelHere cancels what runs for the client's session with that key, if this member
-// has it, and reports whether it has. It is for the other members, whose clients know
-// them.
+// CancelHere handles a cancel request that another member has forwarded. It cancels the statement of the
+// local session with that key, and reports whether such a session exists.
 func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool {
 	known, err := s.cancels.cancelLocal(ctx, pid, secret)
 	if err != nil {
@@ -213,7 +212,7 @@ func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool
 	return known
 }
 
-// connectorDeps is what package backend is given.
+// connectorDeps returns the dependencies for package backend.
 func (s *Server) connectorDeps() backend.Deps {
 	return backend.Deps{
 		State: s.deps.Cluster.State,
@@ -239,14 +238,16 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 	return d.DialContext(ctx, network, address)
 }
 
-// admitterDeps is what package admission is given.
+// admitterDeps returns the dependencies for package admission.
 func (s *Server) admitterDeps() admission.Deps {
 	return admission.Deps{
 		Authenticate: func(c auth.ConnInfo) *auth.Exchange { return s.auth.Prepare(c) },
 		Access:       s.access,
 		RecentAccess: func(name auth.AccountName, age time.Duration) *auth.Access {
 			if !s.pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
-				return nil // a login on the server needs today's verifier: the same password may have been set again
+				// a new server login needs the current verifier, which changes even if the same password is
+				// set again
+				return nil
 			}
 			return s.connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))
 		},

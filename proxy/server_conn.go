@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// termOf is a term for package backend; nil: a standby's connection has none.
+// termOf converts t to a backend.Term. It maps a nil pointer, which stands for a connection to a standby, to
+// a nil interface.
 func termOf(t *pool.PrimaryTerm) backend.Term {
 	if t == nil {
 		return nil
@@ -22,7 +23,7 @@ func termOf(t *pool.PrimaryTerm) backend.Term {
 	return t
 }
 
-// loginBy logs clients in on a backend for the pools.
+// poolConnectFunc returns the function with which the pool logs in to a server on behalf of a client.
 func poolConnectFunc(to *backend.Connector) func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
 	return func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
 		by := r.Login.(*clientLogin)
@@ -41,16 +42,17 @@ func poolConnectFunc(to *backend.Connector) func(ctx context.Context, b cluster.
 	}
 }
 
-// connExtras is what the sessions keep with each connection of the pools.
+// connExtras is the data that this package attaches to each pooled server connection.
 type connExtras struct {
-	sock     *socket              // nil: it blocks, for a replication client
-	appName  string               // the application_name of whoever opened it
-	account  auth.Account         // as its login has found it
-	defaults auth.SettingDefaults // of the settings that account has
-	attached attachedConn         // of the lock of the session that has the connection
+	sock     *socket              // nil for a replication connection, which uses blocking I/O
+	appName  string               // application_name with which the connection was opened
+	account  auth.Account         // role and database as they were when the connection logged in
+	defaults auth.SettingDefaults // default values of the settings in account
+	attached attachedConn         // guarded by the lock of the session that holds the connection
 }
 
-// newBackendConn makes a connection that was logged in for a client one of the pools.
+// newBackendConn wraps a newly logged-in connection for the pool. If the client has an event loop, it
+// registers the connection with that loop.
 func newBackendConn(l *backend.Conn, b cluster.Backend, t *pool.PrimaryTerm, by *clientLogin) (*pool.BackendConn, error) {
 	kept := &connExtras{appName: by.appName, account: l.Account, defaults: l.Defaults}
 	conn := &pool.BackendConn{
@@ -71,8 +73,8 @@ func newBackendConn(l *backend.Conn, b cluster.Backend, t *pool.PrimaryTerm, by 
 	return conn, nil
 }
 
-// adopt makes what the login of a connection has found the client's own: its session has not
-// begun, and this is the newer truth.
+// adoptAccount replaces the client's role and database information with the newer information from the login
+// of connection l. It must be called before the session begins.
 func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 	old := c.request()
 	if l.Key == old.Key {
@@ -85,9 +87,10 @@ func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 	p.Renew(old, c.request())
 }
 
-// restores returns the settings that the client's login had and that of a connection has not,
-// because they were changed in between. Behind a RESET of the connection they are to be made
-// again. One whose default is not known stays as the connection has it: no value could be given.
+// settingsToRestore returns the SET values that make connection l behave like the client's own login, if
+// ALTER ROLE or ALTER DATABASE changed settings between the two logins. The session must apply them again
+// after a RESET. A setting that only the connection has is skipped if its default is unknown, because there
+// is no value to restore.
 func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	if l.Key == c.request().Key {
 		return nil
@@ -117,14 +120,14 @@ func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	return all
 }
 
-// sets reports that the client has given a setting itself when it connected, which counts for
-// more than what the server keeps for its role.
+// setsAtStartup reports whether the client set the named setting in its startup packet. Such a value takes
+// precedence over the settings of the role and the database.
 func (c *client) setsAtStartup(name string) bool {
 	for _, p := range c.Params {
 		if strings.EqualFold(p.Name, name) {
 			return true
 		}
-		// In options a dash stands for an underscore, too (PostgreSQL, ParseLongOption).
+		// In the options parameter, a dash can stand for an underscore (ParseLongOption in PostgreSQL).
 		if p.Name == "options" && strings.Contains(strings.ReplaceAll(strings.ToLower(p.Value), "-", "_"), strings.ToLower(name)) {
 			return true
 		}
@@ -132,14 +135,14 @@ func (c *client) setsAtStartup(name string) bool {
 	return false
 }
 
-// defaultIsolation returns default_transaction_isolation as the client, its role or its database have it, in lower case.
-// It returns nothing where they leave it to the server.
+// defaultIsolation returns, in lower case, the default_transaction_isolation that the client, its role or its
+// database sets. It returns "" if none of them sets it.
 func (c *client) defaultIsolation() string {
 	level := isolationIn(c.Account.Settings)
 	for _, p := range c.Params {
 		switch {
 		case strings.EqualFold(p.Name, "default_transaction_isolation"):
-			return strings.ToLower(p.Value) // it counts for more than options
+			return strings.ToLower(p.Value) // a startup parameter takes precedence over options
 		case p.Name == "options" && c.setsAtStartup("default_transaction_isolation"):
 			level = isolationIn(p.Value)
 		}
@@ -147,7 +150,8 @@ func (c *client) defaultIsolation() string {
 	return level
 }
 
-// isolationIn finds the level in a list of settings, of which the last one holds.
+// isolationIn returns the last value of default_transaction_isolation in a list of settings, or "" if the
+// list has none.
 func isolationIn(settings string) string {
 	const name = "default_transaction_isolation="
 	settings = strings.ReplaceAll(strings.ToLower(settings), "-", "_")
@@ -156,7 +160,8 @@ func isolationIn(settings string) string {
 		return ""
 	}
 	for _, level := range []string{"repeatable read", "serializable"} {
-		if first, _, _ := strings.Cut(level, " "); strings.HasPrefix(settings[at+len(name):], first) { // the space may be escaped
+		// compare only the first word, because the space may be escaped
+		if first, _, _ := strings.Cut(level, " "); strings.HasPrefix(settings[at+len(name):], first) {
 			return level
 		}
 	}

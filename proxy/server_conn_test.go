@@ -9,15 +9,15 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestRestores: what is made again is what the login had, but for what the client chose itself and
-// what only a superuser may set.
+// TestRestores checks that the settings of the client's login are restored, except those that the client set
+// itself and those that only a superuser may set.
 func TestRestores(t *testing.T) {
 	c := testClient("u")
 	c.Account = auth.Account{Role: 1, Database: 1, Settings: "{search_path=blue,timezone=CET,work_mem=1MB}"}
 	c.Params = []pgwire.Parameter{{Name: "TimeZone", Value: "UTC"}, {Name: "options", Value: "--lock-timeout=5"}}
 	login := &connExtras{
 		account: auth.Account{Role: 1, Database: 1, Settings: "{search_path=green,work_mem=1MB,jit=off,geqo=off,lock_timeout=1,log_statement=all}"},
-		defaults: auth.SettingDefaults{ // that of geqo could not be read
+		defaults: auth.SettingDefaults{ // the default of geqo is missing, as if it could not be read
 			"jit": {Value: "on"}, "lock_timeout": {Value: "0"}, "log_statement": {Value: "none", Fixed: true},
 		},
 	}
@@ -32,7 +32,7 @@ func TestRestores(t *testing.T) {
 	}
 }
 
-// TestDefaultIsolation: what the client says when it connects counts for more than what the server keeps for its role.
+// TestDefaultIsolation checks that startup parameters take precedence over the settings of the role.
 func TestDefaultIsolation(t *testing.T) {
 	const role = `{jit=off,"default_transaction_isolation=repeatable read"}`
 	for _, test := range []struct{ settings, name, value, want string }{

@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestPostgresLimitsOfTheServer: where a role or a database may have two connections only, clients wait
-// for them as at every other bound.
+// TestPostgresLimitsOfTheServer checks that clients wait for a connection if their role or database has
+// CONNECTION LIMIT 2, as they do for pgproxy's own limits.
 func TestPostgresLimitsOfTheServer(t *testing.T) {
 	ctx := t.Context()
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -48,10 +48,10 @@ func TestPostgresLimitsOfTheServer(t *testing.T) {
 	}
 }
 
-// TestPostgresIdleConnectionsMakeRoom: more roles than the server has slots come one after the other, and
-// each is served.
+// TestPostgresIdleConnectionsMakeRoom checks that idle connections are closed to make room if more roles
+// connect in turn than the server has free slots.
 func TestPostgresIdleConnectionsMakeRoom(t *testing.T) {
-	const slots, roles = 9, 8 // three are for superusers, and two or three are the monitor's
+	const slots, roles = 9, 8 // three slots are reserved for superusers, and the monitor role uses two or three
 	primary := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_connections": fmt.Sprint(slots)}}).Primary()
 	var sql strings.Builder
 	for i := range roles {
@@ -79,7 +79,8 @@ func TestPostgresIdleConnectionsMakeRoom(t *testing.T) {
 	}
 }
 
-// TestPostgresFullServer: who finds all slots taken by others waits, and gets the server's own error.
+// TestPostgresFullServer checks that a client waits if other users hold all of the server's slots, and then
+// gets the server's own error.
 func TestPostgresFullServer(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Wait = 100 * time.Millisecond })
@@ -97,35 +98,37 @@ func TestPostgresFullServer(t *testing.T) {
 	}
 }
 
-// TestPostgresSamePasswordAgain: a login that needs a connection of its own works at once behind an ALTER ROLE that gives
-// the role the password that it has, as configuration management does.
+// TestPostgresSamePasswordAgain checks that a login that needs a new server connection works immediately
+// after ALTER ROLE has set the same password again, as configuration management tools do.
 func TestPostgresSamePasswordAgain(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	const same = "ALTER ROLE ann PASSWORD 'a'"
 	execAlone(t, primary, "CREATE ROLE ann LOGIN", same)
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode, cfg.Pool.Wait = pool.Session, time.Second })
 	for range 3 {
-		connect(t, dsn(s.Addr(), "ann", "a", "postgres", "")) // and stays
+		connect(t, dsn(s.Addr(), "ann", "a", "postgres", "")) // this client stays connected
 		execAlone(t, primary, same)
 	}
 }
 
-// TestPostgresWithoutCache: with auth.cache 0 a role that was made again gets in at once, whatever a login of a moment
-// ago has found.
+// TestPostgresWithoutCache checks that with auth.cache set to 0, a role can log in immediately after it was
+// dropped and recreated.
 func TestPostgresWithoutCache(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode, cfg.Auth.Cache = pool.Transaction, 0 })
 	for range 3 {
 		execAlone(t, primary, "DROP ROLE IF EXISTS ann", "CREATE ROLE ann LOGIN PASSWORD 'a'")
 		conn := connect(t, dsn(s.Addr(), "ann", "a", "postgres", ""))
-		if got := value(t, conn, "SELECT 1::text"); got != "1" { // its server connection serves the next one
+		// leaves a server connection in the pool for the next login
+		if got := value(t, conn, "SELECT 1::text"); got != "1" {
 			t.Errorf("got %q", got)
 		}
 	}
 }
 
-// TestPostgresPasswordChanges: whoever is logged in goes on, the new password works as soon as the answers of before do not count any more, and the old one
-// does not; also when the verifier is of another kind, and when all connections have gone.
+// TestPostgresPasswordChanges checks that existing sessions survive a password change, and that only the new
+// password works after cached lookups have expired. It also covers a change of the verifier type and the loss
+// of all server connections.
 func TestPostgresPasswordChanges(t *testing.T) {
 	ctx := t.Context()
 	primary := pgtest.StartCluster(t, pgtest.Options{HBA: "local all postgres trust\nlocal all all md5\nhost all all 127.0.0.1/32 md5\n"}).Primary()
@@ -145,7 +148,7 @@ func TestPostgresPasswordChanges(t *testing.T) {
 		if err := primary.Exec(ctx, "postgres", change); err != nil {
 			t.Fatal(err)
 		}
-		// The one who works holds the only connection that is there.
+		// An open transaction holds the only existing connection.
 		tx, err := old[0].Begin(ctx)
 		if err != nil {
 			t.Fatalf("%v: %v", step, err)
@@ -168,7 +171,7 @@ func TestPostgresPasswordChanges(t *testing.T) {
 				conn.Close(ctx)
 			}
 		}
-		// Without any connection the sessions wait for somebody who knows the new password.
+		// With no connection left, the old sessions wait until a client logs in with the new password.
 		s.pools.CloseIdle("h1")
 		go func() {
 			_, err := old[1].Exec(ctx, "SELECT 1")

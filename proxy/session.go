@@ -10,60 +10,62 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// clientSession drives the core of one client's session: it owns the sockets and the
-// goroutines, and serialises the calls of the core. Event loops move the bytes
-// (session_input.go, session_output.go). No lock is held across I/O that blocks.
+// clientSession is the I/O driver for one client's session.Core, the protocol state machine that this package
+// calls "the core". It owns the sockets and goroutines of the session, and serializes all calls into the
+// core. Event loops do the reading and writing (session_input.go, session_output.go). No lock is held during
+// blocking I/O.
 type clientSession struct {
 	shared    *sessions
 	client    *client
 	env       *sessionEnv
 	id        uint64
 	began     time.Time
-	parentCtx context.Context // of all sessions
-	cond      sync.Cond       // on mu: something may have changed for a goroutine that waits
-	state     stateValue      // written under mu
+	parentCtx context.Context // shared by all sessions; canceled to end them immediately
+	cond      sync.Cond       // uses mu; wakes the goroutines that are blocked in wait
+	state     stateValue      // written while mu is held; readable without it
 	clock     activityClock
-	cancelKey *cancelEntry // in the registry
+	cancelKey *cancelEntry // the session's entry in the cancel registry
 	io        ioState
-	asOwner   socketOwner     // the session itself, as its sockets know it
-	timeouts  sessionTimeouts // the sweep's
+	asOwner   socketOwner     // the session as an interface value, for socket.owner to point to
+	timeouts  sessionTimeouts // owned by sessions.sweep
 
 	mu struct {
 		sync.Mutex
 		core               *session.Core
 		client             outbound
 		servers            [session.Standby + 1]*attachedConn
-		ctx                context.Context // ends with the session; nil: nobody has asked for it
+		ctx                context.Context // canceled when the session ends; created on first use
 		cancel             context.CancelFunc
-		spawned            int  // goroutines that do something for the session
-		waiting            int  // goroutines in wait
-		progress           bool // something that the core waits for may have come since goOn looked
+		spawned            int  // number of goroutines and pool waits that must finish before the session is done
+		waiting            int  // number of goroutines blocked in wait
+		progress           bool // true if resumeInput should offer the blocked input to the core again
 		stage              sessionStage
-		attaching          session.Slot            // gets a connection; None: no slot does
-		cancelAttach       context.CancelCauseFunc // gives that up
-		visibilityRequest  uint32                  // number of the core's last question to sessions.shown
-		checkingShutdown   bool                    // a goroutine finds out what a 57P01 means
-		draining           bool                    // the core was told to let go of the primary
-		pauseTimer         *time.Timer             // ends the wait of a batch that is queued beside its connection to the primary; nil: none is
-		sampling           bool                    // a goroutine waits for a sample
-		lingerUntil        time.Time               // until then the core keeps its connection to the primary; zero: it does not
-		lingerTimerRunning bool                    // a goroutine sees to that
+		attaching          session.Slot            // slot for which a connection is being acquired, or None
+		cancelAttach       context.CancelCauseFunc // cancels the acquisition for the slot in attaching
+		visibilityRequest  uint32                  // number of the core's last request for a visibility check
+		checkingShutdown   bool                    // true while checkShutdown is running
+		draining           bool                    // true while the core must not start new work on the primary
+		pauseTimer         *time.Timer             // fails a batch that is queued by a pause after hold.timeout; nil if none is queued
+		sampling           bool                    // true while awaitSamples is running
+		lingerUntil        time.Time               // time until which the core keeps its idle connection to the primary; zero if it does not
+		lingerTimerRunning bool                    // true while endLinger is running
 
-		cancelling bool // see cancelOverdue
+		cancelling bool // true while cancelOverdue blocks the client's input
 	}
 }
 
-// sessionState is what a session does, for operators (pg_stat_activity.state, and held).
+// sessionState is the state of a session as shown to operators. The values are those of
+// pg_stat_activity.state, plus "held".
 type sessionState uint32
 
 const (
 	stateIdle sessionState = iota
 	stateActive
 	stateInTransaction
-	stateQueued // a statement waits for a primary: held
+	stateQueued // a statement is waiting for the primary; shown as "held"
 )
 
-// String returns PostgreSQL's word for the state.
+// String returns the name of the state as shown to operators.
 func (s sessionState) String() string {
 	switch s {
 	case stateActive:
@@ -77,7 +79,7 @@ func (s sessionState) String() string {
 	return "idle"
 }
 
-// stateValue is a sessionState that anybody may read.
+// stateValue is a sessionState that any goroutine may read without a lock.
 type stateValue struct{ v atomic.Uint32 }
 
 func (s *stateValue) Load() sessionState { return sessionState(s.v.Load()) }
@@ -93,14 +95,14 @@ type attachedConn struct {
 	outbound
 	slot       session.Slot
 	serverConn *pool.LeasedConn
-	pinned     bool // the session keeps it between two transactions
-	unread     bool // bytes have come that nobody took
-	stalled    bool // it is not read until the client has taken what waits for it
+	pinned     bool // true if the session keeps the connection between transactions
+	unread     bool // true if the core has not consumed all bytes from the server
+	stalled    bool // true if reading is suspended until the client has read its pending output
 
-	awaitsLease bool // its standby was promoted, and this member has no lease on it yet
+	awaitsLease bool // true if the standby was promoted and this member has no lease on it yet
 }
 
-// newSession makes the session of a client. ctx ends when all sessions are to end at once.
+// newSession creates the session of a client. ctx is canceled when all sessions must end immediately.
 func (sh *sessions) newSession(ctx context.Context, c *client) *clientSession {
 	s := &clientSession{shared: sh, client: c, id: sh.lastID.Add(1), began: time.Now(), parentCtx: ctx}
 	s.cond.L, s.asOwner = &s.mu, s
@@ -109,7 +111,7 @@ func (sh *sessions) newSession(ctx context.Context, c *client) *clientSession {
 	return s
 }
 
-// context ends with the session. The lock is held.
+// context returns a context that is canceled when the session ends. s.mu must be held.
 func (s *clientSession) context() context.Context {
 	if s.mu.ctx == nil {
 		s.mu.ctx, s.mu.cancel = context.WithCancel(s.parentCtx)
@@ -120,8 +122,8 @@ func (s *clientSession) context() context.Context {
 	return s.mu.ctx
 }
 
-// spawn has a goroutine do something for the session, which waits for it when it ends. The
-// lock is held.
+// spawn runs f in a new goroutine. The session does not finish ending until f has returned. s.mu must be
+// held.
 func (s *clientSession) spawn(f func()) {
 	s.mu.spawned++
 	go func() {
@@ -133,14 +135,15 @@ func (s *clientSession) spawn(f func()) {
 	}()
 }
 
-// recheck has the session look at what the cluster is about and whether it is to end:
-// it ends if it is idle, and lets go of a primary that is to become a standby. Until
-// that is so flush looks again after each answer.
+// recheck makes the session react to the current cluster state and to a shutdown. An idle session ends if
+// pgproxy is stopping, and releases its connection to a primary that is paused or being drained. A busy
+// session repeats these checks after each response.
 func (s *clientSession) recheck() {
-	s.update(func() {}) // what is queued may go
+	s.update(func() {}) // also lets a queued batch proceed
 }
 
-// locked calls f with the lock held, and then takes the session's end on: f may have called the core.
+// locked calls f with s.mu held. Because f may have closed the core, locked then advances the teardown of the
+// session.
 func (s *clientSession) locked(f func()) {
 	s.mu.Lock()
 	f()
@@ -151,7 +154,7 @@ func (s *clientSession) locked(f func()) {
 	}
 }
 
-// serve has an event loop do f for the session, and what can go on after it.
+// serve calls f with s.mu held on event loop l, and then resumes any client input that f has unblocked.
 func (s *clientSession) serve(l *eventLoop, f func()) {
 	s.locked(func() {
 		s.io.serving = l
@@ -161,7 +164,8 @@ func (s *clientSession) serve(l *eventLoop, f func()) {
 	})
 }
 
-// update calls f, which tells the core something outside of a loop's turn, and has the core look again.
+// update calls f with s.mu held, from outside an event loop. It then writes the core's output and schedules a
+// retry of blocked client input.
 func (s *clientSession) update(f func()) {
 	s.locked(func() {
 		f()
@@ -170,13 +174,14 @@ func (s *clientSession) update(f func()) {
 	})
 }
 
-// progressed has the core asked again for what it did not take. The lock is held.
+// noteProgress records that the core may now accept input that it refused earlier, and schedules a retry on
+// the event loop. s.mu must be held.
 func (s *clientSession) noteProgress() {
 	s.mu.progress = true
 	s.wakeLoop()
 }
 
-// wait waits on cond; the lock is held.
+// wait blocks until wakeAll is called. s.mu must be held.
 func (s *clientSession) wait() {
 	s.mu.waiting++
 	s.cond.Wait()
@@ -189,7 +194,7 @@ func (s *clientSession) wakeAll() {
 	}
 }
 
-// noteState publishes what the session does. The lock is held.
+// noteState publishes the session's current state for operators, metrics and timeouts. s.mu must be held.
 func (s *clientSession) noteState() {
 	was := s.state.Load()
 	if sv := s.mu.servers[session.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
@@ -201,7 +206,7 @@ func (s *clientSession) noteState() {
 		s.state.store(stateActive)
 	case s.mu.core.Requests().Conn.Slot == session.Primary, s.mu.core.Queued():
 		s.state.store(stateQueued)
-	case s.mu.core.InTransaction(), s.mu.core.OnPrimary(): // a pipeline without Sync is one, too
+	case s.mu.core.InTransaction(), s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)
 	default:
 		s.state.store(stateIdle)

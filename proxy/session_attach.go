@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// applyRequests carries out what the core asks for beside writing, and returns the slot that
-// has got a connection. The lock is held.
+// applyRequests carries out the core's requests other than writes, such as releasing and acquiring server
+// connections. It returns the slot that received a connection immediately, or None. s.mu must be held.
 func (s *clientSession) applyRequests() (placed session.Slot) {
 	want := s.mu.core.Requests()
 	for _, d := range want.Released {
@@ -27,7 +27,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 		}
 		if s.attachIdle(want.Conn) {
 			placed = want.Conn.Slot
-			want = s.mu.core.Requests() // with that connection it may have more
+			want = s.mu.core.Requests() // attaching the connection may have produced new requests
 		} else {
 			s.io.waitsSince.Store(s.env.time())
 			if !s.enqueue(want.Conn) {
@@ -58,7 +58,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 	return placed
 }
 
-// fillSlot puts a server connection into a slot. The lock is held.
+// fillSlot attaches a server connection to the session in the given slot. s.mu must be held.
 func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn) {
 	conn := serverConn.Owner.(*connExtras)
 	sv := &conn.attached
@@ -77,12 +77,13 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
 		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})
-	_ = sv.sock.conn.Move(s.client.loop.Loop) // after an error it is closed, which Resume tells
+	// on error the connection is closed, and Resume reports that to the session
+	_ = sv.sock.conn.Move(s.client.loop.Loop)
 	sv.sock.owner.Store(&s.asOwner)
-	sv.sock.conn.Resume() // something may have come while it was nobody's
+	sv.sock.conn.Resume() // data may have arrived while the socket had no owner
 }
 
-// slotOf returns the server connection that the socket is in one of the slots; nil: none.
+// slotOf returns the attached server connection that uses socket k, or nil if there is none.
 func (s *clientSession) slotOf(k *socket) *attachedConn {
 	for _, sv := range s.mu.servers {
 		if sv != nil && sv.sock == k {
@@ -92,11 +93,11 @@ func (s *clientSession) slotOf(k *socket) *attachedConn {
 	return nil
 }
 
-// errRerouted tells that a session does not wait for the primary any more: a standby may serve it.
+// errRerouted cancels the wait for a connection to the primary when a standby can serve the session instead.
 var errRerouted = errors.New("a standby may serve the session")
 
-// beginAttach has a goroutine attach. w waits in the queue already, or has got its turn; nil: there
-// is none. The lock is held.
+// beginAttach starts a goroutine that acquires a connection for slot. w is the session's existing entry in
+// the pool's queue, or nil. s.mu must be held.
 func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.Waiter) {
 	ctx, stop := context.WithCancelCause(s.context())
 	s.mu.attaching, s.mu.cancelAttach = slot, stop
@@ -107,7 +108,7 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 	})
 }
 
-// attach gets the server connection that the core waits for.
+// attach acquires the server connection that the core has requested and puts it into slot. It blocks.
 func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) {
 	var serverConn *pool.LeasedConn
 	var err error
@@ -121,7 +122,8 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 		var placed, unwanted bool
 		s.locked(func() {
 			why := context.Cause(ctx)
-			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || s.primaryBlocked(slot) // a block may have begun meanwhile
+			// a pause or switchover may have started during the wait
+			unwanted = errors.Is(why, errCanceled) || errors.Is(why, errRerouted) || s.primaryBlocked(slot)
 			if placed = !unwanted && !s.over() && !s.mu.core.Closed(); placed {
 				s.mu.attaching = session.None
 				s.fillSlot(slot, serverConn)
@@ -134,15 +136,15 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 			return
 		case unwanted:
 			s.shared.pools.Release(serverConn, true)
-		default: // the session is over
+		default: // the session has ended
 			serverConn.Close()
 		}
 	}
 	s.locked(func() { s.attachEnded(ctx, slot, backend, err) })
 }
 
-// attachEnded is called when attach has got no connection that the session can use. err is why; nil: it had one.
-// The lock is held.
+// attachEnded handles an attach that produced no usable connection. err is the reason, or nil if a connection
+// was acquired but is no longer wanted. s.mu must be held.
 func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, backend string, err error) {
 	canceled, rerouted := errors.Is(context.Cause(ctx), errCanceled), errors.Is(context.Cause(ctx), errRerouted)
 	if err == nil && canceled {
@@ -165,8 +167,8 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 	s.flush()
 }
 
-// attachIdle attaches a connection that nobody uses at once, if there is one. The lock
-// is held.
+// attachIdle attaches an idle pooled connection without waiting, and reports whether it found a suitable one.
+// s.mu must be held.
 func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 	b := s.backendFor(want)
 	if b == nil {
@@ -185,15 +187,17 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 	return true
 }
 
-// attachWanted attaches the connection for which the core waits, if there is an idle one and
-// the core has not just given back what is in the slot: emit takes that out first.
+// attachRequested calls attachIdle for the connection that the core has requested, and reports whether it
+// attached one. It does nothing if the slot is still occupied, because emit must first remove the connection
+// that the core has released.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
 	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
 }
 
-// anyOn returns the server of a wanted connection, if any one to it will do and something may begin
-// there now; nil: attach has to see to it. The lock is held.
+// backendFor returns the server from which the requested connection can be acquired without a goroutine. It
+// returns nil if attach must handle the request: in session mode, if the core wants one specific connection,
+// or if the server is unavailable or paused. s.mu must be held.
 func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	state := s.shared.cluster.State()
 	if want.Exact || s.shared.statements == nil {
@@ -211,7 +215,7 @@ func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	return upStandby(state, want.Standby)
 }
 
-// upStandby returns a backend if it is a standby that is up, else nil.
+// upStandby returns the named backend if it is a standby that is up, and nil otherwise.
 func upStandby(state *cluster.State, name string) *cluster.Backend {
 	if b := state.Backend(name); b != nil && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
 		return b
@@ -219,14 +223,14 @@ func upStandby(state *cluster.State, name string) *cluster.Backend {
 	return nil
 }
 
-// closeUnsuitable closes a connection that does not suit the session.
+// closeUnsuitable closes a connection whose leftover state is incompatible with the session.
 func (s *clientSession) closeUnsuitable(serverConn *pool.LeasedConn) {
 	serverConn.Terminate()
 	serverConn.CloseFor(pool.LoginUnsuitable)
 }
 
-// acquireExact returns the connection of the session's last write when the core wants
-// that one and nobody has used it since; nil: any will do.
+// acquireExact acquires the connection that ran the session's last write, if the core requests it and no
+// other session has used it since. Otherwise it returns nil.
 func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 	s.mu.Lock()
 	want := s.mu.core.Requests().Conn
@@ -238,7 +242,8 @@ func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 	return nil
 }
 
-// acquire returns a connection that suits the session, the first one by w unless that is nil.
+// acquire blocks until it has a connection whose leftover state is compatible with the session. If w is not
+// nil, the first candidate comes from w.
 func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	switch {
 	case s.client.readOnly:
@@ -270,14 +275,15 @@ func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*po
 	return s.shared.pools.Acquire(ctx, *b, s.client.request())
 }
 
-// poolWait is a session's place in the queue for a server connection (pool.Waiter).
+// poolWait is a session's entry in the pool's queue for a server connection.
 type poolWait struct {
-	w           *pool.Waiter // nil: it has not waited there yet
-	backend     string       // the standby that the core wants
-	cancelCause error        // why it is to stop waiting; nil: it is not
+	w           *pool.Waiter // reused for each wait; nil until it is needed
+	backend     string       // name of the standby that the core requested
+	cancelCause error        // why the wait was canceled; nil if it was not
 }
 
-// enqueue waits for a server connection without a goroutine. It returns false if the session cannot wait that way.
+// enqueue puts the session into the pool's queue, where it waits without a goroutine. It returns false if the
+// request cannot wait that way.
 func (s *clientSession) enqueue(want session.ConnRequest) bool {
 	b := s.backendFor(want)
 	if b == nil {
@@ -291,34 +297,35 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 		return false
 	}
 	s.mu.attaching, s.mu.cancelAttach = want.Slot, s.leaveQueue
-	s.mu.spawned++ // the session is not over before onAcquired.Turn
+	s.mu.spawned++ // keeps the session alive until onAcquired.Turn has run
 	s.wakeAll()
 	return true
 }
 
-// leaveQueue gives up waiting.
+// leaveQueue cancels the session's wait in the pool's queue.
 func (s *clientSession) leaveQueue(why error) {
 	s.io.poolWait.cancelCause = why
 	s.io.poolWait.w.GiveUp(why)
 }
 
-// onAcquired is a session whose turn in the pool's queue has come.
+// onAcquired is the event loop task that runs when a session's wait in the pool's queue has ended.
 type onAcquired clientSession
 
-// Turn attaches what the session has waited for.
+// Turn attaches the connection that the session has waited for.
 func (q *onAcquired) Turn(l *netpoll.Loop) {
 	s, owner := (*clientSession)(q), eventLoopOf(l)
 	s.serve(owner, func() { s.attachAcquired(owner) })
 }
 
-// attachAcquired attaches a connection that is fit for use, and has a goroutine see to all else.
+// attachAcquired attaches the connection that the pool has granted, if it is ready for use. In all other
+// cases a goroutine takes over the wait.
 func (s *clientSession) attachAcquired(l *eventLoop) {
 	s.mu.spawned--
 	w, slot := s.io.poolWait.w, s.mu.attaching
 	wanted := s.io.poolWait.cancelCause == nil && !s.mu.core.Closed() && !s.primaryBlocked(slot)
 	serverConn, ok := w.Take(func(left *session.ConnState) bool { return wanted && s.mu.core.Suits(left) })
 	if !ok {
-		s.io.poolWait.w = nil // it is the goroutine's now
+		s.io.poolWait.w = nil // the goroutine owns the waiter from here on
 		s.beginAttach(slot, s.io.poolWait.backend, w)
 		if why := s.io.poolWait.cancelCause; why != nil {
 			s.mu.cancelAttach(why)
@@ -331,13 +338,14 @@ func (s *clientSession) attachAcquired(l *eventLoop) {
 	s.emit(&l.outputs, nil)
 }
 
-// HasWaiters reports that another session waits for a connection like the one in that slot.
+// HasWaiters reports whether another session is waiting for a connection like the one in slot.
 func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
 	sv := e.session.mu.servers[slot]
 	return sv != nil && e.shared.pools.Awaited(sv.serverConn)
 }
 
-// lose takes out a server connection that has ended. The lock is held.
+// serverLost detaches and closes a server connection that has failed or lost its lease, and informs the core.
+// s.mu must be held.
 func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 	s.mu.servers[slot] = nil
 	sv.serverConn.MarkBroken()
@@ -345,7 +353,8 @@ func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 	s.closeServer(sv)
 }
 
-// giveBack gives a connection back at once: nobody else reads or writes it.
+// release returns a detached connection to the pool, or closes it if it cannot be reused. This can happen
+// immediately, because no other goroutine reads or writes the connection.
 func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 	s.flushDeferredTo(&sv.outbound)
 	sv.sock.owner.Store(nil)
@@ -365,8 +374,8 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 	serverConn.CloseFor(pool.LoginLeftover)
 }
 
-// closeServer closes a connection that has ended, or whose lease has: what the core does not run again its client is
-// told of.
+// closeServer aborts a connection that has failed or lost its lease, and requests a probe of its server. The
+// core either retries the statements that were in flight or reports an error to the client.
 func (s *clientSession) closeServer(sv *attachedConn) {
 	sv.sock.owner.Store(nil)
 	sv.sock.unread = nil

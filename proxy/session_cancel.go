@@ -8,11 +8,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// beginCancel begins to cancel what the server does that works for the session.
+// beginCancel implements canceler.
 func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.flushDeferred() // a server that has not got the statement has nothing to cancel
+	s.flushDeferred() // the statement must reach the server before it can be canceled
 	slot := s.mu.core.Busy()
 	if sv := s.mu.servers[slot]; sv != nil && sv.serverConn.BeginCancel() {
 		return sv.serverConn, slot == session.Primary && s.mu.core.MayCommit()
@@ -20,10 +20,10 @@ func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bo
 	return nil, false
 }
 
-// cancelWaiting cancels a statement that waits for a connection to a server, or for a
-// primary; false: none does. One that is on its way to a server is waited for, so that
-// the server can be told. A standby's connection is given up only to see whether the
-// primary's, which is taken instead, has to be waited for.
+// cancelWaiting cancels a statement that is waiting for a server connection or for a primary, and reports
+// whether it did. If the statement is about to be sent, cancelWaiting waits for that and returns false, so
+// that the caller can cancel it on the server. Canceling the wait for a standby connection makes the core
+// fall back to the primary, so the loop then checks again.
 func (s *clientSession) cancelWaiting(ctx context.Context) (canceled bool) {
 	defer context.AfterFunc(ctx, func() {
 		s.mu.Lock()

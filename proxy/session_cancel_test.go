@@ -10,7 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestCancelOfWhatWaits cancels statements that no server has yet.
+// TestCancelOfWhatWaits cancels statements that have not reached a server yet.
 func TestCancelOfWhatWaits(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) {
 		cfg.Pool.Mode, cfg.Pool.Size, cfg.Pool.Wait, cfg.Hold.Timeout = pool.Transaction, 1, time.Hour, time.Hour
@@ -54,8 +54,8 @@ func TestCancelOfWhatWaits(t *testing.T) {
 	wantOutcomes(t, l.cancels, map[string]int{cancelWaited: 3, cancelForwarded: 0, cancelIdle: 0})
 }
 
-// TestCancelOfWhatIsQueuedBesideThePrimary: the session cannot give its connection back,
-// and nothing new begins on it.
+// TestCancelOfWhatIsQueuedBesideThePrimary cancels a statement of a pinned session that is queued because the
+// primary accepts no new work.
 func TestCancelOfWhatIsQueuedBesideThePrimary(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Hold.Timeout = time.Hour })
 	conn := l.client()

@@ -8,7 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// Classify returns the verdict on a text for the session's database.
+// Classify returns the verdict on a query string. It makes the verdict more conservative if the catalog may
+// be stale, or if a standby has recently rejected the statement.
 func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 	sh := e.shared
 	known := e.catalog.get(e.time())
@@ -18,11 +19,11 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 	v := classifier.Classify(known.catalog, e.settings, sql, &buf.Scratch)
 	switch {
 	case v.Unknown:
-		if known.trust != trustProven { // what it calls may have been made a moment ago
+		if known.trust != trustProven { // the statement may call a function that was just created
 			e.catalog.recheckAfterLoad(e.session)
 		}
 	case v.Evaluates && known.trust == trustListenerLost && v.Read:
-		w := *v // a standby can answer it while the primary is away
+		w := *v // still a read, so that a standby can run it while the primary is down
 		unprove(&w)
 		return &w
 	case v.Evaluates && known.trust >= trustListenerLost:
@@ -38,7 +39,7 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 		return w
 	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
 		w := notRead(v, "a standby has refused it")
-		w.Inner = false // of an EXECUTE
+		w.Inner = false // also applies to the prepared statement that an EXECUTE runs
 		return w
 	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
 		return v.UnderIsolation(e.session.client.defaultIsolation(), sql)
@@ -46,12 +47,14 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 	return v
 }
 
-// CatalogReads counts the attempts to read the catalog of the session's database.
+// CatalogReads returns the number of attempts to load the catalog of the session's database.
 func (e *sessionEnv) CatalogReads() uint64 { return e.catalog.attempts.Load() }
 
-// Sharing tells what is proven of the session's database now.
+// Sharing returns the current schema version of the session's database, and whether its catalog is known to
+// be up to date.
 func (e *sessionEnv) Sharing() session.Sharing {
-	denials := e.shared.denials.Load() // prepared statements are classified again after each
+	// part of the version, so that prepared statements are reclassified after DenyOnStandby
+	denials := e.shared.denials.Load()
 	known := e.catalog.current.Load()
 	s := session.Sharing{Schema: known.version + denials, Traits: known.catalog.Traits()}
 	if known.trust == trustProven {
@@ -60,18 +63,20 @@ func (e *sessionEnv) Sharing() session.Sharing {
 	return s
 }
 
-// SetConfig tells what the calls of set_config in a statement set.
+// SetConfig returns the settings that the set_config calls in sql change. It returns false if they cannot be
+// determined.
 func (e *sessionEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, e.settings)
 }
 
-// unprove takes back what a catalog has proven: what the statement calls may be something else by now.
+// unprove clears the guarantees in v that were derived from the catalog, because the objects that the
+// statement uses may have changed.
 func unprove(v *lb.Verdict) {
 	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
 	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
 }
 
-// notRead is the verdict on a statement that must not be taken for a read now.
+// notRead returns a copy of v that does not classify the statement as a read. why is recorded as the reason.
 func notRead(v *lb.Verdict, why string) *lb.Verdict {
 	w := *v
 	w.Quiet = false
@@ -81,14 +86,15 @@ func notRead(v *lb.Verdict, why string) *lb.Verdict {
 	return &w
 }
 
-// CatalogChanged has the catalog of the session's database read again, and the role and the database of the next login.
+// CatalogChanged handles DDL from this session. It invalidates the catalog of the session's database and the
+// cached role and database information for logins.
 func (e *sessionEnv) CatalogChanged(sql []byte) {
 	e.catalog.invalidate(mayNameSettings(sql))
 	e.shared.connector.AccountsChanged()
 }
 
-// namesSettings finds what can bring names of settings that the catalog lacks. The event trigger looks
-// closer, a little later.
+// namesSettings matches DDL that may add code that changes settings. It is a rough filter; the event trigger
+// reports a more precise result shortly afterwards.
 var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extension|\bdo\b`)
 
 func mayNameSettings(sql []byte) bool { return sql == nil || namesSettings.Match(sql) }

@@ -9,22 +9,22 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// sessionStage is how far the end of a session has come. It only rises.
+// sessionStage is the progress of a session's teardown. It never decreases.
 type sessionStage uint8
 
 const (
 	stageOpen       sessionStage = iota
-	stageClientGone              // the client has closed its side: nothing more comes from it
-	stageOver                    // everything is to end now
-	stageReleased                // what it had is given back, and nobody finds it any more
-	stageDone                    // all that worked for it has ended, too
+	stageClientGone              // the client has closed its side and sends no more input
+	stageOver                    // the session must end now
+	stageReleased                // its server connections are released and it is unregistered
+	stageDone                    // all its goroutines have also finished
 )
 
-// over reports that nothing new may begin for the session. The lock is held.
+// over reports whether the session is ending and must not start new work. s.mu must be held.
 func (s *clientSession) over() bool { return s.mu.stage >= stageOver }
 
-// end tells the client why and closes its connection. It asks for the reason with the lock held; nil:
-// there is none any more, and the session goes on.
+// end sends the client a FATAL error and closes the session. It calls reason with s.mu held to get the error.
+// If reason returns nil, the session continues and end returns false.
 func (s *clientSession) end(reason func() *pgError) (ended bool) {
 	late := time.AfterFunc(killTimeout, s.abort)
 	notified := false
@@ -35,7 +35,7 @@ func (s *clientSession) end(reason func() *pgError) (ended bool) {
 		}
 		ended = true
 		s.mu.core.End(why.Encode(pgwire.SeverityFatal))
-		s.releaseAll() // before the client is told, who may send it again at once
+		s.releaseAll() // release first, because the client may retry its statement as soon as it sees the error
 		s.noteProgress()
 		s.flush()
 		notified = s.mu.client.state == writeReady
@@ -46,17 +46,17 @@ func (s *clientSession) end(reason func() *pgError) (ended bool) {
 	return ended
 }
 
-// killTimeout bounds how long the end of a session waits for a client that does not
-// read, and for a server that is asked to stop working.
+// killTimeout is how long ending a session waits for a client that is not reading, and for the cancel request
+// to its server.
 const killTimeout = time.Second
 
-// abort ends the session at once.
+// abort ends the session immediately, without sending an error to the client.
 func (s *clientSession) abort() {
 	s.locked(s.markOver)
 }
 
-// whyEnded returns what a client is told whose address leaves, or for whom a stop does not wait any longer. The lock is
-// held.
+// shutdownError returns the error for a client whose session is cut off by a shutdown or by the removal of
+// its virtual IP. s.mu must be held.
 func (s *clientSession) shutdownError() *pgError {
 	if s.mu.core.Busy() == session.Primary {
 		return errShutdownUnknown
@@ -64,7 +64,7 @@ func (s *clientSession) shutdownError() *pgError {
 	return errShutdown
 }
 
-// markOver ends what is done for the session. The lock is held.
+// markOver moves the session to stageOver and cancels its background work. s.mu must be held.
 func (s *clientSession) markOver() {
 	s.mu.stage = max(s.mu.stage, stageOver)
 	s.stopPauseTimer()
@@ -77,7 +77,8 @@ func (s *clientSession) markOver() {
 	s.wakeAll()
 }
 
-// unregister undoes open: nobody finds the session any more.
+// unregister removes the session from all shared structures, such as the session list and the cancel
+// registry.
 func (s *clientSession) unregister() {
 	s.env.commit.end()
 	s.shared.cancels.unregister(s.cancelKey)
@@ -85,8 +86,9 @@ func (s *clientSession) unregister() {
 	s.shared.remove(s)
 }
 
-// advance ends the session when that is over, the client has what there is for it, and it does not wait for the end of its
-// loop's turn. It returns true once: when all that worked for the session has ended, too. The lock is held.
+// advanceEnd tears the session down if it was aborted, or if the core is closed, all output is written and no
+// deferred work is left. It returns true exactly once, when the session's goroutines have also finished. s.mu
+// must be held.
 func (s *clientSession) advanceEnd() (done bool) {
 	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.deferred) {
 		s.flushDeferred()
@@ -104,7 +106,7 @@ func (s *clientSession) advanceEnd() (done bool) {
 	return true
 }
 
-// giveAllBack gives back what is in the slots.
+// releaseAll detaches and releases all server connections of the session.
 func (s *clientSession) releaseAll() {
 	for slot, sv := range s.mu.servers {
 		if sv != nil {
@@ -115,8 +117,9 @@ func (s *clientSession) releaseAll() {
 	}
 }
 
-// closeClient closes the client's connection, at once if nothing has come that was not read: it
-// would be answered by a reset, for which the client may lose what it was told last.
+// closeClient closes the client's connection. If there is unread input and the session was not aborted, a
+// goroutine first drains that input. An immediate close would send a TCP reset, and the client could lose the
+// last message.
 func (s *clientSession) closeClient(aborted bool) {
 	k := s.client.sock
 	if k.tls != nil && !aborted {

@@ -12,42 +12,43 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// sessionEnv answers what a session's core asks of its surroundings. It is used
-// under the session's lock. Times are monotonic's.
+// sessionEnv implements session.Env for one session. It is used only while the session's lock is held. All
+// times are values of monotonic.
 type sessionEnv struct {
 	shared  *sessions
 	session *clientSession
-	now     int64 // of the turn under way; 0: not read yet
-	shard   int   // of the metrics, in which the session counts
-	// counted is where the statements of the server that was in each slot last are.
+	now     int64 // cached time for the current calls into the core; 0 if not read yet
+	shard   int   // index of the metrics shard that this session updates
+	// slotCounters caches, for each slot, the counters of the backend that was last attached there.
 	slotCounters [session.Standby + 1]struct {
 		backend string
 		shard   *counterShard
 	}
-	database *databaseShard // where what the client does is counted, too
+	database *databaseShard // counters of the session's database
 
 	settings lb.LexSettings
 	catalog  *databaseCatalog
 	rotation lb.Turn
-	// forced is the target of the first redirect that matches; "" none.
+	// redirectTarget is the target of the first matching entry of balance.redirects. It is empty if none
+	// matches.
 	redirectTarget    string
-	redirects         *lb.Redirects // that forced was taken from
-	readBackendChosen bool          // a choice was made:
-	readBackend       string        // the server of the session's reads, "" the primary,
-	readBackendSince  int64         // at that time
-	avoided           string        // a standby to which no connection could be made,
-	avoidedUntil      int64         // and until when it is not tried again
+	redirects         *lb.Redirects // the redirects from which redirectTarget was computed
+	readBackendChosen bool          // true after a server was chosen for reads
+	readBackend       string        // server chosen for reads; empty means the primary
+	readBackendSince  int64         // when readBackend was chosen
+	avoided           string        // standby to which the session recently failed to connect
+	avoidedUntil      int64         // time until which that standby is not tried again
 
-	catalogWait *readOnlyWait // nil: no statement of a read-only session waits for the catalog
+	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
 
-	userWrite           *userLastWrite // where the user's last write is noted; nil: the session has not written
-	writes              *tableWrites   // of its database; nil: nobody has asked
-	commit              sessionCommit  // what it is committing
-	lastStandbyResponse int64          // when a standby has answered last
-	batchSentAt         int64          // when the batch under way was sent
+	userWrite           *userLastWrite // the user's entry in lastWrites; nil until the session writes
+	writes              *tableWrites   // write history of the session's database; nil until it is needed
+	commit              sessionCommit  // the session's commit in progress
+	lastStandbyResponse int64          // when a standby last completed a batch for this session
+	batchSentAt         int64          // when the current batch was sent
 }
 
-// shunTime is for how long a session does not try a standby again that refused it.
+// standbyAvoidTime is how long a session avoids a standby after it failed to connect to it.
 const standbyAvoidTime = time.Second
 
 func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
@@ -60,7 +61,7 @@ func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 		rotation: lb.NewTurn(s.id % idRange),
 	}
 	sh.connector.OfferGuest(s.client.User, s.client.Database, s.client.Credential)
-	if l := s.client.loop; l != nil { // where no other processor writes
+	if l := s.client.loop; l != nil { // use the loop's own shard, to avoid contention between CPUs
 		e.shard = l.index % sh.metrics.shards
 	}
 	e.database = sh.databases.of(s.client.Database, e.shard)
@@ -68,11 +69,11 @@ func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 	return e
 }
 
-// tick gives the time of the core's calls that follow. A driver that has the time of its
-// turn gives it before them. 0 ends a turn: who needs the time next reads the clock, once.
+// setTime sets the cached time for the following calls into the core. An event loop passes the start time of
+// its iteration. Passing 0 clears the cache, so that the next call of time reads the clock.
 func (e *sessionEnv) setTime(now int64) { e.now = now }
 
-// time returns the time of the turn.
+// time returns the cached monotonic time, reading the clock if none is cached.
 func (e *sessionEnv) time() int64 {
 	if e.now == 0 {
 		e.now = monotonic()
@@ -80,7 +81,7 @@ func (e *sessionEnv) time() int64 {
 	return e.now
 }
 
-// redirect keeps forced in step with the configuration.
+// updateRedirect recomputes redirectTarget if balance.redirects has been reloaded.
 func (e *sessionEnv) updateRedirect() {
 	if now := e.shared.redirects.Load(); now != e.redirects {
 		e.redirects = now
@@ -88,16 +89,17 @@ func (e *sessionEnv) updateRedirect() {
 	}
 }
 
-// scratch is as far from others that no two processors write to the same line of their caches.
+// scratch is an lb.Scratch with padding, so that two CPUs never write to the same cache line.
 type scratch struct {
 	lb.Scratch
 	_ [128]byte
 }
 
-// scratches are not each session's own: the one used last is in the processor's caches.
+// scratches is shared by all sessions, because a recently used buffer is likely to be in the CPU cache.
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
-// ParameterStatus notes the settings that decide how a text is read: those that the client knows of.
+// ParameterStatus records a parameter that a server has reported. If the client also sees the value (own), it
+// updates the settings that affect how query strings are tokenized.
 func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own bool) {
 	if sv := e.session.mu.servers[slot]; sv != nil {
 		sv.serverConn.NoteParameter(string(name), string(value))
@@ -113,9 +115,8 @@ func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own 
 	}
 }
 
-// safeEncoding reports that no byte below 128 is part of a longer character
-// (PostgreSQL manual, "Character Set Support": the encodings that a server
-// allows are safe).
+// safeEncoding reports whether the named encoding never uses ASCII bytes inside multibyte characters. All
+// server encodings are safe (PostgreSQL manual, "Character Set Support").
 func safeEncoding(name []byte) bool {
 	for _, unsafe := range []string{"SJIS", "SHIFT_JIS_2004", "BIG5", "GBK", "UHC", "GB18030", "JOHAB"} {
 		if bytes.EqualFold(name, []byte(unsafe)) {
@@ -125,11 +126,11 @@ func safeEncoding(name []byte) bool {
 	return true
 }
 
-// Show returns the SELECT that stands for one of pgpool's SHOW commands.
+// Show returns the SELECT that emulates one of pgpool-II's SHOW commands.
 func (e *sessionEnv) Show(name string) string { return (&reporter{e.shared}).sql(name, e.session) }
 
-// Samples returns the latest log positions, nil when they are not the recorded
-// primary's.
+// Samples returns the latest sampled WAL positions. It returns nil if they were not taken for the current
+// primary and timeline.
 func (e *sessionEnv) Samples() *cluster.Samples {
 	samples, state := e.shared.sampler.Samples(), e.shared.cluster.State()
 	if samples == nil || samples.Primary != state.Primary || samples.Timeline != state.Timeline {
@@ -138,16 +139,17 @@ func (e *sessionEnv) Samples() *cluster.Samples {
 	return samples
 }
 
-// Mark returns the round of sampling that has begun last.
+// Mark returns the number of the most recently started round of WAL position sampling.
 func (e *sessionEnv) Mark() uint64 { return e.shared.sampler.Mark() }
 
-// RequestSample asks for a new round.
+// RequestSample requests a new round of WAL position sampling.
 func (e *sessionEnv) RequestSample() { e.shared.sampler.Request() }
 
-// ReadsOwnWrites reports whether the session must see its writes and not go back in time.
+// ReadsOwnWrites reports whether the session's reads must reflect its own writes and everything that it has
+// already seen.
 func (e *sessionEnv) ReadsOwnWrites() bool {
 	if e.session.client.readOnly {
-		return false // it writes nothing, and stays with its standby
+		return false // a read-only session never writes, and stays on one standby
 	}
 	switch e.shared.cfg.Load().Balance.Consistency {
 	case lb.ConsistencyUser, lb.ConsistencySession:
@@ -157,50 +159,53 @@ func (e *sessionEnv) ReadsOwnWrites() bool {
 	return false
 }
 
-// MonotonicReads: a session that must not go back in time asks.
+// MonotonicReads reports whether a read must never return older data than the session has already seen.
 func (e *sessionEnv) MonotonicReads() bool { return e.ReadsOwnWrites() }
 
-// KeepsListening: the operator chooses.
+// KeepsListening reports whether listen.on_failover is "keep".
 func (e *sessionEnv) KeepsListening() bool {
 	return e.shared.cfg.Load().Listen.OnFailover == ListenKeep
 }
 
-// Synchronous: the cluster has a guarantee.
+// Synchronous reports whether pgproxy manages synchronous replication in this cluster.
 func (e *sessionEnv) Synchronous() bool { return e.shared.cluster.State().Guarantee != nil }
 
-// DenyOnStandby sends statements with that fingerprint to the primary for a while.
+// DenyOnStandby routes statements with the same fingerprint as sql to the primary for denyTime.
 func (e *sessionEnv) DenyOnStandby(sql []byte) {
 	now := e.time()
 	e.shared.classifier.Load().Deny(e.session.client.Database, e.settings, sql, now, now+int64(denyTime))
 	e.shared.denials.Add(1)
-	denials := &e.shared.denials // and not the session
+	denials := &e.shared.denials // capture only the counter, so that the timer does not keep the session in memory
 	time.AfterFunc(denyTime, func() { denials.Add(1) })
 }
 
-// NotePrimaryOnly has read-only transactions that begin so begin on the primary for a while.
+// NotePrimaryOnly routes read-only transactions that start with the same query to the primary for denyTime.
 func (e *sessionEnv) NotePrimaryOnly(first *lb.Verdict) {
 	e.shared.primaryOnlyReads.add(first, e.time())
 }
 
-// IsPrimaryOnly reports such a one.
+// IsPrimaryOnly reports whether NotePrimaryOnly was recently called for this first query.
 func (e *sessionEnv) IsPrimaryOnly(first *lb.Verdict) bool {
 	return e.shared.primaryOnlyReads.has(first, e.time)
 }
 
-// NoteNoLastValue saves the server questions that it answers with an error.
+// NoteNoLastValue records that querying lastval failed after this statement, so that the failing query is not
+// repeated.
 func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.shared.noLastVal.add(v, e.time()) }
 
-// HasNoLastValue reports such a statement.
+// HasNoLastValue reports whether NoteNoLastValue was recently called for this statement.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.shared.noLastVal.has(v, e.time) }
 
-// ClockOff reports a standby whose clock is not the primary's. Where that one may not be asked reads go on.
+// ClockOff reports whether the standby's clock differs from the primary's. It returns false while the primary
+// is unavailable or paused, so that reads can continue on the standby.
 func (e *sessionEnv) ClockOff(standby string) bool {
 	r := e.shared.routing.Load()
 	return r != nil && r.primary == primaryOpen && slices.ContainsFunc(r.standbys, func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff })
 }
 
-// CloseIdle closes the connections to that server that nobody uses, and those that listen for DDL.
-// The server waits for their end for a while by itself.
+// CloseIdle closes the idle connections to the server in slot and all connections that listen for DDL. It is
+// called before statements such as DROP DATABASE. It need not block, because PostgreSQL waits a few seconds
+// for other sessions to exit.
 func (e *sessionEnv) CloseIdle(slot session.Slot) {
 	e.shared.ddlWatch.suspend()
 	if sv := e.session.mu.servers[slot]; sv != nil {
@@ -209,7 +214,7 @@ func (e *sessionEnv) CloseIdle(slot session.Slot) {
 	}
 }
 
-// NoteWrites notes the user's last write, and those to the tables.
+// NoteWrites records a completed write, both as the user's last write and for the given tables.
 func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
 	if e.session.client.readOnly {
 		return
@@ -221,7 +226,8 @@ func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
 	}
 }
 
-// beginBehindWrites has the session begin where the user's last one ended.
+// startAfterLastWrite fills in start so that the new session's first read sees the earlier writes of the same
+// user.
 func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 	if e.session.client.readOnly {
 		return
@@ -234,8 +240,9 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 	start.FirstReadWaits = start.Written
 }
 
-// LastWrite returns the round of sampling that a standby must have replayed for a read of these
-// tables. Without a primary nobody can say where a write was; reads go on.
+// LastWrite returns the sampling round whose WAL position a standby must have replayed before it may serve a
+// read of these tables. It returns 0 if any standby will do. That is also the case without a primary, because
+// the WAL position of a write cannot be sampled then and reads must continue.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if r := e.shared.routing.Load(); r == nil || r.primary == primaryAbsent || !e.ReadsOwnWrites() {
 		return 0
@@ -247,8 +254,9 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	return round
 }
 
-// SetWritesInFlight notes what the session is committing, where a standby may show it long before the
-// primary does.
+// SetWritesInFlight records the tables that the session may be committing to; an empty list clears them. They
+// are tracked only under synchronous replication, where a commit can be visible on a standby long before it
+// is on the primary.
 func (e *sessionEnv) SetWritesInFlight(tables []lb.Tables) {
 	if len(tables) == 0 {
 		e.commit.end()
@@ -262,7 +270,7 @@ func (e *sessionEnv) SetWritesInFlight(tables []lb.Tables) {
 	}
 }
 
-// counters returns what counts for the server in a slot; nil: there is none.
+// counters returns the session's shard of the counters for the server in slot, or nil if the slot is empty.
 func (e *sessionEnv) counters(slot session.Slot) *counterShard {
 	sv := e.session.mu.servers[slot]
 	if sv == nil {
@@ -283,24 +291,25 @@ func (e *sessionEnv) Completed(slot session.Slot, tag []byte) {
 	e.session.clock.committed = e.session.clock.committed || string(tag) == "COMMIT"
 }
 
-// Failed counts an error.
+// Failed counts an error from the server in slot.
 func (e *sessionEnv) Failed(slot session.Slot, fatal bool) {
 	if c := e.counters(slot); c != nil {
 		c.failed(fatal)
 	}
 }
 
-// SuspectPrimary asks for a write probe.
+// SuspectPrimary counts an error that suggests that the primary cannot write. The count is reported by
+// Traffic and can trigger a write probe.
 func (e *sessionEnv) SuspectPrimary() {
 	if !e.session.client.readOnly {
 		e.shared.suspectErrors.Add(1)
 	}
 }
 
-// Routed notes when a batch was sent.
+// Routed records the time at which a batch was sent.
 func (e *sessionEnv) Routed(session.Slot) { e.batchSentAt = e.time() }
 
-// Answered measures how long it took.
+// Answered updates the duration metrics and statistics when a server has completed a batch.
 func (e *sessionEnv) Answered(slot session.Slot) {
 	e.catalogWait = nil
 	if slot == session.Standby {

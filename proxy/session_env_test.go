@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// TestSessionsKeepTheirStandby: also one that the session could not read from yet, so that
-// among all sessions each standby keeps its share.
+// TestSessionsKeepTheirStandby checks that a session keeps its chosen standby even before it could read from
+// it, so that each standby keeps its share of the sessions.
 func TestSessionsKeepTheirStandby(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{})
 	standbys := []lb.Candidate{{Name: "h2", Weight: 1}, {Name: "h3", Weight: 3}}
@@ -32,8 +32,8 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 	}
 }
 
-// TestAnotherStandbyWhereOneRefuses: a session that a standby has refused gets another one, unless the
-// operator keeps reads from that.
+// TestAnotherStandbyWhereOneRefuses checks that a session that cannot connect to one standby gets another,
+// unless the operator has excluded that one from reads.
 func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3", "h:4")), Deps{})
 	standbys := []lb.Candidate{{Name: "h4"}, {Name: "h2", Weight: 1}, {Name: "h3", Weight: 1}}
@@ -51,7 +51,8 @@ func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	}
 }
 
-// TestNothingIsProvenWhileTheCatalogIsRead: a statement may call what a migration has just changed.
+// TestNothingIsProvenWhileTheCatalogIsRead checks that verdicts carry no guarantees during a catalog reload,
+// because a migration may have changed the objects that a statement uses.
 func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
@@ -71,8 +72,8 @@ func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	}
 }
 
-// TestDeniedStatementsThatArePrepared: what a standby has refused goes to the primary also where it was prepared before,
-// in whatever session.
+// TestDeniedStatementsThatArePrepared checks that a statement that failed on a standby goes to the primary,
+// even in sessions that prepared it earlier.
 func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
@@ -94,8 +95,8 @@ func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	}
 }
 
-// TestSessionIDsOfTwoProcesses: who has an ID from one member ends nobody else's session on another one, or after
-// a restart.
+// TestSessionIDsOfTwoProcesses checks that two processes use different session IDs, so that an ID cannot kill
+// the wrong session on another member or after a restart.
 func TestSessionIDsOfTwoProcesses(t *testing.T) {
 	ids := make(map[uint64]bool)
 	for range 2 {

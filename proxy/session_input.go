@@ -9,38 +9,43 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// The loop of a connection reads it, once in each turn. The session's lock is held all the while, since nothing
-// blocks. A server's connection moves to the loop of the client with which it is used.
+// An event loop reads each ready connection once per iteration. It holds the session's lock the whole time,
+// which is safe because nothing blocks. A server connection moves to the loop of the client that acquires it.
 
-// What the core may leave of a client's bytes fits into a loop's buffer.
+// This compile-time check ensures that a loop's buffer can hold all client bytes that the core may leave
+// unconsumed.
 const _ uint = netpoll.BufferLen - session.MinBuffer
 
-// ioState is where the event loops are with a session. Its lock guards it.
+// ioState is the event loop state of a session. The session's lock guards it.
 type ioState struct {
-	serving          *eventLoop // sees to it: what has progressed is looked at before that ends; nil: none does
-	deferred         bool       // in late of a loop
-	posted           bool       // its loop is to see to it
-	yielded          bool       // the core has stopped to let other sessions run, and goes on in the next turn
-	inputBlocked     bool       // what the client has sent waits for progress
-	vacuumHeld       bool       // see holdsVacuum
-	startupBytesLeft int32      // bytes of the response to the startup packet that are still to be sent
+	// serving is the loop that is running this session now, or nil. It handles pending progress before it
+	// returns.
+	serving          *eventLoop
+	deferred         bool  // true while the session is in eventLoop.deferred
+	posted           bool  // true while a task for the session is posted to its loop
+	yielded          bool  // true if the core stopped to let other sessions run; it continues in the next iteration
+	inputBlocked     bool  // true if the client's input must wait until noteProgress is called
+	vacuumHeld       bool  // true while delayVacuum holds back the client's input
+	startupBytesLeft int32 // unsent bytes of the startup response, which statSent does not count
 	poolWait         poolWait
-	waitsSince       atomic.Int64 // it waits for a server connection; 0: it does not
+	waitsSince       atomic.Int64 // when the wait for a server connection began; 0 if not waiting
 }
 
-// watchClient makes the session the owner of its client's socket. The lock is held: the loop waits for it.
+// watchClient makes the session the owner of its client's socket. s.mu must be held, which keeps the loop
+// from serving the session before it is set up.
 func (s *clientSession) watchClient() {
 	k := s.client.sock
 	s.mu.client = outbound{sock: k}
 	k.owner.Store(&s.asOwner)
-	if len(k.unread) > 0 { // a client that does not wait for ReadyForQuery
+	if len(k.unread) > 0 { // the client sent messages without waiting for ReadyForQuery
 		s.io.inputBlocked = true
 		s.noteProgress()
 	}
 	k.conn.Resume()
 }
 
-// wakeLoop has the loop see to what has progressed, unless it is about to.
+// wakeLoop wakes the session's waiting goroutines and posts the session to its event loop, unless a loop is
+// serving it or it is posted already.
 func (s *clientSession) wakeLoop() {
 	s.wakeAll()
 	if s.io.serving == nil && !s.io.posted {
@@ -49,7 +54,7 @@ func (s *clientSession) wakeLoop() {
 	}
 }
 
-// Turn sees to what has progressed.
+// Turn implements netpoll.Task. It resumes the client's input after wakeLoop or Yield has posted the session.
 func (s *clientSession) Turn(l *netpoll.Loop) {
 	s.serve(eventLoopOf(l), func() {
 		s.mu.progress = s.mu.progress || s.io.yielded
@@ -57,11 +62,13 @@ func (s *clientSession) Turn(l *netpoll.Loop) {
 	})
 }
 
-// longTurn is the age of a turn from which on a session leaves the rest of a long pipeline for the next turn. Messages
-// that each cost much would otherwise add up, as far as the buffer holds them.
+// longIteration is the duration of a loop iteration after which a session postpones the rest of its pipeline
+// to the next iteration. Otherwise a buffer full of expensive messages could delay all other sessions of the
+// loop.
 const longIteration = 50 * time.Millisecond
 
-// Yield reports that the turn has become long, and has the loop serve the session again in the next one.
+// Yield reports whether the loop's iteration has lasted longer than longIteration. If so, it schedules the
+// session for the next iteration.
 func (e *sessionEnv) Yield() bool {
 	s := e.session
 	if s.io.serving == nil || monotonic()-s.io.serving.Now() < int64(longIteration) {
@@ -75,7 +82,7 @@ func (e *sessionEnv) Yield() bool {
 	return true
 }
 
-// readable reads one of the session's connections once.
+// readable reads once from k, which is the client's socket or that of an attached server.
 func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 	s.serve(l, func() {
 		switch sv := s.slotOf(k); {
@@ -84,7 +91,7 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 			again = s.readServer(l, sv)
 		case k == s.client.sock:
 			again = s.readClient(l)
-			if s.mu.core.Closed() && l.canDefer(s) { // closing sends a packet, too
+			if s.mu.core.Closed() && l.canDefer(s) { // defer the close like a write, because it also sends a packet
 				l.deferSession(s)
 			}
 		}
@@ -104,7 +111,7 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 		return false
 	}
 	n += r
-	k.unread = k.unread[:0] // it is in buf; giveBack looks at it
+	k.unread = k.unread[:0] // the bytes are in buf now; release must not see them as unread
 	s.env.setTime(l.Now())
 	done := s.mu.core.Server(slot, buf[:n])
 	sv.unread = done < n
@@ -113,7 +120,7 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 	}
 	s.noteProgress()
 	s.emit(&l.outputs, buf[:n])
-	if s.mu.servers[slot] == sv { // else it may be another session's already
+	if s.mu.servers[slot] == sv { // a released connection may already belong to another session
 		k.keepUnread(buf[done:n])
 	}
 	return true
@@ -143,18 +150,20 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 	return !s.io.inputBlocked
 }
 
-// waits reports that nothing is to be taken from the client now; progressed is called when
-// that has changed.
+// inputMustWait reports whether reading from the client must pause. When the reason goes away, noteProgress
+// is called.
 func (s *clientSession) inputMustWait() bool {
-	// What pgproxy answers itself comes without end, too.
+	// Limit the output queue too, because responses that pgproxy generates itself could otherwise grow it
+	// without bound.
 	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.io.vacuumHeld || s.addrDraining() || len(s.mu.client.queue) > maxQueued
 	for _, sv := range s.mu.servers {
-		s.io.inputBlocked = s.io.inputBlocked || sv != nil && sv.state >= writeBlocked // a server has to take what it was sent
+		// a server has not accepted all earlier input
+		s.io.inputBlocked = s.io.inputBlocked || sv != nil && sv.state >= writeBlocked
 	}
 	return s.io.inputBlocked
 }
 
-// feed gives the core what the client has sent.
+// feed passes the client's input to the core, writes the resulting output, and saves any unconsumed bytes.
 func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.env.setTime(l.Now())
 	s.enforceLease()
@@ -164,19 +173,20 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 		return
 	}
 	done := s.mu.core.Client(b)
-	for done == 0 && !s.io.yielded && s.attachRequested() { // most often for a transaction in transaction mode
+	// the usual path at the start of a transaction in transaction mode
+	for done == 0 && !s.io.yielded && s.attachRequested() {
 		done = s.mu.core.Client(b)
 	}
 	s.clock.answeredLocally = !s.mu.core.ToClient().Empty()
 	s.io.inputBlocked = s.mu.core.Paused()
 	s.emit(&l.outputs, b)
 	s.client.sock.keepUnread(b[done:])
-	if s.io.inputBlocked && !s.mu.core.Paused() { // what it waited for has come with that
+	if s.io.inputBlocked && !s.mu.core.Paused() { // emit has already provided what the core was waiting for
 		s.mu.progress = true
 	}
 }
 
-// goOn gives the core again what it did not take, as long as there is progress.
+// resumeInput passes buffered client input to the core again, for as long as the core makes progress.
 func (s *clientSession) resumeInput(l *eventLoop) {
 	for s.mu.progress && !s.io.yielded && !s.over() && !s.mu.core.Closed() {
 		s.mu.progress = false
@@ -194,7 +204,7 @@ func (s *clientSession) resumeInput(l *eventLoop) {
 	}
 }
 
-// writable goes on with what a socket did not take.
+// writable sends the output that is queued for k, after that socket has become writable again.
 func (s *clientSession) writable(k *socket) {
 	s.locked(func() {
 		p := &s.mu.client
@@ -207,5 +217,5 @@ func (s *clientSession) writable(k *socket) {
 	})
 }
 
-// maxQueued is how much may wait for a client, in bytes, before its loop takes no more from it.
+// maxQueued is the amount of pending output for a client, in bytes, above which its input is no longer read.
 const maxQueued = 256 << 10

@@ -23,8 +23,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// TestAnswerInPiecesKeepsItsConnection: a server connection whose answer came cut inside of a
-// message goes back to its pool.
+// TestAnswerInPiecesKeepsItsConnection checks that a server connection returns to the pool if its response
+// was fragmented in the middle of a message.
 func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 	f := fake.NewServer(t, func(conn net.Conn) {
 		fake.Greet(conn)
@@ -40,14 +40,16 @@ func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 		}
 	})
 	cfg := testConfig(t)
-	cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 // a statement waits for the connection, which may come back late
+	// the next statement waits for the connection, even if it is released late
+	cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	cfg.BackendTLS = backend.TLSConfig{Mode: backend.SSLDisable}
 	s := serveTest(t, cfg, newFakeCluster(testState(f.Address)), Deps{Sampler: noSampler{}}, func(s *Server) {
 		s.handle = nil
 		s.sessions.catalogs.load = func(context.Context, string) (*lb.Catalog, bool, error) {
 			return lbtest.Catalog(lbtest.Schema{}), false, nil
 		}
-		s.sessions.catalogs.watch = func(*databaseCatalog) bool { return false } // it would open connections, too
+		// the DDL watch would open connections of its own
+		s.sessions.catalogs.watch = func(*databaseCatalog) bool { return false }
 	})
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "u"))
@@ -66,8 +68,9 @@ func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 	}
 }
 
-// TestAnswersOfOurOwnAreBounded: a client whose transaction is lost is answered by pgproxy
-// alone. When it sends on and does not read, it is not read either, until it does.
+// TestAnswersOfOurOwnAreBounded checks backpressure on a client whose transaction was lost, so that pgproxy
+// generates all its responses. If the client keeps sending without reading, pgproxy must stop reading until
+// it does.
 func TestAnswersOfOurOwnAreBounded(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	client := l.client()
@@ -122,8 +125,8 @@ func TestAnswersOfOurOwnAreBounded(t *testing.T) {
 	}
 }
 
-// TestServerOfASlowClientWaits: while a client does not read, no more is read from its
-// server than one turn; all of it arrives when the client reads.
+// TestServerOfASlowClientWaits checks that pgproxy stops reading from the server while the client does not
+// read, and that all data arrives when the client resumes.
 func TestServerOfASlowClientWaits(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := hijack(t, l.client())
@@ -152,13 +155,13 @@ func TestServerOfASlowClientWaits(t *testing.T) {
 	}
 }
 
-// TestSocketWithoutLease: nothing is written to a primary without a lease, and the
-// connection is closed, so that who waits for its answer learns that none comes.
+// TestSocketWithoutLease checks that a write to the primary without a lease sends nothing and closes the
+// connection, so that the session does not wait for a response.
 func TestSocketWithoutLease(t *testing.T) {
 	st := newFakeLeasedCluster(testState("h:1"))
 	tn := pool.NewPrimaryTerm("h1", 1, st, st)
 	var closed weak.Pointer[socket]
-	t.Run("write", func(t *testing.T) { // at its end there is no loop that may still know the socket
+	t.Run("write", func(t *testing.T) { // a subtest, so that its event loop is stopped when it returns
 		server, client := tcpPair(t)
 		guarded, err := tn.Guard(client)
 		if err != nil {
@@ -189,8 +192,8 @@ func TestSocketWithoutLease(t *testing.T) {
 	runtime.KeepAlive(tn)
 }
 
-// firstSession waits for the session of a client that has been greeted, which is just
-// before it can be seen.
+// firstSession waits until a session is registered and returns it. A client can receive its startup response
+// shortly before that.
 func firstSession(sh *sessions) *clientSession {
 	for {
 		if all := sh.all(); len(all) > 0 {

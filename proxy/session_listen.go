@@ -2,15 +2,17 @@ package proxy
 
 import "github.com/pgproxy/pgproxy/proxy/session"
 
-// maxUnread bounds in bytes what waits for a client that listens and does not read.
+// maxNotifyBacklog is the amount of pending output, in bytes, above which a listening client that does not
+// read is disconnected.
 const maxNotifyBacklog = 8 << 20
 
-// joined implements hearer.
+// subscribed implements subscriber.
 func (s *clientSession) subscribed(ok bool) {
 	s.callCore(func(core *session.Core) { core.ChannelsJoined(ok) })
 }
 
-// hear implements hearer. A client that does not take what it has asked for is given up.
+// deliver implements subscriber. It aborts the session if the client's pending output exceeds
+// maxNotifyBacklog.
 func (s *clientSession) deliver(body []byte) {
 	s.callCore(func(core *session.Core) {
 		if core.Notify(body); len(s.mu.client.queue) > maxNotifyBacklog {
@@ -19,10 +21,11 @@ func (s *clientSession) deliver(body []byte) {
 	})
 }
 
-// deafen implements hearer.
+// disconnected implements subscriber.
 func (s *clientSession) disconnected() { s.callCore((*session.Core).ListensLost) }
 
-// hearBy calls the core, unless the session is over.
+// callCore calls f with s.mu held and then writes the core's output. It does nothing if the session is
+// ending.
 func (s *clientSession) callCore(f func(*session.Core)) {
 	s.locked(func() {
 		if s.over() {

@@ -6,35 +6,36 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// What the core has put out is written by whoever called it, or at the end of a turn in which others are served,
-// too; what a socket does not take is left to its loop.
+// The goroutine that calls the core also writes the core's output. An event loop that has other connections
+// to serve may defer the write to the end of its iteration. Bytes that a socket does not accept are queued,
+// and its event loop sends them later.
 
-// outbound is what goes out to the client or to one server of a session. The session's lock guards it.
+// outbound is the output state for the client or for one server of a session. The session's lock guards it.
 type outbound struct {
 	sock  *socket
 	state writeState
-	queue []byte // what is still to be written
+	queue []byte // bytes that have not been written yet
 }
 
-// writeState tells what becomes of the next bytes for a peer.
+// writeState determines what happens to new output for a peer.
 type writeState uint8
 
 const (
-	writeReady    writeState = iota // they are written at once
-	writeDeferred                   // they are queued until the end of the loop's turn
-	writeBlocked                    // they are queued until the socket has taken what was written before
-	writeFailed                     // they are thrown away, since a write has failed
+	writeReady    writeState = iota // output is written immediately
+	writeDeferred                   // output is queued until the end of the loop's iteration
+	writeBlocked                    // output is queued until the socket has accepted the earlier output
+	writeFailed                     // output is discarded, because a write has failed
 )
 
-// writing is what a call of the core has put out for a peer.
+// pendingWrite is the output of one call into the core for one peer.
 type pendingWrite struct {
 	to     *outbound
 	pieces [][]byte
-	own    []byte // the core's own bytes among them, and then its next buffer
+	own    []byte // buffer for the bytes that the core generated itself; swapped with the core's buffer
 }
 
-// collect takes what the core has put out for a peer: to be written, or into the queue behind what
-// the socket has not taken yet.
+// collect takes the core's output for peer p. If p is ready, the output is stored in w for an immediate
+// write. Otherwise it is appended to p's queue, or discarded if a write to p has failed.
 func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	if out.Empty() {
 		return
@@ -42,7 +43,7 @@ func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	pieces := out.Take(w.pieces[:0], input)
 	switch p.state {
 	case writeReady:
-		p.state = writeBlocked // until write has come to it
+		p.state = writeBlocked // temporary, so that later output queues up until write has sent this
 		w.to, w.pieces, w.own = p, pieces, out.Swap(w.own)
 	case writeDeferred, writeBlocked:
 		for _, piece := range pieces {
@@ -52,46 +53,48 @@ func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	}
 }
 
-// outputs are what is written after one call of the core, reused.
+// outputs holds one reusable pendingWrite each for the client, the primary and the standby.
 type outputs [3]pendingWrite
 
-// flush writes what a call of the core has put out outside of a loop's turn, after all that was
-// put out before. The lock is held.
+// flush writes any deferred output and then the core's new output. It is for callers outside an event loop's
+// iteration. s.mu must be held.
 func (s *clientSession) flush() {
 	var o outputs
 	s.flushDeferred()
 	s.emit(&o, nil)
 }
 
-// emit writes what a call of the core has put out. The lock is held.
+// emit finishes a call into the core. It applies a pending shutdown or pause, carries out the core's
+// requests, and writes its output. input is the buffer that the core was given. s.mu must be held.
 func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.shared.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
 	s.applyPrimaryBlock()
-	s.mu.core.Settle() // first: it may have something to ask before it gives a connection back
+	s.mu.core.Settle() // must come first, because the core may send a query before it releases a connection
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		out := s.mu.core.ToServer(slot)
 		if sv := s.mu.servers[slot]; sv != nil {
 			o[slot].collect(&sv.outbound, out, input)
 		} else {
-			out.Take(nil, input) // for a connection that has just been lost
+			out.Take(nil, input) // discard output for a connection that was just lost
 		}
 	}
-	if slot := s.applyRequests(); slot != session.None { // what waited for that connection
+	// collect the messages that were waiting for the new connection
+	if slot := s.applyRequests(); slot != session.None {
 		o[slot].collect(&s.mu.servers[slot].outbound, s.mu.core.ToServer(slot), nil)
 	}
 	s.noteState()
 	s.env.setTime(0)
-	for i := len(o) - 1; i >= 0; i-- { // the servers first: they have work to do
+	for i := len(o) - 1; i >= 0; i-- { // write to the servers first, so that they can start working
 		if o[i].to != nil {
 			s.write(&o[i])
 		}
 	}
 }
 
-// write hands to a socket what was collected for it.
+// write sends the collected output in w, or defers it to the end of the loop's iteration.
 func (s *clientSession) write(w *pendingWrite) {
 	p := w.to
 	w.to = nil
@@ -116,7 +119,8 @@ func (s *clientSession) writeResponse(w *pendingWrite, response []byte) {
 	s.write(w)
 }
 
-// writeLate writes what waits for the end of the turn; the servers first, as emit does.
+// flushDeferred immediately writes all output of the session that was deferred to the end of the iteration.
+// Like emit, it writes to the servers first.
 func (s *clientSession) flushDeferred() {
 	for _, sv := range s.mu.servers {
 		if sv != nil {
@@ -126,27 +130,27 @@ func (s *clientSession) flushDeferred() {
 	s.flushDeferredTo(&s.mu.client)
 }
 
-// writeNow writes what waits for the end of the turn, if anything does.
+// flushDeferredTo immediately writes the deferred output for p, if there is any.
 func (s *clientSession) flushDeferredTo(p *outbound) {
 	switch {
 	case p.state != writeDeferred:
-	case len(p.queue) == 0: // sendLate has written it
+	case len(p.queue) == 0: // sendDeferred has already written everything
 		s.written(p)
 	default:
 		if s.send(p, [][]byte{p.queue}); p.state == writeBlocked {
-			p.queue = bytes.Clone(p.queue) // that was the loop's
+			p.queue = bytes.Clone(p.queue) // the queue pointed into the loop's buffer, which will be reused
 		}
 	}
 }
 
-// send writes what a socket takes, and queues the rest for when it takes more.
+// send writes as much as the socket accepts, and queues the rest until the socket is writable again.
 func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	n, err := p.sock.tryWrite(pieces)
 	if err != nil {
-		// The reader finds out and tells the core.
+		// For a server, the next read fails too and reports the loss to the core.
 		p.state, p.queue = writeFailed, nil
 		if p == &s.mu.client {
-			s.mu.core.ClientGone() // one that has only closed its own direction can be written to
+			s.mu.core.ClientGone() // a half-closed client could still be written to, so this one is really gone
 			s.markOver()
 		}
 		return
@@ -160,7 +164,8 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	s.written(p)
 }
 
-// countSent counts n bytes that a socket has taken.
+// countSent adds n written bytes to the database statistics if p is the client. The startup response is not
+// counted.
 func (s *clientSession) countSent(p *outbound, n int) {
 	if p == &s.mu.client {
 		login := min(n, int(s.io.startupBytesLeft))
@@ -169,7 +174,7 @@ func (s *clientSession) countSent(p *outbound, n int) {
 	}
 }
 
-// written notes that a socket has taken all that there was for it.
+// written records that all output for p has been written, and resumes any reading that was waiting for that.
 func (s *clientSession) written(p *outbound) {
 	p.state, p.queue = writeReady, nil
 	if p == &s.mu.client {
@@ -181,8 +186,8 @@ func (s *clientSession) written(p *outbound) {
 	}
 }
 
-// after returns what follows the first n bytes of the pieces, in queue, which may be one of
-// them.
+// unsentBytes copies everything after the first n bytes of pieces into queue and returns the result. queue
+// may itself be one of the pieces.
 func unsentBytes(queue []byte, pieces [][]byte, n int) []byte {
 	kept := queue[:0]
 	for _, p := range pieces {
@@ -193,7 +198,7 @@ func unsentBytes(queue []byte, pieces [][]byte, n int) []byte {
 	return kept
 }
 
-// unstall has the servers read again, since the client has taken what there was.
+// resumeServers resumes reading from the servers after the client has accepted all its pending output.
 func (s *clientSession) resumeServers() {
 	for _, sv := range s.mu.servers {
 		if sv != nil && sv.stalled {

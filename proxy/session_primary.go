@@ -9,8 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// drainingSwitchover returns the switchover for which nothing new may begin on the primary; nil:
-// there is none.
+// drainingSwitchover returns the switchover that is currently draining the primary, or nil if there is none.
 func drainingSwitchover(state *cluster.State) *cluster.Operation {
 	if o := state.Operation; o != nil && o.Phase == cluster.PhaseDrain {
 		return o
@@ -18,8 +17,9 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 	return nil
 }
 
-// checkShutdown finds out why the primary has ended a connection by 57P01: the server stops, or
-// it goes on and an administrator meant this one (pg_terminate_backend).
+// checkShutdown finds out why the primary ended a connection with SQLSTATE 57P01, and informs the core.
+// Either the server is shutting down, or an administrator terminated only this connection with
+// pg_terminate_backend.
 func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
 	stillRunning := s.shared.stillRunning(ctx, from.Backend, from.Run)
 	s.update(func() {
@@ -28,10 +28,10 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 	})
 }
 
-// keepToLease is called with the session's lock held before the core takes something
-// from the client, so that no statement is given to a server which is not the primary
-// any more: it is queued instead. That the write itself looks again is for a process
-// that is paused in between; then the outcome is called unknown.
+// enforceLease drops the connection to the primary if the lease has expired, and applies a pause or drain. It
+// is called before client input is passed to the core, so that a statement is queued instead of being sent to
+// a former primary. The write checks the lease again, in case the process was suspended in between; the
+// outcome is then reported as unknown. s.mu must be held.
 func (s *clientSession) enforceLease() {
 	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
 		s.serverLost(session.Primary, sv)
@@ -39,8 +39,8 @@ func (s *clientSession) enforceLease() {
 	s.applyPrimaryBlock()
 }
 
-// yield has the core let go of a primary on which nothing new is to begin. The lock is
-// held.
+// applyPrimaryBlock passes the start or end of a pause or switchover drain on to the core. While the primary
+// is blocked, the core starts no new work there and releases its connection if it can. s.mu must be held.
 func (s *clientSession) applyPrimaryBlock() {
 	if s.client.readOnly {
 		s.recheckReadOnlyServer()
@@ -62,8 +62,9 @@ func (s *clientSession) applyPrimaryBlock() {
 	}
 }
 
-// limitQueuedWait keeps to hold.timeout for a batch that waits beside a connection to the
-// primary which the session cannot give back. The lock is held.
+// limitQueuedWait applies hold.timeout to a batch that is queued in the session because the primary is
+// blocked. Such a batch does not wait in the pool, which has its own timer, for example because the session
+// is pinned. s.mu must be held.
 func (s *clientSession) limitQueuedWait() {
 	switch waits := s.mu.draining && s.mu.core.Queued() && !s.over(); {
 	case !waits:
@@ -85,7 +86,7 @@ func (s *clientSession) limitQueuedWait() {
 	}
 }
 
-// stopPauseTimer ends the bound. The lock is held.
+// stopPauseTimer stops the timer that limitQueuedWait started. s.mu must be held.
 func (s *clientSession) stopPauseTimer() {
 	if s.mu.pauseTimer != nil {
 		s.mu.pauseTimer.Stop()
@@ -93,8 +94,8 @@ func (s *clientSession) stopPauseTimer() {
 	}
 }
 
-// limitLinger has a goroutine end the time for which the core keeps its connection, when that has
-// begun. The lock is held.
+// limitLinger starts a timer when the core begins to linger, that is, to keep its idle connection to the
+// primary for session.LingerTime. s.mu must be held.
 func (s *clientSession) limitLinger(lingers bool) {
 	switch {
 	case !lingers:
@@ -110,7 +111,7 @@ func (s *clientSession) limitLinger(lingers bool) {
 	}
 }
 
-// endLinger lets the connection go when its time is over.
+// endLinger waits until lingerUntil and then makes the core release its idle connection.
 func (s *clientSession) endLinger(ctx context.Context) {
 	timer := time.NewTimer(session.LingerTime)
 	defer timer.Stop()

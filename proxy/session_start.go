@@ -14,32 +14,34 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// startState is what a session starts with.
+// startState holds the server connection and the parameters with which a session starts.
 type startState struct {
-	slot        session.Slot
-	serverConn  *pool.LeasedConn // nil: it gets one for each transaction
-	pid         uint32
-	params      []pgwire.Parameter
-	notices     []byte
-	duringPause bool // it is on a standby because an operator has paused the primary, which goes on having the last writes
+	slot       session.Slot
+	serverConn *pool.LeasedConn // nil if the session starts without a connection (transaction mode)
+	pid        uint32
+	params     []pgwire.Parameter
+	notices    []byte
+	// duringPause is true if the session starts on a standby only because the primary is paused. The primary
+	// is still up, so reads must still wait for earlier writes.
+	duringPause bool
 }
 
-// startSession begins the session of a client, which ends by itself unless there is an error. ctx ends when all
-// sessions are to end at once.
+// startSession starts the session of a client, and may block. If it returns nil, the session is running and
+// will clean up after itself. ctx is canceled when all sessions must end immediately.
 func (sh *sessions) startSession(ctx context.Context, c *client) error {
 	s := sh.newSession(ctx, c)
 	first, err := s.firstServer(ctx)
 	if err != nil {
 		return errors.Join(err, c.send(fatalResponse(err)))
 	}
-	// Before it is read, a function that the session calls may be anything.
+	// Without the catalog, no function that the session calls could be classified.
 	s.env.catalog.awaitFirstLoad(ctx)
 	s.open(nil, first)
 	return nil
 }
 
-// startSessionNow is startSession for a client whose initial parameters are known (paramsNow). It does not block. inTurn: the
-// caller is the client's event loop.
+// startSessionNow is the non-blocking variant of startSession, for a client whose initial parameters
+// paramsIfReady has returned. inLoop is true if the caller is the client's event loop.
 func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
 	var l *eventLoop
 	if inLoop {
@@ -49,8 +51,8 @@ func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool
 	s.open(l, s.startWithParams(session.Primary, params))
 }
 
-// open begins the session with what it starts with: it answers the startup packet, makes the session known to those who end
-// sessions and look at them, and has its bytes moved. It does not block. l is the loop in whose turn that is; nil: in none.
+// open sends the response to the startup packet, registers the session, and hands the client's socket to it.
+// It does not block. l is the calling event loop, or nil if the caller is another goroutine.
 func (s *clientSession) open(l *eventLoop, first startState) {
 	sh, c := s.shared, s.client
 	s.cancelKey = sh.cancels.register(first.pid, c.usesProtocol32(), s)
@@ -67,8 +69,8 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 			s.fillSlot(first.slot, first.serverConn)
 		}
 		s.writeResponse(&o[0], response)
-		s.emit(o, nil)                // a recheck of all sessions may have left it out
-		if s.parentCtx.Err() != nil { // and so may their abort
+		s.emit(o, nil)                // apply a pause or shutdown that was announced before the session was registered
+		if s.parentCtx.Err() != nil { // endAll may have run before the session was registered
 			s.markOver()
 		}
 	}
@@ -79,30 +81,33 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 	}
 }
 
-// coreStart returns what the core of the session begins with.
+// coreStart returns the initial state for the session's core.
 func (s *clientSession) coreStart(first startState) session.Start {
 	sh, c := s.shared, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
-	if first.slot == session.Primary || first.duringPause { // without one nobody can say where a write was; reads go on
+	// without a primary, the WAL position of earlier writes is unknown, so reads do not wait
+	if first.slot == session.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
 	}
 	if sh.statements != nil {
 		start.Statements, start.MaxStatements = sh.statements, sh.cfg.Load().Pool.Statements
 		start.PID, start.Renames, start.AppName = first.pid, c.overridesAppName, c.AppName
-		start.SharesListens = !c.readOnly // else its server says what it thinks of LISTEN
+		start.SharesListens = !c.readOnly // a read-only session sends LISTEN to its own server
 	}
 	return start
 }
 
-// responseBuffer has room for most responses to a startup packet.
+// responseBuffer is large enough for most responses to a startup packet.
 type responseBuffer [1024]byte
 
 var responseBuffers = sync.Pool{New: func() any { return new(responseBuffer) }}
 
-// startupResponse appends what a client is told when its session begins (manual, "Start-up"). It notes the parameters in first.
+// startupResponse appends to b the messages that a client receives when its session begins (PostgreSQL
+// manual, "Start-up"). It updates first.params if it has to override in_hot_standby.
 func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 	b = append(b, s.client.TakeUnsent(nil)...)
-	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == session.Standby && i >= 0 { // its writes are queued, not refused
+	// report "off", because this session's writes wait for a primary instead of failing
+	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == session.Standby && i >= 0 {
 		first.params = slices.Clone(first.params)
 		first.params[i].Value = "off"
 	}
@@ -120,14 +125,13 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 
 func isHotStandby(p pgwire.Parameter) bool { return p.Name == "in_hot_standby" }
 
-// ownPID is the process id that a client is told whose session has no server of its own:
-// none that Linux gives to a process (they end at 1<<22), so that nobody who signals it
-// hits the server of another session.
+// syntheticPID returns the process ID that is reported to a client in transaction mode. It is above the Linux
+// maximum of 1<<22, so signaling it cannot hit the server process of another session.
 func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<30-1) }
 
-// firstServer gets what the session starts with from the primary, or from a standby
-// while the primary cannot be reached. During a pause a standby comes first: what the
-// primary is paused for may keep it from answering a login.
+// firstServer obtains the session's start state from the primary, or from a standby if the primary is
+// unreachable. During a pause it tries a standby first, because the maintenance on the primary may block
+// logins.
 func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	sh := s.shared
 	if err := sh.awaitAddrDrain(ctx, s.client); err != nil {
@@ -160,7 +164,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	return s.startWith(session.Primary, serverConn), nil
 }
 
-// startOnStandby is startOn with any standby. It returns false if none can be had.
+// startOnStandby calls startOn with any usable standby. It returns false if there is none or the login fails.
 func (s *clientSession) startOnStandby(ctx context.Context) (first startState, ok bool) {
 	b := s.shared.cluster.State().Backend(s.env.anyStandby())
 	if b == nil {
@@ -170,7 +174,8 @@ func (s *clientSession) startOnStandby(ctx context.Context) (first startState, o
 	return first, err == nil
 }
 
-// startOn gets what the session starts with from one server.
+// startOn obtains the session's start state from server b. It acquires a connection unless the initial
+// parameters are cached.
 func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *cluster.Backend) (startState, error) {
 	sh := s.shared
 	if known := sh.knownParams(*b, s.client); known != nil {
@@ -189,7 +194,8 @@ func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *clust
 	return s.startWithParams(slot, params), nil
 }
 
-// startWithParams starts a session that gets a connection for each transaction.
+// startWithParams returns the start state of a session in transaction mode that begins without a server
+// connection.
 func (s *clientSession) startWithParams(slot session.Slot, known *pool.InitialParams) startState {
 	return startState{slot: slot, pid: s.syntheticPID(), params: known.Params, notices: known.Notices}
 }
@@ -206,8 +212,8 @@ func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn
 	return first
 }
 
-// paramsNow returns the initial parameters with which a session can start without waiting for
-// anything; nil: there is none.
+// paramsIfReady returns the cached initial parameters for c if its session can start without waiting for
+// anything. Otherwise it returns nil.
 func (sh *sessions) paramsIfReady(c *client) *pool.InitialParams {
 	state := sh.cluster.State()
 	b := upPrimary(state)
@@ -218,8 +224,8 @@ func (sh *sessions) paramsIfReady(c *client) *pool.InitialParams {
 	return sh.knownParams(*b, c)
 }
 
-// knownParams returns the initial parameters with which a session can start on that server without a login there; nil: it
-// cannot.
+// knownParams returns the cached initial parameters that let c start a session without logging in to b. It
+// returns nil if none are cached, and always in session mode.
 func (sh *sessions) knownParams(b cluster.Backend, c *client) *pool.InitialParams {
 	if sh.statements == nil {
 		return nil
@@ -228,7 +234,7 @@ func (sh *sessions) knownParams(b cluster.Backend, c *client) *pool.InitialParam
 	return known
 }
 
-// fatalResponse is what a client is told when its session cannot begin.
+// fatalResponse encodes err as the ErrorResponse for a client whose session cannot start.
 func fatalResponse(err error) []byte {
 	if se, ok := errors.AsType[*ServerError](err); ok {
 		return se.Raw
@@ -236,7 +242,7 @@ func fatalResponse(err error) []byte {
 	return clientError(err).Encode(pgwire.SeverityFatal)
 }
 
-// errorResponse is what a client is told inside its session.
+// errorResponse encodes err as an ErrorResponse of severity ERROR, after which the session continues.
 func errorResponse(err error) []byte {
 	if se, ok := errors.AsType[*ServerError](err); ok {
 		return (&pgError{Code: se.Code, Message: se.Message}).Encode(pgwire.SeverityError)
@@ -251,5 +257,6 @@ func clientError(err error) *pgError {
 	if errors.Is(err, context.Canceled) {
 		return &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: shutting down"}
 	}
-	return &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: cannot connect to the server"} // why is the log's
+	// the cause is logged, but not revealed to the client
+	return &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: cannot connect to the server"}
 }

@@ -11,29 +11,30 @@ import (
 )
 
 const (
-	// Between two looks at all sessions is at least a sweepShare of the shortest bound,
-	// but no less than minSweep and no more than maxSweep. A limit strikes late by that.
+	// The minimum time between two sweeps over all sessions is the shortest timeout divided by sweepShare,
+	// clamped to the range from minSweep to maxSweep. A timeout can fire late by that much.
 	minSweep   = 100 * time.Millisecond
 	maxSweep   = time.Second
 	sweepShare = 10
-	// cancelGrace is how long a statement may go on after it was cancelled.
+	// cancelGrace is how long a statement may keep running after it was canceled for a timeout. The session
+	// is then ended.
 	cancelGrace = 5 * time.Second
 	never       = int64(math.MaxInt64)
 )
 
-// clock publishes since when a session does what it does, in monotonic's time. It is
-// written under the session's lock and read by the sweep without.
+// activityClock records, in monotonic time, when a session's current activity began. It is written while the
+// session's lock is held. The timeout sweep reads its atomic fields without the lock.
 type activityClock struct {
-	since       atomic.Int64  // its state began; while it is active: the statement that is being answered
-	transaction atomic.Int64  // it has been in a transaction block; 0: it is in none
-	writes      atomic.Uint64 // begun and ended writes to the client: odd while one is under way
+	since       atomic.Int64  // start of the current state; if active, start of the current statement
+	transaction atomic.Int64  // start of the open transaction block; 0 if there is none
+	writes      atomic.Uint64 // incremented when a write to the client starts or ends; odd during a write
 
-	answered        bool // a batch was answered since note was called,
-	committed       bool // a transaction was committed,
-	answeredLocally bool // the client was answered without a server
+	answered        bool // a server has completed a batch since the last call of note
+	committed       bool // a transaction has committed since the last call of note
+	answeredLocally bool // pgproxy itself has responded to the client since the last call of note
 }
 
-// note is called when the state of the session may have changed.
+// note updates the timestamps after the session's state may have changed.
 func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool) {
 	if is != was || c.answered || c.answeredLocally && is != stateActive {
 		c.since.Store(now)
@@ -41,46 +42,47 @@ func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool
 	switch began := c.transaction.Load(); {
 	case !inTransaction && began != 0:
 		c.transaction.Store(0)
-	case inTransaction && (began == 0 || c.committed): // also for AND CHAIN
+	case inTransaction && (began == 0 || c.committed): // COMMIT AND CHAIN also starts a new transaction
 		c.transaction.Store(now)
 	}
 	c.answered, c.committed, c.answeredLocally = false, false, false
 }
 
-// sessionTimeouts is what the sweep knows of a session. Only the sweep uses it, but for ending.
+// sessionTimeouts is the state that the timeout sweep keeps for a session. Only the sweep uses it, except for
+// the field ending.
 type sessionTimeouts struct {
-	limits *limits      // that entry is from
-	entry  *LimitConfig // nil: nothing bounds the session
-	ending atomic.Bool  // the session is being ended
+	limits *limits      // the limits in which entry was looked up
+	entry  *LimitConfig // nil if no limits apply to the session
+	ending atomic.Bool  // true while the session is being ended for a timeout
 
-	cancelled   int64 // activity.since of the statement that was cancelled; 0 none
+	cancelled   int64 // activity.since of the statement that was last canceled; 0 if none
 	cancelledAt int64
 
-	writes       uint64 // clock.writes when the client was last looked at
-	acked        uint64 // what it had taken
-	lastProgress int64  // when it was last seen to take something; 0: nothing waits for it
+	writes       uint64 // activityClock.writes at the last check
+	acked        uint64 // bytes that the client had acknowledged at the last check
+	lastProgress int64  // when the client was last seen reading; 0 if no output is pending
 }
 
-// activity is what a session does, and since when.
+// activity is a snapshot of a session's state and of when that state began.
 type activity struct {
 	state              sessionState
-	since, transaction int64 // of clock
+	since, transaction int64 // copied from activityClock
 }
 
 func (s *clientSession) activity() activity {
 	return activity{s.state.Load(), s.clock.since.Load(), s.clock.transaction.Load()}
 }
 
-// violation is what a session does beyond a limit.
+// violation describes a timeout that a session has exceeded.
 type violation struct {
-	limit    limitKey      // "": nothing
-	timeout  time.Duration // its value
-	cancel   bool          // cancel the statement; else end the session
+	limit    limitKey      // empty if no timeout is exceeded
+	timeout  time.Duration // configured value of the limit
+	cancel   bool          // true to cancel the statement, false to end the session
 	activity activity
 }
 
-// check compares what a session does with its limits. next is when there may be a
-// violation if it goes on doing so.
+// check compares a session's activity with its timeouts. next is the earliest time at which the same activity
+// can cause a violation.
 func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64) {
 	e := t.entry
 	next = never
@@ -97,26 +99,26 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 		bound(limitIdleInTransaction, a.since, e.IdleInTransaction)
 	case stateIdle:
 		bound(limitIdle, a.since, e.Idle)
-	case stateQueued: // hold.timeout and pool.wait are for that
+	case stateQueued: // hold.timeout and pool.wait limit this state
 	}
 	switch {
 	case next > now:
 		return violation{}, next
 	case a.state != stateActive:
 		return v, now
-	// A transaction that may be about to commit is not cut off either: then nobody
-	// would know whether it has.
+	// Cancel a running statement before ending its session. It may be about to commit, and ending the session
+	// would leave the outcome unknown.
 	case t.cancelled != a.since:
 		v.cancel = true
 		return v, now
 	case now-t.cancelledAt < int64(cancelGrace):
-		return violation{}, now // look again soon
+		return violation{}, now // the cancel is still within its grace period; check again soon
 	}
 	return v, now
 }
 
-// stalled tells whether the client has taken nothing of what waits for it for too
-// long, and when to look again. taken counts the bytes that it has taken.
+// stalled reports whether the client has read none of its pending output for the `stalled` timeout, and
+// returns the time of the next check. acked is the number of bytes that the client has acknowledged.
 func (t *sessionTimeouts) stalled(writes, acked uint64, now int64) (late bool, next int64) {
 	bound := int64(t.entry.Stalled)
 	if t.lastProgress == 0 || writes != t.writes || acked != t.acked {
@@ -125,7 +127,7 @@ func (t *sessionTimeouts) stalled(writes, acked uint64, now int64) (late bool, n
 	return now-t.lastProgress >= bound, min(t.lastProgress+bound, now+bound/stallChecks)
 }
 
-// enforce keeps the sessions to their limits until ctx ends.
+// enforceLimits applies the timeouts in `limits` to all sessions until ctx is canceled.
 func (sh *sessions) enforceLimits(ctx context.Context) {
 	var acts sync.WaitGroup
 	defer acts.Wait()
@@ -149,9 +151,9 @@ func (sh *sessions) enforceLimits(ctx context.Context) {
 	}
 }
 
-// sweep looks at all sessions, has act called for those that are beyond a limit, and
-// returns when to do it again: who begins something meanwhile is not late before the
-// shortest bound is over.
+// sweep checks all sessions and calls act for each one that has exceeded a timeout. It returns the delay
+// until the next sweep. An activity that starts in the meantime cannot time out before the shortest timeout
+// has passed.
 func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.Duration {
 	now := monotonic()
 	next := now + int64(l.shortest)
@@ -193,7 +195,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 		t := &o.session.timeouts
 		switch {
 		case t.ending.Load():
-			continue // for another limit
+			continue // the session is already being ended for another limit
 		case o.violation.cancel:
 			t.cancelled, t.cancelledAt = o.violation.activity.since, now
 		default:
@@ -204,7 +206,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 	return max(time.Duration(next-now), min(max(minSweep, l.shortest/sweepShare), maxSweep))
 }
 
-// act cancels the statement of a session or ends it.
+// handleViolation cancels the statement of a session that has exceeded a timeout, or ends the session.
 func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v violation) {
 	var did bool
 	var err error
@@ -224,7 +226,7 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		})
 	}
 	if !did {
-		s.timeouts.ending.Store(false) // it has gone on in the nick of time
+		s.timeouts.ending.Store(false) // the session's activity changed just in time
 		return
 	}
 	sh.metrics.limited(v.limit)
@@ -232,9 +234,9 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		"session", s.id, "client", s.client.Addr(), "user", s.client.User, "database", s.client.Database, "error", err)
 }
 
-// cancelOverdue cancels the statement that a session was seen to run, unless it is
-// over. Nothing else begins in the session until the server has been told, so that it
-// cannot strike another statement, except one that was sent already.
+// cancelOverdue cancels the statement that the sweep saw running, unless it has finished. Client input is
+// blocked until the server has received the cancel request. The request therefore cannot hit a later
+// statement, unless that one was already pipelined.
 func (s *clientSession) cancelOverdue(ctx context.Context, seen activity) (did bool, err error) {
 	s.mu.Lock()
 	if s.activity() != seen || s.over() {
@@ -251,8 +253,8 @@ func (s *clientSession) cancelOverdue(ctx context.Context, seen activity) (did b
 	return true, err
 }
 
-// clientError is what the client is told whose session ends. The SQLSTATEs are those of
-// PostgreSQL's own timeouts.
+// clientError returns the error for a client whose session is ended by this violation. The SQLSTATEs match
+// those of PostgreSQL's own timeouts.
 func (v *violation) clientError() *pgError {
 	code, what := pgerrcode.IdleSessionTimeout, "idle for longer than "
 	switch v.limit {

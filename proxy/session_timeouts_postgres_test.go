@@ -15,17 +15,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// soon is a limit that strikes what does not end by itself. What is to end well runs without: on a busy
-// machine it may take longer than any.
+// shortLimit is the timeout for activities that never end by themselves. Activities that should succeed run
+// without a timeout, because a busy machine could exceed any value.
 const shortLimit = 50 * time.Millisecond
 
-// limited has limits in force, each for a user of its own.
+// limited is a test server with a set of active limits, each for a different user.
 type limited struct {
 	*leased
 	entries []LimitConfig
 }
 
-// limit puts a limit in force until lift is called.
+// limit applies entry until lift is called.
 func (l *limited) limit(entry LimitConfig) (lift func()) {
 	l.entries = append(l.entries, entry)
 	l.sessions.setLimits(slices.Clone(l.entries))
@@ -35,7 +35,7 @@ func (l *limited) limit(entry LimitConfig) (lift func()) {
 	}
 }
 
-// TestLimitsOfTime has every limit strike in front of a real server, while a session without limits works.
+// TestLimitsOfTime triggers each timeout against a real server, while a session without limits keeps working.
 func TestLimitsOfTime(t *testing.T) {
 	l := &limited{leased: newLeased(t, 0, nil)}
 	for _, user := range []string{"copy", "query", "transaction", "waiting", "idle", "few"} {
@@ -58,13 +58,13 @@ func TestLimitsOfTime(t *testing.T) {
 	exec(t, free, "COMMIT")
 }
 
-// as connects as a user that has the name of a limit.
+// as connects as the given user. Each user in these tests is named after the limit that it exercises.
 func (l *leased) as(t *testing.T, user string) *pgx.Conn {
 	t.Helper()
 	return connect(t, dsn(l.Addr(), user, "secret", pgtest.AppDatabase, ""))
 }
 
-// wantEnd waits until the session is ended with that error.
+// wantEnd waits until the session is ended with the given error.
 func wantEnd(t *testing.T, conn *pgx.Conn, code, message string) {
 	t.Helper()
 	ctx, done := context.WithTimeout(t.Context(), testPatience)
@@ -75,7 +75,7 @@ func wantEnd(t *testing.T, conn *pgx.Conn, code, message string) {
 	}
 }
 
-// wantCancelled wants what PostgreSQL says when a statement is cancelled.
+// wantCancelled checks that err is PostgreSQL's error for a canceled statement.
 func wantCancelled(t *testing.T, err error) {
 	t.Helper()
 	wantCode(t, err, pgerrcode.QueryCanceled)
@@ -89,8 +89,8 @@ func exec(t *testing.T, conn *pgx.Conn, sql string) {
 	}
 }
 
-// startEndlessCopy has a client not go on with its COPY. It is in a statement, too, and PostgreSQL does not
-// cancel that before it hears of the client.
+// startEndlessCopy starts a COPY whose client never sends data. That counts as a running statement, and
+// PostgreSQL does not act on a cancel while it waits for the client.
 func startEndlessCopy(t *testing.T, l *limited) <-chan error {
 	conn, ended := l.as(t, "copy"), make(chan error, 1)
 	go func() {
@@ -102,7 +102,7 @@ func startEndlessCopy(t *testing.T, l *limited) <-chan error {
 	return ended
 }
 
-// untilDone is a source that gives nothing before the test is over.
+// untilDone returns a reader that blocks until the test ends.
 func untilDone(t *testing.T) readerFunc {
 	return func([]byte) (int, error) {
 		<-t.Context().Done()
@@ -131,7 +131,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 	_, err := conn.Exec(t.Context(), "SELECT 1")
 	wantCode(t, err, "25P02")
 	exec(t, conn, "ROLLBACK")
-	// Each batch of a pipeline has the time for itself.
+	// The timeout applies to each batch of a pipeline separately.
 	locks := connect(t, l.pg.Primary().DSN(pgtest.AppDatabase, pgtest.Superuser))
 	exec(t, locks, "SELECT pg_advisory_lock(1), pg_advisory_lock(2)")
 	p := conn.PgConn().StartPipeline(t.Context())
@@ -157,7 +157,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 	}
 }
 
-// clockOf returns the clock of the only session of a user.
+// clockOf returns the activityClock of the user's only session.
 func (l *leased) clockOf(t *testing.T, user string) *activityClock {
 	t.Helper()
 	var found []*clientSession
@@ -176,7 +176,7 @@ func testTransactionLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: a transaction lasted longer than 50ms"
 	limit := LimitConfig{User: "transaction", Transaction: shortLimit}
 	conn := l.as(t, "transaction")
-	exec(t, conn, "BEGIN") // one transaction after the other
+	exec(t, conn, "BEGIN") // each of several consecutive transactions must restart the clock
 	began := l.clockOf(t, "transaction").transaction.Load
 	for range 2 {
 		first := began()
@@ -191,11 +191,12 @@ func testTransactionLimit(t *testing.T, l *limited) {
 	exec(t, conn, "COMMIT")
 
 	lift := l.limit(limit)
-	exec(t, conn, "SELECT pg_sleep(0.3)") // is none
+	exec(t, conn, "SELECT pg_sleep(0.3)") // not in a transaction block, so the limit does not apply
 	lift()
 	exec(t, conn, "BEGIN")
 	lift = l.limit(limit)
-	for err := error(nil); err == nil; { // busy all the time; the last statement is cancelled or the session is ended before it
+	// stay busy until a statement is canceled, or the session is ended between two statements
+	for err := error(nil); err == nil; {
 		_, err = conn.Exec(t.Context(), "INSERT INTO t VALUES (1) ON CONFLICT DO NOTHING")
 		if pe, ok := errors.AsType[*pgconn.PgError](err); ok && pe.Code == codeTransactionTimeout {
 			break
@@ -211,14 +212,15 @@ func testTransactionLimit(t *testing.T, l *limited) {
 	exec(t, conn, "BEGIN")
 	defer l.limit(limit)()
 	_, err := conn.Exec(t.Context(), "SELECT pg_sleep(600)", pgx.QueryExecModeSimpleProtocol)
-	if pe, ok := errors.AsType[*pgconn.PgError](err); !ok || pe.Code != codeTransactionTimeout { // else it came too late
+	// the session was not ended, so the statement must have been canceled
+	if pe, ok := errors.AsType[*pgconn.PgError](err); !ok || pe.Code != codeTransactionTimeout {
 		wantCancelled(t, err)
 		wantEnd(t, conn, codeTransactionTimeout, gone)
 	}
 }
 
-// testIdleInTransactionLimit has one session wait for a lock while another one of that user is ended: so
-// the limit has been looked at, and who waits is not idle.
+// testIdleInTransactionLimit checks that a session that waits for a lock does not count as idle. Another
+// session of the same user is ended meanwhile, which proves that the limit was checked.
 func testIdleInTransactionLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: idle in a transaction for longer than 50ms"
 	working, idle := l.as(t, "waiting"), l.as(t, "waiting")
@@ -238,7 +240,7 @@ func testIdleInTransactionLimit(t *testing.T, l *limited) {
 	l.await("h1", "SELECT count(*)::text FROM pg_locks WHERE relation = 't'::regclass", "0")
 }
 
-// testOpenPipelineLimit leaves a transaction open that has no BEGIN.
+// testOpenPipelineLimit checks the limit on an implicit transaction that a pipeline without Sync leaves open.
 func testOpenPipelineLimit(t *testing.T, l *limited) {
 	conn := hijack(t, l.as(t, "waiting"))
 	b := pgwire.AppendParse(nil, "", "INSERT INTO t VALUES (2)", nil)
@@ -255,7 +257,8 @@ func testOpenPipelineLimit(t *testing.T, l *limited) {
 	l.await("h1", "SELECT count(*)::text FROM app.public.t WHERE n = 2", "0")
 }
 
-// testIdleLimit has one session work and one be in a transaction while an idle one is ended.
+// testIdleLimit checks that an idle session is ended, while an active session and one in a transaction are
+// not.
 func testIdleLimit(t *testing.T, l *limited) {
 	const gone = "pgproxy: terminating connection: idle for longer than 50ms"
 	working, within, idle := l.as(t, "idle"), l.as(t, "idle"), l.as(t, "idle")
@@ -285,7 +288,7 @@ func testMaxClientsLimit(t *testing.T, l *limited) {
 		contains(t, err, text)
 	}
 	refused(`pgproxy: too many clients for database "app", user "few": at most 2 at a time`)
-	connect(t, dsn(l.Addr(), "few", "secret", "postgres", "")) // is another database
+	connect(t, dsn(l.Addr(), "few", "secret", "postgres", "")) // the limit does not apply to this database
 	exec(t, first, "SELECT 1")
 	if err := first.Close(t.Context()); err != nil {
 		t.Fatal(err)
@@ -300,5 +303,5 @@ func testMaxClientsLimit(t *testing.T, l *limited) {
 	lift()
 	defer l.limit(LimitConfig{User: "few", MaxClients: 1})()
 	refused(`pgproxy: too many clients for user "few": at most 1 at a time`)
-	exec(t, second, "SELECT 1") // who is in stays
+	exec(t, second, "SELECT 1") // connected clients are not affected
 }

@@ -21,11 +21,11 @@ func TestCheckTimeouts(t *testing.T) {
 		name      string
 		entry     LimitConfig
 		activity  activity
-		cancelled int64 // since and when, in s
+		cancelled int64 // start of the canceled statement, in seconds; when is the time of the cancel
 		when      int64
-		now       int64 // in s
+		now       int64 // in seconds
 		want      string
-		next      int64 // in s; -1 never
+		next      int64 // in seconds; -1 means never
 	}{
 		{"idle", all, at(stateIdle, 100, 0), 0, 0, 120, "", 160},
 		{"idle for too long", all, at(stateIdle, 100, 0), 0, 0, 160, "end idle", 160},
@@ -40,7 +40,8 @@ func TestCheckTimeouts(t *testing.T) {
 		{"in a transaction", all, at(stateInTransaction, 105, 100), 0, 0, 106, "", 125},
 		{"idle in it", all, at(stateInTransaction, 105, 100), 0, 0, 125, "end idle_in_transaction", 125},
 		{"a long transaction", all, at(stateInTransaction, 125, 100), 0, 0, 131, "end transaction", 131},
-		{"both", all, at(stateInTransaction, 109, 100), 0, 0, 140, "end idle_in_transaction", 140}, // it was first
+		// this timeout expired first
+		{"both", all, at(stateInTransaction, 109, 100), 0, 0, 140, "end idle_in_transaction", 140},
 		{"a statement in a transaction", all, at(stateActive, 125, 100), 0, 0, 129, "", 130},
 		{"in a long one", all, at(stateActive, 125, 100), 0, 0, 130, "cancel transaction", 130},
 		{"which does not end", all, at(stateActive, 125, 100), 125, 130, 135, "end transaction", 135},
@@ -79,7 +80,7 @@ func TestClock(t *testing.T) {
 	c.note(now, stateQueued, stateIdle, false)
 	want(first, 0)
 	tick()
-	c.note(now, stateIdle, stateIdle, false) // something came that is no whole message
+	c.note(now, stateIdle, stateIdle, false) // an incomplete message has arrived
 	want(first, 0)
 	own := tick()
 	c.answeredLocally = true
@@ -90,7 +91,7 @@ func TestClock(t *testing.T) {
 	want(asked, 0)
 	tick()
 	c.answeredLocally = true
-	c.note(now, stateActive, stateActive, false) // more of an answer
+	c.note(now, stateActive, stateActive, false) // another part of the response has arrived
 	want(asked, 0)
 	began := tick()
 	c.answered = true
@@ -101,7 +102,7 @@ func TestClock(t *testing.T) {
 	want(next, began)
 	last := tick()
 	c.answered = true
-	c.note(now, stateActive, stateActive, true) // the next statement of a pipeline is being answered
+	c.note(now, stateActive, stateActive, true) // the server is now running the next statement of a pipeline
 	want(last, began)
 	chained := tick()
 	c.answered, c.committed = true, true
@@ -112,7 +113,7 @@ func TestClock(t *testing.T) {
 	want(ended, 0)
 }
 
-// TestEnforce has sessions do one thing for long.
+// TestEnforce checks which sessions are ended, and when, if they stay in one state for a long time.
 func TestEnforce(t *testing.T) {
 	bound := LimitConfig{
 		User: "bound", Query: time.Second, Transaction: 3 * time.Second, IdleInTransaction: 2 * time.Second, Idle: time.Minute,
@@ -120,7 +121,7 @@ func TestEnforce(t *testing.T) {
 	for _, c := range []struct {
 		state       sessionState
 		transaction bool
-		after       time.Duration // no earlier than
+		after       time.Duration // earliest time at which the session may be ended
 		want        string
 	}{
 		{stateIdle, false, time.Minute, "57P05 pgproxy: terminating connection: idle for longer than 1m0s"},
@@ -177,8 +178,8 @@ func configWith(t *testing.T, entries ...LimitConfig) Config {
 	return cfg
 }
 
-// actor is a session that says that it does something, and does nothing. client is the other end
-// of its connection.
+// fakeSession returns a session that reports the given state and does nothing. client is the client's end of
+// its connection.
 func fakeSession(t *testing.T, sh *sessions, user string, state sessionState, transaction bool) (s *clientSession, client net.Conn) {
 	t.Helper()
 	near, client := tcpPair(t)
@@ -195,7 +196,7 @@ func fakeSession(t *testing.T, sh *sessions, user string, state sessionState, tr
 	return s, client
 }
 
-// isOver reports that the session has ended, when all that was due has been done.
+// isOver waits until all due work has finished, and then reports whether the session has ended.
 func (s *clientSession) isOver() bool {
 	synctest.Wait()
 	s.mu.Lock()
@@ -203,8 +204,8 @@ func (s *clientSession) isOver() bool {
 	return s.over()
 }
 
-// enforcing has the limits enforced on sessions whose loop does not run: what their clients are
-// told waits in the sockets.
+// enforcing runs enforceLimits for sessions whose event loop is not running. Errors for their clients stay in
+// the socket buffers.
 func enforcing(t *testing.T, sh *sessions) (stop func()) {
 	t.Helper()
 	l, err := newEventLoop(0)
@@ -218,11 +219,11 @@ func enforcing(t *testing.T, sh *sessions) (stop func()) {
 	return func() {
 		cancel()
 		<-enforced
-		_ = l.Run(ctx) // frees what it has
+		_ = l.Run(ctx) // Run returns at once and closes the loop
 	}
 }
 
-// TestLimitsChange puts limits in force and out of it while sessions run.
+// TestLimitsChange adds and removes limits while sessions are running.
 func TestLimitsChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		sh := newTest(t, configWith(t), newFakeCluster(testState("h:1")), Deps{}).sessions
@@ -251,7 +252,7 @@ func TestLimitsChange(t *testing.T) {
 	})
 }
 
-// TestStalled looks at a client that takes something, nothing, and nothing any more.
+// TestStalled checks the `stalled` timeout for a client that reads a little at times and then stops.
 func TestStalled(t *testing.T) {
 	const s = int64(time.Second)
 	w := &sessionTimeouts{entry: &LimitConfig{Stalled: 60 * time.Second}}
@@ -265,9 +266,9 @@ func TestStalled(t *testing.T) {
 		{115, 1, 0, false, 130},
 		{159, 1, 0, false, 160},
 		{160, 1, 0, true, 160},
-		{160, 1, 1, false, 175}, // it has taken a byte
+		{160, 1, 1, false, 175}, // the client has read one byte
 		{219, 1, 1, false, 220},
-		{219, 3, 1, false, 234}, // a write has ended and the next one begun
+		{219, 3, 1, false, 234}, // one write has ended and the next has begun
 		{279, 3, 1, true, 279},
 	} {
 		if late, next := w.stalled(c.writes, c.taken, c.now*s); late != c.late || next != c.next*s {

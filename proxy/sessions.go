@@ -21,24 +21,24 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// sessions is what all sessions share.
+// sessions holds the list of all sessions and the state that they share.
 type sessions struct {
-	cfg                 atomic.Pointer[Config] // in force; see Server.Reload
+	cfg                 atomic.Pointer[Config] // active configuration; replaced on reload
 	cluster             Cluster
 	lease               pool.Lease
 	observed            func() map[string]cluster.Observation
-	observationsChanged func() <-chan struct{} // closed when observed is about to return newer ones; nil: never
+	observationsChanged func() <-chan struct{} // Deps.ObservationsChanged; may be nil
 	requestProbe        func(backend string)
 	stillRunning        func(ctx context.Context, backend string, began uint64) bool
 	sampler             Sampler
 	pools               *pool.Pool
-	loops               []*eventLoop  // never empty once Server.Run has begun
-	sessionEnded        func(*client) // a session has ended that went on by itself
+	loops               []*eventLoop  // created by Server.Run before it accepts clients
+	sessionEnded        func(*client) // called when a clientSession has ended completely
 	cancels             *cancelRegistry
 	connector           *backend.Connector
-	statements          *session.Statements // nil: a session keeps its server connections
+	statements          *session.Statements // shared prepared statements; nil in session mode
 	classifier          atomic.Pointer[lb.Classifier]
-	denials             atomic.Uint64 // how often sessions have called DenyOnStandby
+	denials             atomic.Uint64 // incremented when a DenyOnStandby entry is added or expires
 	redirects           atomic.Pointer[lb.Redirects]
 	catalogs            *catalogs
 	ddlWatch            *ddlWatch
@@ -46,33 +46,33 @@ type sessions struct {
 	visibility          *visibilityChecker
 	lastWrites          *lastWrites
 	writes              *writeTracker
-	primaryOnlyReads    verdictDenylist // first queries of read-only transactions that a standby could not go on with
-	noLastVal           verdictDenylist // statements behind which a server cannot tell lastval
+	primaryOnlyReads    verdictDenylist // first queries of read-only transactions that a standby could not finish
+	noLastVal           verdictDenylist // statements after which querying lastval failed
 	switchoverDrain     *switchoverDrain
 	metrics             *metrics
 	databases           *databaseStats
 	health              func(backend string) HealthStats
-	version             string // of pgproxy
+	version             string // pgproxy's version
 	log                 *slog.Logger
 	logins              *loginLog
 	consoles            consoles
 
-	firstID       uint64 // lastID before the first session
+	firstID       uint64 // initial value of lastID
 	lastID        atomic.Uint64
-	suspectErrors atomic.Uint64 // calls of sessionEnv.SuspectPrimary
+	suspectErrors atomic.Uint64 // number of errors counted by sessionEnv.SuspectPrimary
 	routing       atomic.Pointer[routing]
 	addrDrain     atomic.Pointer[addrDrain]
-	paused        atomic.Bool            // every session has been told of the pause
-	limits        atomic.Pointer[limits] // see setLimits
-	limitsChanged notify.Signal          // limits has changed
-	configChanged notify.Signal          // cfg has changed
+	paused        atomic.Bool            // true if the primary is paused and every session has applied the pause
+	limits        atomic.Pointer[limits] // replaced by setLimits
+	limitsChanged notify.Signal          // wakes enforceLimits
+	configChanged notify.Signal          // wakes run to recompute the routing
 	counts        *clientCounts
-	shutdown      atomic.Pointer[[]byte] // what idle sessions are told when all are to end
+	shutdown      atomic.Pointer[[]byte] // encoded ErrorResponse for idle sessions; nil until shutdown
 
-	roundRobin         lb.WeightedRoundRobin // over all servers, for the first choice of a session
-	standbyRoundRobin  lb.WeightedRoundRobin // over the standbys
-	readOnlyRoundRobin lb.WeightedRoundRobin // over those for read-only sessions
-	starting           func() int            // connections that have not authenticated yet
+	roundRobin         lb.WeightedRoundRobin // picks among all servers for a session's first read
+	standbyRoundRobin  lb.WeightedRoundRobin // picks among the standbys
+	readOnlyRoundRobin lb.WeightedRoundRobin // picks among the standbys that serve read-only sessions
+	starting           func() int            // returns the number of clients that have not authenticated yet
 
 	mu struct {
 		sync.Mutex
@@ -80,11 +80,12 @@ type sessions struct {
 	}
 }
 
-// idRange divides the IDs of sessions. Each process begins at a random multiple of it, so that an ID names one
-// session of all members, and none after a restart. All are below 2^53: more is not exact in every JSON.
+// idRange is the spacing of the starting points for session IDs. Each process starts at a random multiple of
+// it, so an ID is very unlikely to match a session on another member or after a restart. IDs stay below 2^53,
+// because some JSON parsers cannot represent larger integers exactly.
 const idRange = 1e6
 
-// newSessions makes what sessions share; none of it does anything before run.
+// newSessions creates the state that sessions share. No background work starts until run is called.
 func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *backend.Connector, starting func() int) (*sessions, error) {
 	sh := &sessions{
 		cluster: deps.Cluster, lease: deps.Lease, observed: deps.Observations, observationsChanged: deps.ObservationsChanged, requestProbe: deps.RequestProbe, stillRunning: deps.GoesOn, sampler: deps.Sampler,
@@ -118,28 +119,29 @@ func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *bac
 	return sh, nil
 }
 
-// routing is what balancing needs of the cluster, made anew when something
-// changed and not for each statement.
+// routing is the immutable view of the cluster that load balancing uses. It is rebuilt when its inputs
+// change, not for each statement.
 type routing struct {
-	standbys         []lb.Candidate // those that may get reads
-	readOnlyStandbys []lb.Candidate // and those that serve read-only sessions
-	all              []lb.Candidate // the same and the primary
+	standbys         []lb.Candidate // standbys that may receive load-balanced reads
+	readOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
+	all              []lb.Candidate // the field standbys, plus the primary if it is usable
 	standbyWeight    int
 	primaryWeight    int
-	commitsWait      bool // for synchronous standbys
+	commitsWait      bool // true if commits wait for synchronous standbys
 	primary          primaryAvailability
 }
 
-// primaryUse tells what the primary is good for.
+// primaryAvailability says whether sessions can use the primary.
 type primaryAvailability uint8
 
 const (
-	primaryAbsent  primaryAvailability = iota // there is none that may be used: nobody can say where the last writes were
-	primaryBlocked                            // nothing new may begin there: even reads with a weight for it go to standbys
+	// no primary is up or the lease is missing, so the WAL position of recent writes is unknown
+	primaryAbsent  primaryAvailability = iota
+	primaryBlocked                     // the primary accepts no new work, so its share of the reads goes to standbys
 	primaryOpen
 )
 
-// upPrimary returns the primary unless it is known to be down; nil: there is none.
+// upPrimary returns the primary, or nil if there is none or its status is not up.
 func upPrimary(state *cluster.State) *cluster.Backend {
 	if b := state.Backend(state.Primary); b != nil && b.Status == cluster.StatusUp {
 		return b
@@ -147,8 +149,8 @@ func upPrimary(state *cluster.State) *cluster.Backend {
 	return nil
 }
 
-// run keeps the routing in step with the cluster and the catalogs with their
-// databases, until ctx ends.
+// run starts the background tasks that sessions share, and keeps the routing up to date with the cluster
+// state. It returns when ctx is canceled.
 func (sh *sessions) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -188,16 +190,16 @@ func (sh *sessions) run(ctx context.Context) {
 	}
 }
 
-// needsSchema reports that wrong answers are possible when DDL goes unseen: server connections
-// go from one session to another, or reads go to standbys.
+// needsSchema reports whether unnoticed DDL could cause wrong results. That is the case if sessions share
+// server connections or if reads can go to standbys.
 func (sh *sessions) needsSchema() bool {
 	cfg := &sh.cfg.Load().Balance
 	return sh.statements != nil ||
 		cfg.Mode != lb.ModeOff && cfg.Consistency != lb.ConsistencyPrimary && len(sh.cluster.State().Backends) > 1
 }
 
-// route computes the routing and returns for how long it holds; 0: until something
-// changes. That a lease has run out is for the clock to say.
+// updateRouting recomputes the routing. It returns the remaining time of the lease, or 0 if there is none.
+// The caller must call it again after that time, because the expiry of a lease is not signaled.
 func (sh *sessions) updateRouting() time.Duration {
 	state := sh.cluster.State()
 	r := &routing{standbys: lb.UsableStandbys(state, sh.observed(), sh.cfg.Load().Balance.MaxLag)}
@@ -222,8 +224,8 @@ func (sh *sessions) updateRouting() time.Duration {
 	return remaining
 }
 
-// keepRoom tells the pools what each probe has found out about the slots of its server. probed is when the last one
-// of each backend was.
+// reportFreeSlots passes the number of total and free connection slots from each new probe to the pool.
+// probed holds the time of the last reported probe of each backend.
 func (sh *sessions) reportFreeSlots(probed map[string]time.Time) {
 	for name, o := range sh.observed() {
 		if o.Slots > 0 && o.At.After(probed[name]) {
@@ -233,7 +235,7 @@ func (sh *sessions) reportFreeSlots(probed map[string]time.Time) {
 	}
 }
 
-// shutDown tells every session to end as soon as it is idle.
+// shutDown makes every session end as soon as it is idle. raw is the ErrorResponse for the clients.
 func (sh *sessions) shutDown(raw []byte) {
 	sh.shutdown.Store(&raw)
 	for _, s := range sh.all() {
@@ -241,7 +243,7 @@ func (sh *sessions) shutDown(raw []byte) {
 	}
 }
 
-// end ends every session at once, whatever it does, and tells its client.
+// endAll ends every session immediately, even a busy one, and sends its client an error.
 func (sh *sessions) endAll() {
 	for _, s := range sh.all() {
 		s.end(s.shutdownError)
@@ -262,7 +264,7 @@ func (sh *sessions) remove(s *clientSession) {
 	sh.switchoverDrain.sessionEnded(s)
 }
 
-// all returns the sessions in the order of their start.
+// all returns all sessions, oldest first.
 func (sh *sessions) all() []*clientSession {
 	sh.mu.Lock()
 	all := slices.AppendSeq(make([]*clientSession, 0, len(sh.mu.byID)), maps.Values(sh.mu.byID))
@@ -271,14 +273,14 @@ func (sh *sessions) all() []*clientSession {
 	return all
 }
 
-// setLimits puts other entries in force, also for the sessions that there are; clients
-// beyond a max_clients that is smaller now stay.
+// setLimits applies new `limits` entries to all sessions, including existing ones. Clients in excess of a
+// reduced max_clients stay connected.
 func (sh *sessions) setLimits(entries []LimitConfig) {
 	sh.limits.Store(newLimits(entries))
 	sh.limitsChanged.Set()
 }
 
-// enter counts a client for limits[].max_clients.
+// enter counts a client toward limits[].max_clients, or returns an error if that limit is reached.
 func (sh *sessions) enter(c *client) error {
 	err := sh.counts.enter(sh.limits.Load(), c.User, c.Database)
 	if err != nil {
@@ -287,7 +289,8 @@ func (sh *sessions) enter(c *client) error {
 	return err
 }
 
-// committing returns the server processes of the primary that commit for a session.
+// committingPIDs returns the IDs of the primary's processes that may be committing for a session of this
+// member.
 func (sh *sessions) committingPIDs() (pids []uint32) {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
@@ -299,7 +302,8 @@ func (sh *sessions) committingPIDs() (pids []uint32) {
 	return pids
 }
 
-// onPrimary has connections opened to the present primary, beside the pools.
+// primaryOpener returns a function that calls open with the current primary and its term. The resulting
+// connections are not pooled.
 func primaryOpener[C, For any](sh *sessions, open func(context.Context, *backend.Connector, cluster.Backend, backend.Term, For) (C, error)) func(context.Context, For) (C, error) {
 	return func(ctx context.Context, of For) (conn C, err error) {
 		state := sh.cluster.State()
@@ -315,20 +319,20 @@ func primaryOpener[C, For any](sh *sessions, open func(context.Context, *backend
 	}
 }
 
-// reconfigure puts another configuration in force, also for the routing.
+// reconfigure stores a new configuration and triggers an update of the routing.
 func (sh *sessions) reconfigure(cfg *Config) {
 	sh.cfg.Store(cfg)
 	sh.configChanged.Set()
 }
 
-// balance puts another balancing in force. What the old classifier knows is lost.
+// setBalancing applies a new load balancing configuration. The cache of the old classifier is lost.
 func (sh *sessions) setBalancing(cfg lb.Config, c *lb.Classifier, r *lb.Redirects) {
 	sh.classifier.Store(c)
 	sh.redirects.Store(r)
 	sh.catalogs.configure(cfg)
 }
 
-// runLoops runs the loops until ctx ends.
+// runLoops runs the event loops until ctx is canceled.
 func (sh *sessions) runLoops(ctx context.Context) error {
 	var g errgroup.Group
 	for _, l := range sh.loops {
@@ -337,7 +341,7 @@ func (sh *sessions) runLoops(ctx context.Context) error {
 	return g.Wait()
 }
 
-// leastLoop returns the event loop that serves fewest connections.
+// leastLoadedLoop returns the event loop with the fewest connections.
 func (sh *sessions) leastLoadedLoop() *eventLoop {
 	return slices.MinFunc(sh.loops, func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
 }

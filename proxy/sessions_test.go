@@ -18,7 +18,7 @@ type endingLease struct {
 
 func (l endingLease) Left(string) time.Duration { return time.Until(l.end) }
 
-// TestRoutingFollows changes all that the routing is made of.
+// TestRoutingFollows checks that the routing is updated when each of its inputs changes.
 func TestRoutingFollows(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		end := time.Now().Add(time.Second)

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestConnectionsAreSharedByWhatWasProved: whoever has proved no password of the servers, or only one of a
-// directory, gets no connection that others have opened.
+// TestConnectionsAreSharedByWhatWasProved checks that clients that authenticated without a password, or with
+// an LDAP password, do not get the connections of other kinds of clients.
 func TestConnectionsAreSharedByWhatWasProved(t *testing.T) {
 	of := func(kind auth.CredentialKind) pool.Key {
 		by := clientLogin{Identity: backend.Identity{User: "alice", Database: "app", Credential: &auth.Credential{Kind: kind}}}

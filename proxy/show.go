@@ -15,13 +15,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// reporter makes the SELECTs that stand for pgpool's SHOW commands. The server
-// answers them, so that they work in both query protocols and in every format.
+// reporter emulates pgpool-II's SHOW commands by rewriting them as a SELECT of constants. A server runs that
+// SELECT, so the commands work in both query protocols and in all result formats.
 type reporter struct {
 	sessions *sessions
 }
 
-// pgpool's column names, in its order (4.7).
+// The column names of the SHOW commands, in the same order as in pgpool-II 4.7.
 var (
 	nodeColumns = strings.Fields(`node_id hostname port status pg_status lb_weight role pg_role select_cnt
 		load_balance_node replication_delay replication_state replication_sync_state last_status_change`)
@@ -41,10 +41,11 @@ var (
 		ddl_cnt other_cnt panic_cnt fatal_cnt error_cnt`)
 )
 
-// pgpoolVersion is the version of pgpool-II whose columns these are. Programs look at it to know what they may ask.
+// pgpoolVersion is the emulated version of pgpool-II. Tools read it to find out which commands and columns
+// exist.
 const pgpoolVersion = "4.7.0"
 
-// sql returns the SELECT for a command, seen from a session.
+// sql returns the query that replaces SHOW name in session s.
 func (r *reporter) sql(name string, s *clientSession) string {
 	switch name {
 	case "pool_nodes":
@@ -61,17 +62,18 @@ func (r *reporter) sql(name string, s *clientSession) string {
 		return selectOf([]string{"route", "reason"}, lastRouteOf(s))
 	case "pool_version":
 		return selectOf([]string{"pool_version"}, [][]string{{pgpoolVersion + " (" + r.sessions.version + ")"}})
-	case "pool_cache": // there is none
+	case "pool_cache": // pgproxy has no query cache
 		return selectOf(cacheColumns, [][]string{{"0", "0", "0.00", "0", "0", "0", "0", "0", "0"}})
 	case "pool_status":
 		return selectOf(statusColumns, r.status())
-	case "pools", "clients", "servers", "stats": // the server's error says it
+	case "pools", "clients", "servers", "stats": // PgBouncer commands; the server's error message quotes this hint
 		return `SHOW "` + name + `: connect to the database ` + consoleDatabase + `"`
 	}
-	return "SHOW " + name // not one of ours: the server says so
+	return "SHOW " + name // not a pgproxy command, so leave it to the server
 }
 
-// lastRouteOf tells where the session's last statement went. Its core asks, so that its lock is held.
+// lastRouteOf returns the row of SHOW pgproxy_route: where the session's last statement ran, and why. It is
+// called from the core, so s.mu is held.
 func lastRouteOf(s *clientSession) [][]string {
 	last := s.mu.core.LastRoute()
 	if last.Slot == session.None {
@@ -83,7 +85,7 @@ func lastRouteOf(s *clientSession) [][]string {
 	return [][]string{{map[session.Slot]string{session.Primary: "primary", session.Standby: "standby"}[s.effectiveSlot(last.Slot)], last.Why}}
 }
 
-// selectOf writes rows of text as a query that any server can answer.
+// selectOf returns a SELECT that yields the given rows as text columns on any server.
 func selectOf(columns []string, rows [][]string) string {
 	var b strings.Builder
 	b.WriteString("SELECT * FROM (VALUES ")
@@ -109,7 +111,7 @@ func selectOf(columns []string, rows [][]string) string {
 	return b.String()
 }
 
-// printable replaces what is not ASCII: the client's encoding is not known here.
+// printable maps everything except printable ASCII to '?', because the client's encoding is not known here.
 func printable(r rune) rune {
 	if r < ' ' || r > '~' {
 		return '?'
@@ -127,7 +129,7 @@ func (r *reporter) nodes(s *clientSession) (rows [][]string) {
 	}
 	for i, b := range state.Backends {
 		o := observed[b.Name]
-		address, _ := pgaddr.Parse(b.Address) // validated with the configuration
+		address, _ := pgaddr.Parse(b.Address) // the address was validated when the configuration was loaded
 		weight := 0.0
 		if total > 0 {
 			weight = float64(b.Weight) / float64(total)
@@ -164,13 +166,14 @@ func delayOf(b cluster.Backend, o cluster.Observation) string {
 
 func (r *reporter) backends() (rows [][]string) {
 	for i, b := range r.sessions.cluster.State().Backends {
-		address, _ := pgaddr.Parse(b.Address) // validated with the configuration
+		address, _ := pgaddr.Parse(b.Address) // the address was validated when the configuration was loaded
 		sum := r.sessions.metrics.of(b.Name).sum()
 		rows = append(rows, []string{
 			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b),
 			number(sum.byKind(kindSelect)), number(sum.byKind(kindInsert)), number(sum.byKind(kindUpdate)), number(sum.byKind(kindDelete)),
 			number(sum.byKind(kindDDL)), number(sum.byKind(kindOther)),
-			"0", number(sum.fatals), number(sum.errors), // a panic ends the connection without a word of its own
+			// panic_cnt is always 0, because panics are not counted separately
+			"0", number(sum.fatals), number(sum.errors),
 		})
 	}
 	return rows
@@ -178,7 +181,7 @@ func (r *reporter) backends() (rows [][]string) {
 
 func (r *reporter) healthChecks() (rows [][]string) {
 	for i, b := range r.sessions.cluster.State().Backends {
-		address, _ := pgaddr.Parse(b.Address) // validated with the configuration
+		address, _ := pgaddr.Parse(b.Address) // the address was validated when the configuration was loaded
 		h := r.sessions.health(b.Name)
 		rows = append(rows, []string{
 			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b), formatTime(b.Since),
@@ -191,7 +194,7 @@ func (r *reporter) healthChecks() (rows [][]string) {
 	return rows
 }
 
-// processes has a row for each session: what is a process in pgpool is one here.
+// processes returns the rows of SHOW pool_processes. Each session appears as one pgpool-II process.
 func (r *reporter) processes() (rows [][]string) {
 	for _, s := range r.sessions.all() {
 		rows = append(rows, []string{
@@ -205,7 +208,7 @@ func (r *reporter) processes() (rows [][]string) {
 	return rows
 }
 
-// processStatus is the word that pgpool has for a session's state.
+// processStatus returns pgpool-II's name for a session state.
 func processStatus(state sessionState) string {
 	switch state {
 	case stateActive, stateQueued:
@@ -217,7 +220,7 @@ func processStatus(state sessionState) string {
 	return "Idle"
 }
 
-// pools has a row for each server connection.
+// pools returns the rows of SHOW pool_pools, one for each server connection.
 func (r *reporter) pools() (rows [][]string) {
 	index := make(map[string]int)
 	for i, b := range r.sessions.cluster.State().Backends {
@@ -232,16 +235,17 @@ func (r *reporter) pools() (rows [][]string) {
 			number(c.ID), formatTime(c.Created), number(c.Uses), strconv.Itoa(i), strconv.Itoa(index[c.Backend]),
 			c.Database, c.User, formatTime(c.Created), formatTime(c.IdleSince), "", idleSeconds(c),
 			"3", "0", number(c.Uses), number(uint64(c.PID)), connected, status,
-			"0", "", "", "", // whose client it is, and what runs there, is not for everybody
+			"0", "", "", "", // client address and statement are omitted, because any user can run this command
 		})
 	}
 	return rows
 }
 
-// status has the settings that pgpool has, too, by its names.
+// status returns the rows of SHOW pool_status: the settings that have an equivalent in pgpool-II, under their
+// pgpool-II names.
 func (r *reporter) status() (rows [][]string) {
 	cfg := r.sessions.cfg.Load()
-	listen, _ := pgaddr.Parse(cfg.Listen.Address) // "": there is none
+	listen, _ := pgaddr.Parse(cfg.Listen.Address) // host and port are empty if there is no TCP listener
 	onOff := func(on bool) string {
 		if on {
 			return "on"
@@ -258,7 +262,7 @@ func (r *reporter) status() (rows [][]string) {
 		{"statement_level_load_balance", onOff(cfg.Balance.Mode == lb.ModeStatement), "balance.mode"},
 	}
 	for i, b := range r.sessions.cluster.State().Backends {
-		address, _ := pgaddr.Parse(b.Address) // validated with the configuration
+		address, _ := pgaddr.Parse(b.Address) // the address was validated when the configuration was loaded
 		n := strconv.Itoa(i)
 		rows = append(rows, []string{"backend_hostname" + n, address.Host, b.Name}, []string{"backend_port" + n, address.Port, b.Name},
 			[]string{"backend_weight" + n, strconv.Itoa(b.Weight), b.Name})
@@ -273,8 +277,8 @@ func idleSeconds(c pool.ConnInfo) string {
 	return strconv.FormatInt(int64(math.Round(time.Since(c.IdleSince).Seconds())), 10)
 }
 
-// readsFrom names the backend that the session's reads go to. The session's lock
-// is held.
+// readsFrom returns the name of the attached standby, or else that of the attached primary, or else "". s.mu
+// must be held.
 func (s *clientSession) readsFrom() string {
 	if sv := s.mu.servers[session.Standby]; sv != nil {
 		return sv.serverConn.Backend
@@ -289,7 +293,7 @@ func number(n uint64) string { return strconv.FormatUint(n, 10) }
 
 func milliseconds(d time.Duration) string { return strconv.FormatInt(d.Milliseconds(), 10) }
 
-// stamp writes a time as pgpool does, "" when it has not happened.
+// formatTime formats t as pgpool-II does. It returns "" for the zero time.
 func formatTime(t time.Time) string {
 	if t.IsZero() {
 		return ""

@@ -19,66 +19,78 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// shownRounds finds out whether the primary shows all that a standby has shown to sessions which go on on the primary.
+// visibilityChecker provides monotonic reads for sessions that move from a standby to the primary. It checks
+// that every commit that the session may have seen on the standby is also visible on the primary.
 //
-// A standby shows a commit as soon as it has replayed its record. The primary shows it later, when the
-// committing process has left the list of running transactions: after the flush and, with synchronous
-// replication, after the answers of the standbys. That can take hours. So the primary may lack what a
-// standby has shown. Two rules keep standbys from showing such commits:
+// A commit is visible on a standby as soon as its WAL record is replayed. On the primary it becomes visible
+// later, when the committing process leaves the list of running transactions. That happens after the WAL
+// flush and, with synchronous replication, after the standbys have confirmed the commit, which can take
+// hours. Two rules keep sessions from seeing such commits on a standby:
 //
-//  1. Where commits wait for standbys, no standby answers a read of a table to which a commit that is
-//     under way through this pgproxy writes. It does not matter whether that standby is synchronous,
-//     nor how many there are: the commit may wait for another one.
-//  2. The health checks find commits of others that wait. Until these have ended no standby gets reads,
-//     since each may have replayed them.
+//  1. With synchronous replication, no standby serves a read of a table while a commit to that table is in
+//     progress through this member. This applies to every standby, synchronous or not, because the commit may
+//     be waiting for a different one.
+//  2. The health checks detect waiting commits from other sources. No standby gets reads until those commits
+//     have finished, because any standby may have replayed them.
 //
-// A standby can still show a commit that is about to end, and one that the health checks have not found yet. So both
-// servers are asked, in rounds. A round answers all sessions that asked before it began:
+// A standby can still expose a commit that is about to finish, or one that the health checks have not
+// detected yet. The checker therefore queries both servers, in rounds. One round serves all requests that
+// were submitted before it began:
 //
-//  3. The standby returns X = pg_snapshot_xmax. Everything that it has shown is below X.
-//  4. The primary returns its snapshot at the same time. The standby may have shown what runs there
-//     below X. Mostly nothing does, and the round is over.
-//  5. Otherwise the standby returns which of these transactions have committed there.
-//  6. The primary returns which of those it does not show yet, and for how long they have been ending. Those that rule 1
-//     has kept from the standbys do not count, nor do those that began to end after a standby had answered the session.
+//  3. The standby returns X = pg_snapshot_xmax. All transactions that were visible there are below X.
+//  4. The primary returns its snapshot concurrently. Only transactions below X that are still running in that
+//     snapshot can be a problem. Usually there are none, and the round ends.
+//  5. Otherwise the standby returns which of those transactions have committed there.
+//  6. The primary returns, for each of those that is still invisible there, how long ago its last statement
+//     started. Commits that rule 1 has hidden are ignored. So are commits that started after the standby last
+//     responded to the session.
 //
-// The primary's list is complete: a transaction that is not on it has ended there and is visible. Its answers count only
-// while this member holds the lease: each connection to it is of its present term.
+// The primary's snapshot is complete: a transaction that is not running in it has ended and is visible.
+// Results from the primary are accepted only while this member holds the lease, because every connection to
+// it belongs to its current term.
 //
-// A standby that is gone cannot be asked. What it has shown may be gone, too.
+// If the standby is unreachable, the check passes. Commits that were visible only there may have been lost
+// with it.
 type visibilityChecker struct {
 	cluster        Cluster
-	query          func(context.Context, cluster.Backend, string) ([]string, error) // backend.Connector.Ask
-	committingPIDs func() []uint32                                                  // see sessions.committing
+	query          func(context.Context, cluster.Backend, string) ([]string, error) // backend.Connector.Ask, except in tests
+	committingPIDs func() []uint32                                                  // sessions.committingPIDs
 	running        sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		pending map[string][]visibilityRequest // by standby; it has an entry while there are rounds for it
+		// requests for the next round, by standby; a key exists while run is active for it
+		pending map[string][]visibilityRequest
 	}
 }
 
-// shownQuestion is what a session wants to know of a standby.
+// visibilityRequest is one session's request for a visibility check against a standby.
 type visibilityRequest struct {
-	since int64 // when that has answered the session last, in monotonic's time
+	since int64 // monotonic time of the standby's last response to the session
 	done  func(shows bool)
 }
 
 const (
 	standbyXmaxQuery     = "SELECT pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())"
 	primarySnapshotQuery = "SELECT pg_catalog.pg_current_snapshot()"
-	// askCommitted is rule 5.
+	// committedXIDsQuery returns those of the given transaction IDs that have committed. It runs on the
+	// standby (step 5 of visibilityChecker).
 	committedXIDsQuery = "SELECT x FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x WHERE pg_catalog.pg_xact_status(x) = 'committed'"
-	// askEnding is rule 6. It returns microseconds; a commit of which nothing is known counts as an old one.
+	// commitAgeQuery returns, in microseconds, how long each of the given commits has been in progress on the
+	// primary without becoming visible (step 6 of visibilityChecker). A commit with an unknown start time
+	// counts as very old.
 	commitAgeQuery = "SELECT coalesce((extract(epoch FROM pg_catalog.clock_timestamp() - a.query_start) * 1000000)::pg_catalog.int8, 1000000000000000)" +
 		" FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x LEFT JOIN pg_catalog.pg_locks l ON l.locktype = 'transactionid'" +
 		" AND l.mode = 'ExclusiveLock' AND l.granted AND l.transactionid = pg_catalog.xid(x) LEFT JOIN pg_catalog.pg_stat_activity a USING (pid)" +
 		" WHERE NOT pg_catalog.pg_visible_in_snapshot(x, pg_catalog.pg_current_snapshot()) AND NOT coalesce(l.pid = ANY ('{%s}'), false)"
-	// maxChecked bounds the transactions that are looked for. If there are more, the two servers do not belong together.
+	// maxCheckedXIDs limits the number of transactions that one round examines. A larger difference means
+	// that the two servers are not a primary and its standby.
 	maxCheckedXIDs = 10000
-	// roundTimeout bounds a round. A busy server may take long for a login, but then it has the connection for the next ones.
+	// visibilityRoundTimeout is the timeout of one round. It allows for a slow login on a busy server; later
+	// rounds reuse the connection.
 	visibilityRoundTimeout = 5 * time.Second
-	// unseenMargin is what the measuring of a time may be off by.
+	// visibilityMargin is the tolerance for measurement error when the start of a commit is compared with a
+	// standby's last response.
 	visibilityMargin = 2 * time.Millisecond
 )
 
@@ -88,7 +100,8 @@ func newVisibilityChecker(c Cluster, to *backend.Connector, committing func() []
 	return r
 }
 
-// ask has the next round for that standby answer a question.
+// submit queues a request for the next round against standby, and starts that standby's goroutine if
+// necessary.
 func (r *visibilityChecker) submit(standby string, q visibilityRequest) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -99,7 +112,7 @@ func (r *visibilityChecker) submit(standby string, q visibilityRequest) {
 	}
 }
 
-// run makes rounds for a standby as long as there are questions.
+// run performs rounds against a standby until no requests are left.
 func (r *visibilityChecker) run(standby string) {
 	for {
 		r.mu.Lock()
@@ -117,11 +130,11 @@ func (r *visibilityChecker) run(standby string) {
 	}
 }
 
-// showsAll is later than any time.
+// allVisible is the result of a round that found no invisible commit. It compares later than any real time.
 const allVisible = math.MaxInt64
 
-// round asks both servers. It returns since when the oldest commit has been ending that the standby shows and the
-// primary does not; showsAll: there is none.
+// round queries the standby and the primary. It returns the monotonic start time of the oldest commit that is
+// visible on the standby but not on the primary, or allVisible if there is none.
 func (r *visibilityChecker) round(standby string) (invisibleSince int64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), visibilityRoundTimeout)
 	defer cancel()
@@ -175,15 +188,17 @@ func (r *visibilityChecker) round(standby string) (invisibleSince int64, err err
 	return invisibleSince, nil
 }
 
-// isGone reports an error of a server that cannot be asked. One that is only too busy can be asked again.
+// isUnreachable reports whether err means that the server cannot be queried at all. Timeouts and resource
+// errors do not count, because a busy server can be tried again.
 func isUnreachable(err error) bool {
 	var refused *pgconn.PgError
 	busy := errors.Is(err, context.DeadlineExceeded) || errors.As(err, &refused) && pgerrcode.IsInsufficientResources(refused.Code)
 	return err != nil && !busy
 }
 
-// runningBelow returns the transactions below xmax that the primary's snapshot ("xmin:xmax:xip,...") does not show:
-// those on its list, and those that began after it. Each argument is the only row of an answer.
+// runningBelow returns the transaction IDs below xmax that are invisible in the primary's snapshot
+// ("xmin:xmax:xip,..."). These are the IDs in the snapshot's xip list and the IDs from the snapshot's own
+// xmax upward. Each argument is a query result with exactly one row.
 func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	if len(snapshot) != 1 || len(xmax) != 1 {
 		return nil, fmt.Errorf("compare snapshots: %d rows of the primary, %d of the standby", len(snapshot), len(xmax))
@@ -211,7 +226,8 @@ func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	return xids, nil
 }
 
-// askShown has the question of the core answered, if there is a new one. The lock is held.
+// checkVisibility submits the core's request for a visibility check, unless it was submitted already. s.mu
+// must be held.
 func (s *clientSession) checkVisibility(question session.ShownQuestion) {
 	if question.Number == s.mu.visibilityRequest || s.over() {
 		return

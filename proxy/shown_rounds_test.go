@@ -14,13 +14,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// shownTest has rounds whose servers answer what the test says.
+// visibilityTest is a visibilityChecker whose servers return canned results.
 type visibilityTest struct {
 	*visibilityChecker
 	mu      sync.Mutex
 	queries int
-	answers map[string][]string // by the start of the query
-	err     error               // of the standby
+	answers map[string][]string // results, keyed by the beginning of the query
+	err     error               // error that the standby returns
 }
 
 func newVisibilityTest(answers map[string][]string) *visibilityTest {
@@ -28,7 +28,7 @@ func newVisibilityTest(answers map[string][]string) *visibilityTest {
 	st.visibilityChecker = &visibilityChecker{cluster: newFakeCluster(testState("h:1", "h:2")), committingPIDs: func() []uint32 { return []uint32{7} }}
 	st.visibilityChecker.mu.pending = make(map[string][]visibilityRequest)
 	st.query = func(_ context.Context, b cluster.Backend, sql string) ([]string, error) {
-		<-time.After(time.Millisecond) // by the bubble's clock
+		<-time.After(time.Millisecond) // virtual time in the synctest bubble
 		st.mu.Lock()
 		defer st.mu.Unlock()
 		st.queries++
@@ -45,7 +45,7 @@ func newVisibilityTest(answers map[string][]string) *visibilityTest {
 	return st
 }
 
-// shows asks for a session that the standby has answered at that time.
+// visible runs a check for a session that got its last response from standby at the time since.
 func (st *visibilityTest) visible(standby string, since int64) bool {
 	answer := make(chan bool, 1)
 	st.submit(standby, visibilityRequest{since: since, done: func(shows bool) { answer <- shows }})
@@ -54,15 +54,16 @@ func (st *visibilityTest) visible(standby string, since int64) bool {
 
 func committedQuery(xids string) string { return fmt.Sprintf(committedXIDsQuery, xids) }
 
-// TestShownByThePrimary: what a standby may have shown of what runs on the primary is looked for there.
+// TestShownByThePrimary checks the result of a round for transactions that are still running on the primary
+// and may have been visible on the standby.
 func TestShownByThePrimary(t *testing.T) {
 	const second = int64(time.Second)
 	for _, c := range []struct {
 		name           string
 		xmax, snapshot string
-		committed      []string // of 101, 108 and 109
-		ending         []string // for how many microseconds the primary has not shown them
-		since          int64    // when the standby has answered, from now on
+		committed      []string // those of the transactions 101, 108 and 109 that have committed on the standby
+		ending         []string // how long each has been committing on the primary, in microseconds
+		since          int64    // time of the standby's last response, relative to now
 		want           bool
 	}{
 		{name: "nothing runs", xmax: "105", snapshot: "105:105:", want: true},
@@ -87,7 +88,7 @@ func TestShownByThePrimary(t *testing.T) {
 	}
 }
 
-// TestCrowdSharesRounds: all that ask while a round is under way are answered by the next one.
+// TestCrowdSharesRounds checks that one round serves all requests that arrive during the previous round.
 func TestCrowdSharesRounds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := newVisibilityTest(map[string][]string{standbyXmaxQuery: {"105"}, primarySnapshotQuery: {"105:105:"}})
@@ -107,7 +108,8 @@ func TestCrowdSharesRounds(t *testing.T) {
 	})
 }
 
-// TestShownByLostStandby: a standby that cannot be asked holds nobody up. One that is only too busy is asked again.
+// TestShownByLostStandby checks that the check passes if the standby is unreachable, but must be repeated if
+// the standby is only overloaded.
 func TestShownByLostStandby(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		st := newVisibilityTest(map[string][]string{standbyXmaxQuery: {"105"}, primarySnapshotQuery: {"105:105:"}})

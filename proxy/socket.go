@@ -16,38 +16,38 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// socketOwner is who has a socket, a session or a startup, and is told of what happens there.
+// socketOwner is the session or startingConn that receives a socket's events.
 type socketOwner interface {
-	// readable reads once, and reports whether there may be more.
+	// readable reads from k once, and reports whether more data may be available.
 	readable(l *eventLoop, k *socket) (again bool)
-	// writable goes on with what the socket did not take.
+	// writable continues a write that k did not accept completely.
 	writable(k *socket)
 }
 
-// socket is a client's or a server's connection that an event loop watches. Its owner reads and
-// writes it without blocking. As a net.Conn it is for
-// whoever else has it, one goroutine at a time: the pool that cleans a connection, the end of a
-// session.
+// socket is a client or server connection that is registered with an event loop. Its owner reads and writes
+// it without blocking. It also implements net.Conn for use while it has no owner, by one goroutine at a time,
+// for example when the pool resets a connection or a session is closing.
 type socket struct {
 	conn netpoll.Conn
-	// term is set if the peer is the primary, and nil otherwise. It is set at most once.
+	// term is the primary's term if the peer is the primary, and nil otherwise. It is set at most once.
 	term atomic.Pointer[pool.PrimaryTerm]
-	// tls is above the socket, and under is between the two; nil: there is no TLS.
+	// tls is the TLS session, and transport connects it to conn. Both are nil without TLS.
 	tls       *tls.Conn
 	transport *tlsTransport
-	// owner is told of what comes; nil: who reads is.
+	// owner receives the socket's events. If it is nil, read events set readReady instead.
 	owner atomic.Pointer[socketOwner]
-	// rest is what was read and the core has not taken. Of the session's lock.
+	// unread holds bytes that were read but not yet consumed by the core. The session's lock guards it.
 	unread []byte
 
-	readReady notify.Signal // there is something to read, and no owner
+	readReady notify.Signal // wakes a blocked Read when data arrives and the socket has no owner
 	deadline  time.Time
 }
 
 var _ net.Conn = (*socket)(nil)
 
-// newSocket has a loop watch what is a socket of the runtime's poller, which is closed.
-// It has no owner yet. TLS above it stays; its handshake is done.
+// newSocket moves conn from the Go runtime's poller to event loop l, by duplicating its descriptor and
+// closing the original. The new socket has no owner. If conn uses TLS, its handshake must be complete, and
+// the TLS session continues on the socket.
 func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, error) {
 	secured, under := conn, transportOf(conn)
 	if under != nil {
@@ -73,21 +73,22 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 		return nil, pool.ErrNoLease
 	}
 	_ = conn.Close()
-	if k.tls != nil { // it may have read more than was asked of it
+	if k.tls != nil { // crypto/tls may already have buffered further bytes
 		k.conn.Again()
 		k.conn.Resume()
 	}
 	return k, nil
 }
 
-// enter makes the socket a connection of the term: from now on bytes pass only under the lease, and the socket is closed
-// when the term ends. It returns false if the term has ended already, and the socket is then unusable.
+// joinTerm binds the socket to the primary's term t. From then on data passes only while the lease is valid,
+// and the socket is closed when the term ends. It returns false if the term has already ended, and the socket
+// is then unusable.
 func (s *socket) joinTerm(t *pool.PrimaryTerm) bool {
 	s.term.Store(t)
 	return t.Enter(s)
 }
 
-// Readable tells the owner, or the one who reads.
+// Readable notifies the socket's owner, or wakes a blocked Read if there is no owner.
 func (s *socket) Readable(l *netpoll.Loop) (again bool) {
 	if by := s.owner.Load(); by != nil {
 		return (*by).readable(eventLoopOf(l), s)
@@ -96,27 +97,28 @@ func (s *socket) Readable(l *netpoll.Loop) (again bool) {
 	return false
 }
 
-// Writable tells the owner.
+// Writable notifies the socket's owner, if there is one.
 func (s *socket) Writable(*netpoll.Loop) {
 	if by := s.owner.Load(); by != nil {
 		(*by).writable(s)
 	}
 }
 
-// ServedBy reports that it is that *eventLoop which watches the connection.
+// ServedBy reports whether worker is the *eventLoop with which the socket is registered.
 func (s *socket) ServedBy(worker any) bool {
 	l, ok := worker.(*eventLoop)
 	return ok && s.conn.On(l.Loop)
 }
 
-// leased reports that bytes may pass now: the peer is no primary, or the lease is held.
+// leaseValid reports whether data may pass now. That is the case if the peer is not the primary or this
+// member holds the lease.
 func (s *socket) leaseValid() bool {
 	t := s.term.Load()
 	return t == nil || t.Valid()
 }
 
-// tryRead reads what is there without blocking, or returns netpoll.ErrWouldBlock. What a primary has
-// sent is dropped while the lease is not held, also what TLS had received before.
+// tryRead reads the available bytes without blocking, or returns netpoll.ErrWouldBlock. Without the lease, it
+// discards data from the primary, including data that TLS buffered earlier, and returns pool.ErrNoLease.
 func (s *socket) tryRead(b []byte) (n int, err error) {
 	switch {
 	case len(b) == 0:
@@ -132,7 +134,7 @@ func (s *socket) tryRead(b []byte) (n int, err error) {
 	return n, err
 }
 
-// tryWrite writes what the socket takes.
+// tryWrite writes as much as the socket accepts without blocking.
 func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 	if s.tls != nil {
 		return s.tryWriteTLS(pieces)
@@ -140,8 +142,9 @@ func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 	return s.tryWriteRaw(pieces)
 }
 
-// tryWriteRaw writes to the socket, to a primary only while the lease is held. Else it is closed:
-// the lease may be there again before anybody looks, and no answer would ever come.
+// tryWriteRaw writes to the socket below TLS. If the peer is the primary and the lease has expired, it closes
+// the socket instead. Otherwise the lease could be renewed unnoticed, and the session would wait forever for
+// a response.
 func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
 	if !s.leaseValid() {
 		_ = pool.Abandon(s)
@@ -150,7 +153,7 @@ func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
 	return s.conn.Write(pieces)
 }
 
-// Read waits for what comes.
+// Read blocks until data arrives or the deadline passes.
 func (s *socket) Read(b []byte) (int, error) {
 	if len(s.unread) > 0 || len(b) == 0 {
 		n := copy(b, s.unread)
@@ -173,8 +176,8 @@ func (s *socket) Read(b []byte) (int, error) {
 	}
 }
 
-// Write does not wait: what is written so is small, and the peer of a connection that is
-// not in use has taken what was written before.
+// Write writes b without blocking, and returns io.ErrShortWrite if the socket does not accept all of it. That
+// is sufficient because its callers write only small messages to connections with no output pending.
 func (s *socket) Write(b []byte) (int, error) {
 	n, err := s.tryWrite([][]byte{b})
 	if err == nil && (n < len(b) || s.hasPendingWrite()) {
@@ -183,7 +186,7 @@ func (s *socket) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// Close closes the connection. When it returns no write is under way.
+// Close closes the connection. When it returns, no write is in progress.
 func (s *socket) Close() error {
 	err := s.conn.Close()
 	if t := s.term.Load(); t != nil {
@@ -192,15 +195,15 @@ func (s *socket) Close() error {
 	return err
 }
 
-// CloseWrite ends the stream to the peer.
+// CloseWrite shuts down the sending side of the connection.
 func (s *socket) CloseWrite() error {
 	if s.tls != nil {
-		_ = s.tls.CloseWrite() // a hint
+		_ = s.tls.CloseWrite() // best effort; sends the TLS close_notify alert
 	}
 	return s.conn.CloseWrite()
 }
 
-// LocalAddr returns the address on this side; nil for a Unix socket.
+// LocalAddr returns the local TCP address, or nil for a Unix socket.
 func (s *socket) LocalAddr() net.Addr {
 	if a := s.conn.LocalAddr(); a.IsValid() {
 		return net.TCPAddrFromAddrPort(a)
@@ -208,7 +211,7 @@ func (s *socket) LocalAddr() net.Addr {
 	return nil
 }
 
-// RemoteAddr returns the address of the peer; nil for a Unix socket.
+// RemoteAddr returns the peer's TCP address, or nil for a Unix socket.
 func (s *socket) RemoteAddr() net.Addr {
 	if a := s.conn.RemoteAddr(); a.IsValid() {
 		return net.TCPAddrFromAddrPort(a)
@@ -216,19 +219,19 @@ func (s *socket) RemoteAddr() net.Addr {
 	return nil
 }
 
-// SetDeadline bounds the reads that begin later.
+// SetDeadline sets the deadline for future reads. It does not affect a Read that is already blocked.
 func (s *socket) SetDeadline(t time.Time) error {
 	s.deadline = t
 	return nil
 }
 
-// SetReadDeadline bounds the reads that begin later.
+// SetReadDeadline is the same as SetDeadline.
 func (s *socket) SetReadDeadline(t time.Time) error { return s.SetDeadline(t) }
 
-// SetWriteDeadline does nothing: writes do not wait.
+// SetWriteDeadline does nothing, because writes never block.
 func (s *socket) SetWriteDeadline(time.Time) error { return nil }
 
-// Quiet reports that the connection is open and nothing has come.
+// Quiet reports whether the connection is open and has no unread data.
 func (s *socket) Quiet() bool {
 	if s.tls != nil {
 		return s.quietTLS()
@@ -236,13 +239,13 @@ func (s *socket) Quiet() bool {
 	return s.conn.Quiet()
 }
 
-// SyscallConn is for the kernel's counters.
+// SyscallConn gives access to the file descriptor, for example to read TCP statistics.
 func (s *socket) SyscallConn() (syscall.RawConn, error) { return rawSocket{&s.conn}, nil }
 
-// rawSocket gives the descriptor to who looks at it.
+// rawSocket is a syscall.RawConn that supports only Control.
 type rawSocket struct{ conn *netpoll.Conn }
 
-// Control calls f with the descriptor.
+// Control calls f with the socket's file descriptor.
 func (r rawSocket) Control(f func(fd uintptr)) error { return r.conn.Control(f) }
 
 // Read is not supported.
@@ -251,7 +254,7 @@ func (rawSocket) Read(func(uintptr) bool) error { return errors.ErrUnsupported }
 // Write is not supported.
 func (rawSocket) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
 
-// keepUnread keeps what the session's core has not taken.
+// keepUnread saves a copy of b, the input that the core has not consumed.
 func (s *socket) keepUnread(b []byte) {
 	if len(b) == 0 {
 		s.unread = nil
@@ -260,13 +263,13 @@ func (s *socket) keepUnread(b []byte) {
 	s.unread = append(s.unread[:0], b...)
 }
 
-// prefixConn gives out bytes that were read from a connection before the rest.
+// prefixConn is a net.Conn that first returns some bytes that were already read from the connection.
 type prefixConn struct {
 	net.Conn
 	prefix *bytes.Reader
 }
 
-// newPrefixConn copies what was read of conn.
+// newPrefixConn returns a connection that yields a copy of read, followed by the data from conn.
 func newPrefixConn(conn net.Conn, read []byte) *prefixConn {
 	return &prefixConn{Conn: conn, prefix: bytes.NewReader(bytes.Clone(read))}
 }
@@ -279,13 +282,13 @@ func (c *prefixConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b)
 }
 
-// CloseWrite ends the stream to the peer.
+// CloseWrite shuts down the sending side of the underlying connection.
 func (c *prefixConn) CloseWrite() error {
 	closeWrite(c.Conn)
 	return nil
 }
 
-// closeWrite ends the stream to a peer and leaves the other direction open.
+// closeWrite shuts down the sending side of conn, if conn supports that.
 func closeWrite(conn net.Conn) {
 	if c, ok := conn.(interface{ CloseWrite() error }); ok {
 		_ = c.CloseWrite()

@@ -10,18 +10,18 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
-// tlsTransport is what TLS is above: a connection that blocks, for the handshake, and then, where
-// an event loop watches it, a socket that does not. crypto/tls keeps what it has read of a
-// record when a read fails for now, but gives up after a write that fails or is short:
-// what the socket does not take of a record waits here.
+// tlsTransport is the net.Conn underneath a tls.Conn. It uses a blocking connection for the handshake, and a
+// non-blocking socket after the connection has moved to an event loop. crypto/tls can resume after a read
+// that would block, but a failed or short write is fatal to it. tlsTransport therefore buffers the bytes that
+// the socket does not accept.
 type tlsTransport struct {
 	net.Conn
-	sock    *socket // nil: Conn is used
-	records *[]byte // gather what is written; nil: it is sent at once
-	pending []byte  // of what was sent
+	sock    *socket // nil while the blocking Conn is used
+	records *[]byte // if not nil, collects TLS records for one combined write
+	pending []byte  // encrypted bytes that the socket has not accepted yet
 }
 
-// transportOf returns what is below a connection with TLS; nil: it has none.
+// transportOf returns the tlsTransport underneath conn, or nil if conn does not use TLS.
 func transportOf(conn net.Conn) *tlsTransport {
 	if secured, ok := conn.(*tls.Conn); ok {
 		return secured.NetConn().(*tlsTransport)
@@ -29,7 +29,7 @@ func transportOf(conn net.Conn) *tlsTransport {
 	return nil
 }
 
-// Read reads what is there.
+// Read reads from the socket without blocking, or from the blocking Conn if there is no socket.
 func (t *tlsTransport) Read(b []byte) (int, error) {
 	if t.sock == nil {
 		return t.Conn.Read(b)
@@ -37,7 +37,7 @@ func (t *tlsTransport) Read(b []byte) (int, error) {
 	return t.sock.conn.Read(b)
 }
 
-// Write takes all, but for an error.
+// Write accepts all of b unless it returns an error.
 func (t *tlsTransport) Write(b []byte) (int, error) {
 	if t.sock == nil {
 		return t.Conn.Write(b)
@@ -49,7 +49,7 @@ func (t *tlsTransport) Write(b []byte) (int, error) {
 	return len(b), t.send(b)
 }
 
-// send writes what the socket takes; the rest waits.
+// send writes as much of b as the socket accepts, and appends the rest to t.pending.
 func (t *tlsTransport) send(b []byte) error {
 	n := 0
 	if len(t.pending) == 0 {
@@ -62,7 +62,7 @@ func (t *tlsTransport) send(b []byte) error {
 	return nil
 }
 
-// flush writes what waits, as far as the socket takes it.
+// flush writes as much of t.pending as the socket accepts.
 func (t *tlsTransport) flush() error {
 	if len(t.pending) == 0 {
 		return nil
@@ -74,13 +74,13 @@ func (t *tlsTransport) flush() error {
 	return err
 }
 
-// secure puts TLS above a socket, which nothing uses yet.
+// secure attaches an established TLS session to the socket. The socket must not be in use.
 func (s *socket) secure(conn *tls.Conn, under *tlsTransport) {
 	s.tls, s.transport = conn, under
 	under.sock = s
 }
 
-// tryReadTLS is tryRead with TLS: all that has come, or as much as there is room for.
+// tryReadTLS is tryRead for a TLS connection. It reads until no more data is available or b is full.
 func (s *socket) tryReadTLS(b []byte) (n int, err error) {
 	for n < len(b) && err == nil {
 		var r int
@@ -90,25 +90,26 @@ func (s *socket) tryReadTLS(b []byte) (n int, err error) {
 	if n == 0 {
 		return 0, err
 	}
-	if !errors.Is(err, netpoll.ErrWouldBlock) { // the rest, or the error again, in the next turn
+	if !errors.Is(err, netpoll.ErrWouldBlock) { // b is full or an error is pending, so read again in the next iteration
 		s.conn.Again()
 	}
 	return n, nil
 }
 
-// maxRecord is what one record of TLS holds at most, in bytes.
+// maxRecord is the maximum payload of a TLS record, in bytes.
 const maxRecord = 16 << 10
 
-// maxGathered is how much is encrypted for one system call at most, in bytes.
+// maxTLSWrite is the maximum number of bytes that are encrypted for one system call.
 const maxTLSWrite = netpoll.BufferLen
 
-// gathered are buffers for the records of so much.
+// recordBuffers holds buffers that fit the TLS records for maxTLSWrite bytes of payload.
 var recordBuffers = sync.Pool{New: func() any {
 	b := make([]byte, 0, maxTLSWrite+maxTLSWrite/maxRecord*100)
 	return &b
 }}
 
-// tryWriteTLS is tryWrite with TLS: some of what it takes may still wait, see hasPendingWrite.
+// tryWriteTLS is tryWrite for a TLS connection. Some of the bytes that it reports as written may still be
+// buffered; see hasPendingWrite.
 func (s *socket) tryWriteTLS(pieces [][]byte) (n int, err error) {
 	if err := s.transport.flush(); err != nil {
 		return 0, err
@@ -127,7 +128,7 @@ func (s *socket) tryWriteTLS(pieces [][]byte) (n int, err error) {
 	return n, nil
 }
 
-// writeTLS writes with one system call, where crypto/tls has one for each record.
+// writeTLS encrypts b and sends it with one system call. crypto/tls alone would use one call per record.
 func (s *socket) writeTLS(b []byte) (n int, err error) {
 	if len(b) <= maxRecord {
 		return s.tls.Write(b)
@@ -144,11 +145,12 @@ func (s *socket) writeTLS(b []byte) (n int, err error) {
 	return n, err
 }
 
-// hasPendingWrite reports that bytes which tryWrite has taken wait for the socket to take more: tryWrite, of
-// nothing too, goes on with them.
+// hasPendingWrite reports whether encrypted bytes from an earlier tryWrite are still waiting for the socket.
+// Any later tryWrite, even with no data, continues to send them.
 func (s *socket) hasPendingWrite() bool { return s.transport != nil && len(s.transport.pending) > 0 }
 
-// quietTLS is Quiet with TLS. What has come may be of TLS itself, as a session ticket.
+// quietTLS is Quiet for a TLS connection. It reads through crypto/tls, because pending bytes may be a TLS
+// message such as a session ticket instead of application data.
 func (s *socket) quietTLS() bool {
 	s.conn.Again()
 	var b [1]byte
@@ -156,9 +158,9 @@ func (s *socket) quietTLS() bool {
 	return n == 0 && errors.Is(err, netpoll.ErrWouldBlock)
 }
 
-// partTLS tells the peer the end of TLS, and takes in its own.
+// closeTLS sends the close_notify alert, and consumes the peer's alert if it has arrived.
 func (s *socket) closeTLS() {
-	_ = s.tls.CloseWrite() // a hint
+	_ = s.tls.CloseWrite() // best effort
 	s.conn.Again()
 	var b [1]byte
 	_, _ = s.tls.Read(b[:])

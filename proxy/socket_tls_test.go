@@ -43,7 +43,7 @@ func runLoop(t *testing.T) *netpoll.Loop {
 	return l
 }
 
-// secureSocket returns a socket with TLS in a loop that runs, and the peer's side.
+// secureSocket returns a TLS socket on a running event loop, and the peer's end of the connection.
 func secureSocket(t *testing.T) (*socket, *tls.Conn) {
 	t.Helper()
 	l := runLoop(t)
@@ -75,10 +75,11 @@ func secureSocket(t *testing.T) (*socket, *tls.Conn) {
 	return k, peer
 }
 
-// A peer that does not read makes tryWrite take less than it is given, and gets all in the end.
+// TestSecureSocketWaitsForItsPeer checks that tryWrite writes only part of its input while the peer does not
+// read, and that the peer eventually gets all of it.
 func TestSecureSocketWaitsForItsPeer(t *testing.T) {
 	k, peer := secureSocket(t)
-	content := bytes.Repeat([]byte("0123456789abcdef"), 1<<20) // more than the kernel's buffers
+	content := bytes.Repeat([]byte("0123456789abcdef"), 1<<20) // larger than the kernel's socket buffers
 	sent := 0
 	put := func() bool {
 		n, err := k.tryWrite([][]byte{content[sent:min(sent+100, len(content))], content[min(sent+100, len(content)):]})
@@ -88,7 +89,7 @@ func TestSecureSocketWaitsForItsPeer(t *testing.T) {
 		sent += n
 		return sent == len(content) && !k.hasPendingWrite()
 	}
-	for range 10 { // the kernel may have room again, for a while
+	for range 10 { // repeat, because the kernel may briefly accept more data
 		if put() {
 			t.Fatal("everything is taken although nobody reads")
 		}
@@ -109,12 +110,12 @@ func TestSecureSocketWaitsForItsPeer(t *testing.T) {
 	}
 }
 
-// What comes is given out whatever the sizes of records, reads and buffers are, and the
-// end after it.
+// TestSecureSocketGivesOutAll checks that reads return all data and then EOF, for any sizes of records, reads
+// and buffers.
 func TestSecureSocketGivesOutAll(t *testing.T) {
 	k, peer := secureSocket(t)
 	if !k.Quiet() {
-		t.Error("something has come before anything was sent") // but for TLS's own
+		t.Error("something has come before anything was sent") // messages of TLS itself do not count
 	}
 	content := bytes.Repeat([]byte("0123456789abcdef"), 1<<16)
 	go func() {
@@ -144,7 +145,7 @@ func TestSecureSocketGivesOutAll(t *testing.T) {
 	}
 }
 
-// Sessions with TLS on both sides.
+// TestSessionsWithTLS runs sessions with TLS to both the client and the server.
 func TestSessionsWithTLS(t *testing.T) {
 	a := fake.NewAuthority(t)
 	pg := pgtest.StartCluster(t, pgtest.Options{}).Primary()
@@ -168,7 +169,7 @@ func TestSessionsWithTLS(t *testing.T) {
 	}
 }
 
-// useSession moves large texts and COPY through a session.
+// useSession sends large query strings and COPY data through a session.
 func useSession(t *testing.T, s *Server) {
 	conn, err := pgx.Connect(t.Context(), strings.Replace(appDSN(s, ""), "sslmode=disable", "sslmode=require", 1))
 	if err != nil {

@@ -18,17 +18,17 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// testPatience bounds what waits for something that is certain to happen, on a machine that
-// is busy.
+// testPatience is the timeout for events that are certain to happen. It is generous to allow for a busy
+// machine.
 const testPatience = time.Minute
 
-// stage is the Cluster and the Lease of a Server under test.
+// fakeLeasedCluster provides the Cluster and the Lease for a Server under test.
 type fakeLeasedCluster struct {
 	mu struct {
 		sync.Mutex
 		state   *cluster.State
 		until   time.Time
-		changed chan struct{} // closed and replaced
+		changed chan struct{} // closed and replaced on each change
 	}
 	nudged notify.Signal
 }
@@ -63,7 +63,7 @@ func (st *fakeLeasedCluster) Left(backend string) time.Duration {
 
 func (st *fakeLeasedCluster) nudge() { st.nudged.Set() }
 
-// lease makes the lease end in that time, and says so.
+// lease makes the lease expire after d, and signals the change.
 func (st *fakeLeasedCluster) lease(d time.Duration) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -72,21 +72,20 @@ func (st *fakeLeasedCluster) lease(d time.Duration) {
 	st.mu.changed = make(chan struct{})
 }
 
-// lapse makes the lease one that has run out, and nobody looks at the clock by
-// himself: so it is for a process that was paused.
+// lapse makes the lease expire without signaling a change, as a suspended process would experience it.
 func (st *fakeLeasedCluster) lapse() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.mu.until = time.Now().Add(-time.Second)
 }
 
-// change makes the next State.
+// change publishes a new cluster state, which f modifies first.
 func (st *fakeLeasedCluster) change(f func(s *cluster.State)) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	next := *st.mu.state
 	next.Backends = slices.Clone(next.Backends)
-	if next.Operation != nil { // sessions read the one of before
+	if next.Operation != nil { // copy it, because sessions still read the previous state
 		next.Operation = new(*next.Operation)
 	}
 	next.Epoch++
@@ -96,7 +95,7 @@ func (st *fakeLeasedCluster) change(f func(s *cluster.State)) {
 	st.mu.changed = make(chan struct{})
 }
 
-// begin begins an operation in that phase, or takes it on.
+// begin starts an operation in the given phase, or moves the current one to that phase.
 func (st *fakeLeasedCluster) begin(id uint64, kind cluster.OperationKind, phase cluster.Phase) {
 	st.change(func(s *cluster.State) {
 		old := s.Primary
@@ -111,7 +110,7 @@ func (st *fakeLeasedCluster) begin(id uint64, kind cluster.OperationKind, phase 
 	})
 }
 
-// adopt ends the operation with that primary.
+// adopt ends the operation and makes the named backend the primary.
 func (st *fakeLeasedCluster) adopt(name string, timeline uint32) {
 	st.change(func(s *cluster.State) {
 		s.Operation, s.Primary, s.Timeline = nil, name, timeline
@@ -119,17 +118,17 @@ func (st *fakeLeasedCluster) adopt(name string, timeline uint32) {
 	})
 }
 
-// leased is a Server in front of a real cluster, with a lease.
+// leased is a test Server in front of a real PostgreSQL cluster, with a lease that the test controls.
 type leased struct {
 	*Server
 	*fakeLeasedCluster
 	t    *testing.T
 	pg   *pgtest.Cluster
-	stop func() // ends the Server
+	stop func() // stops the Server
 }
 
-// newLeased returns when the standbys have what the tests read there, and the catalog is known: sessions
-// are treated otherwise before.
+// newLeased starts a cluster and a Server. It returns when the standbys have replayed the test tables and the
+// catalog is loaded, because routing differs before that.
 func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *leased {
 	t.Helper()
 	pg := pgtest.StartCluster(t, pgtest.Options{Standbys: standbys})
@@ -147,7 +146,7 @@ func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *lease
 	cfg.Auth.HBAFile = ""
 	cfg.Monitor = backend.MonitorConfig{User: pgtest.MonitorUser, Database: "postgres"}
 	cfg.Hold.Timeout, cfg.Pool.Wait = testPatience, testPatience
-	cfg.Balance.Consistency = lb.ConsistencySession // nothing is sampled here
+	cfg.Balance.Consistency = lb.ConsistencySession // this setup has no sampler
 	if change != nil {
 		change(&cfg, nil)
 	}
@@ -161,7 +160,7 @@ func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *lease
 	s := newTest(t, cfg, l.fakeLeasedCluster, deps)
 	s.handle, s.connector.Patience = nil, testPatience
 	settings := cfg.pools()
-	settings.Retry = time.Hour // what is queued goes on when something happens, not because it asks
+	settings.Retry = time.Hour // queued sessions must be woken by events, not by polling
 	s.pools.Configure(settings)
 	if change != nil {
 		change(&cfg, s)
@@ -183,7 +182,7 @@ func (l *leased) exec(server, database, sql string) {
 	}
 }
 
-// ask asks a server itself.
+// ask runs a query directly on a server and returns its result.
 func (l *leased) ask(server, sql string) string {
 	l.t.Helper()
 	got, err := l.pg.Server(server).QueryValue(l.t.Context(), pgtest.AppDatabase, sql)
@@ -193,7 +192,7 @@ func (l *leased) ask(server, sql string) string {
 	return got
 }
 
-// await asks a server itself until it says so.
+// await runs a query directly on a server until it returns want.
 func (l *leased) await(server, sql, want string) {
 	l.t.Helper()
 	for deadline := time.Now().Add(testPatience); ; {
@@ -204,25 +203,26 @@ func (l *leased) await(server, sql, want string) {
 		if time.Now().After(deadline) {
 			l.t.Fatalf("%s: %s is %s, want %s", server, sql, got, want)
 		}
-		<-time.After(10 * time.Millisecond) // to ask costs a login
+		<-time.After(10 * time.Millisecond) // poll slowly, because each query needs a new login
 	}
 }
 
-// A statement with waits in its FROM waits while shut holds it, which waiting tells of its
-// server process.
+// A statement that selects from waits blocks while blockStatements holds the lock. waiting is the
+// pg_stat_activity condition that matches such a statement.
 const (
 	waits   = "pg_advisory_xact_lock(1)"
 	waiting = "wait_event_type = 'Lock'"
 )
 
-// shut holds statements on a server until open is called, or the end of the test.
+// blockStatements makes statements that use the constant waits block on a server, until open is called or the
+// test ends.
 func (l *leased) blockStatements(server string) (open func()) {
 	l.t.Helper()
 	conn, err := l.pg.Server(server).Conn(l.t.Context(), pgtest.AppDatabase, pgtest.Superuser)
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	open = sync.OnceFunc(func() { _ = conn.Close(context.Background()) }) // and the lock is gone
+	open = sync.OnceFunc(func() { _ = conn.Close(context.Background()) }) // closing the connection releases the lock
 	l.t.Cleanup(open)
 	if _, err := conn.Exec(l.t.Context(), "SELECT pg_advisory_lock(1)"); err != nil {
 		l.t.Fatal(err)
@@ -230,7 +230,7 @@ func (l *leased) blockStatements(server string) (open func()) {
 	return open
 }
 
-// awaitNudge waits until that is so, looking when the Server says that something is.
+// awaitNudge waits until so returns true, checking it after each call of Deps.Nudge.
 func (l *leased) awaitNudge(what string, so func() bool) {
 	l.t.Helper()
 	late := time.After(testPatience)
@@ -243,7 +243,7 @@ func (l *leased) awaitNudge(what string, so func() bool) {
 	}
 }
 
-// eventually repeats what fails for a while where a machine is busy.
+// eventually retries do until it succeeds, for operations that can fail temporarily on a busy machine.
 func eventually(t *testing.T, what string, do func() error) {
 	t.Helper()
 	for late := time.Now().Add(testPatience); ; <-time.After(time.Millisecond) {
@@ -259,7 +259,7 @@ func eventually(t *testing.T, what string, do func() error) {
 
 func (l *leased) client() *pgx.Conn { return connect(l.t, appDSN(l.Server, "")) }
 
-// ofClients counts what clients have on a server; more is a condition.
+// ofClients returns a query that counts the server processes of clients that match the SQL condition more.
 func ofClients(more string) string {
 	return "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'app' AND " + more
 }
@@ -271,7 +271,7 @@ func wantCode(t *testing.T, err error, code string) {
 	}
 }
 
-// awaitQueued waits until so many sessions wait for a primary.
+// awaitQueued waits until n sessions are waiting for a primary.
 func (l *leased) awaitQueued(n int) {
 	l.t.Helper()
 	for deadline := time.Now().Add(testPatience); ; {

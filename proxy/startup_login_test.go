@@ -19,8 +19,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// scramServer makes a Server whose roles have the password pencil and
-// whose sessions are an answer of ReadyForQuery and the end.
+// scramServer creates a Server on which every role has the password "pencil". Its sessions only send
+// ReadyForQuery and end.
 func scramServer(t testing.TB) *Server {
 	t.Helper()
 	cfg := Config{Listen: DefaultListen(), Auth: DefaultAuth(), BackendTLS: backend.DefaultTLS(), Pool: pool.Default(), Hold: pool.DefaultHold()}
@@ -48,7 +48,7 @@ func scramServer(t testing.TB) *Server {
 	return s
 }
 
-// logIn logs a client in by SCRAM, up to ReadyForQuery.
+// logIn performs a SCRAM login, up to ReadyForQuery.
 func logIn(t testing.TB, conn net.Conn, cred *auth.Credential, packet []byte) {
 	t.Helper()
 	if _, err := conn.Write(packet); err != nil {
@@ -80,7 +80,7 @@ func logIn(t testing.TB, conn net.Conn, cred *auth.Credential, packet []byte) {
 	}
 }
 
-// countedConn counts the reads that it takes to get all that comes.
+// countedConn is a connection that counts its Read calls.
 type countedConn struct {
 	net.Conn
 	buffer *bufio.Reader
@@ -94,7 +94,7 @@ func (c *countedConn) Read(b []byte) (int, error) {
 	return c.buffer.Read(b)
 }
 
-// A client gets each answer that it waits for in one piece.
+// TestLoginAnswersAtOnce checks that each response during a login arrives in one piece.
 func TestLoginAnswersAtOnce(t *testing.T) {
 	s := scramServer(t)
 	runTest(t, s)
@@ -106,7 +106,8 @@ func TestLoginAnswersAtOnce(t *testing.T) {
 	}
 }
 
-// What a client sends before it is told that it may is for its session.
+// TestClientDoesNotWaitForReadyForQuery checks that messages sent before ReadyForQuery are passed to the
+// session.
 func TestClientDoesNotWaitForReadyForQuery(t *testing.T) {
 	query := pgwire.AppendQuery(nil, "SELECT 1")
 	got := make(chan []byte, 1)
@@ -124,8 +125,8 @@ func TestClientDoesNotWaitForReadyForQuery(t *testing.T) {
 	}
 }
 
-// A client that knows what it will be asked may send its password at once, and what its
-// session is to do.
+// TestClientDoesNotWaitForTheRequestOfItsPassword checks that a client may send its password and first query
+// before the server has requested the password.
 func TestClientDoesNotWaitForTheRequestOfItsPassword(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.Auth.HBAFile = writeFile(t, "host all all all password\n")
@@ -145,8 +146,8 @@ func TestClientDoesNotWaitForTheRequestOfItsPassword(t *testing.T) {
 	wantLoggedIn(t, conn)
 }
 
-// BenchmarkLogin is a login by SCRAM over loopback, up to ReadyForQuery; the client's half,
-// without the 4096 rounds, counts too.
+// BenchmarkLogin measures a SCRAM login over loopback, up to ReadyForQuery. It includes the client's work,
+// except for the 4096 hash iterations.
 func BenchmarkLogin(b *testing.B) {
 	s := scramServer(b)
 	runTest(b, s)

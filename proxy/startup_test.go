@@ -91,7 +91,7 @@ func TestDirectTLS(t *testing.T) {
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 
 	tc := tlsOver(t, dialTest(t, s.Addr()), a, "postgresql")
-	send(t, tc, sslRequest) // no TLS in TLS
+	send(t, tc, sslRequest) // an SSLRequest inside TLS must be rejected
 	wantError(t, tc, "0A000", "unsupported frontend protocol 1234.5679: server supports 3.0 to 3.2")
 
 	tc = tlsOver(t, dialTest(t, s.Addr()), a, "postgresql")
@@ -112,7 +112,8 @@ func TestDirectTLS(t *testing.T) {
 	}
 }
 
-// CVE-2021-23214: what follows the request before the answer is not encrypted.
+// TestBytesBeforeHandshake checks that unencrypted bytes that directly follow an encryption request are
+// rejected (CVE-2021-23214).
 func TestBytesBeforeHandshake(t *testing.T) {
 	a := fake.NewAuthority(t)
 	cfg := testConfig(t)
@@ -200,7 +201,7 @@ func TestStartupPacket(t *testing.T) {
 	})
 	long := strings.Repeat("x", 70)
 	conn := dialTest(t, s.Addr())
-	// In pieces, as a slow network delivers it.
+	// Send the packet in pieces, as a slow network would deliver it.
 	packet := startupFor("user", long, "application_name", "app", "DateStyle", "ISO", "replication", "off")
 	for _, part := range [][]byte{packet[:3], packet[3:6], packet[6:40], packet[40:]} {
 		send(t, conn, part)
@@ -230,7 +231,7 @@ func TestStartupPacket(t *testing.T) {
 		})
 	}
 	for name, packet := range map[string][]byte{
-		"too long":     {0, 0, 0x27, 0x15}, // 10005
+		"too long":     {0, 0, 0x27, 0x15}, // length 10005
 		"negative":     {0xff, 0xff, 0xff, 0xff},
 		"too short":    {0, 0, 0, 7},
 		"http":         []byte("GET / HTTP/1.0\r\n\r\n"),
@@ -247,10 +248,10 @@ func TestStartupPacket(t *testing.T) {
 	}
 }
 
-// A length that cannot be is a failed authentication, as in PostgreSQL.
+// TestOversizedPassword checks that an invalid message length fails the authentication, as in PostgreSQL.
 func TestOversizedPassword(t *testing.T) {
 	cfg := testConfig(t)
-	cfg.Auth.HBAFile = "" // scram
+	cfg.Auth.HBAFile = "" // the built-in rules, which use SCRAM
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.setRoleLookup(t, func(_ context.Context, user string) (auth.Role, error) { return auth.Role{Name: user}, nil })
 	})
@@ -289,7 +290,7 @@ func TestMaxClients(t *testing.T) {
 	wantClosed(t, second)
 	close(leave)
 	wantClosed(t, first)
-	for s.clients.Load() != 0 { // its goroutine is about to count it out
+	for s.clients.Load() != 0 { // wait until the first client is no longer counted
 		first.Close()
 	}
 	third := dialTest(t, s.Addr())
@@ -304,10 +305,10 @@ func TestHalfOpenFlood(t *testing.T) {
 	var flood []net.Conn
 	for range 100 {
 		conn := dialTest(t, s.Addr())
-		send(t, conn, []byte{0}) // without a byte it may stay with the kernel
+		send(t, conn, []byte{0}) // without data, TCP_DEFER_ACCEPT could hold the connection back
 		flood = append(flood, conn)
 	}
-	// It waits behind the flood, and gets in although nobody of the flood gives up.
+	// This client queues after the flood, and must get in although none of the flooding clients disconnects.
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
 	wantLoggedIn(t, conn)
@@ -396,7 +397,7 @@ func TestClientCertificate(t *testing.T) {
 	}
 }
 
-// unixAddr is the address of the server's Unix socket.
+// unixAddr returns the address of the server's Unix socket.
 func unixAddr(cfg Config, s *Server) net.Addr {
 	_, port, _ := net.SplitHostPort(s.Addr().String())
 	return &net.UnixAddr{Name: filepath.Join(cfg.Listen.UnixSocketDir, ".s.PGSQL."+port), Net: "unix"}
@@ -457,7 +458,7 @@ func TestShutdown(t *testing.T) {
 		defer close(stopped)
 		stop()
 	}()
-	for _, conn := range []net.Conn{half, session} { // who has not begun is not waited for
+	for _, conn := range []net.Conn{half, session} { // a client that is still logging in is disconnected immediately
 		wantError(t, conn, "57P01", "pgproxy: shutting down")
 		wantClosed(t, conn)
 		if conn == half {

@@ -5,16 +5,16 @@ import (
 	"sync/atomic"
 )
 
-// switchoverDrain knows which sessions have something running on the primary of a switchover
-// that waits for its end.
+// switchoverDrain tracks the sessions that still have work in progress on the primary while a switchover
+// waits for them.
 type switchoverDrain struct {
-	done  atomic.Uint64 // ID of the last operation for which nothing runs any more
-	nudge func()        // done has changed
+	done  atomic.Uint64 // ID of the last switchover that is completely drained
+	nudge func()        // called when done changes
 
 	mu struct {
 		sync.Mutex
-		id          uint64 // of the operation that the rest is about
-		allNotified bool   // every session has been told
+		id          uint64 // ID of the switchover that the other fields describe
+		allNotified bool   // true after every session has been informed of the drain
 		running     map[*clientSession]struct{}
 	}
 }
@@ -25,8 +25,8 @@ func newSwitchoverDrain(nudge func()) *switchoverDrain {
 	return d
 }
 
-// note tells whether a session has something running, of those that have been told. The session's lock is held:
-// one that has ended has nothing, whatever its core says.
+// note records whether session s has work in progress during the drain for switchover id. A session that has
+// released its connections counts as finished, whatever its core reports. s.mu must be held.
 func (d *switchoverDrain) note(id uint64, s *clientSession, running bool) {
 	d.change(id, func() {
 		if running && s.mu.stage < stageReleased {
@@ -37,13 +37,13 @@ func (d *switchoverDrain) note(id uint64, s *clientSession, running bool) {
 	})
 }
 
-// noteAllTold tells that every session has been told. One that was not there yet begins
-// nothing.
+// noteAllNotified records that every existing session has been informed of the drain. Sessions that start
+// later begin no work on the primary.
 func (d *switchoverDrain) noteAllNotified(id uint64) {
 	d.change(id, func() { d.mu.allNotified = true })
 }
 
-// sessionEnded tells that a session has ended.
+// sessionEnded removes a session that has ended from the current drain.
 func (d *switchoverDrain) sessionEnded(s *clientSession) {
 	d.mu.Lock()
 	id := d.mu.id
@@ -53,8 +53,8 @@ func (d *switchoverDrain) sessionEnded(s *clientSession) {
 	}
 }
 
-// change makes one change to what is known of an operation, unless a later one has
-// begun.
+// change applies f to the drain state of switchover id, and publishes the result if the drain is complete. It
+// does nothing if a later switchover has started.
 func (d *switchoverDrain) change(id uint64, f func()) {
 	d.mu.Lock()
 	if id < d.mu.id {

@@ -2,8 +2,8 @@ package proxy
 
 import "testing"
 
-// TestDrainsOfAnEndedSession: one that has ended keeps no switchover waiting, although what
-// was seen of it before its end is told after it.
+// TestDrainsOfAnEndedSession checks that a session that has ended does not block a switchover, even if a
+// stale report of its activity arrives afterwards.
 func TestDrainsOfAnEndedSession(t *testing.T) {
 	d := newSwitchoverDrain(func() {})
 	ended, running := &clientSession{}, &clientSession{}

@@ -21,8 +21,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// watchedConn fails the test when bytes go out whose writing began while that was
-// forbidden. That Close waits for those under way is a property of internal/poll.
+// watchedConn fails the test if a write that started while writes were forbidden sends any bytes. Writes that
+// started earlier need no check, because internal/poll makes Close wait for them.
 type watchedConn struct {
 	net.Conn
 	forbidden *atomic.Bool
@@ -40,8 +40,8 @@ func (c *watchedConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// TestBarrierOrder: once a barrier is acknowledged, no byte goes to the old primary,
-// with sessions, logins, cleanings, COPY and replies under way, with and without TLS.
+// TestBarrierOrder checks that no byte reaches the old primary after a barrier is acknowledged. Sessions,
+// logins, resets, COPY and responses are in progress at the time, with and without TLS.
 func TestBarrierOrder(t *testing.T) {
 	for _, mode := range []backend.SSLMode{backend.SSLDisable, backend.SSLRequire} {
 		t.Run(string(mode), func(t *testing.T) { testBarrierOrder(t, mode) })
@@ -52,7 +52,7 @@ func testBarrierOrder(t *testing.T, mode backend.SSLMode) {
 	var forbidden atomic.Bool
 	var writes atomic.Int64
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
-		cfg.Auth.Cache = time.Millisecond // so that the auth query runs, too
+		cfg.Auth.Cache = time.Millisecond // makes logins run the auth query
 		if s != nil {
 			s.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 				conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
@@ -85,7 +85,8 @@ func testBarrierOrder(t *testing.T, mode backend.SSLMode) {
 						break
 					}
 					if i%2 == 0 {
-						if _, err = conn.Exec(ctx, "SET application_name = 'x'"); err != nil { // so that it is cleaned
+						// forces a reset of the connection
+						if _, err = conn.Exec(ctx, "SET application_name = 'x'"); err != nil {
 							break
 						}
 					}
@@ -109,14 +110,14 @@ func testBarrierOrder(t *testing.T, mode backend.SSLMode) {
 		l.begin(id, cluster.Failover, cluster.PhaseBarrier)
 		l.awaitNudge("barrier acknowledged", func() bool { return l.BarrierAcknowledged() == id })
 		forbidden.Store(true)
-		<-time.After(20 * time.Millisecond) // for those that would write
+		<-time.After(20 * time.Millisecond) // give forbidden writes time to happen
 		forbidden.Store(false)
 		l.adopt("h1", uint32(round)+2)
 	}
 }
 
-// TestDrain: what runs ends, what comes is queued, and runs on the new primary as soon
-// as there is one.
+// TestDrain checks that during a switchover running transactions finish, and new ones are queued and run as
+// soon as there is a new primary.
 func TestDrain(t *testing.T) {
 	l := newLeased(t, 1, func(cfg *Config, _ *Server) { cfg.Balance.Mode = "off" })
 	ctx := t.Context()
@@ -186,7 +187,7 @@ func TestDrain(t *testing.T) {
 	}
 }
 
-// TestDrainIsGivenUp: what was queued goes on on the same primary.
+// TestDrainIsGivenUp checks that queued statements run on the same primary if the switchover is abandoned.
 func TestDrainIsGivenUp(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	ctx := t.Context()
@@ -218,8 +219,8 @@ func TestDrainIsGivenUp(t *testing.T) {
 	}
 }
 
-// TestBarrierFreesHungConnections: a primary that hangs, with connections that are
-// full, keeps nobody waiting.
+// TestBarrierFreesHungConnections checks that a barrier is not delayed by a hung primary whose connections
+// have full buffers.
 func TestBarrierFreesHungConnections(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	idle, writing := l.client(), l.client()
@@ -270,7 +271,7 @@ func TestBarrierFreesHungConnections(t *testing.T) {
 	}
 }
 
-// endlessRows is input for COPY.
+// endlessRows is an endless source of COPY data.
 type endlessRows struct{}
 
 func (endlessRows) Read(b []byte) (int, error) {
@@ -283,7 +284,7 @@ func (endlessRows) Read(b []byte) (int, error) {
 func TestOperatorsView(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := l.client()
-	if got := value(t, conn, "1"); got != "1" { // now it is listed
+	if got := value(t, conn, "1"); got != "1" { // ensures that the session is registered
 		t.Error(got)
 	}
 	all := l.Sessions()
@@ -303,7 +304,7 @@ func TestOperatorsView(t *testing.T) {
 	l.exec("h1", "postgres", "GRANT pg_monitor TO "+pgtest.MonitorUser)
 	pids := l.Sessions()[0].PIDs
 	want := ServerActivity{WaitType: "Timeout", Wait: "PgSleep", Statement: "SELECT pg_sleep(600)"}
-	eventually(t, "ask what the server does", func() error { // it has a second for the answer
+	eventually(t, "ask what the server does", func() error { // retry, because Activity times out after one second
 		if doing, err := l.Activity(t.Context(), "h1", pids); err != nil || len(pids) != 1 || doing[pids[0]] != want {
 			return fmt.Errorf("processes %d do %+v, %w", pids, doing, err)
 		}
@@ -319,7 +320,7 @@ func TestOperatorsView(t *testing.T) {
 	}
 }
 
-// TestKillAClientThatDoesNotRead: nothing waits for it.
+// TestKillAClientThatDoesNotRead checks that Kill does not wait for a client that is not reading.
 func TestKillAClientThatDoesNotRead(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	send(t, hijack(t, l.client()), pgwire.AppendQuery(nil, "SELECT repeat('x', 1000), generate_series(1, 10000000)"))

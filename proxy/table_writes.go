@@ -8,33 +8,33 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// writes remembers when the tables of each database were written to last, by anybody, so that a
-// read on a standby waits for those only which it needs.
+// writeTracker records when any session of this member last wrote to each table. A read on a standby then has
+// to wait only for the replay of writes to the tables that it uses.
 type writeTracker struct {
 	boundedMap[string, tableWrites]
-	shared tableWrites // those that may have changed what all databases share: they count for each
+	shared tableWrites // writes that may have changed cluster-wide objects such as roles; they affect every database
 }
 
-// tableWrites is the last writes to the tables of a database: each 1 + Sampler.Mark when the
-// answer was read, which is the round of sampling that has it for sure. Sessions keep it, and
-// read and write it without a lock.
+// tableWrites records the last writes to the tables of one database. Each value is 1 + Sampler.Mark at the
+// time that the server's response was read. That is the first sampling round whose WAL position is certain to
+// include the write. Sessions keep a pointer to it and use it without a lock.
 type tableWrites struct {
-	evicted  atomic.Bool              // another one has taken its place, or will
-	inFlight atomic.Pointer[inFlight] // nil: commits have not waited for standbys yet
-	_        [120]byte                // what follows is written all the time
-	any      atomic.Uint64            // the last write
-	unknown  atomic.Uint64            // the last one of which it is not known to what
+	evicted  atomic.Bool              // true after eviction from the writeTracker
+	inFlight atomic.Pointer[inFlight] // nil until a commit is tracked under synchronous replication
+	_        [120]byte                // padding that keeps the frequently written fields below on other cache lines
+	any      atomic.Uint64            // last write to any table
+	unknown  atomic.Uint64            // last write whose target tables are unknown
 	tables   [lb.TableBuckets]atomic.Uint64
 }
 
-// maxDatabases bounds the databases remembered, at 8 kB each. With more, one of them is forgotten
-// for each new one: then it counts as if all of it had just been written to.
+// maxDatabases limits the number of databases in a writeTracker, which take 8 kB each. Beyond that, each new
+// database evicts another one. An evicted database is treated as if all its tables had just been written.
 const maxDatabases = 1000
 
 func newWriteTracker(s Sampler) *writeTracker {
 	return &writeTracker{boundedMap: boundedMap[string, tableWrites]{
 		maxKeys: maxDatabases,
-		newValue: func() *tableWrites { // what was written before is unknown
+		newValue: func() *tableWrites { // earlier writes are unknown, so assume that everything was just written
 			t, round := new(tableWrites), s.Mark()+1
 			t.any.Store(round)
 			t.unknown.Store(round)
@@ -44,14 +44,15 @@ func newWriteTracker(s Sampler) *writeTracker {
 	}}
 }
 
-// raise takes the mark of a write, unless that of a later one is there: the marks of two sessions
-// may come out of order.
+// storeMax atomically sets at to round, unless it already holds a larger value. Two sessions may report their
+// writes out of order.
 func storeMax(at *atomic.Uint64, round uint64) {
 	for old := at.Load(); old < round && !at.CompareAndSwap(old, round); old = at.Load() {
 	}
 }
 
-// note remembers writes. at is what the session's last call has returned; nil: this is the first.
+// note records writes to tables and returns the database's entry. at is the entry that the session's previous
+// call returned, or nil on the first call.
 func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables, mark uint64) *tableWrites {
 	if changesShared(tables) {
 		w.shared.note(tables, mark+1)
@@ -60,7 +61,8 @@ func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables
 	for {
 		if at != nil {
 			at.note(tables, mark+1)
-			// What takes its place is made later, and begins with a later mark.
+			// If the entry is evicted after this check, its replacement starts with a round that covers this
+			// write.
 			if !at.evicted.Load() {
 				return at
 			}
@@ -69,7 +71,8 @@ func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables
 	}
 }
 
-// of returns where the commits of such writes are counted.
+// of returns the entry that tracks writes to tables: the shared entry if they include cluster-wide objects,
+// and otherwise that of the database.
 func (w *writeTracker) of(database string, tables []lb.Tables) *tableWrites {
 	if changesShared(tables) {
 		return &w.shared
@@ -93,7 +96,9 @@ func (t *tableWrites) note(tables []lb.Tables, round uint64) {
 	}
 }
 
-// last returns the round that a read of these tables needs. at is as in note.
+// last returns the database's entry and the sampling round that a standby must have replayed before it may
+// serve a read of tables. The round is session.InFlight if a commit to them is in progress. at is the
+// session's cached entry, or nil.
 func (w *writeTracker) last(at *tableWrites, database string, tables lb.Tables) (*tableWrites, uint64) {
 	for {
 		if at != nil {
@@ -123,7 +128,7 @@ func (t *tableWrites) last(tables lb.Tables) uint64 {
 	return round
 }
 
-// inFlight counts the commits under way that write to each table of a database.
+// inFlight counts the commits in progress for each table of a database.
 type inFlight struct {
 	any, unknown atomic.Int32
 	tables       [lb.TableBuckets]atomic.Int32
@@ -141,7 +146,7 @@ func (f *inFlight) add(sets []lb.Tables, n int32) {
 	}
 }
 
-// has reports a commit that a read of these tables may see.
+// has reports whether a commit in progress may affect a read of tables.
 func (f *inFlight) has(tables lb.Tables) bool {
 	if f == nil || f.any.Load() == 0 {
 		return false
@@ -156,14 +161,14 @@ func (f *inFlight) has(tables lb.Tables) bool {
 	return found
 }
 
-// sessionCommit is what one session is committing. Its pid may be read by anybody.
+// sessionCommit is the commit that one session has in progress. Any goroutine may read pid.
 type sessionCommit struct {
-	at     *inFlight // nil: nothing
+	at     *inFlight // where the commit is counted; nil if none is in progress
 	tables []lb.Tables
-	pid    atomic.Uint32 // of the server process; 0: none
+	pid    atomic.Uint32 // ID of the committing server process; 0 if none
 }
 
-// begin replaces what the session was committing.
+// begin records a commit in progress to tables, replacing the session's previous one.
 func (c *sessionCommit) begin(t *tableWrites, tables []lb.Tables, pid uint32) {
 	at := t.inFlight.Load()
 	if at == nil {
@@ -176,7 +181,7 @@ func (c *sessionCommit) begin(t *tableWrites, tables []lb.Tables, pid uint32) {
 	c.pid.Store(pid)
 }
 
-// end ends it.
+// end records that the session has no commit in progress.
 func (c *sessionCommit) end() {
 	if c.at != nil {
 		c.at.add(c.tables, -1)

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// countedRounds is a Sampler that counts rounds only.
+// countedRounds is a Sampler that provides only round numbers.
 type countedRounds struct {
 	noSampler
 	round uint64
@@ -19,7 +19,8 @@ func (r *countedRounds) Mark() uint64 { return r.round }
 
 func tables(marks ...uint16) lb.Tables { return lb.Tables{Known: true, Buckets: marks} }
 
-// A read waits for the tables that it reads, and for writes of which nobody knows to what.
+// TestWritesCountByTable checks that a read waits only for writes to its own tables and for writes to unknown
+// tables.
 func TestWritesCountByTable(t *testing.T) {
 	r := &countedRounds{}
 	w := newWriteTracker(r)
@@ -33,8 +34,8 @@ func TestWritesCountByTable(t *testing.T) {
 			t.Errorf("%v of %s: %d, want %d", of, database, got, round)
 		}
 	}
-	want("a", tables(1), 1) // what was before is unknown
-	want("a", tables(), 0)  // no table at all
+	want("a", tables(1), 1) // a new database counts as just written, because earlier writes are unknown
+	want("a", tables(), 0)  // a read that uses no table
 	want("a", lb.Tables{Known: true, Schema: true}, 1)
 	write("a", tables(1, 2))
 	write("a", tables(3))
@@ -43,23 +44,24 @@ func TestWritesCountByTable(t *testing.T) {
 	want("a", tables(4), 1)
 	want("a", lb.Tables{}, 3)
 	want("a", lb.Tables{Known: true, Schema: true}, 1)
-	write("a", lb.Tables{}) // it may have changed the schema
+	write("a", lb.Tables{}) // a write to unknown tables, which may have changed the schema
 	want("a", tables(), 0)
 	want("a", lb.Tables{Known: true, Schema: true}, 4)
 	want("a", tables(4), 4)
-	w.note(nil, "a", []lb.Tables{tables(4)}, 1) // its mark was read before that of the last
+	w.note(nil, "a", []lb.Tables{tables(4)}, 1) // an older mark that is recorded after a newer one
 	want("a", tables(4), 4)
 	write("b", tables(1))
 	want("b", tables(1), 5)
 	want("a", tables(1), 4)
-	write("b", lb.Tables{Shared: true}) // a role, say
+	write("b", lb.Tables{Shared: true}) // for example, a change to a role
 	want("a", tables(1), 6)
 	want("b", tables(1), 6)
 	want("a", lb.Tables{}, 6)
 	want("a", tables(), 0)
 }
 
-// A database that was forgotten counts as written to, for sessions that knew it, too.
+// TestWritesAreBounded checks that an evicted database counts as just written, even for sessions that hold
+// its old entry.
 func TestWritesAreBounded(t *testing.T) {
 	r := &countedRounds{}
 	w := newWriteTracker(r)
@@ -80,7 +82,7 @@ func TestWritesAreBounded(t *testing.T) {
 	}
 }
 
-// However the sessions meet, the last write counts.
+// TestWritesOfManySessions checks that the latest write wins, however concurrent sessions interleave.
 func TestWritesOfManySessions(t *testing.T) {
 	w := newWriteTracker(&countedRounds{})
 	var sessions sync.WaitGroup
@@ -100,8 +102,8 @@ func TestWritesOfManySessions(t *testing.T) {
 	}
 }
 
-// BenchmarkWrites is a write and a read of each of several sessions, many of them between two
-// samples.
+// BenchmarkWrites measures concurrent writes and reads by several sessions, with many of them per sampling
+// round.
 func BenchmarkWrites(b *testing.B) {
 	w := newWriteTracker(&countedRounds{})
 	b.ReportAllocs()
@@ -115,7 +117,8 @@ func BenchmarkWrites(b *testing.B) {
 	})
 }
 
-// What a session is committing keeps reads of those tables from the standbys, and no others.
+// TestCommitsUnderWay checks that a commit in progress keeps reads of its tables, and only those, away from
+// the standbys.
 func TestCommitsUnderWay(t *testing.T) {
 	w := newWriteTracker(&countedRounds{})
 	at := w.get("d")
@@ -126,13 +129,13 @@ func TestCommitsUnderWay(t *testing.T) {
 			t.Errorf("%v: round %d, under way: %t", tables, round, flies)
 		}
 	}
-	a.end() // nothing has begun
+	a.end() // end without begin must be harmless
 	a.begin(at, []lb.Tables{tables(1)}, 100)
 	b.begin(at, []lb.Tables{tables(1, 2)}, 101)
 	want(tables(1), true)
 	want(tables(3), false)
 	want(lb.Tables{}, true)
-	b.begin(at, []lb.Tables{tables(2)}, 101) // its next batch
+	b.begin(at, []lb.Tables{tables(2)}, 101) // the next batch of the same session replaces the first
 	a.end()
 	want(tables(1), false)
 	want(tables(2), true)

@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/admission"
 )
 
-// resumer connects with TLS as one client does that keeps session tickets.
+// resumer is a TLS client that keeps session tickets between its connections.
 type resumer struct {
 	t      *testing.T
 	addr   net.Addr
@@ -29,12 +29,12 @@ func newResumer(t *testing.T, addr net.Addr, a *fake.Authority, certs ...tls.Cer
 	}}
 }
 
-// connect logs in, and returns whether the TLS session was one of before.
+// connect logs in and reports whether the TLS session was resumed.
 func (r *resumer) connect() bool {
 	r.t.Helper()
 	tc := tls.Client(dialTest(r.t, r.addr), r.config)
 	send(r.t, tc, startupFor("user", "alice"))
-	wantLoggedIn(r.t, tc) // the ticket comes before that
+	wantLoggedIn(r.t, tc) // the session ticket arrives before the login completes
 	return tc.ConnectionState().DidResume
 }
 
@@ -56,13 +56,13 @@ func TestClientResumesItsTLSSession(t *testing.T) {
 			if r.connect() {
 				t.Error("the first session was resumed")
 			}
-			for range 2 { // the second by the ticket of the first
+			for range 2 { // the second connection uses the ticket from the first
 				if !r.connect() {
 					t.Error("a session was not resumed")
 				}
 			}
 
-			// With the certificate its sessions end.
+			// Replacing the certificate must invalidate its tickets.
 			a.Issue("127.0.0.1", cfg.Listen.TLS.CertFile, cfg.Listen.TLS.KeyFile)
 			later := time.Now().Add(time.Hour)
 			if err := os.Chtimes(cfg.Listen.TLS.CertFile, later, later); err != nil {
@@ -78,7 +78,8 @@ func TestClientResumesItsTLSSession(t *testing.T) {
 	}
 }
 
-// A client certificate is good for as long as its authority is trusted.
+// TestNoResumptionWithoutTheAuthority checks that a TLS session cannot be resumed after the CA of its client
+// certificate is no longer trusted.
 func TestNoResumptionWithoutTheAuthority(t *testing.T) {
 	a, other := fake.NewAuthority(t), fake.NewAuthority(t)
 	cfg, s := serveCertificates(t, a)

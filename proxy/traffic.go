@@ -8,7 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/outcome"
 )
 
-// Traffic describes what the clients experience on the primary. It counts the statements that have taken at least slow.
+// Traffic summarizes how clients are faring on the primary. Oldest and Newest in the result cover only the
+// statements that have been running or queued for at least slow.
 func (s *Server) Traffic(slow time.Duration) outcome.Traffic {
 	sh := s.sessions
 	t := outcome.Traffic{Errors: sh.suspectErrors.Load(), Refused: s.pools.Refused(), Served: sh.lastID.Load() - sh.firstID}
@@ -37,8 +38,9 @@ func (s *Server) Traffic(slow time.Duration) outcome.Traffic {
 	return t
 }
 
-// needsPrimary reports whether the session's statement may be a write that waits for the primary or runs there. It does not
-// wait for the session's lock: a session that is being served just now is not waiting.
+// needsPrimary reports whether the session's statement may be a write that is queued for the primary or
+// running there. It returns false if the session's lock is taken, because a session that is being served
+// right now is not stuck.
 func (s *clientSession) needsPrimary(a activity) bool {
 	if !s.mu.TryLock() {
 		return false
@@ -47,7 +49,8 @@ func (s *clientSession) needsPrimary(a activity) bool {
 	return !s.client.readOnly && (a.state == stateQueued || s.onPrimary())
 }
 
-// ProbeWrite logs in on the primary, makes a small write and commits it. It calls reached when it begins a step.
+// ProbeWrite logs in to the primary, makes a small write and commits it. It calls reached at the start of
+// each step.
 func (s *Server) ProbeWrite(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error {
 	return s.connector.ProbeWrite(ctx, primary, reached)
 }

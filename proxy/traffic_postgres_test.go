@@ -14,7 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestWriteProbe runs the probe against a real server under settings that must not, and faults that must, make it fail.
+// TestWriteProbe runs the write probe against a real server. It must succeed under unusual settings, and fail
+// if the server cannot write.
 func TestWriteProbe(t *testing.T) {
 	primary := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	s := servePostgres(t, primary, nil)
@@ -50,7 +51,7 @@ func TestWriteProbe(t *testing.T) {
 	}
 	expect("on a healthy server", "")
 
-	temporary := filepath.Join(primary.DataDir, "base", "pgsql_tmp") // the first probe has made it
+	temporary := filepath.Join(primary.DataDir, "base", "pgsql_tmp") // created by the first probe
 	if err := os.Chmod(temporary, 0o500); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +66,8 @@ func TestWriteProbe(t *testing.T) {
 	await("SELECT current_setting('default_transaction_read_only')::boolean")
 	expect("on a read-only server", "25006")
 
-	// Commits begin to wait once the checkpointer has reloaded the setting. A probe that is given up must not keep its process.
+	// Commits start to wait after the checkpointer has reloaded the setting. An abandoned probe must not
+	// leave its server process behind.
 	exec("ALTER SYSTEM RESET default_transaction_read_only", "ALTER SYSTEM SET synchronous_standby_names = 'absent'", "SELECT pg_reload_conf()")
 	for abandoned := 0; abandoned < 3; {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
@@ -78,7 +80,7 @@ func TestWriteProbe(t *testing.T) {
 	exec("ALTER SYSTEM RESET synchronous_standby_names", "SELECT pg_reload_conf()")
 }
 
-// TestTrafficRaisesSuspicions checks which of the clients' experiences ask for a probe.
+// TestTrafficRaisesSuspicions checks which client errors and waits are reported as reasons for a write probe.
 func TestTrafficRaisesSuspicions(t *testing.T) {
 	s := servePostgres(t, pgtest.StartCluster(t, pgtest.Options{}).Primary(), nil)
 	conn := connect(t, appDSN(s, ""))

@@ -8,9 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// verdictDenylist has verdicts on statements of which something was found out that holds for a
-// while. Statements with one fingerprint have the same verdict for as long as that is in the cache,
-// so that the verdict stands for all of them. It is safe for concurrent use.
+// verdictDenylist is a small set of statements whose entries expire after denyTime. A statement is identified
+// by its *lb.Verdict, which all statements with the same fingerprint share as long as it stays in the
+// classifier's cache. It is safe for concurrent use.
 type verdictDenylist struct {
 	entries atomic.Pointer[[]deniedVerdict]
 }
@@ -20,10 +20,10 @@ type deniedVerdict struct {
 	until   int64
 }
 
-// maxDeniedVerdicts bounds them; the oldest is forgotten first.
+// maxDeniedVerdicts limits the size of a verdictDenylist. The oldest entry is evicted first.
 const maxDeniedVerdicts = 64
 
-// add remembers one for distrustTime.
+// add adds v to the list for denyTime.
 func (d *verdictDenylist) add(v *lb.Verdict, now int64) {
 	for v != nil {
 		old := d.entries.Load()
@@ -46,5 +46,6 @@ func (d *verdictDenylist) has(v *lb.Verdict, now func() int64) bool {
 	return all != nil && slices.ContainsFunc(*all, func(r deniedVerdict) bool { return r.verdict == v && now() < r.until })
 }
 
-// distrustTime is for how long a statement that a standby refused goes to the primary.
+// denyTime is how long a statement is remembered after it failed on a standby or was added to a
+// verdictDenylist.
 const denyTime = 10 * time.Minute

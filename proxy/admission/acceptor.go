@@ -10,57 +10,58 @@ import (
 	"time"
 )
 
-// maxAccepts is how many connections are accepted in one turn of a loop at most.
+// maxAccepts limits the number of connections that one listener accepts in one iteration of its event loop.
 const maxAccepts = 64
 
-// acceptPause is how long a listener waits after it could not accept, as when the
-// process has no file descriptor left.
+// acceptPause is how long a listener waits after accept has failed, for example because the process is out of
+// file descriptors.
 const acceptPause = 50 * time.Millisecond
 
-// Listener is a listening socket that an event loop watches. Nothing of it waits.
+// Listener is a listening socket that is registered with an event loop. None of its methods block.
 type Listener interface {
-	// Accept takes a connection, or returns syscall.EAGAIN. from is invalid for a Unix socket.
+	// Accept accepts a connection, or returns syscall.EAGAIN if none is pending. from is invalid for a Unix
+	// socket.
 	Accept() (fd int, from netip.AddrPort, err error)
-	// Resume has the acceptor told again of what there is to accept.
+	// Resume makes the event loop call Acceptor.Readable again if connections are pending.
 	Resume()
 	Control(f func(fd uintptr)) error
 	Close() error
 }
 
-// acceptorState says whether an acceptor accepts.
+// acceptorState says whether an Acceptor is accepting connections.
 type acceptorState uint8
 
 const (
 	acceptorOpen    acceptorState = iota
-	acceptorPaused                // nobody is accepted, although there may be somebody
-	acceptorStopped               // for good
+	acceptorPaused                // temporarily not accepting, even if connections are pending
+	acceptorStopped               // permanently closed
 )
 
 // Acceptor accepts the clients of one listener.
 type Acceptor struct {
 	admitter  *Admitter
-	path      string          // of a Unix socket; "": TCP
-	readOnly  bool            // the sessions of those who come are read-only
-	accepting context.Context // of those that have no slot yet
-	serving   context.Context // of those that have one
+	path      string          // path of the Unix socket; empty for TCP
+	readOnly  bool            // true if this listener's sessions are read-only
+	accepting context.Context // cancels clients that are waiting for a half-open slot
+	serving   context.Context // cancels work for clients that have a slot
 
 	mu struct {
 		sync.Mutex
 		socket    Listener
 		state     acceptorState
-		failing   bool // the last accept has failed
+		failing   bool // true if the last accept failed
 		inherited acceptedKeepalive
 	}
 }
 
-// newAcceptor has a loop watch a listener, which is closed.
+// newAcceptor hands a listener over to an event loop. The original net.Listener is closed.
 func (a *Admitter) newAcceptor(from listener, accepting, serving context.Context) (*Acceptor, error) {
 	acceptor := &Acceptor{admitter: a, readOnly: from.readOnly, accepting: accepting, serving: serving}
 	if u, ok := from.Listener.(*net.UnixListener); ok {
 		acceptor.path = u.Addr().String()
 		u.SetUnlinkOnClose(false)
 	}
-	acceptor.mu.Lock() // until it is complete, Readable waits
+	acceptor.mu.Lock() // makes Readable wait until the acceptor is initialized
 	defer acceptor.mu.Unlock()
 	socket, err := a.deps.Listen(from.Listener, acceptor)
 	if err != nil {
@@ -72,7 +73,7 @@ func (a *Admitter) newAcceptor(from listener, accepting, serving context.Context
 	return acceptor, nil
 }
 
-// stop accepts no more; when it returns none is being accepted.
+// stop closes the listener. When it returns, no accept is in progress.
 func (a *Acceptor) stop() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -83,7 +84,8 @@ func (a *Acceptor) stop() {
 	}
 }
 
-// Readable accepts connections, and calls watched with those that have got their slot at once. again: there may be more.
+// Readable accepts pending connections. It calls watched for each connection that could start without waiting
+// for a half-open slot. again is true if more connections may be pending.
 func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -102,13 +104,14 @@ func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 			return false
 		}
 		if crowded := a.startClient(fd, from, watched); crowded {
-			return true // whose place it has taken is closed first
+			return true // return to the loop, so that it closes the evicted client before the next accept
 		}
 	}
 	return true
 }
 
-// fail tries again later. The lock is held.
+// fail pauses the acceptor for acceptPause after an accept error. It logs only the first of consecutive
+// errors. a.mu must be held.
 func (a *Acceptor) fail(err error) {
 	first := !a.mu.failing
 	a.mu.failing, a.mu.state = true, acceptorPaused
@@ -120,7 +123,7 @@ func (a *Acceptor) fail(err error) {
 	})
 }
 
-// resume accepts again.
+// resume ends a pause of the acceptor.
 func (a *Acceptor) resume() {
 	a.mu.Lock()
 	if a.mu.state == acceptorPaused {
@@ -131,15 +134,16 @@ func (a *Acceptor) resume() {
 	socket.Resume()
 }
 
-// enter starts a connection when it has its slot; until then nobody else is accepted. crowded: there was only room for it in the
-// place of another one. The lock is held.
+// startClient starts the startup of an accepted connection. If no half-open slot is free, the acceptor pauses
+// while a goroutine waits for one. crowded is true if file descriptors are so scarce that the client must
+// replace another unauthenticated client. a.mu must be held.
 func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) (crowded bool) {
 	admitter := a.admitter
 	s := admitter.newStartup(from, a.serving)
 	s.ReadOnly = a.readOnly
 	s.slot.Replaces = admitter.deps.Crowded()
 	if wanted := admitter.rules.Load().Keepalive; a.path == "" && !a.mu.inherited.has(wanted) {
-		_ = setKeepalive(fd, wanted) // fails only on a broken one
+		_ = setKeepalive(fd, wanted) // fails only if the connection is already broken
 		a.mu.inherited.set(wanted)
 	}
 	admitter.starting.Add(1)
@@ -160,7 +164,7 @@ func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) 
 			s.start(fd)
 			return
 		}
-		s.mu.done = true // who evicts it meanwhile must not close what no loop has
+		s.mu.done = true // a concurrent eviction must not close s.Conn, which was never registered with a loop
 		s.slot.Leave()
 		closeFD(fd)
 		admitter.starting.Done()
@@ -168,12 +172,12 @@ func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) 
 	return s.slot.Replaces
 }
 
-// start has a loop serve the connection. The lock is held.
+// start registers the connection with its event loop. s.mu must be held.
 func (s *Startup) start(fd int) {
 	if err := s.Conn.Watch(fd, s); err != nil {
 		s.closeWith(errors.Join(err, errSilent))
 	}
 }
 
-// closeFD closes a descriptor that nobody watches.
+// closeFD closes a file descriptor that is not registered with an event loop.
 func closeFD(fd int) { _ = os.NewFile(uintptr(fd), "client").Close() }

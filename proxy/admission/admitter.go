@@ -16,28 +16,33 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Deps is what an Admitter needs of its user.
+// Deps holds the dependencies of an Admitter.
 type Deps struct {
-	// Authenticate finds the rule for a connection.
+	// Authenticate finds the HBA rule for a connection and returns its authentication exchange.
 	Authenticate func(auth.ConnInfo) *auth.Exchange
-	// Access tells what a role and a database are now; nil: nobody knows.
+	// Access looks up the current state of a role and a database. It may block, and returns nil if nothing is
+	// known about them.
 	Access func(ctx context.Context, name auth.AccountName) *auth.Access
-	// RecentAccess returns what was found out less than age ago, if it lets the role in; nil: ask. It does not wait.
+	// RecentAccess returns a cached result of Access that is younger than age and allows the login. It
+	// returns nil if Access must be called. It does not block.
 	RecentAccess func(name auth.AccountName, age time.Duration) *auth.Access
-	// EntersConsole reports that the client gets PgBouncer's console where no database has that name.
+	// EntersConsole reports whether the client gets the PgBouncer console if the database that it names does
+	// not exist.
 	EntersConsole func(name auth.AccountName) bool
-	// Cancel carries out a CancelRequest. It returns when the server has it.
+	// Cancel handles a CancelRequest. It returns when the server has received the request.
 	Cancel func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error
-	// Crowded reports that there is no room for a further client, but in the place of one that has not authenticated yet.
+	// Crowded reports whether a new client can be accepted only by evicting a client that has not
+	// authenticated yet.
 	Crowded func() bool
-	// Admit takes an authenticated client, or says why there is no room for it. serve begins its
-	// session, which ctx bounds and which owns the connection from then on; it does not wait. inTurn: it is called
-	// by Startup.Readable.
+	// Admit takes over an authenticated client, or returns an error if a limit is reached. serve starts the
+	// session and does not block. From then on the session owns the connection, and canceling ctx ends it.
+	// inLoop is true if serve is called from Startup.Readable.
 	Admit func(ctx context.Context, c *Client) (serve func(inLoop bool), err error)
 
-	// Open makes the connection of a client that was accepted.
+	// Open creates the Conn for a newly accepted client.
 	Open func() Conn
-	// Listen has an event loop watch a listener, which is closed, and tell a of what comes.
+	// Listen registers a listener with an event loop, which then calls a.Readable when connections are
+	// pending. It closes from.
 	Listen func(from net.Listener, a *Acceptor) (Listener, error)
 	Log    *slog.Logger
 }
@@ -47,41 +52,42 @@ type Admitter struct {
 	deps     Deps
 	rules    atomic.Pointer[Rules]
 	halfOpen *halfopen.Limiter
-	starting sync.WaitGroup // clients, from accept until they are sent away or their session has begun
+	starting sync.WaitGroup // tracks each client from accept until it is rejected or its session has begun
 
 	listeners []listener
 	acceptors []*Acceptor
 }
 
-// New makes an Admitter. It opens nothing.
+// New creates an Admitter. It does not open any listeners.
 func New(r *Rules, deps Deps) *Admitter {
 	a := &Admitter{deps: deps, halfOpen: halfopen.New(r.Startup.halfOpen())}
 	a.rules.Store(r)
 	return a
 }
 
-// Use puts other rules in force, for clients that come later. The addresses must be as before.
+// Use applies new rules to future clients. The listening addresses must not change.
 func (a *Admitter) Use(r *Rules) {
 	a.rules.Store(r)
 	a.halfOpen.Resize(r.Startup.halfOpen())
 }
 
-// Starting returns how many clients have not authenticated yet.
+// Starting returns the number of clients that have not authenticated yet.
 func (a *Admitter) Starting() int { return a.halfOpen.Count() }
 
-// Leave ends the startups of clients that came to an address which leaves this host. They are told why.
+// Leave disconnects the unauthenticated clients on a local address that is being removed from this host. They
+// receive the error why.
 func (a *Admitter) Leave(addr netip.Addr, why error) { a.halfOpen.Depart(addr, why) }
 
-// Listen opens the listeners. Nobody is accepted yet.
+// Listen opens the listeners. No client is accepted until Accept is called.
 func (a *Admitter) Listen(ctx context.Context) (err error) {
 	a.listeners, err = listen(ctx, &a.rules.Load().Config)
 	return err
 }
 
-// Addr returns the address of the first listener: the one for TCP, if there is one.
+// Addr returns the address of the first listener, which is a TCP listener if there is one.
 func (a *Admitter) Addr() net.Addr { return a.listeners[0].Addr() }
 
-// ReadOnlyAddr returns the address of the first listener for read-only sessions; nil: there is none.
+// ReadOnlyAddr returns the address of the first listener for read-only sessions, or nil if there is none.
 func (a *Admitter) ReadOnlyAddr() net.Addr {
 	if i := slices.IndexFunc(a.listeners, func(l listener) bool { return l.readOnly }); i >= 0 {
 		return a.listeners[i].Addr()
@@ -89,8 +95,9 @@ func (a *Admitter) ReadOnlyAddr() net.Addr {
 	return nil
 }
 
-// Accept accepts clients until Stop. accepting bounds the wait of those who have no slot yet, and
-// serving what is done for those who are not authenticated.
+// Accept starts accepting clients, which continues until Stop is called. It does not block. Canceling
+// accepting ends the wait of clients that have no half-open slot yet. Canceling serving ends the work for
+// clients that have one.
 func (a *Admitter) Accept(accepting, serving context.Context) error {
 	for _, l := range a.listeners {
 		acceptor, err := a.newAcceptor(l, accepting, serving)
@@ -102,7 +109,7 @@ func (a *Admitter) Accept(accepting, serving context.Context) error {
 	return nil
 }
 
-// Stop accepts no more, and ends all startups, whose clients are told why.
+// Stop closes the listeners and disconnects all unauthenticated clients with the error why.
 func (a *Admitter) Stop(why error) {
 	for _, l := range a.listeners {
 		_ = l.Close()
@@ -113,10 +120,10 @@ func (a *Admitter) Stop(why error) {
 	a.halfOpen.Clear(why)
 }
 
-// Wait returns after Stop when no startup is under way.
+// Wait blocks until all startups have finished. Call it after Stop.
 func (a *Admitter) Wait() { a.starting.Wait() }
 
-// logFailure logs why a connection has not become a client.
+// logFailure logs why a connection was closed before its session began.
 func (a *Admitter) logFailure(c *Client, err error) {
 	if errors.Is(err, errSilent) {
 		a.deps.Log.Debug("connection closed before its session", "client", c.Addr(), "error", err)

@@ -12,65 +12,68 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// errWouldBlock is what a Conn has to read, and a Listener to accept, while there is nothing.
+// errWouldBlock is returned by Conn.Take and Listener.Accept when nothing is available.
 const errWouldBlock = syscall.EAGAIN
 
-// Conn is a client's connection, which an event loop watches. But for Secure nothing of it waits.
+// Conn is a client connection that an event loop serves. Only Secure blocks.
 type Conn interface {
-	// Watch has the loop watch a socket, which the connection owns from now on, also after an
-	// error. The startup is told of what comes.
+	// Watch registers fd with the event loop, which then calls s.Readable when data arrives. The Conn owns fd
+	// from now on, even if Watch fails.
 	Watch(fd int, s *Startup) error
-	// Take reads what is there, or returns syscall.EAGAIN.
+	// Take reads the available bytes, or returns syscall.EAGAIN if there are none.
 	Take(b []byte) (int, error)
-	// Resume has the startup told again of what there is to read, after it has read no more.
+	// Resume makes the event loop call Startup.Readable again if there is unread input. It is needed after
+	// Readable has returned false.
 	Resume()
-	// Secure makes it a TLS connection, for the timeout at most; read is what was taken of the
-	// handshake. Meanwhile the startup is told nothing.
+	// Secure performs the TLS handshake within the timeout. read holds the handshake bytes that were already
+	// read. Startup.Readable is not called during the handshake.
 	Secure(ctx context.Context, config *tls.Config, read []byte, timeout time.Duration) (tls.ConnectionState, error)
-	// Post has the loop call f soon.
+	// Post schedules f to run on the connection's event loop.
 	Post(f func())
 
 	Write(b []byte) (int, error)
 	CloseWrite() error
 	Close() error
-	LocalAddr() net.Addr // nil for a Unix socket
+	LocalAddr() net.Addr // returns nil for a Unix socket
 	Control(f func(fd uintptr)) error
 }
 
-// Client is a client that is being authenticated, or was.
+// Client is a client connection during or after its authentication.
 type Client struct {
 	ClientInfo
 	Conn Conn
-	// Unread is what has come behind the authentication.
+	// Unread holds the bytes that the client sent after its last authentication message.
 	Unread []byte
 }
 
-// ClientInfo is what a client has said, and what is known of it.
+// ClientInfo holds the contents of a client's startup packet and the result of its authentication.
 type ClientInfo struct {
 	Remote   netip.AddrPort // invalid for a Unix socket
-	ReadOnly bool           // it has come by the port for read-only sessions
+	ReadOnly bool           // true if the client connected to the read-only port
 
-	User, Database string // as PostgreSQL truncates them; Database "" for physical replication
-	// Params are the startup parameters in the client's order, with repetitions,
-	// without user, database, replication and the _pq_. options.
+	User, Database string // truncated as by PostgreSQL; Database is empty for physical replication
+	// Params holds the startup parameters in the order in which they were sent, including duplicates. It
+	// omits user, database, replication and the _pq_. options.
 	Params      []pgwire.Parameter
-	AppName     string // the application_name among them, cut and cleaned as by PostgreSQL 15
-	Protocol    uint32 // as negotiated
+	AppName     string // application_name from Params, truncated and sanitized as by PostgreSQL 15
+	Protocol    uint32 // negotiated protocol version
 	Replication pgwire.Replication
 	Credential  *auth.Credential
-	Method      auth.Method // that has authenticated it
-	// Account is who the role and the database were when the client logged in, and its settings.
+	Method      auth.Method // method by which the client authenticated
+	// Account holds the identity and the settings of the role and the database at the time of the login.
 	Account auth.Account
-	Asked   time.Time // when that was asked for
-	// Console: the client gets no database but PgBouncer's console.
+	Asked   time.Time // when Account was looked up
+	// Console is true if the client connects to the PgBouncer console instead of a database.
 	Console bool
 
-	// Unsent is for the client, and goes out with what it is told next: nobody waits for
-	// AuthenticationOk alone, nor for what comes just before it (PostgreSQL, sendAuthRequest).
+	// Unsent holds messages that are sent together with the next write to the client. Like PostgreSQL
+	// (sendAuthRequest), pgproxy does not flush AuthenticationOk or the message before it, because the client
+	// need not reply to them.
 	Unsent []byte
 }
 
-// SentAppName returns the application_name of Params, which can have any length and any bytes.
+// SentAppName returns application_name exactly as the client sent it. It can have any length and contain any
+// bytes.
 func (c *ClientInfo) SentAppName() (name string) {
 	for _, p := range c.Params {
 		if p.Name == "application_name" {
@@ -80,13 +83,14 @@ func (c *ClientInfo) SentAppName() (name string) {
 	return name
 }
 
-// Local reports that the client came by a Unix socket.
+// Local reports whether the client connected through a Unix socket.
 func (c *ClientInfo) Local() bool { return !c.Remote.IsValid() }
 
-// Addr names the client in logs and in SHOW.
+// Addr returns the client's address as shown in logs and by SHOW commands.
 func (c *ClientInfo) Addr() string { return AddrName(c.Remote) }
 
-// AddrName names a client by its address, which is invalid for a Unix socket.
+// AddrName formats a client address for display. An invalid address stands for a Unix socket and is shown as
+// "[local]".
 func AddrName(remote netip.AddrPort) string {
 	if !remote.IsValid() {
 		return "[local]"
@@ -94,7 +98,7 @@ func AddrName(remote netip.AddrPort) string {
 	return remote.String()
 }
 
-// TakeUnsent returns what is unsent and b behind it, to be sent in one piece.
+// TakeUnsent returns c.Unsent followed by b, for sending in one write, and clears c.Unsent.
 func (c *ClientInfo) TakeUnsent(b []byte) []byte {
 	if len(c.Unsent) > 0 {
 		b = append(c.Unsent, b...)
@@ -103,7 +107,7 @@ func (c *ClientInfo) TakeUnsent(b []byte) []byte {
 	return b
 }
 
-// tell sends what is unsent and b.
+// send writes c.Unsent followed by b to the client.
 func (c *Client) send(b []byte) error {
 	b = c.TakeUnsent(b)
 	if len(b) == 0 {

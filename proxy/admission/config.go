@@ -8,17 +8,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
-// TLSMode says what a listener does with TLS.
+// TLSMode selects whether a listener offers or requires TLS.
 type TLSMode string
 
 // The values of listen.tls.mode.
 const (
 	TLSDisable TLSMode = "disable" // SSLRequest is answered with N
-	TLSAllow   TLSMode = "allow"   // the client chooses
+	TLSAllow   TLSMode = "allow"   // the client chooses whether to use TLS
 	TLSRequire TLSMode = "require" // TCP connections without TLS are refused
 )
 
-// TLSConfig is listen.tls.
+// TLSConfig is the configuration section listen.tls.
 type TLSConfig struct {
 	CertFile     string  `yaml:"cert_file"`
 	KeyFile      string  `yaml:"key_file"`
@@ -26,43 +26,44 @@ type TLSConfig struct {
 	Mode         TLSMode `yaml:"mode"`
 }
 
-// Limits are listen.startup. They bound what a connection may cost before it has authenticated.
+// Limits is the configuration section listen.startup. It limits the resources that unauthenticated
+// connections can use.
 type Limits struct {
-	Timeout     time.Duration `yaml:"timeout"`       // from accept to the end of authentication
-	MaxHalfOpen int           `yaml:"max_half_open"` // connections that have not authenticated yet
+	Timeout     time.Duration `yaml:"timeout"`       // maximum time from accept to the end of authentication
+	MaxHalfOpen int           `yaml:"max_half_open"` // maximum number of connections that have not authenticated yet
 }
 
 func (l Limits) halfOpen() halfopen.Limits {
 	return halfopen.Limits{Max: l.MaxHalfOpen, Timeout: l.Timeout}
 }
 
-// KeepaliveConfig is TCP keepalive on both sides.
+// KeepaliveConfig configures TCP keepalive for both client and server connections.
 type KeepaliveConfig struct {
 	Idle     time.Duration `yaml:"idle"`
 	Interval time.Duration `yaml:"interval"`
 	Count    int           `yaml:"count"`
 }
 
-// Net returns the configuration in the words of package net.
+// Net converts k to a net.KeepAliveConfig.
 func (k KeepaliveConfig) Net() net.KeepAliveConfig {
 	return net.KeepAliveConfig{Enable: k.Idle > 0, Idle: k.Idle, Interval: k.Interval, Count: k.Count}
 }
 
-// Config is the part of the section `listen` that holds until a client is authenticated.
+// Config is the part of the configuration section `listen` that applies until a client is authenticated.
 type Config struct {
-	Address       string // host:port; host "*" is all addresses; "": no TCP
-	ReadOnly      string // the same for clients whose sessions are read-only
-	UnixSocketDir string // "": none; the socket is .s.PGSQL.<port> in it
+	Address       string // host:port; host "*" means all addresses; empty disables TCP
+	ReadOnly      string // host:port for read-only sessions; empty disables the port
+	UnixSocketDir string // directory for the socket .s.PGSQL.<port>; empty disables it
 	TLS           TLSConfig
 	Startup       Limits
 	Keepalive     KeepaliveConfig
 }
 
-// Rules are a Config whose files were read. They are immutable, but that new certificates are taken
-// from the files.
+// Rules is a Config with its TLS files loaded. It is immutable, except that certificates are reloaded when
+// their files change.
 type Rules struct {
 	Config
-	tls *clientTLS // nil: no TLS
+	tls *clientTLS // nil if TLS is not offered
 }
 
 // NewRules reads the files that the configuration names.

@@ -1,29 +1,29 @@
-// Package admission takes clients from accept to the end of their authentication: listeners, TLS,
-// startup packets, CancelRequests, and the exchange of package auth. It hands over a [Client], which is a
-// connection and what was said on it.
+// Package admission handles clients from accept to the end of their authentication. It covers the listeners,
+// TLS, startup packets, CancelRequests, and the message exchange of package auth. Its result is a [Client]:
+// an authenticated connection with its startup parameters.
 //
-// It knows no session and no server connection, and no event loop: it is told of what comes on a [Conn] and a
-// [Listener], which its user has made. What roles and databases are, and whether there is room for one
-// more client, are functions of its [Deps].
+// The package does not depend on sessions, server connections or a particular event loop. The caller
+// implements [Conn] and [Listener] and reports their events. The functions in [Deps] look up roles and
+// databases, and decide whether another client can be admitted.
 //
-// Who has not authenticated costs bounded memory, whatever comes, and keeps nobody else out (see
-// package halfopen).
+// An unauthenticated client uses a bounded amount of memory, whatever it sends, and cannot lock other clients
+// out. Each such client holds a half-open slot, of which there is a limited number (see package halfopen).
 //
 // # Goroutines
 //
-// Most startups need none: the event loop that watches a client calls [Startup.Readable], and the one that
-// watches a listener [Acceptor.Readable].
+// Most startups need no goroutine. The client's event loop calls [Startup.Readable], and the listener's event
+// loop calls [Acceptor.Readable].
 //
-//	name              owner of                      fed by                       ends when
-//	Startup.spawn     what of a startup may wait:   its startup                  it is done; the loop goes on
-//	                  a TLS handshake, a question
-//	                  to a server, the hashing of
-//	                  a password, a cancel request
-//	Acceptor.enter    a client that waits for its   the limiter                  the client has its slot; meanwhile
-//	                  slot                                                       nobody else is accepted
+//	name                  task                              triggered by  ends
+//	Startup.spawn         runs one blocking step: a TLS     the startup   when the step is done; the
+//	                      handshake, a query to a server,                 event loop then continues
+//	                      password hashing or a cancel
+//	                      request
+//	Acceptor.startClient  waits for a half-open slot while  the acceptor  when the client has a slot
+//	                      the listener is paused
 //
-// A startup's lock is held while its client is read and answered, since nothing of that waits.
+// A startup's lock is held while its client is read from and written to, because neither blocks.
 //
-// Specification: PostgreSQL manual, "Message Flow" and "SSL Session Encryption"; where it is silent,
-// PostgreSQL's postmaster.c and auth.c.
+// The protocol is specified in the PostgreSQL manual, sections "Message Flow" and "SSL Session Encryption".
+// For details that the manual omits, this package follows PostgreSQL's postmaster.c and auth.c.
 package admission

@@ -15,63 +15,64 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// errSilent ends a connection without a word to the client, as PostgreSQL does it
-// where an answer would help only an attacker.
+// errSilent marks errors for which the connection is closed without a message. PostgreSQL does the same in
+// cases where a response would only help an attacker.
 var errSilent = errors.New("closed without an answer")
 
-// errStartupTimeout ends who has not authenticated in time.
+// errStartupTimeout closes a connection that has not authenticated within listen.startup.timeout.
 var errStartupTimeout = fmt.Errorf("not authenticated in time: %w", errSilent)
 
-// errEvicted is told to a connection that lost its slot before it had authenticated.
+// errEvicted is sent to an unauthenticated client that is disconnected to make room for a new one.
 var errEvicted = &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: "pgproxy: too many connections are authenticating"}
 
-// exchange is what a client and pgproxy say to each other between accept and the start of the session. It
-// does no I/O and does not wait, but in identifyAndProceed: a Startup gives advance what the client has sent, sends
-// what is in Unsent, and does what is needed. One goroutine at a time uses it.
+// exchange is the protocol state machine of a client between accept and the start of its session. A Startup
+// passes the client's bytes to advance, sends Unsent, and performs the action that advance returns. The
+// exchange does not read or write the connection, and only lookUpAndProceed and proceed can block. Only one
+// goroutine at a time may use it.
 type exchange struct {
 	Client
 	admitter      *Admitter
-	onFirstPacket func() // the client has sent its first packet
+	onFirstPacket func() // called when the client has begun to send a startup packet
 	layer         layer
 	info          auth.ConnInfo
 
-	encryptionRequested bool // encryption, once at least
+	encryptionRequested bool // true after the client has requested encryption
 	sslDone, gssDone    bool
-	certificate         *certificate // needTLS: what the handshake shows
-	direct              bool         // it began with the handshake
-	request             []byte       // needCancel: the body of the CancelRequest
+	certificate         *certificate // certificate for the pending TLS handshake (needTLS)
+	direct              bool         // true if the client started TLS directly, without SSLRequest
+	request             []byte       // body of the CancelRequest (needCancel)
 
-	auth       *auth.Exchange // nil: the startup message has not come
-	access     *auth.Access   // of the role and the database that the client names; nil: not known
-	accessTime time.Time      // when it was asked for; zero: it was not
-	step       auth.Step      // the last one
-	typ        byte           // needAuth: the message for the exchange
-	body       []byte         // of it; valid as long as what advance was given
+	auth       *auth.Exchange // nil until the StartupMessage has arrived
+	access     *auth.Access   // lookup result for the client's role and database; nil if unknown
+	accessTime time.Time      // when access was looked up; zero if it was not
+	step       auth.Step      // most recent step of the authentication
+	typ        byte           // type of the pending authentication message (needAuth)
+	body       []byte         // body of that message; points into the buffer that was passed to advance
 }
 
-// layer is what the client's messages are above.
+// layer is the transport that currently carries the client's messages.
 type layer uint8
 
 const (
 	layerSocket    layer = iota
-	layerHandshake       // what is written now belongs to TLS, and no message can be
+	layerHandshake       // the TLS handshake is in progress, so no protocol message can be sent
 	layerTLS
 )
 
-// need is what a startup needs to go on.
+// need is the action that a Startup must perform next for its exchange.
 type need uint8
 
 const (
-	needBytes   need = iota // more from the client, who waits for what is unsent
-	needTLS                 // the handshake, for which is what was not used
-	needCancel              // the cancel request is to be carried out; it is the last that comes
-	needAuth                // proceed is to be called
-	needSession             // nothing: the client is authenticated
-	needClose               // nothing: it has what it came for, and the connection ends without a word
+	needBytes   need = iota // send Unsent and wait for more input
+	needTLS                 // perform the TLS handshake, starting with the unconsumed input
+	needCancel              // handle the CancelRequest, which is the client's last message
+	needAuth                // call proceed
+	needSession             // the client is authenticated; start its session
+	needClose               // the request is complete; close the connection without a message
 )
 
-// advance takes one packet or message of the client, if b has it as a whole. A *pgwire.Error and an
-// *auth.Error are to be told to the client.
+// advance consumes one packet or message from b, if b contains a complete one. An error of type *pgwire.Error
+// or *auth.Error must be sent to the client.
 func (x *exchange) advance(b []byte) (used int, n need, err error) {
 	if x.auth != nil {
 		return x.handleAuthMessage(b)
@@ -79,15 +80,14 @@ func (x *exchange) advance(b []byte) (used int, n need, err error) {
 	return x.handlePacket(b)
 }
 
-// packet takes a packet before the authentication. Each request for encryption may come
-// once, in either order, until one is granted (ProcessStartupPacket in PostgreSQL's
-// postmaster.c).
+// handlePacket handles a packet that precedes authentication. SSLRequest and GSSENCRequest may each be sent
+// once, in either order, until one of them is accepted (ProcessStartupPacket in PostgreSQL's postmaster.c).
 func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	if len(b) < 4 {
 		return 0, needBytes, nil
 	}
 	x.onFirstPacket()
-	if b[0] == 0x16 && !x.encryptionRequested { // the type of a TLS handshake record
+	if b[0] == 0x16 && !x.encryptionRequested { // 0x16 is the type of a TLS handshake record
 		return 0, needTLS, x.directTLS()
 	}
 	length := int32(binary.BigEndian.Uint32(b))
@@ -122,9 +122,9 @@ func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	return used, needAuth, nil
 }
 
-// encryption answers an SSLRequest or a GSSENCRequest. early: something was sent
-// before the answer. It would be taken for encrypted after the handshake although
-// anybody may have injected it (CVE-2021-23214).
+// handleEncryptionRequest responds to an SSLRequest or a GSSENCRequest. early is true if more bytes arrived
+// before the response. That is an error, because an attacker may have injected them, and after the handshake
+// they would be treated as encrypted (CVE-2021-23214).
 func (x *exchange) handleEncryptionRequest(code uint32, early bool) (need, error) {
 	x.encryptionRequested = true
 	x.gssDone = x.gssDone || code == pgwire.GSSENCRequestCode
@@ -154,7 +154,7 @@ func (x *exchange) handleEncryptionRequest(code uint32, early bool) (need, error
 	return needTLS, nil
 }
 
-// directTLS takes a connection that starts with a TLS handshake.
+// directTLS prepares for a client that starts with a TLS handshake instead of an SSLRequest.
 func (x *exchange) directTLS() error {
 	certs := x.admitter.rules.Load().tls
 	if certs == nil || x.Local() {
@@ -164,8 +164,8 @@ func (x *exchange) directTLS() error {
 	return nil
 }
 
-// secured takes the end of the handshake. Direct TLS without the protocol's name by ALPN is
-// refused: the bytes could be meant for another kind of server.
+// finishHandshake records the result of the TLS handshake. It rejects direct TLS without the ALPN protocol
+// "postgresql", because the traffic could be meant for another kind of server.
 func (x *exchange) finishHandshake(state tls.ConnectionState) error {
 	x.layer, x.encryptionRequested, x.sslDone, x.gssDone = layerTLS, true, true, true
 	if x.direct && state.NegotiatedProtocol != alpn {
@@ -179,7 +179,8 @@ func (x *exchange) finishHandshake(state tls.ConnectionState) error {
 	return nil
 }
 
-// parse takes the startup message apart and answers what of it is not known.
+// parse parses the StartupMessage. It queues a NegotiateProtocolVersion if the client requests a newer
+// version or unknown protocol options.
 func (x *exchange) parse(body []byte) error {
 	m, err := pgwire.ParseStartup(body)
 	if err != nil {
@@ -209,11 +210,11 @@ func (x *exchange) parse(body []byte) error {
 	return nil
 }
 
-// truncateName cuts a name as PostgreSQL does in the startup packet: by bytes,
-// whatever the encoding.
+// truncateName truncates a name from the startup packet as PostgreSQL does: by bytes, regardless of the
+// encoding.
 func truncateName(s string) string { return s[:min(len(s), pgwire.MaxName)] }
 
-// identify notes what the HBA rules look at.
+// fillConnInfo sets the connection properties against which the HBA rules are matched.
 func (x *exchange) fillConnInfo() {
 	x.info.Local, x.info.Remote = x.Local(), x.Remote.Addr()
 	x.info.User, x.info.Database = x.User, x.Database
@@ -223,8 +224,8 @@ func (x *exchange) fillConnInfo() {
 	}
 }
 
-// message takes a message of the authentication. One whose length cannot be is ended as
-// PostgreSQL does it, but the type is what is wrong first.
+// handleAuthMessage handles a message during authentication. An invalid or excessive length fails the login
+// as in PostgreSQL. If the message type is also wrong, that error takes precedence.
 func (x *exchange) handleAuthMessage(b []byte) (used int, n need, err error) {
 	if len(b) < pgwire.HeaderLen {
 		return 0, needBytes, nil
@@ -251,14 +252,16 @@ func (x *exchange) handleAuthMessage(b []byte) (used int, n need, err error) {
 	return length, needAuth, nil
 }
 
-// accessAge is how old what is known of a client's role may be when the client is let in. Clients that connect for
-// each transaction would otherwise cost the primary a question each.
+// maxAccessAge is the maximum age of the role information with which a client is admitted. Without this short
+// cache, clients that connect for every transaction would each cause a query on the primary.
 const maxAccessAge = 200 * time.Millisecond
 
-// prompt reports that proceed neither asks a server nor computes for long.
+// canProceedInline reports whether proceed can run on the event loop, because it will neither query a server
+// nor do a long computation.
 func (x *exchange) canProceedInline() bool { return x.hasFreshAccess() && x.auth.Prompt() }
 
-// identified reports that enough is known of the client's role for its next message, without asking a server.
+// hasFreshAccess reports whether the role information is recent enough to handle the next message without
+// querying a server. It adopts a cached lookup result if one is available.
 func (x *exchange) hasFreshAccess() bool {
 	if !x.accessTime.IsZero() && (!x.auth.Concludes() || time.Since(x.accessTime) < maxAccessAge) {
 		return true
@@ -275,7 +278,7 @@ func (x *exchange) account() auth.AccountName {
 	return auth.AccountName{User: x.User, Database: x.Database}
 }
 
-// know takes what the role and the database were at that time.
+// setAccess records the lookup result for the role and the database, and the time of that lookup.
 func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 	x.access, x.accessTime = access, at
 	if access != nil {
@@ -284,8 +287,8 @@ func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 	}
 }
 
-// identifyAndProceed asks what the role and the database are now, if that is not known, and goes on. When nobody can be asked
-// the login goes on by what is cached.
+// lookUpAndProceed looks up the role and the database if necessary, and then calls proceed. If no server
+// responds, the login continues with cached information.
 func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
 	if !x.hasFreshAccess() {
 		at := time.Now()
@@ -294,7 +297,8 @@ func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
 	return x.proceed(ctx)
 }
 
-// proceed goes on with the authentication. It may ask a server, and compute for milliseconds, unless it is prompt.
+// proceed runs the next step of the authentication. Unless canProceedInline is true, it may query a server or
+// compute for several milliseconds.
 func (x *exchange) proceed(ctx context.Context) (need, error) {
 	if !x.step.Wait {
 		x.step = x.auth.Start(ctx)

@@ -12,16 +12,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/unixsocket"
 )
 
-// defaultPort is the port of the Unix socket's name where no TCP address is given.
+// defaultPort is the port number in the name of the Unix socket if no TCP address is configured.
 const defaultPort = 9999
 
 // listener is a socket on which clients are accepted.
 type listener struct {
 	net.Listener
-	readOnly bool // the sessions of its clients are
+	readOnly bool // true if this listener's sessions are read-only
 }
 
-// listen opens the listeners, TCP first.
+// listen opens all configured listeners. Those for listen.address come first in the result.
 func listen(ctx context.Context, cfg *Config) (listeners []listener, err error) {
 	defer func() {
 		if err != nil {
@@ -45,7 +45,7 @@ func listen(ctx context.Context, cfg *Config) (listeners []listener, err error) 
 	}
 	if cfg.UnixSocketDir != "" {
 		path := filepath.Join(cfg.UnixSocketDir, fmt.Sprintf(".s.PGSQL.%d", port))
-		l, err := unixsocket.Listen(ctx, path, 0o777) // everybody may connect, as on PostgreSQL's
+		l, err := unixsocket.Listen(ctx, path, 0o777) // any local user may connect, as with PostgreSQL's default
 		if err != nil {
 			return listeners, err
 		}
@@ -62,8 +62,8 @@ func listen(ctx context.Context, cfg *Config) (listeners []listener, err error) 
 	return listeners, nil
 }
 
-// listenTCP listens on every address that the host has, with the port of the first
-// where it is 0.
+// listenTCP listens on every IP address that the host part of address resolves to. If the port is 0, all
+// listeners use the port that the kernel assigns to the first one.
 func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (listeners []net.Listener, port int, err error) {
 	host, service, err := net.SplitHostPort(address)
 	if err != nil {
@@ -81,7 +81,7 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (
 		}
 	}
 	lc := net.ListenConfig{
-		KeepAlive: -1, // Control sets it
+		KeepAlive: -1, // disabled here, because Control sets the keepalive on the listener
 		Control: func(_, _ string, rc syscall.RawConn) error {
 			_ = setListenerKeepalive(rc, keepalive)
 			return errors.Join(setDeferAccept(rc), setNoDelay(rc))
@@ -99,7 +99,7 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (
 	return listeners, port, nil
 }
 
-// acceptedKeepalive is the keepalive that connections have when they come from a listener.
+// acceptedKeepalive tracks the keepalive settings that accepted connections inherit from their listener.
 type acceptedKeepalive struct {
 	listener  controller
 	known     bool
@@ -108,8 +108,8 @@ type acceptedKeepalive struct {
 
 func (a *acceptedKeepalive) has(k KeepaliveConfig) bool { return a.known && a.keepalive == k }
 
-// set gives the listener another one for later connections. Where that cannot be, nothing
-// is known.
+// set changes the listener's keepalive settings for future connections. If that fails, the inherited settings
+// are marked as unknown.
 func (a *acceptedKeepalive) set(k KeepaliveConfig) {
 	a.known = setListenerKeepalive(a.listener, k) == nil
 	a.keepalive = k

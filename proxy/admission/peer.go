@@ -6,8 +6,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/osuser"
 )
 
-// peerUser returns the operating system's user at the other end of a Unix socket
-// (unix(7), SO_PEERCRED), "" when it cannot be told.
+// peerUser returns the name of the operating system user at the other end of a Unix socket (unix(7),
+// SO_PEERCRED). It returns "" if the user cannot be determined.
 func peerUser(socket controller) string {
 	var cred *unix.Ucred
 	err := control(socket, func(fd int) (err error) {

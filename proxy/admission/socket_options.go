@@ -6,35 +6,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// dataWait is how long the kernel keeps a connection to itself whose client has not sent
-// anything, in seconds. It counts in retransmissions, the first of which comes after a
-// second.
+// deferAcceptSeconds is how long the kernel holds back a new connection whose client has sent nothing. The
+// kernel converts the value into a number of retransmissions, the first of which occurs after one second.
 const deferAcceptSeconds = 1
 
-// setDeferAccept has a listening socket give out connections when there is something to read
-// (tcp(7), TCP_DEFER_ACCEPT): it is the client who begins, and to wait for its first packet
-// after accept costs a turn of the scheduler.
+// setDeferAccept makes a listening socket report a connection only when data has arrived (tcp(7),
+// TCP_DEFER_ACCEPT). The client always sends first, so this saves a separate wakeup for its first packet.
 func setDeferAccept(socket controller) error {
 	return control(socket, func(fd int) error {
 		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_DEFER_ACCEPT, deferAcceptSeconds)
 	})
 }
 
-// setNoDelay has a listening socket give out connections that do not wait for more to send
-// (tcp(7), TCP_NODELAY), as package net does it for each.
+// setNoDelay sets TCP_NODELAY (tcp(7)) on a listening socket, so that accepted connections inherit it.
+// Package net would set it on each connection.
 func setNoDelay(socket controller) error {
 	return control(socket, func(fd int) error {
 		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	})
 }
 
-// setListenerKeepalive sets the keepalive of a listening socket, which the connections that come later
-// inherit (tcp(7), "Socket options").
+// setListenerKeepalive sets the keepalive options of a listening socket. Future connections inherit them
+// (tcp(7), "Socket options").
 func setListenerKeepalive(socket controller, k KeepaliveConfig) error {
 	return control(socket, func(fd int) error { return setKeepalive(fd, k) })
 }
 
-// setKeepalive sets the keepalive of a socket.
+// setKeepalive sets the TCP keepalive options of a socket. An idle time of zero disables keepalive.
 func setKeepalive(fd int, k KeepaliveConfig) error {
 	if k.Idle <= 0 {
 		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 0)
@@ -52,12 +50,12 @@ func setKeepalive(fd int, k KeepaliveConfig) error {
 	return nil
 }
 
-// controller gives out the descriptor of a socket, as a syscall.RawConn does.
+// controller gives access to a socket's file descriptor, like syscall.RawConn.
 type controller interface {
 	Control(f func(fd uintptr)) error
 }
 
-// control calls f with the socket.
+// control calls f with the socket's file descriptor and returns the error of f.
 func control(socket controller, f func(fd int) error) (err error) {
 	if cerr := socket.Control(func(fd uintptr) { err = f(int(fd)) }); cerr != nil {
 		return cerr

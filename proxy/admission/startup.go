@@ -13,25 +13,25 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Startup is one client between accept and the start of its session. The event loop that watches its
-// connection tells it of what comes, and it goes on at once wherever that does not wait. What does is
-// done by a goroutine, while nothing is read.
+// Startup drives one client from accept to the start of its session. The client's event loop calls Readable,
+// which runs all non-blocking steps directly. A blocking step runs in a goroutine, and the connection is not
+// read in the meantime.
 type Startup struct {
 	exchange
 	slot    *halfopen.Slot
-	serving context.Context // bounds what goroutines do for it
+	serving context.Context // parent context for the startup's goroutines
 
 	mu struct {
 		sync.Mutex
-		unread     []byte                  // read, and not used yet
-		cancelWork context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
-		cause      error                   // why it is to end, once that goroutine has ended
-		done       bool                    // closed, or handed to the session
-		inLoop     bool                    // Readable has the lock
+		unread     []byte                  // bytes that were read but not yet consumed
+		cancelWork context.CancelCauseFunc // cancels the running goroutine; nil if none is running
+		cause      error                   // error with which to close the connection after that goroutine has returned
+		done       bool                    // true after the connection was closed or handed to its session
+		inLoop     bool                    // true while Readable is processing input
 	}
 }
 
-// newStartup makes the startup of a client that was accepted and has no slot yet.
+// newStartup creates the Startup of an accepted client that does not hold a half-open slot yet.
 func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Startup {
 	s := &Startup{serving: serving}
 	s.Conn, s.Remote, s.admitter = a.deps.Open(), from, a
@@ -40,7 +40,8 @@ func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Sta
 	return s
 }
 
-// Readable reads once into buf, which is the loop's. again: there may be more.
+// Readable reads once into buf, the event loop's buffer, and processes the input. again is true if more input
+// may be available.
 func (s *Startup) Readable(buf []byte) (again bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -53,7 +54,7 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 	case errors.Is(err, errWouldBlock):
 		return false
 	case err != nil:
-		// A port scan or a health check: not worth a word in the log.
+		// This is usually a port scan or a health check, so it is logged only at debug level.
 		s.closeWith(fmt.Errorf("read: %w: %w", err, errSilent))
 		return false
 	}
@@ -63,8 +64,7 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 	return !s.mu.done && s.mu.cancelWork == nil
 }
 
-// feed takes what the client has sent, as far as it is complete. The lock is held, as by
-// all that follow.
+// feed processes all complete messages in b and saves the remainder. s.mu must be held.
 func (s *Startup) feed(b []byte) {
 	for {
 		used, need, err := s.advance(b)
@@ -75,7 +75,8 @@ func (s *Startup) feed(b []byte) {
 		case err == nil && need == needAuth:
 			need, err = s.proceed(s.serving)
 		}
-		s.mu.unread = append(s.mu.unread[:0], b[used:]...) // body may have been there
+		// done last, because s.body may have pointed into this buffer
+		s.mu.unread = append(s.mu.unread[:0], b[used:]...)
 		if later {
 			s.spawn(s.lookUpAndProceed)
 			return
@@ -87,7 +88,8 @@ func (s *Startup) feed(b []byte) {
 	}
 }
 
-// goOn does what the startup needs. It returns false if nothing is to be taken from the client now.
+// dispatch performs the action n, or closes the connection if err is not nil. It reports whether more client
+// input may be processed now. s.mu must be held.
 func (s *Startup) dispatch(n need, err error) bool {
 	if err == nil && n != needSession {
 		if err = s.send(nil); err != nil {
@@ -111,7 +113,8 @@ func (s *Startup) dispatch(n need, err error) bool {
 	return false
 }
 
-// spawn has a goroutine do what may wait, and goes on when that is done.
+// spawn runs the blocking step f in a goroutine, and continues the startup with its result. s.mu must be
+// held.
 func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 	ctx, end := context.WithCancelCause(s.serving)
 	s.mu.cancelWork = end
@@ -131,7 +134,7 @@ func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 	}()
 }
 
-// encrypt makes the connection a TLS connection.
+// encrypt performs the TLS handshake.
 func (s *Startup) encrypt(ctx context.Context) (need, error) {
 	s.layer = layerHandshake
 	state, err := s.Conn.Secure(ctx, s.certificate.config, s.mu.unread, s.admitter.rules.Load().Startup.Timeout)
@@ -142,8 +145,8 @@ func (s *Startup) encrypt(ctx context.Context) (need, error) {
 	return needBytes, s.finishHandshake(state)
 }
 
-// cancel carries out a CancelRequest. The client learns nothing but the end of the
-// connection, when the server has the request.
+// cancel handles a CancelRequest. The client gets no response. Its connection is closed after the server has
+// received the request.
 func (s *Startup) cancel(ctx context.Context) (need, error) {
 	pid, secret, ok := pgwire.ReadCancelRequest(s.request)
 	if !ok {
@@ -155,8 +158,9 @@ func (s *Startup) cancel(ctx context.Context) (need, error) {
 	return needClose, nil
 }
 
-// evicted has the startup end that has lost its slot. Where others come in its slot the
-// loop sees to it, which accepts them: so it has no more descriptors open than it may.
+// evicted ends a startup that has lost its half-open slot. If a new client took the slot, the connection is
+// closed by an event loop task. Closing then keeps pace with accepting, which keeps the number of open
+// descriptors within the limit.
 func (s *Startup) evicted(cause error) {
 	switch {
 	case errors.Is(cause, halfopen.ErrEvicted):
@@ -168,7 +172,8 @@ func (s *Startup) evicted(cause error) {
 	go s.end(cause)
 }
 
-// end ends a startup that has lost its slot.
+// end closes the connection with the error cause. If a goroutine is running for the startup, end cancels it,
+// and the connection is closed when it returns.
 func (s *Startup) end(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,26 +187,28 @@ func (s *Startup) end(cause error) {
 	}
 }
 
-// closeWith closes the connection. The client is told of the error, if it may know it.
+// closeWith closes the connection. It first sends err to the client, if err is meant for clients. s.mu must
+// be held.
 func (s *Startup) closeWith(err error) {
 	s.mu.done = true
 	s.slot.Leave()
 	if s.layer != layerHandshake {
 		if message := errorResponse(err); message != nil {
-			_ = s.send(message) // without waiting for one that does not read
+			_ = s.send(message) // does not block if the client is not reading
 		}
 		if s.layer == layerTLS {
-			_ = s.Conn.CloseWrite() // a hint
+			_ = s.Conn.CloseWrite() // best effort; sends the TLS close_notify alert
 		}
 	}
 	_ = s.Conn.Close()
-	go func() { // a log may be slow
+	go func() { // logging may block, so keep it off the event loop
 		s.admitter.logFailure(&s.Client, err)
 		s.admitter.starting.Done()
 	}()
 }
 
-// errorResponse is what a client is told that does not get in. It is nil if the client may not know why.
+// errorResponse encodes err as the ErrorResponse for a rejected client. It returns nil if the error must not
+// be revealed.
 func errorResponse(err error) []byte {
 	if own, ok := errors.AsType[*pgwire.Error](err); ok {
 		return own.Encode(pgwire.SeverityFatal)
@@ -212,7 +219,7 @@ func errorResponse(err error) []byte {
 	return nil
 }
 
-// admit has the client's session begin.
+// admit hands the authenticated client to Deps.Admit and starts its session. s.mu must be held.
 func (s *Startup) admit() {
 	s.Unread = s.mu.unread
 	serve, err := s.admitter.deps.Admit(s.serving, &s.Client)

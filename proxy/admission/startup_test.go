@@ -17,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// fakeConn is a client's connection in memory.
+// fakeConn is an in-memory client connection.
 type fakeConn struct {
 	sync.Mutex
 	in, out []byte
@@ -63,7 +63,7 @@ func (c *fakeConn) CloseWrite() error           { return nil }
 func (c *fakeConn) LocalAddr() net.Addr         { return nil }
 func (c *fakeConn) Control(func(uintptr)) error { return net.ErrClosed }
 
-// send has the startup read that in pieces, as a slow network delivers it.
+// send feeds b to the startup in pieces, as a slow network would deliver it.
 func (c *fakeConn) send(b []byte) {
 	for piece := range slices.Chunk(b, 7) {
 		c.Lock()
@@ -74,8 +74,7 @@ func (c *fakeConn) send(b []byte) {
 	}
 }
 
-// testStart begins the startup of a client that no password is asked of; change may replace parts of
-// what is around it first.
+// testStart begins the startup of a client that needs no password. change can modify the dependencies first.
 func testStart(t *testing.T, change func(*Deps)) *fakeConn {
 	t.Helper()
 	hba, err := auth.ParseHBA(strings.NewReader("host all all all trust\n"), "hba")
@@ -113,7 +112,7 @@ func testStart(t *testing.T, change func(*Deps)) *fakeConn {
 	return conn
 }
 
-// TestHandOver: the session gets what the client has said of itself, and all that came behind it.
+// TestHandOver checks that the session gets the client's startup parameters and all bytes that followed them.
 func TestHandOver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var got *Client
@@ -143,8 +142,8 @@ func TestHandOver(t *testing.T) {
 	})
 }
 
-// TestRecentLogin: a client whose role was looked up a moment ago is in before its loop does anything else, and
-// nobody is asked.
+// TestRecentLogin checks that a client whose role was looked up recently is admitted inline on its event
+// loop, without another lookup.
 func TestRecentLogin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		known := &auth.Access{
@@ -176,7 +175,7 @@ func TestRecentLogin(t *testing.T) {
 	})
 }
 
-// TestNoRoom: a client for whom there is no room is told so.
+// TestNoRoom checks that a client gets an error if Admit rejects it.
 func TestNoRoom(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		conn := testStart(t, func(d *Deps) {
@@ -191,7 +190,7 @@ func TestNoRoom(t *testing.T) {
 	})
 }
 
-// TestCancelRequest: it is carried out for the address that it comes from, and never answered.
+// TestCancelRequest checks that a CancelRequest is passed on with its source address and gets no response.
 func TestCancelRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var from netip.AddrPort

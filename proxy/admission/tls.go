@@ -9,26 +9,26 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// alpn is the protocol name of PostgreSQL (PostgreSQL manual, "SSL Session
-// Encryption"): optional after SSLRequest, required for direct TLS.
+// alpn is PostgreSQL's ALPN protocol name (PostgreSQL manual, "SSL Session Encryption"). It is optional after
+// an SSLRequest and required for direct TLS.
 const alpn = "postgresql"
 
-// certificate is one with all that is shown and demanded with it. It is
+// certificate is a loaded server certificate, with its TLS configuration and channel binding data. It is
 // immutable.
 type certificate struct {
 	config  *tls.Config
 	binding auth.ChannelBinding
 }
 
-// clientTLS is TLS with clients. New files are taken for the next
-// handshake, without a restart.
+// clientTLS provides the TLS configuration for client connections. Changed certificate files take effect at
+// the next handshake, without a restart.
 type clientTLS struct {
 	cfg     TLSConfig
 	log     *slog.Logger
 	current certfile.Current[*certificate]
 }
 
-// newClientTLS returns nil when the listener has no TLS.
+// newClientTLS loads the certificate files. It returns nil if TLS is not configured.
 func newClientTLS(cfg TLSConfig, log *slog.Logger) (*clientTLS, error) {
 	if cfg.Mode == TLSDisable || cfg.CertFile == "" && cfg.Mode != TLSRequire {
 		return nil, nil
@@ -44,10 +44,11 @@ func (t *clientTLS) files() []string {
 	return []string{t.cfg.CertFile, t.cfg.KeyFile, t.cfg.ClientCAFile}
 }
 
-// certificate returns what the next handshake shows: new files, once they can be read,
-// else the old ones.
+// certificate returns the certificate for the next handshake. It reloads the files if they have changed, and
+// keeps the old certificate if that fails.
 func (t *clientTLS) certificate() *certificate {
-	current, _ := t.current.Get(t.reload, t.files()...) // newClientTLS has read them
+	// newClientTLS has loaded a certificate, so there is always one to fall back on
+	current, _ := t.current.Get(t.reload, t.files()...)
 	return current
 }
 
@@ -66,14 +67,15 @@ func (t *clientTLS) load() (*certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load listen.tls.cert_file and key_file: %w", err)
 	}
-	// A client that keeps session tickets saves both sides the signatures. The tickets are
-	// good for this certificate only: its replacement has a Config with other keys. A
-	// client's certificate is looked at again when its session is resumed.
+	// Session tickets stay enabled, because resumption saves both sides the signature operations. Tickets are
+	// valid only for this certificate, since a reload creates a Config with new ticket keys. crypto/tls
+	// checks the client's certificate again on resumption.
 	config := &tls.Config{
 		Certificates: []tls.Certificate{cert},
 		MinVersion:   tls.VersionTLS12,
 		NextProtos:   []string{alpn},
-		// What is written at once is one record, and one system call, from the start.
+		// Use full-size records from the start, so that a write needs as few records and system calls as
+		// possible.
 		DynamicRecordSizingDisabled: true,
 	}
 	if t.cfg.ClientCAFile != "" {

@@ -9,13 +9,13 @@ import (
 //go:embed columns.txt
 var columnsText string
 
-// column is one of an answer.
+// column describes one column of a command's result.
 type column struct {
 	name string
-	oid  uint32 // of its type: int4, numeric or text
+	oid  uint32 // type OID: int4, numeric or text
 }
 
-// tables returns the columns of each command.
+// tables returns the result columns of each SHOW command, parsed from columns.txt.
 var tables = sync.OnceValue(func() map[string][]column {
 	all := make(map[string][]column)
 	command := ""
@@ -24,7 +24,7 @@ var tables = sync.OnceValue(func() map[string][]column {
 		switch {
 		case len(words) == 0 || words[0] == "#":
 			continue
-		case line[0] != ' ': // else it goes on with the last command
+		case line[0] != ' ': // an indented line would continue the previous command
 			command, words = words[0], words[1:]
 		}
 		for _, word := range words {

@@ -10,31 +10,33 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// command is what a client has sent, understood.
+// command is a parsed console command.
 type command struct {
-	tag     string // "": nothing was sent
-	show    string // the word after SHOW; "": there is no answer but the tag
+	tag     string // command tag; empty for an empty query
+	show    string // word after SHOW; empty if the command returns no rows
 	columns []column
 	help    bool
 }
 
-// orders are PgBouncer's commands that change something, and what does the same here.
+// controlCommands maps PgBouncer's administrative commands, which the console rejects, to their pgproxy
+// equivalents.
 var controlCommands = map[string]string{
 	"PAUSE": "pgproxy pause", "RESUME": "pgproxy resume", "SUSPEND": "pgproxy pause", "WAIT_CLOSE": "pgproxy pause --wait 30s",
 	"RELOAD": "pgproxy reload", "KILL": "pgproxy kill ID", "KILL_CLIENT": "pgproxy kill ID", "RECONNECT": "pgproxy kill ID",
 	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after a line with reject in auth.hba_file", "ENABLE": "pgproxy reload, after a change of auth.hba_file",
 }
 
-// ofDrivers are settings that drivers set for themselves when they connect.
+// driverSettings lists the settings that drivers commonly set after connecting. The console accepts and
+// ignores SET for them.
 var driverSettings = []string{
 	"application_name", "bytea_output", "client_encoding", "client_min_messages", "datestyle", "extra_float_digits", "intervalstyle",
 	"names", "session", "standard_conforming_strings", "timezone", "time",
 }
 
-// parse understands one command.
+// parse parses one console command.
 func parse(sql string) (command, *pgwire.Error) {
 	sql = strings.TrimSpace(sql)
-	for strings.HasPrefix(sql, "--") { // pgx looks so if somebody is there
+	for strings.HasPrefix(sql, "--") { // skip comments; pgx sends one as a ping
 		_, sql, _ = strings.Cut(sql, "\n")
 		sql = strings.TrimSpace(sql)
 	}
@@ -82,7 +84,7 @@ func refuse(name, ours string) *pgwire.Error {
 	}
 }
 
-// help is what SHOW HELP answers.
+// help returns the text of SHOW HELP.
 func help() string {
 	all := make([]string, 0, len(tables()))
 	for name := range tables() {

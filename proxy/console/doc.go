@@ -1,7 +1,9 @@
-// Package console answers PgBouncer's SHOW commands, so that its exporters, dashboards and scripts go on.
+// Package console emulates the SHOW commands of PgBouncer's admin console, so that existing exporters,
+// dashboards and scripts keep working.
 //
-// It speaks PostgreSQL's protocol to an authenticated client, and has the columns of PgBouncer 1.26 (columns.txt). What
-// stands in them comes from a Source. It changes nothing: an order is answered with pgproxy's own command for it.
+// It speaks the PostgreSQL protocol to an authenticated client and returns the same columns as PgBouncer 1.26
+// (columns.txt). A [Source] provides the rows. The console is read-only: it rejects an administrative command
+// with an error that names the pgproxy equivalent.
 //
-// Serve has no goroutines. It ends when the client leaves or its connection fails.
+// [Serve] starts no goroutines. It returns when the client disconnects or the connection fails.
 package console

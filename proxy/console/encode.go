@@ -10,19 +10,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 )
 
-// The types of the columns.
+// The type OIDs of the result columns.
 const (
 	int4OID    = pgtype.Int4OID
 	numericOID = pgtype.NumericOID
 	textOID    = pgtype.TextOID
 )
 
-// encode returns a value of that type in the wire's format. Numbers are not negative.
+// encode returns the wire encoding of v for a column with the given type and format. Numbers must not be
+// negative.
 func encode(v any, oid uint32, format int16) []byte {
 	if v == nil {
 		return nil
 	}
-	if text, isText := v.(string); isText { // the console announces UTF8, and names of roles and databases can have any bytes
+	// the console reports UTF8, but role and database names can contain any bytes
+	if text, isText := v.(string); isText {
 		v = cleantext.Name(text)
 	}
 	if n, isNumber := v.(int); isNumber && format == pgproto3.BinaryFormat {
@@ -33,11 +35,11 @@ func encode(v any, oid uint32, format int16) []byte {
 			return numeric(n)
 		}
 	}
-	return fmt.Append([]byte{}, v) // not nil, which is NULL
+	return fmt.Append([]byte{}, v) // start with a non-nil slice, because nil would mean NULL
 }
 
-// numeric returns what PostgreSQL's numeric_send does: the number of digits to the base 10000, the weight of the first one,
-// the sign, the decimal places, and the digits.
+// numeric encodes n like PostgreSQL's numeric_send: the number of base-10000 digits, the weight of the first
+// digit, the sign, the scale, and the digits.
 func numeric(n int) []byte {
 	var digits []uint16
 	for ; n > 0; n /= 10000 {

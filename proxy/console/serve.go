@@ -15,16 +15,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// maxBody bounds the length of a client's message: there are no long commands.
+// maxBody limits the size of a client message, in bytes. All valid commands are much shorter.
 const maxBody = 64 << 10
 
-// maxKept bounds the prepared statements and the portals of one client.
+// maxStatements limits the number of prepared statements, and separately of portals, per client.
 const maxStatements = 1000
 
-// Source returns the rows of SHOW and a word: a string, an int, or nil for NULL, for each column of columns.txt.
+// Source returns the rows of the command SHOW show. Each row has one value per column in columns.txt: a
+// string, an int, or nil for NULL.
 type Source func(show string) [][]any
 
-// Parameters are what a client is told when its session begins.
+// Parameters lists the ParameterStatus values that a console client receives at login.
 var Parameters = []pgwire.Parameter{
 	{Name: "server_version", Value: "1.26.0/bouncer"},
 	{Name: "client_encoding", Value: "UTF8"},
@@ -35,24 +36,25 @@ var Parameters = []pgwire.Parameter{
 	{Name: "is_superuser", Value: "off"},
 }
 
-// client is one that asks.
+// client is the protocol state of one console client.
 type client struct {
-	*pgproto3.Backend // reads from message
+	*pgproto3.Backend // decodes from the message buffer and writes to the connection
 	in                *bufio.Reader
 	message           bytes.Buffer // the one message that is being decoded
 	rows              Source
 	statements        map[string]command
 	portals           map[string]portal
-	failed            bool // what comes before the next Sync is skipped
+	failed            bool // true after an error; messages are skipped until the next Sync
 }
 
-// portal is a command that is to be answered in these formats (manual, "Formats and Format Codes").
+// portal is a command bound to its result formats (PostgreSQL manual, "Formats and Format Codes").
 type portal struct {
 	command
 	formats []int16
 }
 
-// Serve answers a client until it leaves. The start of its session was answered.
+// Serve handles a client's commands until the client disconnects. The caller must already have sent the
+// startup response.
 func Serve(conn io.ReadWriter, rows Source) error {
 	c := &client{in: bufio.NewReader(conn), rows: rows, statements: make(map[string]command), portals: make(map[string]portal)}
 	c.Backend = pgproto3.NewBackend(&c.message, conn)
@@ -76,8 +78,8 @@ func Serve(conn io.ReadWriter, rows Source) error {
 	}
 }
 
-// receive returns the client's next message. If that is longer than maxBody, receive skips it, queues an error for the
-// client and returns nil.
+// receive returns the client's next message. If the message is longer than maxBody, receive skips it, queues
+// an error for the client and returns nil.
 func (c *client) receive() (pgproto3.FrontendMessage, error) {
 	header, err := c.in.Peek(pgwire.HeaderLen)
 	if err != nil {
@@ -107,7 +109,7 @@ func (c *client) receive() (pgproto3.FrontendMessage, error) {
 	return nil, nil
 }
 
-// answer answers one message.
+// answer handles one message and queues the response.
 func (c *client) answer(m pgproto3.FrontendMessage) {
 	if _, sync := m.(*pgproto3.Sync); sync {
 		c.failed = false
@@ -141,7 +143,7 @@ func (c *client) fail(err *pgwire.Error) {
 	c.Send(&pgproto3.ErrorResponse{Severity: pgwire.SeverityError, SeverityUnlocalized: pgwire.SeverityError, Code: err.Code, Message: cleantext.Message(err.Message), Hint: err.Hint})
 }
 
-// extended answers a message of the extended protocol.
+// extended handles a message of the extended query protocol.
 func (c *client) extended(m pgproto3.FrontendMessage) *pgwire.Error {
 	switch m := m.(type) {
 	case *pgproto3.Parse:
@@ -204,7 +206,7 @@ func unknown(code, kind, name string) *pgwire.Error {
 	return &pgwire.Error{Code: code, Message: fmt.Sprintf("%s \"%s\" does not exist", kind, name)}
 }
 
-// describe tells the columns, if there are any.
+// describe sends the RowDescription of p, if its command returns rows.
 func (c *client) describe(p portal) {
 	if p.columns == nil {
 		return
@@ -220,7 +222,7 @@ func (c *client) describe(p portal) {
 	c.Send(&pgproto3.RowDescription{Fields: fields})
 }
 
-// format returns the format of a column.
+// format returns the format code of column i.
 func (p *portal) format(i int) int16 {
 	switch len(p.formats) {
 	case 0:
@@ -231,7 +233,7 @@ func (p *portal) format(i int) int16 {
 	return p.formats[min(i, len(p.formats)-1)]
 }
 
-// execute sends the rows and the end.
+// execute runs the portal's command and sends its result.
 func (c *client) execute(p portal) {
 	switch {
 	case p.tag == "":
@@ -251,7 +253,7 @@ func (c *client) execute(p portal) {
 	c.Send(&pgproto3.CommandComplete{CommandTag: []byte(p.tag)})
 }
 
-// rowsOf returns what SHOW and that word answer.
+// rowsOf returns the rows of SHOW show, where show names a parameter or a console command.
 func (c *client) rowsOf(show string) [][]any {
 	for _, p := range Parameters {
 		if strings.EqualFold(p.Name, show) {

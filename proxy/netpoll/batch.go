@@ -7,29 +7,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Receiving from several connections at once, and sending to them. One call after the other finds the kernel's part of it in the
-// processor's caches, and so do the handlers with theirs in between. With a ring they are one system call.
+// This file batches the receives and sends of several connections. Consecutive system calls find the kernel's
+// code and data in the CPU caches, and the same holds for the handlers that run between batches. With
+// io_uring, a batch is one system call.
 
 const (
-	maxCalls  = 64 // that are made at once
+	maxCalls  = 64 // maximum number of receives or sends in one batch
 	callFlags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
 )
 
-// call is a receive or a send. The lock of its connection is held until it is made.
+// call is one receive or send in a batch. The connection's lock is held until the call has completed.
 type call struct {
 	conn  *Conn
-	bytes []byte // not empty
+	bytes []byte // buffer to fill or send; never empty
 	n     int
-	errno syscall.Errno // EINTR: it is yet to be made
+	errno syscall.Errno // result; EINTR means that the call has not been made yet
 }
 
-// UseRing has the loop make its batches by io_uring, or returns why it cannot. It is called before Run.
+// UseRing makes the loop use io_uring for its batches. It returns an error if io_uring is unavailable. It
+// must be called before Run.
 func (l *Loop) UseRing() (err error) {
 	l.ring, err = newRing()
 	return err
 }
 
-// RingWorks returns why UseRing would fail in this process.
+// RingWorks returns nil if this process can use io_uring, and otherwise the error that UseRing would return.
 func RingWorks() error {
 	r, err := newRing()
 	if err == nil {
@@ -38,7 +40,8 @@ func RingWorks() error {
 	return err
 }
 
-// enlist locks a connection for a call, if one is wanted. It does not wait: the loop holds the locks of others.
+// addCall locks c and adds a call for it to the batch, if wanted(c) is true. It skips a connection whose lock
+// is taken, because the loop must not block while it holds the locks of other connections.
 func (l *Loop) addCall(c *Conn, b []byte, wanted func(*Conn) bool) {
 	if len(l.calls) == maxCalls || !c.mu.TryLock() {
 		return
@@ -50,7 +53,7 @@ func (l *Loop) addCall(c *Conn, b []byte, wanted func(*Conn) bool) {
 	l.calls = append(l.calls, call{conn: c, bytes: b, errno: unix.EINTR})
 }
 
-// makeCalls makes the calls that were enlisted, and returns them.
+// makeCalls performs the calls that addCall has collected, and returns them with their results.
 func (l *Loop) makeCalls(op uint8) []call {
 	calls := l.calls
 	l.calls = calls[:0]
@@ -70,13 +73,15 @@ func (l *Loop) makeCalls(op uint8) []call {
 	return calls
 }
 
-// aheadMessage is how much is read ahead of one connection, in bytes. Their buffers begin in different lines of the caches.
+// readAheadLen is the number of bytes that are read ahead from one connection. readAheadStride offsets the
+// buffers, so that they do not all start in the same cache set.
 const (
 	readAheadLen    = 4 << 10
 	readAheadStride = readAheadLen + 128
 )
 
-// readAhead reads from the connections of these events what is short, before anybody is told.
+// readAhead reads up to readAheadLen bytes from each readable connection in served, in one batch, before any
+// of their handlers runs.
 func (l *Loop) readAhead(served []*Conn, events []unix.EpollEvent) {
 	for i, c := range served {
 		if c != nil && events[i].Events == unix.EPOLLIN {
@@ -95,31 +100,34 @@ func (l *Loop) readAhead(served []*Conn, events []unix.EpollEvent) {
 	clear(calls)
 }
 
-// readsAhead reports that the connection may be read for whoever will ask. The lock is held.
+// canReadAhead reports whether the loop may read from the connection before its handler calls Read. c.mu must
+// be held.
 func (c *Conn) canReadAhead() bool {
 	return c.mu.everRead && c.mu.readable && c.mu.failed == nil && len(c.mu.ahead) == 0
 }
 
-// keepAhead takes what nobody has asked for out of the loop's buffer.
+// saveReadAhead copies read-ahead bytes that the handlers have not consumed out of the loop's buffer, so that
+// the buffer can be reused.
 func (l *Loop) saveReadAhead() {
 	for i, c := range l.readAheadConns {
 		c.mu.Lock()
-		c.mu.ahead = append([]byte(nil), c.mu.ahead...) // nil, if it is empty
+		c.mu.ahead = append([]byte(nil), c.mu.ahead...) // yields nil if no bytes are left
 		c.mu.Unlock()
 		l.readAheadConns[i] = nil
 	}
 	l.readAheadConns = l.readAheadConns[:0]
 }
 
-// Send is bytes for a connection.
+// Send is one write for SendAll.
 type Send struct {
 	To    *Conn
-	Bytes []byte // not empty
-	Sent  int    // how many of them SendAll has written
+	Bytes []byte // must not be empty
+	Sent  int    // number of bytes written; set by SendAll
 }
 
-// SendAll writes to several connections at once, to each once at most, what their sockets take. What it has not written, for
-// whatever reason, is left to Write, which reports the reason. It is for the loop's goroutine.
+// SendAll writes to several connections in one batch, as much as each socket accepts. A connection may appear
+// in sends only once. SendAll reports no errors. The caller must pass any unsent bytes to Write, which does
+// report them. Only the loop's goroutine may call SendAll.
 func (l *Loop) SendAll(sends []Send) {
 	for _, s := range sends {
 		l.addCall(s.To, s.Bytes, (*Conn).unblocked)
@@ -136,5 +144,5 @@ func (l *Loop) SendAll(sends []Send) {
 	clear(calls)
 }
 
-// unblocked reports that the socket has taken all that was written. The lock is held.
+// unblocked reports whether the socket accepted all of the previous write. c.mu must be held.
 func (c *Conn) unblocked() bool { return !c.mu.blocked }

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eachDriver runs a test with a loop that makes its batches by a ring, without one, and with one that takes nothing any more.
+// eachDriver runs a test three times: with io_uring, without it, and with a ring that accepts no submissions.
 func eachDriver(t *testing.T, test func(t *testing.T, l *Loop)) {
 	for _, name := range []string{"io_uring", "epoll", "refusing"} {
 		t.Run(name, func(t *testing.T) {
@@ -34,7 +34,7 @@ func eachDriver(t *testing.T, test func(t *testing.T, l *Loop)) {
 	}
 }
 
-// dropRing is for the loop's goroutine.
+// dropRing makes the loop stop using io_uring. It must run on the loop's goroutine.
 func dropRing(l *Loop) {
 	if l.ring != nil {
 		l.ring.close()
@@ -42,7 +42,8 @@ func dropRing(l *Loop) {
 	}
 }
 
-// TestManyInOneTurn: more connections than one batch holds get their own bytes, turn after turn.
+// TestManyInOneTurn checks that each connection gets its own bytes if more connections are ready than fit in
+// one batch, over several iterations.
 func TestManyInOneTurn(t *testing.T) {
 	eachDriver(t, func(t *testing.T, l *Loop) {
 		const conns = 2*maxCalls + 5
@@ -57,7 +58,7 @@ func TestManyInOneTurn(t *testing.T) {
 			}})
 		}
 		for round := range 4 {
-			do(l, func(*Loop) { // all events come in the next turn
+			do(l, func(*Loop) { // block the loop, so that all events arrive in the next iteration
 				for i, peer := range peers {
 					_, err := fmt.Fprint(peer, round, i)
 					must(t, err)
@@ -75,8 +76,8 @@ func TestManyInOneTurn(t *testing.T) {
 	})
 }
 
-// TestSendAll: each socket gets what it takes. What was not sent is not sent later, and a connection that is closed afterwards is
-// closed for its peer, too (S1, S2).
+// TestSendAll checks that each socket is sent as much as it accepts. Unsent bytes must not be sent later, and
+// the peer must see a subsequent Close (rules S1 and S2).
 func TestSendAll(t *testing.T) {
 	eachDriver(t, func(t *testing.T, l *Loop) {
 		names := []string{"first", "full", "closed", "peer gone", "in use", "too long", "last"}
@@ -109,7 +110,7 @@ func TestSendAll(t *testing.T) {
 		if _, err := gone.To.Write([][]byte{gone.Bytes}); !errors.Is(err, unix.EPIPE) {
 			t.Errorf("write to a peer that has gone: %v", err)
 		}
-		_, err := io.ReadFull(peers[1], make([]byte, filled)) // now there is room
+		_, err := io.ReadFull(peers[1], make([]byte, filled)) // makes room in the socket buffer
 		must(t, err)
 		turns(l)
 		for i, s := range sends {
@@ -124,7 +125,7 @@ func TestSendAll(t *testing.T) {
 	})
 }
 
-// TestRingMakesCalls: it is the ring that receives and sends, and it waits for nothing.
+// TestRingMakesCalls checks that the ring itself performs the receives and sends, and that it never blocks.
 func TestRingMakesCalls(t *testing.T) {
 	r, err := newRing()
 	if err != nil {
@@ -132,12 +133,12 @@ func TestRingMakesCalls(t *testing.T) {
 	}
 	defer r.close()
 	var one, other Conn
-	both, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0) // they would block
+	both, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0) // blocking sockets, on purpose
 	must(t, err)
 	one.mu.fd, other.mu.fd = both[0], both[1]
 	defer unix.Close(both[0])
 	defer unix.Close(both[1])
-	for range 3 * maxCalls { // around both queues
+	for range 3 * maxCalls { // enough calls to wrap around both queues
 		sends := []call{{conn: &one, bytes: []byte("hello"), errno: unix.EINTR}}
 		r.run(opSend, sends)
 		receives := []call{{conn: &one, bytes: make([]byte, 9), errno: unix.EINTR}, {conn: &other, bytes: make([]byte, 9), errno: unix.EINTR}}

@@ -12,13 +12,14 @@ import (
 	"time"
 )
 
-// echo sends back what it reads: by its loop or another goroutine, and from time to time by another loop.
+// echo sends back what it reads. It writes from its loop or from another goroutine, and occasionally moves to
+// another loop.
 type echo struct {
 	Conn
 	loops []*Loop
 
-	mu       sync.Mutex // as a session's
-	queue    []byte     // what the socket has not taken
+	mu       sync.Mutex // plays the role of a session's lock
+	queue    []byte     // bytes that the socket has not accepted yet
 	everRead int
 }
 
@@ -42,7 +43,7 @@ func (e *echo) Readable(l *Loop) (again bool) {
 	}
 	e.write()
 	if e.everRead%7 == 0 && len(e.queue) == 0 {
-		_ = e.Move(e.loops[rand.IntN(len(e.loops))]) // fails when it is closed
+		_ = e.Move(e.loops[rand.IntN(len(e.loops))]) // fails if the connection is closed
 	}
 	return len(e.queue) == 0
 }
@@ -59,12 +60,12 @@ func (e *echo) write() {
 	half := len(e.queue) / 2
 	n, err := e.Write([][]byte{e.queue[:half], e.queue[half:]})
 	if err != nil {
-		n = len(e.queue) // the client has gone
+		n = len(e.queue) // discard the queue, because the client has disconnected
 	}
 	e.queue = e.queue[n:]
 }
 
-// tcpPair returns a descriptor for a loop, and its peer, which are connected by TCP.
+// tcpPair returns both ends of a TCP connection: a descriptor for a loop, and its peer.
 func tcpPair(t *testing.T) (fd int, peer *net.TCPConn) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -81,7 +82,8 @@ func tcpPair(t *testing.T) (fd int, peer *net.TCPConn) {
 	return fd, client.(*net.TCPConn)
 }
 
-// TestEachGetsItsBytes: many clients at once get back what they have sent, and nothing of each other. Some leave in the middle.
+// TestEachGetsItsBytes checks that many concurrent clients each get back exactly their own bytes, while some
+// disconnect in the middle.
 func TestEachGetsItsBytes(t *testing.T) {
 	a, _ := start(t)
 	b, _ := start(t)
@@ -95,7 +97,7 @@ func TestEachGetsItsBytes(t *testing.T) {
 		clients.Go(func() {
 			for time.Now().Before(until) {
 				fd, client := tcpPair(t)
-				if id%4 == 0 { // its answers do not fit into the sockets
+				if id%4 == 0 { // small buffers, so that the responses cause partial writes
 					must(t, client.SetReadBuffer(32<<10))
 				}
 				e := &echo{loops: []*Loop{a, b}}
@@ -112,7 +114,7 @@ func TestEachGetsItsBytes(t *testing.T) {
 	clients.Wait()
 }
 
-// exchange sends random bytes and wants them back.
+// exchange sends random bytes and checks that they come back.
 func exchange(t *testing.T, client *net.TCPConn, random *rand.Rand) {
 	must(t, client.SetDeadline(time.Now().Add(30*time.Second)))
 	sent := make([]byte, 1+random.IntN([]int{100, 5000, 300_000}[random.IntN(3)]))

@@ -14,34 +14,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is a socket that a loop watches. Reading and writing never block. It may be used
-// by several goroutines; what they read and write is in no order then.
+// Conn is a socket that is registered with a Loop. Reads and writes never block. Several goroutines may use a
+// Conn, but the order of their reads and writes is then undefined.
 type Conn struct {
 	handler Handler
 
 	mu struct {
 		sync.Mutex
 		loop      *Loop
-		slot      int32 // in the loop, with
+		slot      int32 // index in the loop's table of connections; gen distinguishes reuses of the slot
 		gen       uint32
-		fd        int    // -1: closed
-		queued    bool   // in again of a loop
-		readable  bool   // since the last event not all was read
-		forceRead bool   // Again: the handler is to read, whatever the socket has
-		ended     bool   // the peer has closed, or the socket has an error: no other event comes
-		blocked   bool   // a write did not take everything; EPOLLOUT is asked for
-		everRead  bool   // somebody has read: it is no listener
-		ahead     []byte // was read, and nobody has asked for it yet
-		failed    error  // what reading has ended with
+		fd        int    // -1 after Close or Release
+		queued    bool   // true while the connection is in Loop.again
+		readable  bool   // true if the socket may have unread data
+		forceRead bool   // set by Again; the handler must read even if the socket is empty
+		ended     bool   // true after EOF or an error was signaled; epoll will not report it again
+		blocked   bool   // true after a partial write, while EPOLLOUT is requested
+		everRead  bool   // true after the first Read, which shows that this is not a listener
+		ahead     []byte // bytes that were read ahead and not yet returned by Read
+		failed    error  // error that ended reading, including io.EOF
 	}
 }
 
-// watched are the events of a connection: edge-triggered, and the peer's end of stream
-// apart from its bytes.
+// watchedEvents are the epoll events that are requested for every connection. They are edge-triggered, and
+// report the peer's shutdown separately from its data.
 const watchedEvents = unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLET&0xffffffff
 
-// Add has the loop watch a non-blocking stream socket, whose descriptor it owns from now
-// on, also after an error. c is zero and gets the connection.
+// Add registers the non-blocking stream socket fd with the loop and initializes c, which must be a zero Conn.
+// The loop owns fd from now on, and closes it if Add fails.
 func (l *Loop) Add(c *Conn, fd int, h Handler) error {
 	c.handler = h
 	c.mu.Lock()
@@ -50,7 +50,7 @@ func (l *Loop) Add(c *Conn, fd int, h Handler) error {
 	return c.join(l)
 }
 
-// join has a loop watch the connection; after an error it is closed. The lock is held.
+// join registers the connection with loop l, and closes the connection if that fails. c.mu must be held.
 func (c *Conn) join(l *Loop) error {
 	c.mu.loop = l
 	err := l.allocSlot(c)
@@ -66,15 +66,15 @@ func (c *Conn) join(l *Loop) error {
 	return fmt.Errorf("add a connection to a loop: %w", err)
 }
 
-// On reports that it is that loop which watches the connection.
+// On reports whether the connection is registered with l.
 func (c *Conn) On(l *Loop) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.loop == l
 }
 
-// Move has another loop watch the connection, of which nothing is under way: what was
-// written has been taken. After an error it is closed.
+// Move transfers the connection to another loop. No partial write may be pending. If Move fails, the
+// connection is closed.
 func (c *Conn) Move(to *Loop) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,13 +84,14 @@ func (c *Conn) Move(to *Loop) error {
 	case c.mu.loop == to:
 		return nil
 	}
-	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, c.mu.fd, nil) // fails only on a bad descriptor
+	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, c.mu.fd, nil) // fails only for a bad descriptor
 	c.mu.loop.freeSlot(c.mu.slot)
 	c.mu.blocked = false
 	return c.join(to)
 }
 
-// Resume has the handler told again of what there is to read, after it had returned false.
+// Resume schedules a call of Handler.Readable if there may be unread data or the connection is closed. It is
+// needed after Readable has returned false.
 func (c *Conn) Resume() {
 	c.mu.Lock()
 	l, pending := c.mu.loop, c.pending()
@@ -100,15 +101,16 @@ func (c *Conn) Resume() {
 	}
 }
 
-// Again has the next Read, or Resume, look at the socket although nothing is known to be
-// there: who reads keeps something of what came.
+// Again makes the next Read or Resume treat the connection as readable, even without an event. It is for
+// callers that buffer input themselves, such as TLS.
 func (c *Conn) Again() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.forceRead = true
 }
 
-// Turn tells the handler of what there is to read, on the loop that watches the connection now.
+// Turn implements Task. It calls Handler.Readable if input is pending. If the connection has moved, it
+// forwards the task to the new loop.
 func (c *Conn) Turn(l *Loop) {
 	c.mu.Lock()
 	pending, on := c.pending(), c.mu.loop
@@ -122,14 +124,15 @@ func (c *Conn) Turn(l *Loop) {
 	}
 }
 
-// pending reports that there may be something to read, or that the handler does not know
-// yet that the connection is closed. The lock is held.
+// pending reports whether Handler.Readable should be called, because there may be unread data or the
+// connection is closed. c.mu must be held.
 func (c *Conn) pending() bool { return c.unread() || c.mu.fd < 0 }
 
-// unread reports that there may be something to read. The lock is held.
+// unread reports whether there may be data to read. c.mu must be held.
 func (c *Conn) unread() bool { return c.mu.readable || c.mu.forceRead || len(c.mu.ahead) > 0 }
 
-// tell calls the handler, and has it called in the next turn if it wants that.
+// notifyReadable calls Handler.Readable. If the handler returns true and input is still pending, it queues
+// the connection for the next iteration.
 func (c *Conn) notifyReadable(l *Loop) {
 	if !c.handler.Readable(l) {
 		return
@@ -142,7 +145,7 @@ func (c *Conn) notifyReadable(l *Loop) {
 	}
 }
 
-// turnAgain is the turn of a connection in again.
+// serveAgain serves a connection that the previous iteration queued in Loop.again.
 func (c *Conn) serveAgain(l *Loop) {
 	c.mu.Lock()
 	c.mu.queued = false
@@ -150,14 +153,14 @@ func (c *Conn) serveAgain(l *Loop) {
 	c.Turn(l)
 }
 
-// Those events tell that there is something to read, the end of it included, and these that it
-// ends.
+// readEvents are the events after which a read returns data, EOF or an error. endEvents are those that signal
+// EOF or an error.
 const (
 	readEvents = unix.EPOLLIN | endEvents
 	endEvents  = unix.EPOLLRDHUP | unix.EPOLLHUP | unix.EPOLLERR
 )
 
-// note takes what an event says about reading.
+// recordEvents updates the connection's read state from a set of epoll events.
 func (c *Conn) recordEvents(events uint32) {
 	if events&readEvents == 0 {
 		return
@@ -168,10 +171,10 @@ func (c *Conn) recordEvents(events uint32) {
 	c.mu.ended = c.mu.ended || events&endEvents != 0
 }
 
-// announce tells the handler of an event that was noted.
+// dispatch calls the handler for events that were already passed to recordEvents.
 func (c *Conn) dispatch(l *Loop, events uint32) {
 	c.mu.Lock()
-	if c.mu.fd < 0 || c.mu.loop != l { // the loop to which it has gone has events of its own
+	if c.mu.fd < 0 || c.mu.loop != l { // closed, or moved to another loop that gets its own events
 		c.mu.Unlock()
 		return
 	}
@@ -189,15 +192,15 @@ func (c *Conn) dispatch(l *Loop, events uint32) {
 	}
 }
 
-// unblock asks for EPOLLOUT no more. The lock is held.
+// unblock clears the blocked state and stops requesting EPOLLOUT. c.mu must be held.
 func (c *Conn) unblock() {
 	c.mu.blocked = false
 	ev := event(watchedEvents, c.mu.slot, c.mu.gen)
-	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_MOD, c.mu.fd, &ev) // fails only on a bad descriptor
+	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_MOD, c.mu.fd, &ev) // fails only for a bad descriptor
 }
 
-// Read reads what is there, or returns ErrWouldBlock. Another error is io.EOF, ErrClosed or a
-// syscall.Errno, and comes again.
+// Read reads the available bytes, or returns ErrWouldBlock if there are none. Any other error is io.EOF,
+// ErrClosed or a syscall.Errno, and later reads return it again.
 func (c *Conn) Read(b []byte) (int, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -222,7 +225,8 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return 0, ErrWouldBlock
 }
 
-// receive reads what is there, if there may be something. The lock is held.
+// receive reads from the socket into b if the socket may be readable, and returns the number of bytes read.
+// c.mu must be held.
 func (c *Conn) receive(b []byte) int {
 	for c.mu.readable && c.mu.failed == nil {
 		n, _, e := syscall.RawSyscall6(unix.SYS_RECVFROM, uintptr(c.mu.fd), uintptr(unsafe.Pointer(&b[0])), uintptr(len(b)), 0, 0, 0)
@@ -233,7 +237,8 @@ func (c *Conn) receive(b []byte) int {
 	return 0
 }
 
-// received notes how a receive of room bytes has ended, and returns how many it has got. The lock is held.
+// received updates the read state from the result of a receive into a buffer of size room, and returns the
+// number of bytes read. c.mu must be held.
 func (c *Conn) received(n, room int, e syscall.Errno) int {
 	switch {
 	case e == unix.EAGAIN:
@@ -243,16 +248,16 @@ func (c *Conn) received(n, room int, e syscall.Errno) int {
 	case n == 0:
 		c.mu.failed = io.EOF
 	default:
-		// Less than asked for: that was all (epoll(7), "Questions and answers").
+		// A short read means that the socket is drained (epoll(7), "Questions and answers").
 		c.mu.readable = n == room || c.mu.ended
 		return n
 	}
 	return 0
 }
 
-// Quiet reports that the connection is open and there is nothing to read. It asks the kernel
-// only where the loop has not just done so: a system call costs more than most that is done
-// for a message, and something may always come just after it.
+// Quiet reports whether the connection is open and has no unread data. It skips the system call if the loop
+// has polled within pollFreshness. The call costs more than most of the handling of a message, and data could
+// arrive right after it anyway.
 func (c *Conn) Quiet() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -269,7 +274,7 @@ func (c *Conn) Quiet() bool {
 	return e == unix.EAGAIN
 }
 
-// peek looks whether a byte is there, and leaves it. The lock is held.
+// peek checks for an unread byte without consuming it. c.mu must be held.
 func (c *Conn) peek() (n int, e syscall.Errno) {
 	if c.mu.fd < 0 {
 		return 0, unix.EBADF
@@ -283,19 +288,19 @@ func (c *Conn) peek() (n int, e syscall.Errno) {
 	}
 }
 
-// Unread reports that something has come that was not read.
+// Unread reports whether the connection has received data that has not been read.
 func (c *Conn) Unread() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.mu.ahead) > 0 {
 		return true
 	}
-	n, e := c.peek() // its event may not have been seen yet
+	n, e := c.peek() // ask the kernel, because the loop may not have seen the event yet
 	return e == 0 && n > 0
 }
 
-// Accept takes a connection of a listening socket, which is non-blocking, or returns ErrWouldBlock.
-// from is zero for a Unix socket.
+// Accept accepts a connection on a listening socket and returns its non-blocking descriptor. It returns
+// ErrWouldBlock if no connection is pending. from is zero for a Unix socket.
 func (c *Conn) Accept() (fd int, from netip.AddrPort, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -303,7 +308,7 @@ func (c *Conn) Accept() (fd int, from netip.AddrPort, err error) {
 		return -1, from, ErrClosed
 	}
 	for c.mu.readable {
-		// That of package unix asks for the protocol, too.
+		// unix.Accept4 would make an extra system call to get the socket's protocol.
 		fd, sa, err := syscall.Accept4(c.mu.fd, syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC)
 		switch {
 		case err == nil:
@@ -318,15 +323,16 @@ func (c *Conn) Accept() (fd int, from netip.AddrPort, err error) {
 	return -1, from, ErrWouldBlock
 }
 
-// mayAccept reports that a further connection may be waiting. accept(2) would make a socket and destroy it again to tell that
-// none is. The lock is held.
+// mayAccept polls the listener and reports whether another connection may be pending. That is cheaper than a
+// failing accept(2), which allocates a socket and frees it again. c.mu must be held.
 func (c *Conn) mayAccept() bool {
 	listener, now := unix.PollFd{Fd: int32(c.mu.fd), Events: unix.POLLIN}, unix.Timespec{}
 	n, _, e := syscall.RawSyscall6(unix.SYS_PPOLL, uintptr(unsafe.Pointer(&listener)), 1, uintptr(unsafe.Pointer(&now)), 0, 0, 0)
 	return n > 0 || e != 0
 }
 
-// addrPort returns the address of a TCP socket. An IPv4 address on a socket for both versions is one, so that logs have it as people write it.
+// addrPort converts the address of a TCP socket. It unmaps IPv4-mapped IPv6 addresses, so that logs show them
+// in the usual IPv4 form.
 func addrPort(sa syscall.Sockaddr) netip.AddrPort {
 	switch a := sa.(type) {
 	case *syscall.SockaddrInet4:
@@ -341,10 +347,10 @@ func addrPort(sa syscall.Sockaddr) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-// LocalAddr returns the address of a TCP socket on this side. It is zero if the socket is another one, or closed.
+// LocalAddr returns the local address. It is zero if the socket is closed or is not a TCP socket.
 func (c *Conn) LocalAddr() netip.AddrPort { return c.address(syscall.Getsockname) }
 
-// RemoteAddr returns the address of the peer of a TCP socket. It is zero if the socket is another one, or closed.
+// RemoteAddr returns the peer's address. It is zero if the socket is closed or is not a TCP socket.
 func (c *Conn) RemoteAddr() netip.AddrPort { return c.address(syscall.Getpeername) }
 
 func (c *Conn) address(of func(fd int) (syscall.Sockaddr, error)) netip.AddrPort {
@@ -357,8 +363,8 @@ func (c *Conn) address(of func(fd int) (syscall.Sockaddr, error)) netip.AddrPort
 	return addrPort(sa)
 }
 
-// Release has the loop watch the connection no more and gives its descriptor away, with what
-// was received and nobody has read. What the handler returns and does has no effect any more.
+// Release unregisters the connection from its loop and transfers the descriptor to the caller, together with
+// any bytes that were read ahead. Afterwards the Conn behaves as if it were closed.
 func (c *Conn) Release() (fd int, unread []byte, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -366,17 +372,17 @@ func (c *Conn) Release() (fd int, unread []byte, err error) {
 		return -1, nil, ErrClosed
 	}
 	unread = bytes.Clone(c.mu.ahead)
-	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, fd, nil) // fails only on a bad descriptor
+	_ = unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_DEL, fd, nil) // fails only for a bad descriptor
 	c.mu.loop.freeSlot(c.mu.slot)
 	c.mu.fd = -1
 	return fd, unread, nil
 }
 
-// maxPieces is how many pieces one system call takes.
+// maxPieces is the maximum number of buffers that Write passes to one system call.
 const maxPieces = 16
 
-// Write writes the pieces one after the other, as far as the socket takes them. n less
-// than their length without an error: the rest is to be written when Writable is called.
+// Write writes the pieces in order, as far as the socket accepts them. If it returns a short count and no
+// error, the caller should write the rest when Handler.Writable is called.
 func (c *Conn) Write(pieces [][]byte) (n int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -410,7 +416,8 @@ func (c *Conn) Write(pieces [][]byte) (n int, err error) {
 	return n, nil
 }
 
-// block asks to be told when the socket takes more. The lock is held.
+// block requests EPOLLOUT, so that the handler is called when the socket is writable again. c.mu must be
+// held.
 func (c *Conn) block() error {
 	ev := event(watchedEvents|unix.EPOLLOUT, c.mu.slot, c.mu.gen)
 	if err := unix.EpollCtl(c.mu.loop.epoll, unix.EPOLL_CTL_MOD, c.mu.fd, &ev); err != nil {
@@ -420,7 +427,7 @@ func (c *Conn) block() error {
 	return nil
 }
 
-// writev writes the pieces without their first skip bytes.
+// writev sends the pieces with one system call, skipping their first skip bytes.
 func writev(fd int, pieces [][]byte, skip int) (int, syscall.Errno) {
 	var vec [maxPieces]unix.Iovec
 	k := 0
@@ -444,7 +451,7 @@ func writev(fd int, pieces [][]byte, skip int) (int, syscall.Errno) {
 	return int(n), e
 }
 
-// CloseWrite ends the stream to the peer.
+// CloseWrite shuts down the sending side of the connection.
 func (c *Conn) CloseWrite() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -454,7 +461,7 @@ func (c *Conn) CloseWrite() error {
 	return unix.Shutdown(c.mu.fd, unix.SHUT_WR)
 }
 
-// Control calls f with the descriptor, which stays open meanwhile.
+// Control calls f with the file descriptor, which stays open during the call.
 func (c *Conn) Control(f func(fd uintptr)) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -465,8 +472,8 @@ func (c *Conn) Control(f func(fd uintptr)) error {
 	return nil
 }
 
-// Close closes the connection. It may be called more than once and by any goroutine. The
-// handler is told.
+// Close closes the connection and schedules a call of Handler.Readable. Any goroutine may call it, and
+// repeated calls do nothing.
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	fd := c.mu.fd
@@ -483,8 +490,8 @@ func (c *Conn) Close() error {
 	return err
 }
 
-// Dup returns a descriptor of its own for the socket of a connection, which may be closed
-// then: the runtime's poller does not watch it.
+// Dup duplicates the file descriptor of conn. The duplicate is not registered with the Go runtime's poller,
+// and stays valid after conn is closed.
 func Dup(conn syscall.Conn) (fd int, err error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {

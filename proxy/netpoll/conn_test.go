@@ -18,8 +18,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestReadsAll: whatever the size of a read and of what comes, and whoever else is served in
-// the same turns, nothing is lost at an edge, and the end comes after all bytes.
+// TestReadsAll checks that edge triggering loses no data and that EOF comes last, for any sizes of reads and
+// writes and with other connections in the same iterations.
 func TestReadsAll(t *testing.T) {
 	l, _ := start(t)
 	var senders sync.WaitGroup
@@ -41,8 +41,8 @@ func TestReadsAll(t *testing.T) {
 	senders.Wait()
 }
 
-// TestReadAhead: what was read for somebody who does not ask for it stays what it was, and is
-// neither quiet nor lost when the connection goes elsewhere.
+// TestReadAhead checks that read-ahead bytes stay intact if the handler does not read them. They must make
+// Quiet return false, and must survive a handover of the connection.
 func TestReadAhead(t *testing.T) { eachDriver(t, testReadAhead) }
 
 func testReadAhead(t *testing.T, l *Loop) {
@@ -61,7 +61,7 @@ func testReadAhead(t *testing.T, l *Loop) {
 	released, releasedPeer = add(t, l, read(&released))
 	other, otherPeer = add(t, l, read(&other))
 	say := func(text string) {
-		do(l, func(*Loop) { // all events come in the next turn
+		do(l, func(*Loop) { // block the loop, so that all events arrive in the next iteration
 			for _, peer := range []*os.File{slowPeer, releasedPeer, otherPeer} {
 				_, err := peer.WriteString(text)
 				must(t, err)
@@ -69,7 +69,7 @@ func testReadAhead(t *testing.T, l *Loop) {
 		})
 		turns(l)
 	}
-	say("hello") // who has never read is not read from
+	say("hello") // the loop reads ahead only for connections that have been read before
 	do(l, func(*Loop) { reads = false })
 	say("first")
 	do(l, func(*Loop) {
@@ -91,7 +91,7 @@ func testReadAhead(t *testing.T, l *Loop) {
 	}
 }
 
-// TestEndBeforeAdd: what came before a connection is watched, and its end, are told too.
+// TestEndBeforeAdd checks that data and EOF that arrived before Add are still reported.
 func TestEndBeforeAdd(t *testing.T) {
 	l, _ := start(t)
 	fd, peer := pair(t)
@@ -106,7 +106,7 @@ func TestEndBeforeAdd(t *testing.T) {
 	}
 }
 
-// TestReset: a connection that is reset is told as an error, and can be written to no more.
+// TestReset checks that a connection reset is reported as an error, and that later writes fail.
 func TestReset(t *testing.T) {
 	l, _ := start(t)
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -132,8 +132,8 @@ func TestReset(t *testing.T) {
 	}
 }
 
-// TestWritesAll: what the peer does not take is left to the writer, who is told when there
-// is room, until all has arrived in its order, however the kernel cuts it.
+// TestWritesAll checks that after a partial write the handler is called when there is room again, until all
+// data has arrived in order.
 func TestWritesAll(t *testing.T) {
 	l, _ := start(t)
 	r, rest := random(t, 8_000_000)
@@ -145,7 +145,7 @@ func TestWritesAll(t *testing.T) {
 		for len(rest) > 0 && c.takes() {
 			var pieces [][]byte
 			for b := rest; len(b) > 0 && len(pieces) < 3*maxPieces; {
-				n := min(len(b), r.IntN(30_000)) // empty ones, too
+				n := min(len(b), r.IntN(30_000)) // includes empty pieces
 				pieces, b = append(pieces, b[:n]), b[n:]
 			}
 			n, err := c.Write(pieces)
@@ -164,7 +164,7 @@ func TestWritesAll(t *testing.T) {
 		}
 	})
 	got := make([]byte, len(want))
-	_, err := io.ReadFull(peer, got) // while more is written
+	_, err := io.ReadFull(peer, got) // reads concurrently with the writes
 	must(t, err)
 	if !bytes.Equal(got, want) {
 		t.Error("other bytes arrived than were written")
@@ -176,14 +176,14 @@ func TestWritesAll(t *testing.T) {
 	})
 }
 
-// takes reports that the last write has taken everything.
+// takes reports whether the socket accepted all of the last write.
 func (c *Conn) takes() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.mu.blocked
 }
 
-// TestWriterIsToldOfTheEnd: one who waits for room learns that none will come.
+// TestWriterIsToldOfTheEnd checks that a handler that is waiting to write is called when the connection ends.
 func TestWriterIsToldOfTheEnd(t *testing.T) {
 	l, _ := start(t)
 	var c *Conn
@@ -207,8 +207,8 @@ func TestWriterIsToldOfTheEnd(t *testing.T) {
 	}
 }
 
-// TestCloseByAnother: the handler is told when somebody else has closed the connection,
-// also with nothing to read; to close it again does nothing.
+// TestCloseByAnother checks that the handler is called when another goroutine closes the connection, even
+// with nothing to read. A second Close must do nothing.
 func TestCloseByAnother(t *testing.T) {
 	l, _ := start(t)
 	c := newCollector(100)
@@ -237,8 +237,8 @@ func TestCloseByAnother(t *testing.T) {
 	}
 }
 
-// TestPlaceOfAnother: an event is not told to a connection that has got the place and the
-// descriptor of the one it was for: while it was fetched, or while others were served.
+// TestPlaceOfAnother checks that a stale event is not delivered to a new connection that reuses the same slot
+// and descriptor. The reuse happens while the event is fetched, or while other connections are served.
 func TestPlaceOfAnother(t *testing.T) {
 	for _, while := range []string{"fetched", "served"} {
 		l, err := New(nil, func() int64 { return 0 })
@@ -276,8 +276,7 @@ func TestPlaceOfAnother(t *testing.T) {
 	}
 }
 
-// TestMove: a connection that goes from loop to loop loses nothing, what was pending is
-// read by the new one.
+// TestMove checks that a connection loses no data while it moves between loops.
 func TestMove(t *testing.T) {
 	loops := make([]*Loop, 3)
 	for i := range loops {
@@ -287,7 +286,7 @@ func TestMove(t *testing.T) {
 	c := newCollector(5000)
 	fd, peer := pair(t)
 	served := make(chan struct{}, 1)
-	h := &handler{readable: func(l *Loop) bool { // both loops may call it during a move
+	h := &handler{readable: func(l *Loop) bool { // both loops may call the handler during a move
 		mu.Lock()
 		defer mu.Unlock()
 		select {
@@ -308,7 +307,7 @@ func TestMove(t *testing.T) {
 		select {
 		case <-c.ended:
 			moving = false
-		case <-served: // else the mover keeps the processor from the loops
+		case <-served: // wait for progress, or this goroutine would starve the loops
 			to := loops[r.IntN(len(loops))]
 			must(t, c.Move(to))
 			if !c.On(to) {
@@ -325,8 +324,7 @@ func TestMove(t *testing.T) {
 	}
 }
 
-// TestMoveIsServedThere: what came before the move, and was not read, is told by the new
-// loop.
+// TestMoveIsServedThere checks that the new loop reports data that was unread at the time of the move.
 func TestMoveIsServedThere(t *testing.T) {
 	from, _ := start(t)
 	to, _ := start(t)
@@ -347,8 +345,8 @@ func TestMoveIsServedThere(t *testing.T) {
 	}
 }
 
-// TestMoveBeforeTheNextTurn: a connection that is to be served again is served by the loop that
-// it was moved to.
+// TestMoveBeforeTheNextTurn checks that a connection that was queued for the next iteration is served by the
+// loop to which it has moved.
 func TestMoveBeforeTheNextTurn(t *testing.T) {
 	from, _ := start(t)
 	to, _ := start(t)
@@ -364,7 +362,7 @@ func TestMoveBeforeTheNextTurn(t *testing.T) {
 		by <- l
 		return false
 	}})
-	turns(from) // it knows c
+	turns(from) // lets the loop handle the initial events of c
 	_, err := peer.Write([]byte{1})
 	must(t, err)
 	if l := <-by; l != to {
@@ -379,8 +377,8 @@ func TestMoveBeforeTheNextTurn(t *testing.T) {
 	}
 }
 
-// TestResume: a handler that does not want more is not told again of what it has left,
-// until Resume, and not by Resume when there is nothing.
+// TestResume checks that a handler that returned false is not called for the remaining data until Resume, and
+// that Resume does nothing if no data remains.
 func TestResume(t *testing.T) {
 	l, _ := start(t)
 	told := 0
@@ -418,8 +416,8 @@ func TestResume(t *testing.T) {
 	check(2)
 }
 
-// TestAgainOutlastsAnEvent: who keeps something of what came is told although another
-// goroutine has emptied the socket between an event and the turn that reads ahead for it.
+// TestAgainOutlastsAnEvent checks that the handler is called after Again, even if another goroutine empties
+// the socket between an event and the read-ahead for it.
 func TestAgainOutlastsAnEvent(t *testing.T) {
 	l, _ := start(t)
 	told := false
@@ -427,7 +425,8 @@ func TestAgainOutlastsAnEvent(t *testing.T) {
 		told = true
 		return false
 	}})
-	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, ErrWouldBlock) { // else nothing is read ahead
+	// a first Read is needed to enable read-ahead
+	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, ErrWouldBlock) {
 		t.Fatalf("read: %v", err)
 	}
 	do(l, func(l *Loop) {
@@ -444,19 +443,19 @@ func TestAgainOutlastsAnEvent(t *testing.T) {
 	})
 }
 
-// TestUnreadBeforeItsEvent: a byte is seen as soon as it is there.
+// TestUnreadBeforeItsEvent checks that Unread sees a byte before the loop has received its event.
 func TestUnreadBeforeItsEvent(t *testing.T) {
 	l, _ := start(t)
 	c, peer := add(t, l, &handler{})
-	do(l, func(*Loop) { // no event is taken meanwhile
+	do(l, func(*Loop) { // the loop fetches no events while this runs
 		if _, err := peer.Write([]byte{1}); err != nil || !c.Unread() {
 			t.Errorf("not seen (%v)", err)
 		}
 	})
 }
 
-// TestQuietKnowsTheEventsOfItsTurn: a connection whose end has been fetched is not quiet for
-// who is told before.
+// TestQuietKnowsTheEventsOfItsTurn checks that Quiet returns false for a connection whose EOF event is in the
+// current iteration, even if called from an earlier handler.
 func TestQuietKnowsTheEventsOfItsTurn(t *testing.T) {
 	l, _ := start(t)
 	var first, second *Conn
@@ -467,7 +466,7 @@ func TestQuietKnowsTheEventsOfItsTurn(t *testing.T) {
 		quiet <- second.Quiet()
 		return false
 	}})
-	do(l, func(*Loop) { // both events come in the next turn, in this order
+	do(l, func(*Loop) { // both events arrive in the next iteration, in this order
 		_, err := asking.Write([]byte{1})
 		must(t, err)
 		must(t, dying.Close())
@@ -477,7 +476,7 @@ func TestQuietKnowsTheEventsOfItsTurn(t *testing.T) {
 	}
 }
 
-// acceptor accepts what comes, up to a number of connections each turn.
+// acceptor is a Handler that accepts a limited number of connections per iteration.
 type acceptor struct {
 	Conn
 	atOnce int
@@ -506,8 +505,8 @@ func (a *acceptor) Readable(*Loop) (again bool) {
 
 func (*acceptor) Writable(*Loop) {}
 
-// All who connect are accepted, those too that came before the loop watched the listener,
-// with the addresses that they have.
+// TestAccept checks that all connections are accepted with the right addresses, including those that arrived
+// before Add.
 func TestAccept(t *testing.T) {
 	for network, address := range map[string]string{"tcp": ":0", "tcp4": "127.0.0.1:0", "tcp6": "[::1]:0", "unix": filepath.Join(t.TempDir(), "s")} {
 		l, stop := start(t)
@@ -516,7 +515,8 @@ func TestAccept(t *testing.T) {
 		defer listener.Close()
 		var clients []net.Conn
 		dial := func() {
-			c, err := net.Dial(network, strings.Replace(listener.Addr().String(), "[::]", "127.0.0.1", 1)) // of a socket for both versions
+			// connect over IPv4 to a dual-stack socket
+			c, err := net.Dial(network, strings.Replace(listener.Addr().String(), "[::]", "127.0.0.1", 1))
 			must(t, err)
 			clients = append(clients, c)
 			t.Cleanup(func() { c.Close() })
@@ -561,8 +561,8 @@ func TestAccept(t *testing.T) {
 	}
 }
 
-// What was released belongs to whoever has the descriptor: the loop is told nothing, and
-// Close closes nothing.
+// TestRelease checks that after Release the loop gets no events for the descriptor, and Close does not close
+// it.
 func TestRelease(t *testing.T) {
 	l, _ := start(t)
 	told := make(chan struct{}, 10)

@@ -1,23 +1,20 @@
-// Package netpoll moves bytes of sockets by readiness: each Loop is one goroutine that waits
-// in epoll(7) for all of its connections at once, and tells their handlers. No call
-// blocks; nothing is allocated for an event.
+// Package netpoll provides event loops for non-blocking sockets. Each Loop is one goroutine that waits in
+// epoll(7) for all its connections and calls their handlers. Reads and writes never block, and handling an
+// event does not allocate.
 //
-// A connection is registered once, edge-triggered; while it has more than one read takes,
-// it is served again after all others, so that nobody who sends much delays those who
-// send little. Where several have something, the loop reads the first 4 KB of all of them
-// before it tells anybody, and SendAll writes to several. With io_uring each of the two is
-// one system call; it never waits, and leaves nothing in flight. EPOLLOUT is asked for only
-// after a write that did not take everything.
+// A connection is registered once, edge-triggered. If it has more data than one read returns, it is served
+// again after all other connections, so a heavy sender cannot starve light ones. If several connections are
+// readable, the loop reads the first 4 KB from each before it calls their handlers. Likewise, SendAll writes
+// to several connections in one batch. With io_uring, each batch is one system call that does not wait for
+// data and leaves no operation in flight. EPOLLOUT is requested only after a partial write.
 //
-// It does not know what the bytes mean. It works on Linux only, as all of pgproxy.
+// The package does not interpret the bytes. Like the rest of pgproxy, it works only on Linux.
 //
 // # Goroutines
 //
-//	name      owner of                            fed by                         ends when
-//	Loop.Run  the turn, the buffer, the sequence  epoll, Post by any goroutine   its context ends
-//	          of the handlers' calls
+// Loop.Run is the only goroutine. It owns the loop's buffer and calls the handlers one at a time. It is woken
+// by epoll or by Post, and ends when its context is canceled.
 //
-// A Conn may be read, written and closed by any goroutine; its mutex is held for the one
-// system call that does so. Close returns when no other call is under way, and then the
-// descriptor is free.
+// Any goroutine may read, write and close a Conn. The Conn's mutex is held during the system call. Close
+// therefore returns only when no other call is in progress and the descriptor is closed.
 package netpoll

@@ -9,23 +9,24 @@ import (
 // BufferLen is the size of a loop's buffer, in bytes.
 const BufferLen = 128 << 10
 
-// Handler is told what has become of a connection, by the goroutine of its loop.
+// Handler receives the events of a connection. Its methods run on the goroutine of the connection's loop.
 type Handler interface {
-	// Readable is called when there is something to read, the end or an error too, and
-	// once after somebody else has closed the connection. It reads once. again: it is to be
-	// called in the next turn if there may be more; else Resume has it called.
+	// Readable is called when data, EOF or an error can be read, and also after the connection was closed
+	// locally. It should read once. If it returns true and more data may be available, it is called again in
+	// the next iteration. If it returns false, it is not called for the remaining data until Conn.Resume.
 	Readable(l *Loop) (again bool)
-	// Writable is called when a connection that took less than was written takes more.
+	// Writable is called when the connection can accept data again after a partial write.
 	Writable(l *Loop)
 }
 
-// Task is something to be done by the goroutine of a loop.
+// Task is work that runs on the goroutine of a loop, which calls its Turn method.
 type Task interface {
 	Turn(l *Loop)
 }
 
-// ErrWouldBlock tells that there is nothing to read or to accept now. To crypto/tls it is an error that passes.
+// ErrWouldBlock means that there is currently nothing to read or accept. crypto/tls treats it as a temporary
+// error.
 const ErrWouldBlock = unix.EAGAIN
 
-// ErrClosed tells that the connection was closed on this side.
+// ErrClosed means that the connection was closed locally.
 var ErrClosed = errors.New("netpoll: the connection is closed")

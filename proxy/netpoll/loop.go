@@ -11,51 +11,51 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxEvents is how many connections are served in one turn at most.
+// maxEvents is the maximum number of epoll events that one iteration handles.
 const maxEvents = 256
 
-// Loop serves connections by one goroutine.
+// Loop is an event loop that serves many connections on one goroutine.
 type Loop struct {
-	epoll, wake int // descriptors; wake is an eventfd
+	epoll, wake int // file descriptors of the epoll instance and of the eventfd that wakes the loop
 	owner       any
 	clock       func() int64
 
-	// The rest up to mu is of the goroutine that runs it.
+	// Only the loop's goroutine uses the fields from here to mu.
 	buffer           []byte
 	events           [maxEvents]unix.EpollEvent
 	served           [maxEvents]*Conn
-	again            []*Conn // with more to read, to be served in the next turn
+	again            []*Conn // connections with more to read, to be served in the next iteration
 	spare            []*Conn
 	tasks            []Task
-	atEnd            []Task // of AtEnd
-	servedSinceAtEnd int    // how many have been served since those were done
-	ahead            []byte // what was read before anybody asked; of early
+	atEnd            []Task // tasks registered with AtEnd
+	servedSinceAtEnd int    // connections and tasks served since the atEnd tasks last ran
+	ahead            []byte // buffer for the bytes read ahead from readAheadConns
 	readAheadConns   []*Conn
-	calls            []call // that are about to be made
-	ring             *ring  // nil: each is a system call
+	calls            []call // batch of receives or sends that is being collected
+	ring             *ring  // nil without io_uring; each call is then a separate system call
 	crowded          bool
 	now              int64
-	lastYield        int64 // when it last let other goroutines run
+	lastYield        int64 // when the loop last yielded to other goroutines
 	policy           policy
 
 	mu struct {
 		sync.Mutex
-		conns    []*Conn  // by place; nil: free
-		gens     []uint32 // which of those that had the place it is
+		conns    []*Conn  // indexed by slot; nil if the slot is free
+		gens     []uint32 // generation of each slot, incremented on each reuse
 		free     []int32
 		posted   []Task
-		sleeping bool // about to wait without a bound
+		sleeping bool // true while the loop is in, or about to enter, an epoll wait without timeout
 		closed   bool
 	}
-	lastPoll       atomic.Int64 // when all events that there were have last been noted
-	iterationStart atomic.Int64 // when the running turn began; 0: the loop waits
-	thread         atomic.Int32 // the ID of the thread that runs it
+	lastPoll       atomic.Int64 // when the loop last fetched and recorded all pending events
+	iterationStart atomic.Int64 // when the current iteration began; 0 between iterations
+	thread         atomic.Int32 // ID of the thread that runs the loop
 	open           atomic.Int64
-	wakers         sync.WaitGroup // who writes to wake; none begins once closed is set
+	wakers         sync.WaitGroup // tracks writes to wake; none starts after mu.closed is set
 }
 
-// New makes a loop that is served by Run. clock gives the time in nanoseconds since some
-// beginning. owner is what Owner returns.
+// New creates a loop, which the caller starts with Run. clock must return a monotonic time in nanoseconds.
+// owner is an arbitrary value that Owner returns.
 func New(owner any, clock func() int64) (*Loop, error) {
 	epoll, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	if err != nil {
@@ -67,7 +67,8 @@ func New(owner any, clock func() int64) (*Loop, error) {
 		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
 	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, maxCalls*readAheadStride)}
-	ev := event(watchedEvents, wakeSlot, 0) // each write is an edge: nobody has to read it
+	// edge-triggered, so each write wakes the loop and the eventfd never has to be read
+	ev := event(watchedEvents, wakeSlot, 0)
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		_ = unix.Close(epoll)
 		_ = unix.Close(wake)
@@ -76,43 +77,44 @@ func New(owner any, clock func() int64) (*Loop, error) {
 	return l, nil
 }
 
-// wakePlace stands for the loop's own eventfd.
+// wakeSlot is the slot number that identifies the loop's eventfd in epoll events.
 const wakeSlot = -1
 
-// event makes what epoll gives back for a connection: its place, and which of those that
-// had the place it is.
+// event builds the epoll registration of a connection. Its user data is the slot and the slot's generation,
+// which lets the loop discard events for an earlier connection in the same slot.
 func event(events uint32, slot int32, gen uint32) unix.EpollEvent {
 	return unix.EpollEvent{Events: events, Fd: slot, Pad: int32(gen)}
 }
 
-// Owner returns what the loop was made for.
+// Owner returns the owner value that was passed to New.
 func (l *Loop) Owner() any { return l.owner }
 
-// Buffer returns the loop's buffer, for use by its goroutine until a handler returns.
+// Buffer returns the loop's shared read buffer. Only the loop's goroutine may use it, and its contents are
+// valid only until the handler returns.
 func (l *Loop) Buffer() []byte { return l.buffer }
 
-// Now returns the time at which the turn began. It is for the loop's goroutine.
+// Now returns the time at which the current iteration began. Only the loop's goroutine may call it.
 func (l *Loop) Now() int64 { return l.now }
 
-// Crowded reports that more is to be done in this turn than for one connection. It is for the
-// loop's goroutine.
+// Crowded reports whether the current iteration has more than one connection or task to serve. Only the
+// loop's goroutine may call it.
 func (l *Loop) Crowded() bool { return l.crowded }
 
-// AtEnd has something done at the end of this turn, or when some more connections have been served.
-// It is for the loop's goroutine.
+// AtEnd schedules t for the end of the current iteration. In a long iteration, t runs after at most
+// maxServedBeforeAtEnd more connections. Only the loop's goroutine may call AtEnd.
 func (l *Loop) AtEnd(t Task) { l.atEnd = append(l.atEnd, t) }
 
-// lookTime is for how long after a loop has noted all events it is taken to know them, in
+// pollFreshness is how long after a complete poll the loop's view of its connections counts as current, in
 // nanoseconds.
 const pollFreshness = int64(5 * time.Millisecond)
 
 func (l *Loop) polledRecently() bool { return l.clock()-l.lastPoll.Load() < pollFreshness }
 
-// Conns returns how many connections the loop serves.
+// Conns returns the number of connections that are registered with the loop.
 func (l *Loop) Conns() int { return int(l.open.Load()) }
 
-// Post has the loop's goroutine do something soon. Tasks are done in the order in which
-// they were posted; after the end of Run none is.
+// Post schedules t to run on the loop's goroutine. Tasks run in the order in which they were posted. No task
+// runs after Run has returned.
 func (l *Loop) Post(t Task) {
 	l.mu.Lock()
 	l.mu.posted = append(l.mu.posted, t)
@@ -125,12 +127,12 @@ func (l *Loop) Post(t Task) {
 	if wake {
 		var one [8]byte
 		binary.NativeEndian.PutUint64(one[:], 1)
-		_, _ = unix.Write(l.wake, one[:]) // EAGAIN: it is awake
+		_, _ = unix.Write(l.wake, one[:]) // can fail only with EAGAIN, and the loop has been signaled then
 		l.wakers.Done()
 	}
 }
 
-// Run serves until ctx ends; then it closes what is still open.
+// Run runs the loop until ctx is canceled, and then closes all remaining connections.
 func (l *Loop) Run(ctx context.Context) error {
 	defer l.shutdown()
 	l.policy.takeThread()
@@ -157,8 +159,9 @@ func (l *Loop) Run(ctx context.Context) error {
 	return nil
 }
 
-// Running returns when the running turn began, and the CPU time of the loop's thread. Two CPU times can be compared only
-// within one turn, because the thread may change between turns. ok is false between turns. Any goroutine may call it.
+// Running returns the start time of the current iteration and the CPU time of the loop's thread. CPU times
+// can be compared only within one iteration, because the thread may change between iterations. ok is false
+// between iterations. Any goroutine may call Running.
 func (l *Loop) Running() (began int64, cpu time.Duration, ok bool) {
 	if began = l.iterationStart.Load(); began == 0 {
 		return 0, 0, false
@@ -173,7 +176,7 @@ type noopTask struct{}
 
 func (noopTask) Turn(*Loop) {}
 
-// wait waits until there is something to do, and returns how many events there are.
+// wait polls for events and returns their number. It blocks only if no connections or tasks are queued.
 func (l *Loop) wait() (int, error) {
 	timeout := 0
 	if len(l.again) == 0 {
@@ -190,7 +193,7 @@ func (l *Loop) wait() (int, error) {
 	return max(n, 0), nil
 }
 
-// fetch finds the connections that n events are of, and takes what was posted.
+// fetch resolves the first n events to their connections and takes over the posted tasks.
 func (l *Loop) fetch(n int) {
 	l.mu.Lock()
 	l.mu.sleeping = false
@@ -207,8 +210,8 @@ func (l *Loop) fetch(n int) {
 	l.mu.Unlock()
 }
 
-// serve is one turn. All events are noted before anybody is told of one: who is told first may
-// ask about the others.
+// serve runs one iteration. It records all events before it calls any handler, because a handler may query
+// the state of other connections (see Conn.Quiet).
 func (l *Loop) serve(n int) {
 	again := l.again
 	l.again = l.spare[:0]
@@ -220,7 +223,7 @@ func (l *Loop) serve(n int) {
 		}
 	}
 	l.crowded = work > 1
-	if n < maxEvents { // else there may be more
+	if n < maxEvents { // a full buffer means that more events may be pending
 		l.lastPoll.Store(l.now)
 	}
 	for from := 0; from < n; from += maxCalls {
@@ -252,27 +255,29 @@ func (l *Loop) serve(n int) {
 	l.runAtEnd()
 }
 
-// maxWait is after how many connections, at the latest, is done what waits for the end of the turn.
+// maxServedBeforeAtEnd is the number of connections and tasks after which the AtEnd tasks run, even if the
+// iteration is not finished.
 const maxServedBeforeAtEnd = 32
 
-// count counts one that has been served.
+// countServed counts a served connection or task, and runs the AtEnd tasks when the count reaches
+// maxServedBeforeAtEnd.
 func (l *Loop) countServed() {
 	if l.servedSinceAtEnd++; l.servedSinceAtEnd == maxServedBeforeAtEnd {
 		l.runAtEnd()
 	}
 }
 
-// end does what waits for the end of the turn.
+// runAtEnd runs the tasks that were registered with AtEnd.
 func (l *Loop) runAtEnd() {
 	l.servedSinceAtEnd = 0
-	for i := 0; i < len(l.atEnd); i++ { // one may add another
+	for i := 0; i < len(l.atEnd); i++ { // a task may append further tasks
 		l.atEnd[i].Turn(l)
 		l.atEnd[i] = nil
 	}
 	l.atEnd = l.atEnd[:0]
 }
 
-// shut ends the loop.
+// shutdown closes all connections and the loop's own descriptors.
 func (l *Loop) shutdown() {
 	l.mu.Lock()
 	l.mu.closed = true
@@ -286,7 +291,7 @@ func (l *Loop) shutdown() {
 	for _, c := range conns {
 		_ = c.Close()
 	}
-	l.wakers.Wait() // else they might write to what has the descriptor next
+	l.wakers.Wait() // otherwise Post could write to a descriptor number that has been reused
 	_ = unix.Close(l.epoll)
 	_ = unix.Close(l.wake)
 	if l.ring != nil {
@@ -294,7 +299,7 @@ func (l *Loop) shutdown() {
 	}
 }
 
-// enter gives a connection, whose lock is held, a place.
+// allocSlot assigns c a slot in the loop's table of connections. c.mu must be held.
 func (l *Loop) allocSlot(c *Conn) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -314,7 +319,7 @@ func (l *Loop) allocSlot(c *Conn) error {
 	return nil
 }
 
-// leave frees a place.
+// freeSlot undoes allocSlot.
 func (l *Loop) freeSlot(slot int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// handler is a Handler made of functions; nil: nothing happens.
+// handler is a Handler that calls the given functions. A nil function does nothing.
 type handler struct {
 	readable func(l *Loop) (again bool)
 	writable func(l *Loop)
@@ -33,13 +33,13 @@ type task func(l *Loop)
 
 func (f task) Turn(l *Loop) { f(l) }
 
-// start runs a loop until stop, or the end of the test. It has a ring where the kernel allows that.
+// start runs a loop until stop is called or the test ends. The loop uses io_uring if the kernel allows it.
 func start(t *testing.T) (l *Loop, stop func()) {
 	t.Helper()
 	began := time.Now()
 	l, err := New(t, func() int64 { return int64(time.Since(began)) })
 	must(t, err)
-	_ = l.UseRing() // eachDriver says why not
+	_ = l.UseRing() // eachDriver reports why io_uring is unavailable
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- l.Run(ctx) }()
@@ -51,7 +51,7 @@ func start(t *testing.T) (l *Loop, stop func()) {
 	return l, stop
 }
 
-// do has the loop's goroutine do something, and waits for it.
+// do runs f on the loop's goroutine and waits for it to return.
 func do(l *Loop, f func(l *Loop)) {
 	done := make(chan struct{})
 	l.Post(task(func(l *Loop) {
@@ -61,14 +61,14 @@ func do(l *Loop, f func(l *Loop)) {
 	<-done
 }
 
-// turns waits until what was there when it was called has been served.
+// turns waits until the loop has handled all events that were pending at the time of the call.
 func turns(l *Loop) {
 	for range 3 {
 		do(l, func(*Loop) {})
 	}
 }
 
-// pair returns a descriptor for a loop, and its peer.
+// pair returns two connected sockets: a descriptor for a loop, and its peer.
 func pair(t *testing.T) (fd int, peer *os.File) {
 	t.Helper()
 	both, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -78,7 +78,7 @@ func pair(t *testing.T) (fd int, peer *os.File) {
 	return both[0], peer
 }
 
-// add has a loop watch one of two connected sockets.
+// add creates a socket pair, registers one end with the loop, and returns both ends.
 func add(t *testing.T, l *Loop, h *handler) (*Conn, *os.File) {
 	t.Helper()
 	fd, peer := pair(t)
@@ -87,7 +87,7 @@ func add(t *testing.T, l *Loop, h *handler) (*Conn, *os.File) {
 	return c, peer
 }
 
-// collector reads a connection, buffer bytes for each turn, until its end.
+// collector is a Handler that reads a connection until EOF, with one read of a fixed size per iteration.
 type collector struct {
 	Conn
 	buffer int
@@ -125,7 +125,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// random returns a source of random numbers, and bytes made by it.
+// random returns a random number generator and n bytes from it.
 func random(t *testing.T, n int) (*rand.Rand, []byte) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -137,7 +137,7 @@ func random(t *testing.T, n int) (*rand.Rand, []byte) {
 	return r, b
 }
 
-// sendAll writes in pieces of random sizes, then closes.
+// sendAll writes b in pieces of random size, and then closes the writer.
 func sendAll(r *rand.Rand, to io.WriteCloser, b []byte) error {
 	for len(b) > 0 {
 		n := min(len(b), 1+r.IntN(20_000))
@@ -149,8 +149,8 @@ func sendAll(r *rand.Rand, to io.WriteCloser, b []byte) error {
 	return to.Close()
 }
 
-// TestPost: tasks are done in the order of each who posts them, those of the loop itself
-// too, and wake it.
+// TestPost checks that Post wakes the loop, and that the tasks of each goroutine run in order, including
+// tasks that the loop posts itself.
 func TestPost(t *testing.T) {
 	l, _ := start(t)
 	const posters, each = 4, 500
@@ -180,8 +180,8 @@ func TestPost(t *testing.T) {
 	})
 }
 
-// TestFairness: while a connection has more than is read at once, in each turn, another
-// one is served in the turn after its byte has come.
+// TestFairness checks that a connection is served in the first iteration after its data arrives, even while
+// another connection always has more to read.
 func TestFairness(t *testing.T) {
 	l, _ := start(t)
 	var much, little *Conn
@@ -231,10 +231,10 @@ func TestFairness(t *testing.T) {
 	})
 }
 
-// TestEnd: after Run everything is closed, what is added then too, and no descriptor is
-// left.
+// TestEnd checks that all connections are closed when Run returns, including ones that are added later, and
+// that no descriptor leaks.
 func TestEnd(t *testing.T) {
-	descriptors(t) // the runtime's own
+	descriptors(t) // lets the Go runtime open its own descriptors first
 	before := descriptors(t)
 	l, stop := start(t)
 	var peers []*os.File

@@ -7,27 +7,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A loop is busy when the mean time between two of its events has been less than busyGap
-// for policyTime, in nanoseconds.
+// A loop counts as busy if the mean time between its events was below busyGap during the last policyTime.
+// Both values are in nanoseconds.
 const (
 	busyGap    = 200_000
 	policyTime = 100_000_000
 )
 
-// policy is how the kernel schedules the thread of a loop (sched(7)). Where all processors
-// are taken, a thread that wakes up for each event takes one from the very process that is
-// about to cause the next event, serves one connection, sleeps, and finds cold caches when
-// it is back. So the thread of a busy loop is SCHED_BATCH: it waits until somebody else
-// makes room, and then has more to do at once. On a free processor that changes nothing,
-// and a loop with little to do is not kept waiting.
+// policy manages the kernel scheduling policy of a loop's thread (sched(7)). When all CPUs are in use, a
+// thread that wakes for each event preempts the very process that would cause the next event. It serves one
+// connection, sleeps, and returns to cold caches. The thread of a busy loop therefore uses SCHED_BATCH: it
+// waits until a CPU becomes free, and then handles more events at once. This makes no difference while a CPU
+// is idle. A lightly loaded loop keeps the normal policy, so it is not delayed.
 type policy struct {
-	changeable bool // it may be changed
-	busy       bool // it is SCHED_BATCH
+	changeable bool // true if the loop may change its thread's policy
+	busy       bool // true while the thread uses SCHED_BATCH
 	since      int64
-	events     int64 // since then
+	events     int64 // number of events in the current measuring period
 }
 
-// note takes a turn with that many events.
+// note counts the events of one iteration, and updates the scheduling policy once per policyTime.
 func (p *policy) note(now int64, events int) {
 	p.events += int64(events)
 	if gone := now - p.since; gone > policyTime {
@@ -36,11 +35,11 @@ func (p *policy) note(now int64, events int) {
 	}
 }
 
-// takeThread keeps the goroutine on one thread, whose policy it may change, until
-// releaseThread, but for yield.
+// takeThread locks the goroutine to its thread, so that it can change the thread's policy. The goroutine
+// stays locked until releaseThread, except during yield.
 func (p *policy) takeThread() {
 	runtime.LockOSThread()
-	// Another policy than the usual one was chosen by whoever runs the process.
+	// If the policy is not the default, an operator has chosen it, so leave it unchanged.
 	now, _, e := unix.RawSyscall(unix.SYS_SCHED_GETSCHEDULER, 0, 0, 0)
 	p.changeable = e == 0 && now == unix.SCHED_NORMAL
 }
@@ -50,18 +49,21 @@ func (p *policy) releaseThread() {
 	runtime.UnlockOSThread()
 }
 
-// yieldAfter returns after how many nanoseconds the loop is to yield, with its next turn. After 10 ms, waits for events included,
-// the runtime would take its processor away, and look for work for the next milliseconds.
+// yieldAfter returns the time, in nanoseconds, after which the loop should yield at its next iteration. The
+// Go runtime would preempt the loop after 10 ms, including time spent in epoll, and then spend several
+// milliseconds looking for other work.
 func (p *policy) yieldAfter() int64 {
-	if p.busy { // its next turn comes soon, and SCHED_BATCH costs two system calls for each yield
+	// yield later, because iterations are frequent and each yield costs two extra system calls under
+	// SCHED_BATCH
+	if p.busy {
 		return 9_000_000
 	}
 	return 4_000_000
 }
 
-// yield lets other goroutines run. The goroutine is not bound to its thread meanwhile: if
-// there are no others it goes on at once, instead of being woken up by another thread. Whoever
-// gets the thread, or begins one or a process from it, has the usual policy.
+// yield lets other goroutines run. It unlocks the goroutine from its thread first, so that the loop continues
+// at once if nothing else is runnable, instead of being woken by another thread. It also restores the normal
+// policy, so that other goroutines, and threads or processes that they start, do not inherit SCHED_BATCH.
 func (p *policy) yield() {
 	busy := p.busy
 	p.set(false)
@@ -71,8 +73,8 @@ func (p *policy) yield() {
 	p.set(busy)
 }
 
-// set makes the thread one of a busy loop, or not. Where that is not permitted it stays as
-// it is.
+// set switches the thread to SCHED_BATCH if busy is true, and back to the normal policy otherwise. If the
+// kernel refuses, no further changes are attempted.
 func (p *policy) set(busy bool) {
 	if !p.changeable || p.busy == busy {
 		return
@@ -84,10 +86,10 @@ func (p *policy) set(busy bool) {
 	p.changeable, p.busy = schedule(want), busy
 }
 
-// schedule gives this thread a policy. It returns false if that is not permitted. sched_setattr would do it,
-// too, but a filter cannot look at its arguments (systemd.exec(5), RestrictRealtime).
+// schedule sets the scheduling policy of the calling thread, and reports whether it succeeded. It avoids
+// sched_setattr, whose arguments a seccomp filter cannot inspect (systemd.exec(5), RestrictRealtime).
 func schedule(policy int) bool {
-	var priority int32 // struct sched_param; these policies have none
+	var priority int32 // struct sched_param; the priority is always 0 for these policies
 	_, _, e := unix.RawSyscall(unix.SYS_SCHED_SETSCHEDULER, 0, uintptr(policy), uintptr(unsafe.Pointer(&priority)))
 	return e == 0
 }

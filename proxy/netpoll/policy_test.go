@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// policyNow returns how the thread of a loop is scheduled.
+// policyNow returns the scheduling policy of the loop's thread.
 func policyNow(t *testing.T, l *Loop) (policy uint32) {
 	t.Helper()
 	do(l, func(*Loop) {
@@ -24,7 +24,7 @@ func policyNow(t *testing.T, l *Loop) (policy uint32) {
 	return policy
 }
 
-// TestPolicyOfABusyLoop: the thread is SCHED_BATCH while much comes, and only then.
+// TestPolicyOfABusyLoop checks that the thread uses SCHED_BATCH only while events are frequent.
 func TestPolicyOfABusyLoop(t *testing.T) {
 	var clock atomic.Int64
 	l, err := New(t, clock.Load)
@@ -43,8 +43,8 @@ func TestPolicyOfABusyLoop(t *testing.T) {
 		seen <- struct{}{}
 		return false
 	}})
-	turns(l) // it knows c
-	// events has that many events come, the last one after that time.
+	turns(l) // lets the loop handle the initial events of c
+	// events causes n events, and advances the clock by after for the last one.
 	events := func(n int, after int64) {
 		for i := range n {
 			if i == n-1 {
@@ -71,9 +71,10 @@ func TestPolicyOfABusyLoop(t *testing.T) {
 	}
 }
 
-// TestPolicyIsTheLoopsAlone: others that run on the thread of a busy loop have the usual one.
+// TestPolicyIsTheLoopsAlone checks that other goroutines get the normal policy when they run on the thread of
+// a busy loop.
 func TestPolicyIsTheLoopsAlone(t *testing.T) {
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // they run where the loop did
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // makes other goroutines run on the loop's thread
 	now := func() uint32 {
 		attr, err := unix.SchedGetAttr(0, 0)
 		if err != nil {
@@ -101,8 +102,8 @@ func TestPolicyIsTheLoopsAlone(t *testing.T) {
 	others.Wait()
 }
 
-// TestYieldWithoutASpareProcessor: where loops have all processors, a goroutine that was not started by one gets its turn
-// within a few yields.
+// TestYieldWithoutASpareProcessor checks that an unrelated goroutine runs within a few yields, even if loops
+// occupy all of GOMAXPROCS.
 func TestYieldWithoutASpareProcessor(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	var p policy
@@ -113,7 +114,7 @@ func TestYieldWithoutASpareProcessor(t *testing.T) {
 	var other sync.WaitGroup
 	other.Go(func() {
 		for turns.Add(1) < rounds {
-			runtime.Gosched() // into the queue of all processors
+			runtime.Gosched() // puts this goroutine on the global run queue
 		}
 	})
 	for range 3 * rounds {

@@ -11,11 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ring makes many receives or sends by one system call (io_uring(7)). Each carries MSG_DONTWAIT, and all are complete when run
-// returns. So nothing is ever in flight: a closed connection is closed (S2), no send waits while its lease ends (S1), and the
-// kernel keeps no pointer to memory of the garbage collector.
+// ring performs a batch of receives or sends with one system call (io_uring(7)). Every operation uses
+// MSG_DONTWAIT and is complete when run returns, so none is ever left in flight. As a result, a closed
+// connection sends nothing more, and no send is still pending when its lease ends (rules S2 and S1 in
+// docs/failover.md). The kernel also never keeps a pointer to Go memory.
 //
-// It is used by one goroutine at a time, on any thread.
+// Only one goroutine at a time may use a ring, on any thread.
 type ring struct {
 	fd       int
 	mappings [][]byte
@@ -35,7 +36,7 @@ const (
 	setupCoopTaskrun = 1 << 8 // IORING_SETUP_COOP_TASKRUN, since Linux 5.19
 	enterGetEvents   = 1      // IORING_ENTER_GETEVENTS
 
-	offsetQueues      = 0          // IORING_OFF_SQ_RING, which has both queues
+	offsetQueues      = 0          // IORING_OFF_SQ_RING; the mapping covers both queues
 	offsetSubmissions = 0x10000000 // IORING_OFF_SQES
 )
 
@@ -44,7 +45,7 @@ type ringParams struct {
 	submitEntries, completeEntries, flags uint32
 	_                                     [7]uint32
 
-	submitHead, submitTail uint32 // offsets into the queues, as all that follows
+	submitHead, submitTail uint32 // these and the following fields are offsets into the queue mapping
 	_                      [4]uint32
 	submitArray            uint32
 	_                      [3]uint32
@@ -63,7 +64,7 @@ type submission struct {
 	_       uint64
 	address uint64
 	length  uint32
-	flags   uint32 // of recv(2) and send(2)
+	flags   uint32 // flags as for recv(2) and send(2)
 	index   uint64 // user_data
 	_       [3]uint64
 }
@@ -71,11 +72,12 @@ type submission struct {
 // completion is struct io_uring_cqe.
 type completion struct {
 	index  uint64
-	result int32 // bytes, or a negative errno
+	result int32 // number of bytes, or a negative errno
 	_      uint32
 }
 
-// newRing returns a ring for maxCalls at once that has sent and received data, or the reason why this process cannot use io_uring.
+// newRing creates a ring for batches of maxCalls, and verifies that it can send and receive. It returns an
+// error if this process cannot use io_uring.
 func newRing() (*ring, error) {
 	r, err := mapRing(setupSubmitAll | setupCoopTaskrun)
 	if err != nil {
@@ -120,10 +122,12 @@ func mapRing(flags uint32) (*ring, error) {
 	return r, nil
 }
 
-// probe passes one byte through a socket pair, with each operation that a loop uses. A process can inherit a filter that
-// allows rings but denies single operations. The loop would take the resulting EACCES for an error of the connection.
+// probe sends one byte through a socket pair to test each operation that a loop uses. A process can inherit a
+// filter that allows rings but denies individual operations. The loop would mistake the resulting EACCES for
+// a connection error.
 func (r *ring) probe() error {
-	// This is the system call with which run waits. A seccomp filter may deny it and allow io_uring_setup.
+	// Test the call with which run waits for completions. A seccomp filter may deny it while allowing
+	// io_uring_setup.
 	if _, _, e := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), 0, 0, enterGetEvents, 0, 0); e != 0 {
 		return fmt.Errorf("io_uring_enter: %w", e)
 	}
@@ -164,24 +168,26 @@ func (r *ring) probeOperation(op uint8, fd int) error {
 
 func (r *ring) close() {
 	for _, m := range r.mappings {
-		_ = unix.Munmap(m) // fails only on a bad address
+		_ = unix.Munmap(m) // fails only for a bad address
 	}
 	_ = unix.Close(r.fd)
 }
 
-// run makes the calls, maxCalls at most. Those that the kernel does not take, for want of memory, stay as they are.
+// run performs at most maxCalls calls and stores their results. Calls that the kernel does not accept, for
+// example for lack of memory, are left unchanged.
 func (r *ring) run(op uint8, calls []call) {
 	first, mask := r.submitTail.Load(), uint32(len(r.submissions)-1)
 	for i := range calls {
 		c := &calls[i]
-		// The bytes are on the heap, since a call has them: they do not move.
+		// The buffer is on the heap, so its address stays valid while the kernel uses it.
 		r.submissions[(first+uint32(i))&mask] = submission{
 			op: op, fd: int32(c.conn.mu.fd), address: uint64(uintptr(unsafe.Pointer(&c.bytes[0]))), length: uint32(len(c.bytes)),
 			flags: callFlags, index: uint64(i),
 		}
 	}
 	r.submitTail.Store(first + uint32(len(calls)))
-	_, _, _ = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(len(calls)), 0, 0, 0, 0) // the head tells how far it got
+	// submitHead shows how many entries the kernel accepted
+	_, _, _ = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(len(calls)), 0, 0, 0, 0)
 	taken := r.submitHead.Load() - first
 	if int(taken) < len(calls) {
 		r.submitTail.Store(first + taken)
