@@ -1,5 +1,5 @@
--- What the scripts share. It is made once, before all runs: object ids are part
--- of the answers, so that nothing that a script describes may be made anew.
+-- Objects that all scripts share. They are created once, before all runs. Responses
+-- contain object IDs, so an object that a script describes must never be recreated.
 SET ROLE app;
 SET client_min_messages = warning;
 
