@@ -111,7 +111,7 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 		return tls.ConnectionState{}, err
 	}
 	if first.prefix.Len() > 0 {
-		return tls.ConnectionState{}, errors.New("not all was used")
+		return tls.ConnectionState{}, errors.New("unexpected data after the TLS handshake")
 	}
 	under.Conn, k.deadline = k, time.Time{}
 	k.secure(secured, under)

@@ -93,7 +93,7 @@ func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*ca
 		slots: make(chan struct{}, maxCancels), unknownKeys: newCancelLimiter(), log: deps.Logger,
 		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_cancels_total",
-			Help: "Cancel requests, by what became of them.",
+			Help: "Cancel requests, by outcome.",
 		}, []string{"outcome"}),
 	}
 	r.mu.byPID = make(map[uint32]*cancelEntry)
@@ -167,7 +167,7 @@ func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid ui
 	if !r.unknownKeys.allow(from.Addr()) {
 		r.count(cancelRefused)
 		if n := r.refusedLog.Count(""); n > 0 {
-			r.log.Info("cancel requests refused: too many with unknown keys from one address", "client", admission.AddrName(from), "times", n)
+			r.log.Info("cancel requests refused: this client's network has sent too many unknown cancel keys", "client", admission.AddrName(from), "times", n)
 		}
 		return nil
 	}
@@ -209,7 +209,7 @@ func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) err
 		defer func() { <-r.slots }()
 	case <-ctx.Done():
 		r.count(cancelFailed)
-		return fmt.Errorf("wait to cancel: %w", ctx.Err())
+		return fmt.Errorf("wait for other cancel requests to finish: %w", ctx.Err())
 	}
 	serverConn, mayCommit := target.beginCancel()
 	if serverConn == nil {
@@ -230,7 +230,7 @@ func (r *cancelRegistry) send(ctx context.Context, serverConn *pool.LeasedConn, 
 		if forbidden, why := r.syncRep.forbidsCancel(ctx, serverConn); forbidden {
 			r.count(cancelCommit)
 			if n := r.withheldLog.Count(""); n > 0 {
-				r.log.Info("cancel request not passed on: a commit waits for a synchronous standby, or may do so",
+				r.log.Info("cancel request not forwarded: the statement may be a commit that is waiting for a synchronous standby",
 					"backend", serverConn.Backend, "times", n, "error", why)
 			}
 			return nil

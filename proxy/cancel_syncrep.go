@@ -17,7 +17,7 @@ import (
 const waitEventQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
 FROM pg_stat_activity WHERE pid = $1`
 
-var errWaitEventHidden = errors.New("the server does not say what the process waits for")
+var errWaitEventHidden = errors.New("the monitor role cannot see the wait event of the server process")
 
 // syncRepChecker queries the primary to find out whether a server process is waiting for a synchronous
 // standby to confirm its commit. If that wait is canceled, PostgreSQL makes the commit visible although no

@@ -401,7 +401,7 @@ func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 	case ctx.Err() == nil:
 		d.failures++
 		if d.failures&(d.failures-1) == 0 { // log only failures 1, 2, 4, 8, ...
-			c.log.Warn("catalog not read; reads of this database go to the primary",
+			c.log.Warn("cannot load the catalog; reads in this database go to the primary",
 				"database", d.database, "failures", d.failures, "error", err)
 		}
 	}

@@ -55,5 +55,5 @@ func whyCommitsWait(state *cluster.State, observed map[string]cluster.Observatio
 	if g == nil || !g.Rule.Strict || !o.Ready || state.NotDown(o.Sync.Standbys) >= g.Num {
 		return ""
 	}
-	return "the commit waits for a synchronous standby, and too few of them are there: " + strings.Join(g.Names(), ", ")
+	return "the commit is waiting because too few of these synchronous standbys are available: " + strings.Join(g.Names(), ", ")
 }

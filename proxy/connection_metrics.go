@@ -13,7 +13,7 @@ import (
 func registerMetrics(reg prometheus.Registerer, sh *sessions) error {
 	held := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "pgproxy_held_clients",
-		Help: "Sessions that wait for a primary.",
+		Help: "Sessions that are waiting for a primary to become available.",
 	}, func() float64 { return float64(sh.pools.AwaitingPrimary()) })
 	for _, c := range []prometheus.Collector{statementCollector{sh.metrics}, held, sh.metrics.limits, sh.metrics.stalls, connectionCollector{sh}} {
 		if err := reg.Register(c); err != nil {
@@ -31,15 +31,15 @@ type connectionCollector struct {
 
 var (
 	clientConnections = prometheus.NewDesc("pgproxy_client_connections",
-		"Client connections, by state (active: a server works for it; idle in transaction; idle; starting: not authenticated yet).",
+		"Client connections, by state (active: running a statement; idle in transaction; idle; starting: not authenticated yet).",
 		[]string{"state"}, nil)
 	serverConnections = prometheus.NewDesc("pgproxy_server_connections",
-		"Server connections, by backend and state (used: lent to a session; idle: in the pool; cleaning: being made fit for the next session; opening: logging in).",
+		"Server connections, by backend and state (used: held by a session; idle: in the pool; cleaning: being reset for the next session; opening: logging in).",
 		[]string{"backend", "state"}, nil)
 	serverLogins = prometheus.NewDesc("pgproxy_server_logins_total",
-		"Connections opened to servers for clients, by reason: what became of the one before (demand: there was none).", []string{"reason"}, nil)
+		"Server connections opened for clients, by reason (demand: the pool grew; otherwise why the connection that it replaces was closed).", []string{"reason"}, nil)
 	pinnedSessions = prometheus.NewDesc("pgproxy_pinned_sessions",
-		"Sessions that keep their connection to the primary between transactions although the pool's mode is transaction, by reason; one may have several.",
+		"Sessions in transaction mode that keep their connection to the primary between transactions, by reason. A session can have several reasons.",
 		[]string{"reason"}, nil)
 )
 

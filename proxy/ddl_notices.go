@@ -34,7 +34,7 @@ func (w *ddlWatch) setProblem(database string, problem watchProblem) {
 	switch {
 	case before == problem && known:
 	case problem == watchOK:
-		w.log.Info("schema changes are told of", "database", database)
+		w.log.Info("listening for schema changes", "database", database)
 	case problem == watchLimitReached && w.warnedFull.Swap(true):
 		w.log.Debug(w.explain(problem, database))
 	default:
@@ -79,21 +79,21 @@ func (w *ddlWatch) explain(problem watchProblem, databases ...string) string {
 			named = append(named, strconv.Quote(database))
 		}
 		subject = fmt.Sprintf("%d databases (%s, ...)", len(databases), strings.Join(named, ", "))
-		does, run, target = "do", "run for each (the log names all)", "DATABASE"
+		does, run, target = "do", "run for each database (the pgproxy log lists all of them)", "DATABASE"
 	}
 	run += ": pgproxy setup-sql --trigger-only"
 	if user := w.user(); user != "pgproxy" {
 		run += " --user " + shellquote.Word(user)
 	}
 	run += " | psql -h PRIMARY -U postgres -d " + target
-	const cost = "; until then server connections are reset after each write, and the catalog is read every 10 s"
+	const cost = "; until then, server connections are reset after each write and the catalog is reloaded every 10 s"
 	switch problem {
 	case watchNoTrigger:
-		return fmt.Sprintf("%s %s not tell of schema changes: a superuser must %s%s", subject, does, run, cost)
+		return fmt.Sprintf("%s %s not report schema changes to pgproxy: a superuser must %s%s", subject, does, run, cost)
 	case watchNoConnect:
 		return fmt.Sprintf("the monitor role may not connect to %s (GRANT CONNECT): a superuser must %s%s", subject, run, cost)
 	case watchLimitReached:
-		return fmt.Sprintf("schema changes in %s are not listened for: %d others are in use%s", subject, maxWatched, cost)
+		return fmt.Sprintf("pgproxy cannot watch %s for schema changes while %d other databases are being watched%s", subject, maxWatched, cost)
 	case watchOK:
 	}
 	return ""

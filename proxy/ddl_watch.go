@@ -117,7 +117,7 @@ func (w *ddlWatch) run(ctx context.Context) {
 }
 
 // errWatchSuspended is the reason for closing a connection in ddlWatch.suspend.
-var errWatchSuspended = errors.New("the connection has made way for a change of the databases")
+var errWatchSuspended = errors.New("connection closed so that it does not block DROP DATABASE or a similar command")
 
 // suspend closes all connections that listen for DDL. They are reopened after watchSuspendTime. It does not
 // block.

@@ -125,7 +125,7 @@ func TestWithoutEventTrigger(t *testing.T) {
 	for len(s.Notices()) == 0 {
 		<-time.After(time.Millisecond)
 	}
-	const run = `database "app" does not tell of schema changes: a superuser must run: pgproxy setup-sql --trigger-only | psql`
+	const run = `database "app" does not report schema changes to pgproxy: a superuser must run: pgproxy setup-sql --trigger-only | psql`
 	if n := s.Notices(); len(n) != 1 || n[0][:len(run)] != run {
 		t.Errorf("notices: %q", n)
 	}

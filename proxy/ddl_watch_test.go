@@ -241,7 +241,7 @@ func TestWatchIsBounded(t *testing.T) {
 		for i := range maxWatched + 1 {
 			w.use(strings.Repeat("x", i+1))
 		}
-		if n := w.notices(); w.opened.Load() != maxWatched || len(n) != 1 || !strings.Contains(n[0], "16 others are in use") {
+		if n := w.notices(); w.opened.Load() != maxWatched || len(n) != 1 || !strings.Contains(n[0], "16 other databases are being watched") {
 			t.Errorf("%d connections, %q", w.opened.Load(), n)
 		}
 	})

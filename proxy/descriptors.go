@@ -58,7 +58,7 @@ func (s *Server) descriptorsLow() bool {
 
 // errFewDescriptors is sent to an authenticated client whose session would use reserved file descriptors.
 var errFewDescriptors = &pgError{
-	Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already: few file descriptors are left",
+	Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already: too few file descriptors are left",
 }
 
 // connectFunc is the type of pool.Deps.Connect.

@@ -53,9 +53,9 @@ func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	case refused == nil:
 		log.Info("event loops use io_uring", "loops", n)
 	case cfg.Driver == DriverIOUring:
-		return nil, fmt.Errorf("listen.driver is io_uring, which the kernel lacks or forbids (%w): set it to auto", refused)
+		return nil, fmt.Errorf("listen.driver is io_uring, but the kernel does not support or allow it (%w): set listen.driver to auto", refused)
 	default:
-		log.Info("event loops use epoll, since the kernel lacks or forbids io_uring", "loops", n, "err", refused)
+		log.Info("event loops use epoll, because the kernel does not support or allow io_uring", "loops", n, "err", refused)
 	}
 	return loops, nil
 }

@@ -31,9 +31,9 @@ const prepareListening = "SELECT set_config(name, '0', false) FROM pg_settings W
 const listenComment = "-- LISTEN for the clients of pgproxy"
 
 var (
-	errNoSubscribers   = errors.New("nobody listens any more")
-	errListenerTimeout = errors.New("the server does not answer")
-	errNotResumed      = errors.New("the server does not listen to what was listened to before")
+	errNoSubscribers   = errors.New("no client is listening any more")
+	errListenerTimeout = errors.New("the server does not respond")
+	errNotResumed      = errors.New("LISTEN for the previous channels failed after reconnecting")
 )
 
 // openListener opens a connection to the primary that listens for the clients of a database.
@@ -44,12 +44,12 @@ func openListener(ctx context.Context, to *backend.Connector, b cluster.Backend,
 	}
 	if _, err := conn.PgConn().Exec(ctx, prepareListening).ReadAll(); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("prepare a connection that listens: %w", err)
+		return nil, fmt.Errorf("configure the shared LISTEN connection: %w", err)
 	}
 	raw, err := conn.PgConn().Hijack()
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("take over a connection that listens: %w", err)
+		return nil, fmt.Errorf("take over the shared LISTEN connection: %w", err)
 	}
 	return &listenConn{conn: raw.Conn, messages: raw.Frontend, encoding: raw.ParameterStatuses["client_encoding"]}, nil
 }

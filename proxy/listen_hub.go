@@ -206,7 +206,7 @@ func (l *sharedListener) run(ctx context.Context) {
 			return
 		}
 		if why := err.Error(); why != logged { // do not log the same error repeatedly
-			l.hub.log.Warn("clients miss notifications: the connection that listens for them has ended", "database", l.database.name, "error", err)
+			l.hub.log.Warn("shared LISTEN connection is down; clients miss notifications until it is reopened", "database", l.database.name, "error", err)
 			logged = why
 		}
 		select {

@@ -83,7 +83,7 @@ func (l *loginLog) write() {
 		}
 	}
 	if missed > 0 {
-		l.log.Warn("the log is too slow: lines on clients are missing", "lines", missed)
+		l.log.Warn("log output is too slow; some client login and disconnect lines were dropped", "lines", missed)
 	}
 }
 

@@ -179,7 +179,7 @@ func TestSlowLoginLog(t *testing.T) {
 			t.Fatalf("line %d: %s", i, line)
 		}
 	}
-	if last := lines[maxLoginLines]; !strings.HasSuffix(last, fmt.Sprintf("missing\" lines=%d", more)) {
+	if last := lines[maxLoginLines]; !strings.HasSuffix(last, fmt.Sprintf("dropped\" lines=%d", more)) {
 		t.Errorf("what is missing: %s", last)
 	}
 }

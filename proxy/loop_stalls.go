@@ -59,7 +59,7 @@ func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometh
 				// report one interval early, because the iteration may end before the next sample
 				iteration.stalled = true
 				stalls.Inc()
-				log.Warn("event loop is stalled: one turn has taken a second of CPU time, and its clients wait", "loop", i, "connections", l.Conns())
+				log.Warn("event loop is stalled: one iteration has used a second of CPU time, and its clients are waiting", "loop", i, "connections", l.Conns())
 			}
 			stalled = stalled || iteration.stalled
 		}

@@ -30,11 +30,11 @@ func newMetrics() *metrics {
 		shards: runtime.GOMAXPROCS(0),
 		stalls: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pgproxy_event_loop_stalls_total",
-			Help: "Turns of an event loop that took a second of CPU time or more, while the other clients of the loop waited.",
+			Help: "Event loop iterations that used a second of CPU time or more, while the other clients of the loop waited.",
 		}),
 		limits: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_limits_exceeded_total",
-			Help: "Clients refused, statements cancelled and sessions ended for a limit, by its key in the configuration.",
+			Help: "Clients refused, statements canceled and sessions ended because of a limit, by the configuration key of the limit.",
 		}, []string{"limit"}),
 	}
 	m.poolWait = make(histogram, m.shards)
@@ -80,7 +80,7 @@ var (
 	statementDuration = prometheus.NewDesc("pgproxy_statement_duration_seconds",
 		"Time from sending a simple query or a pipeline up to Sync to a server until its ReadyForQuery.", []string{"route"}, nil)
 	poolWaits = prometheus.NewDesc("pgproxy_pool_wait_seconds",
-		"Time that a session waited for the right to use or open a server connection, where it did not find one idle at once.", nil, nil)
+		"Time that a session waited in the pool's queue when no idle server connection was immediately available.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.

@@ -112,7 +112,7 @@ func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
 func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
 	timeout := s.shared.cfg.Load().Hold.Timeout
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &pgError{
-		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server for a read-only session within %v", timeout),
+		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server became available for a read-only session within %v", timeout),
 	})
 	defer cancel()
 	for {

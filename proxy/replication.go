@@ -93,7 +93,7 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	k := c.sock
 	conn, err := k.unwatch()
 	if err != nil {
-		return fmt.Errorf("take the client from an event loop: %w", err)
+		return fmt.Errorf("remove the client from its event loop: %w", err)
 	}
 	if tcp, ok := conn.(*net.TCPConn); ok { // package net has replaced the keepalive settings with its defaults
 		_ = tcp.SetKeepAliveConfig(keepalive.Net())
@@ -112,7 +112,7 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 // session continues on the returned connection.
 func (s *socket) unwatch() (net.Conn, error) {
 	if s.hasPendingWrite() {
-		return nil, errors.New("the client has not taken what it was told")
+		return nil, errors.New("client has not read its pending output")
 	}
 	fd, unread, err := s.conn.Release()
 	if err != nil {

@@ -177,7 +177,7 @@ func (s *Server) Run(ctx context.Context) error {
 	close(s.ready)
 	s.log.Info("accepting clients", "address", s.addr.String())
 	if limit, wanted := descriptorBudget().forClients(), s.cfg.Load().Listen.MaxClients; limit < wanted {
-		s.log.Warn("the limit of open files (LimitNOFILE, ulimit -n) does not allow listen.max_clients", "max_clients", wanted, "allows", limit)
+		s.log.Warn("the open file limit is too low for listen.max_clients; raise LimitNOFILE or ulimit -n", "max_clients", wanted, "allows", limit)
 	}
 
 	s.followConsoleRoles(accepting) // blocks until pgproxy stops
@@ -207,7 +207,7 @@ func (s *Server) Run(ctx context.Context) error {
 func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool {
 	known, err := s.cancels.cancelLocal(ctx, pid, secret)
 	if err != nil {
-		s.log.Warn("cancel request of another member not forwarded", "error", err)
+		s.log.Warn("cancel request from another member not forwarded to the server", "error", err)
 	}
 	return known
 }

@@ -38,7 +38,7 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 		unprove(w)
 		return w
 	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
-		w := notRead(v, "a standby has refused it")
+		w := notRead(v, "it recently failed on a standby")
 		w.Inner = false // also applies to the prepared statement that an EXECUTE runs
 		return w
 	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:

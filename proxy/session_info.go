@@ -91,7 +91,7 @@ func (s *Server) Kill(id uint64) error {
 		ctx, done := context.WithTimeout(context.Background(), killTimeout)
 		defer done()
 		if err := s.cancels.send(ctx, serverConn, mayCommit); err != nil {
-			s.log.Warn("statement of a killed session not cancelled", "session", id, "error", err)
+			s.log.Warn("cannot cancel the statement of a killed session", "session", id, "error", err)
 		}
 	}
 	return nil
@@ -123,12 +123,12 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 	defer done()
 	conn, err := s.connector.OpenMonitor(ctx, *b, nil, "", activityTimeout)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s what its processes do: %w", name, err)
+		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
 	}
 	defer conn.Close()
 	rows, err := conn.Query(ctx, activityQuery, pids)
 	if err != nil {
-		return nil, fmt.Errorf("ask %s what its processes do: %w", name, err)
+		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
 	}
 	all := make(map[uint32]ServerActivity)
 	var pid uint32
@@ -138,7 +138,7 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 		all[pid] = a
 		return nil
 	}); err != nil {
-		return nil, fmt.Errorf("ask %s what its processes do: %w", name, err)
+		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
 	}
 	return all, nil
 }

@@ -230,7 +230,7 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		return
 	}
 	sh.metrics.limited(v.limit)
-	sh.log.Info("a session is beyond its limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
+	sh.log.Info("session exceeded a limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
 		"session", s.id, "client", s.client.Addr(), "user", s.client.User, "database", s.client.Database, "error", err)
 }
 
@@ -268,7 +268,7 @@ func (v *violation) clientError() *pgError {
 	}
 	what += v.timeout.String()
 	if v.activity.state == stateActive {
-		what += ", and the server does not cancel it: its outcome is unknown"
+		what += ", and the server did not cancel it: its outcome is unknown"
 	}
 	return &pgError{Code: code, Message: "pgproxy: terminating connection: " + what}
 }

@@ -53,7 +53,7 @@ func TestLimitsOfTime(t *testing.T) {
 	err := l.end(copied)
 	wantCode(t, err, pgerrcode.QueryCanceled)
 	contains(t, err, "FATAL: pgproxy: terminating connection: a statement ran for longer than 50ms, "+
-		"and the server does not cancel it: its outcome is unknown")
+		"and the server did not cancel it: its outcome is unknown")
 	l.await("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE usename = 'copy'", "0")
 	exec(t, free, "COMMIT")
 }

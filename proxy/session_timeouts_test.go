@@ -128,11 +128,11 @@ func TestEnforce(t *testing.T) {
 		{stateInTransaction, true, 2 * time.Second, "25P03 pgproxy: terminating connection: idle in a transaction for longer than 2s"},
 		{
 			stateActive, false, time.Second + cancelGrace,
-			"57014 pgproxy: terminating connection: a statement ran for longer than 1s, and the server does not cancel it: its outcome is unknown",
+			"57014 pgproxy: terminating connection: a statement ran for longer than 1s, and the server did not cancel it: its outcome is unknown",
 		},
 		{
 			stateActive, true, time.Second + cancelGrace,
-			"57014 pgproxy: terminating connection: a statement ran for longer than 1s, and the server does not cancel it: its outcome is unknown",
+			"57014 pgproxy: terminating connection: a statement ran for longer than 1s, and the server did not cancel it: its outcome is unknown",
 		},
 	} {
 		t.Run(fmt.Sprint(c.state, c.transaction), func(t *testing.T) {

@@ -181,7 +181,7 @@ func (r *visibilityChecker) round(standby string) (invisibleSince int64, err err
 	for _, text := range ending {
 		micros, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("read for how long a commit has been ending: %w", err)
+			return 0, fmt.Errorf("parse the age of a commit in progress: %w", err)
 		}
 		invisibleSince = min(invisibleSince, now-micros*int64(time.Microsecond))
 	}
@@ -201,7 +201,7 @@ func isUnreachable(err error) bool {
 // xmax upward. Each argument is a query result with exactly one row.
 func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	if len(snapshot) != 1 || len(xmax) != 1 {
-		return nil, fmt.Errorf("compare snapshots: %d rows of the primary, %d of the standby", len(snapshot), len(xmax))
+		return nil, fmt.Errorf("compare snapshots: got %d rows from the primary and %d from the standby, want 1 each", len(snapshot), len(xmax))
 	}
 	end, err := strconv.ParseUint(xmax[0], 10, 64)
 	if err != nil {
@@ -209,7 +209,7 @@ func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	}
 	parts := strings.Split(snapshot[0], ":")
 	if len(parts) != 3 {
-		return nil, fmt.Errorf("compare snapshots: %q is none", snapshot[0])
+		return nil, fmt.Errorf("compare snapshots: invalid snapshot %q", snapshot[0])
 	}
 	next, err := strconv.ParseUint(parts[1], 10, 64)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 
 // errSilent marks errors for which the connection is closed without a message. PostgreSQL does the same in
 // cases where a response would only help an attacker.
-var errSilent = errors.New("closed without an answer")
+var errSilent = errors.New("connection closed without a response")
 
 // errStartupTimeout closes a connection that has not authenticated within listen.startup.timeout.
 var errStartupTimeout = fmt.Errorf("not authenticated in time: %w", errSilent)
@@ -114,7 +114,7 @@ func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	if x.admitter.rules.Load().TLS.Mode == TLSRequire && !x.Local() && x.layer != layerTLS {
 		return used, needBytes, &pgwire.Error{
 			Code: pgerrcode.InvalidAuthorizationSpecification, Message: "pgproxy: this server accepts TCP connections only with TLS",
-			Hint: "Connect with sslmode=require or a stricter one.",
+			Hint: "Connect with sslmode=require or a stricter mode.",
 		}
 	}
 	x.fillConnInfo()
@@ -158,7 +158,7 @@ func (x *exchange) handleEncryptionRequest(code uint32, early bool) (need, error
 func (x *exchange) directTLS() error {
 	certs := x.admitter.rules.Load().tls
 	if certs == nil || x.Local() {
-		return fmt.Errorf("direct TLS where there is none: %w", errSilent)
+		return fmt.Errorf("client started a direct TLS handshake, but this listener has no TLS: %w", errSilent)
 	}
 	x.certificate, x.direct = certs.certificate(), true
 	return nil

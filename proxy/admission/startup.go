@@ -93,7 +93,7 @@ func (s *Startup) feed(b []byte) {
 func (s *Startup) dispatch(n need, err error) bool {
 	if err == nil && n != needSession {
 		if err = s.send(nil); err != nil {
-			err = fmt.Errorf("answer: %w: %w", err, errSilent)
+			err = fmt.Errorf("send response: %w: %w", err, errSilent)
 		}
 	}
 	switch {

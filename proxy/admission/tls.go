@@ -55,7 +55,7 @@ func (t *clientTLS) certificate() *certificate {
 func (t *clientTLS) reload() (*certificate, error) {
 	next, err := t.load()
 	if err != nil {
-		t.log.Error("certificate not reloaded, the old one stays", "error", err)
+		t.log.Error("cannot reload the TLS certificate; the old one stays in use", "error", err)
 	} else {
 		t.log.Info("certificate reloaded", "file", t.cfg.CertFile)
 	}

@@ -23,7 +23,7 @@ type command struct {
 var controlCommands = map[string]string{
 	"PAUSE": "pgproxy pause", "RESUME": "pgproxy resume", "SUSPEND": "pgproxy pause", "WAIT_CLOSE": "pgproxy pause --wait 30s",
 	"RELOAD": "pgproxy reload", "KILL": "pgproxy kill ID", "KILL_CLIENT": "pgproxy kill ID", "RECONNECT": "pgproxy kill ID",
-	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after a line with reject in auth.hba_file", "ENABLE": "pgproxy reload, after a change of auth.hba_file",
+	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after adding a reject line to auth.hba_file", "ENABLE": "pgproxy reload, after editing auth.hba_file",
 }
 
 // driverSettings lists the settings that drivers commonly set after connecting. The console accepts and
@@ -65,7 +65,7 @@ func parse(sql string) (command, *pgwire.Error) {
 				return command{tag: "SET"}, nil
 			}
 		}
-		return command{}, refuse(first, "a change of pgproxy.yaml")
+		return command{}, refuse(first, "the equivalent key in pgproxy.yaml")
 	default:
 		if ours := controlCommands[first]; ours != "" {
 			return command{}, refuse(first, ours)
@@ -80,7 +80,7 @@ func parse(sql string) (command, *pgwire.Error) {
 func refuse(name, ours string) *pgwire.Error {
 	return &pgwire.Error{
 		Code:    pgerrcode.FeatureNotSupported,
-		Message: fmt.Sprintf("pgproxy: %s is not possible here: on pgproxy's host it is %s", name, ours),
+		Message: fmt.Sprintf("pgproxy: this console does not support %s; on the pgproxy host, use: %s", name, ours),
 	}
 }
 

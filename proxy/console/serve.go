@@ -64,7 +64,7 @@ func Serve(conn io.ReadWriter, rows Source) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("read a command of the console: %w", err)
+			return fmt.Errorf("read a console command: %w", err)
 		}
 		if _, leaves := m.(*pgproto3.Terminate); leaves {
 			return nil
@@ -73,7 +73,7 @@ func Serve(conn io.ReadWriter, rows Source) error {
 			c.answer(m)
 		}
 		if err := c.Flush(); err != nil {
-			return fmt.Errorf("answer a command of the console: %w", err)
+			return fmt.Errorf("respond to a console command: %w", err)
 		}
 	}
 }
@@ -197,7 +197,7 @@ func (c *client) extended(m pgproto3.FrontendMessage) *pgwire.Error {
 		c.Send(&pgproto3.CloseComplete{})
 	case *pgproto3.Flush:
 	default:
-		return &pgwire.Error{Code: pgerrcode.ProtocolViolation, Message: fmt.Sprintf("pgproxy: PgBouncer's console does not take %s", strings.TrimPrefix(fmt.Sprintf("%T", m), "*pgproto3."))}
+		return &pgwire.Error{Code: pgerrcode.ProtocolViolation, Message: fmt.Sprintf("pgproxy: PgBouncer's console does not support %s messages", strings.TrimPrefix(fmt.Sprintf("%T", m), "*pgproto3."))}
 	}
 	return nil
 }
