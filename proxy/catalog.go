@@ -74,7 +74,7 @@ func (t trust) mayMissSettings() bool { return t == trustNewSettings || t == tru
 
 // databaseCatalog is the cached catalog of one database, with the state needed to keep it current.
 type databaseCatalog struct {
-	all          *catalogs
+	cache        *catalogs
 	database     string
 	current      atomic.Pointer[schema] // never nil; replaced only while mu is held
 	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
@@ -153,7 +153,7 @@ func (c *catalogs) forDatabase(database string) *databaseCatalog {
 	defer c.mu.Unlock()
 	d := c.mu.byDatabase[database]
 	if d == nil {
-		d = &databaseCatalog{all: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{}), loadAwaited: notify.NewSignal()}
+		d = &databaseCatalog{cache: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{}), loadAwaited: notify.NewSignal()}
 		d.current.Store(&schema{version: 1})
 		d.lastUsed.Store(math.MinInt64 / 2) // far in the past, so the database counts as unused
 		c.mu.byDatabase[database] = d
@@ -170,7 +170,7 @@ func (d *databaseCatalog) awaitFirstLoad(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, catalogWait)
 	defer cancel()
 	d.lastUsed.Store(monotonic())
-	if d.all.watch(d) {
+	if d.cache.watch(d) {
 		select {
 		case <-d.watchStarted:
 		case <-ctx.Done():
@@ -186,7 +186,7 @@ func (d *databaseCatalog) awaitFirstLoad(ctx context.Context) {
 // get returns the current schema without blocking. It requests a reload if the catalog is old or outdated.
 func (d *databaseCatalog) get(now int64) *schema {
 	s := d.current.Load()
-	refresh := d.all.refresh.Load()
+	refresh := d.cache.refresh.Load()
 	if s.trust != trustProven {
 		refresh = min(refresh, int64(unwatchedRefresh))
 	}
@@ -195,7 +195,7 @@ func (d *databaseCatalog) get(now int64) *schema {
 	}
 	if now-d.lastUsed.Load() > int64(lastUsedResolution) {
 		d.lastUsed.Store(now)
-		d.all.watch(d)
+		d.cache.watch(d)
 	}
 	return s
 }
@@ -206,7 +206,7 @@ func (d *databaseCatalog) requestLoad() {
 		return
 	}
 	select {
-	case d.all.loadRequests <- d:
+	case d.cache.loadRequests <- d:
 	default:
 		d.queued.Store(false)
 	}
@@ -315,7 +315,7 @@ func (c *catalogs) run(ctx context.Context) {
 
 // forget drops the cached catalog. Only the goroutine that set d.queued may call it.
 func (d *databaseCatalog) forget() {
-	d.all.onForget(d.database)
+	d.cache.onForget(d.database)
 	d.mu.Lock()
 	d.publish(schema{trust: trustChanged})
 	d.mu.Unlock()
@@ -438,7 +438,7 @@ func (d *databaseCatalog) install(cat *lb.Catalog, behind bool, changes, listeni
 		d.publish(now)
 	}
 	if cat.Size() > old.catalog.Size() {
-		d.all.grown.Set()
+		d.cache.grown.Set()
 	}
 	return !now.trust.outdated() && listening == d.mu.listening
 }

@@ -107,7 +107,9 @@ func (k *consoleClient) end(why *pgError) {
 }
 
 // idle returns the time since the client's last command.
-func (k *consoleClient) idle() time.Duration { return time.Duration(monotonic() - k.lastShow.Load()) }
+func (k *consoleClient) idleTime() time.Duration {
+	return time.Duration(monotonic() - k.lastShow.Load())
+}
 
 func (all *consoles) enter(k *consoleClient) {
 	all.mu.Lock()

@@ -62,7 +62,7 @@ func oneIf(b bool) int {
 
 // waiting returns the monotonic time since which the session has been waiting for a server, or 0 if it is not
 // waiting.
-func (s *clientSession) waiting() int64 {
+func (s *clientSession) waitingSince() int64 {
 	if since := s.io.waitsSince.Load(); since != 0 {
 		return since
 	}
@@ -96,7 +96,7 @@ func (s *Server) consolePoolStats() map[userDatabase]*consolePool {
 	now := monotonic()
 	for _, cs := range s.sessions.all() {
 		p := of(cs.client.User, cs.client.Database)
-		if since := cs.waiting(); since != 0 {
+		if since := cs.waitingSince(); since != 0 {
 			p.waiting++
 			p.longest = max(p.longest, time.Duration(now-since))
 		} else {
@@ -155,13 +155,13 @@ func (s *Server) consoleClients() (rows [][]any) {
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			state, link = "active", strconv.FormatUint(serverConn.ID, 10)
 		}
-		if since := cs.waiting(); since != 0 {
+		if since := cs.waitingSince(); since != 0 {
 			state, waited = "waiting", time.Duration(now-since)
 		}
 		row(cs.client, cs.id, state, cs.began, time.Now().Add(time.Duration(cs.activity().since-now)), waited, link)
 	}
 	for _, k := range s.sessions.consoles.list() {
-		row(k.client, k.id, "active", k.began, time.Now().Add(-k.idle()), 0, "")
+		row(k.client, k.id, "active", k.began, time.Now().Add(-k.idleTime()), 0, "")
 	}
 	return rows
 }

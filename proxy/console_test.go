@@ -57,7 +57,7 @@ func TestConsoleEnters(t *testing.T) {
 // commands fail with the name of the pgproxy equivalent.
 func TestConsoleAnswers(t *testing.T) {
 	s, stop := serveConsole(t, false)
-	d := s.sessions.databases.of("app", 0)
+	d := s.sessions.databases.shardFor("app", 0)
 	d.add(statQueries, 123_456_789)
 	d.addDuration(statQueryTime, 0, 5_000_000)
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
@@ -104,7 +104,7 @@ func TestConsoleAnswers(t *testing.T) {
 // sanitized.
 func TestConsoleSessions(t *testing.T) {
 	s, _ := serveConsole(t, false)
-	s.sessions.databases.of("caf\xe9\x1b[31m", 0)
+	s.sessions.databases.shardFor("caf\xe9\x1b[31m", 0)
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	results, err := conn.PgConn().Exec(t.Context(), "SHOW STATS").ReadAll()
 	if err != nil || string(results[0].Rows[0][0]) != "caf??[31m" {

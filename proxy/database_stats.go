@@ -74,7 +74,7 @@ func newDatabaseStats(shards int) *databaseStats {
 }
 
 // of returns the given shard of a database's counters, creating the counters if necessary.
-func (d *databaseStats) of(database string, shard int) *databaseShard {
+func (d *databaseStats) shardFor(database string, shard int) *databaseShard {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.mu.byName[database] == nil {

@@ -47,7 +47,7 @@ func (u *userLastWrite) record(mark uint64) bool {
 }
 
 // of returns the Sampler.Mark of the user's last write. ok is false if no write is recorded.
-func (w *lastWrites) of(user userDatabase) (mark uint64, ok bool) {
+func (w *lastWrites) lookup(user userDatabase) (mark uint64, ok bool) {
 	u := w.peek(user)
 	if u == nil {
 		return 0, false

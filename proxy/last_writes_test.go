@@ -10,7 +10,7 @@ func TestLastWrites(t *testing.T) {
 	f := newLastWrites()
 	want := func(user string, mark uint64, ok bool) {
 		t.Helper()
-		if got, known := f.of(userDatabase{user, "d"}); known != ok || ok && got != mark {
+		if got, known := f.lookup(userDatabase{user, "d"}); known != ok || ok && got != mark {
 			t.Errorf("%s: %d, %t, want %d, %t", user, got, known, mark, ok)
 		}
 	}
@@ -38,11 +38,11 @@ func TestLastWritesAreBounded(t *testing.T) {
 			t.Fatalf("%d users", n)
 		}
 	}
-	if _, ok := f.of(userDatabase{"kept", "d"}); ok {
+	if _, ok := f.lookup(userDatabase{"kept", "d"}); ok {
 		t.Error("not forgotten")
 	}
 	f.note(kept, userDatabase{"kept", "d"}, 3)
-	if mark, ok := f.of(userDatabase{"kept", "d"}); !ok || mark != 3 {
+	if mark, ok := f.lookup(userDatabase{"kept", "d"}); !ok || mark != 3 {
 		t.Errorf("%d, %t, want 3", mark, ok)
 	}
 }
@@ -60,7 +60,7 @@ func TestLastWritesOfManySessions(t *testing.T) {
 		})
 	}
 	sessions.Wait()
-	if mark, ok := f.of(userDatabase{"u", "d"}); !ok || mark != 7999 {
+	if mark, ok := f.lookup(userDatabase{"u", "d"}); !ok || mark != 7999 {
 		t.Errorf("%d, %t, want 7999", mark, ok)
 	}
 }

@@ -40,7 +40,7 @@ func (l *limits) find(user, database string) int {
 }
 
 // of returns the first matching entry, or nil if none matches.
-func (l *limits) of(user, database string) *LimitConfig {
+func (l *limits) entryFor(user, database string) *LimitConfig {
 	if i := l.find(user, database); i >= 0 {
 		return &l.entries[i]
 	}

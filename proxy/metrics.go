@@ -48,12 +48,12 @@ func newMetrics() *metrics {
 // configure creates the counters of any backends that have none yet.
 func (m *metrics) configure(backends []cluster.Backend) {
 	for i := range backends {
-		m.of(backends[i].Name)
+		m.forBackend(backends[i].Name)
 	}
 }
 
 // of returns the counters of a backend, creating them if necessary.
-func (m *metrics) of(backend string) backendCounters {
+func (m *metrics) forBackend(backend string) backendCounters {
 	if c := (*m.byBackend.Load())[backend]; c != nil {
 		return c
 	}
@@ -67,7 +67,7 @@ func (m *metrics) of(backend string) backendCounters {
 	return all[backend]
 }
 
-func (m *metrics) limited(limit limitKey) { m.limits.WithLabelValues(string(limit)).Inc() }
+func (m *metrics) countLimitExceeded(limit limitKey) { m.limits.WithLabelValues(string(limit)).Inc() }
 
 // statementCollector sums the sharded counters and histograms at scrape time.
 type statementCollector struct {

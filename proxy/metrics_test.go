@@ -56,13 +56,13 @@ func TestStatementsAreCounted(t *testing.T) {
 	for i := range sessions {
 		wg.Go(func() {
 			shard := i % m.shards
-			primary, standby := &m.of("h1")[shard], &m.of("h2")[shard]
+			primary, standby := &m.forBackend("h1")[shard], &m.forBackend("h2")[shard]
 			for range each {
 				primary.completed(session.Primary, []byte("INSERT 0 1"))
 				primary.completed(session.Primary, []byte("COMMIT"))
 				primary.failed(false)
 				standby.completed(session.Standby, []byte("SELECT 3"))
-				m.of("added")[shard].failed(true)
+				m.forBackend("added")[shard].failed(true)
 				m.duration[routeStandby].observe(shard, time.Millisecond)
 			}
 		})
@@ -84,11 +84,11 @@ func TestStatementsAreCounted(t *testing.T) {
 	if got := exposed(t, reg, "pgproxy_statement_duration_seconds"); !slices.Equal(got, want) {
 		t.Errorf("durations %q, want %q", got, want)
 	}
-	sum := m.of("h1").sum()
+	sum := m.forBackend("h1").sum()
 	if sum.byKind(kindInsert) != 8000 || sum.byKind(kindOther) != 8000 || sum.errors != 8000 || sum.fatals != 0 {
 		t.Errorf("h1: %+v", sum)
 	}
-	if sum := m.of("added").sum(); sum.fatals != 8000 || sum.errors != 0 {
+	if sum := m.forBackend("added").sum(); sum.fatals != 8000 || sum.errors != 0 {
 		t.Errorf("added: %+v", sum)
 	}
 }
@@ -145,7 +145,7 @@ func BenchmarkCounting(b *testing.B) {
 		shard := sessions % m.shards
 		sessions++
 		mu.Unlock()
-		counters := &m.of("h1")[shard]
+		counters := &m.forBackend("h1")[shard]
 		for d := time.Duration(0); pb.Next(); d = (d + 1000) % math.MaxInt32 {
 			counters.completed(session.Standby, tag)
 			m.duration[routeStandby].observe(shard, d)

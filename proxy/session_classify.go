@@ -24,7 +24,7 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 		}
 	case v.Evaluates && known.trust == trustListenerLost && v.Read:
 		w := *v // still a read, so that a standby can run it while the primary is down
-		unprove(&w)
+		clearGuarantees(&w)
 		return &w
 	case v.Evaluates && known.trust >= trustListenerLost:
 		w := notRead(v, "the catalog is being read again")
@@ -35,7 +35,7 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 			w.AsksLater = true
 			e.catalog.recheckAfterLoad(e.session)
 		}
-		unprove(w)
+		clearGuarantees(w)
 		return w
 	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
 		w := notRead(v, "it recently failed on a standby")
@@ -71,7 +71,7 @@ func (e *sessionEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 
 // unprove clears the guarantees in v that were derived from the catalog, because the objects that the
 // statement uses may have changed.
-func unprove(v *lb.Verdict) {
+func clearGuarantees(v *lb.Verdict) {
 	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
 	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
 }

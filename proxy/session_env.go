@@ -64,7 +64,7 @@ func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 	if l := s.client.loop; l != nil { // use the loop's own shard, to avoid contention between CPUs
 		e.shard = l.index % sh.metrics.shards
 	}
-	e.database = sh.databases.of(s.client.Database, e.shard)
+	e.database = sh.databases.shardFor(s.client.Database, e.shard)
 	e.database.add(statLogins, 1)
 	return e
 }
@@ -236,7 +236,7 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 		start.FirstReadWaits = true
 		return
 	}
-	start.Mark, start.Written = e.shared.lastWrites.of(userDatabase{e.session.client.User, e.session.client.Database})
+	start.Mark, start.Written = e.shared.lastWrites.lookup(userDatabase{e.session.client.User, e.session.client.Database})
 	start.FirstReadWaits = start.Written
 }
 
@@ -266,7 +266,7 @@ func (e *sessionEnv) SetWritesInFlight(tables []lb.Tables) {
 		return
 	}
 	if sv := e.session.mu.servers[session.Primary]; sv != nil {
-		e.commit.begin(e.shared.writes.of(e.session.client.Database, tables), tables, sv.serverConn.PID)
+		e.commit.begin(e.shared.writes.entryFor(e.session.client.Database, tables), tables, sv.serverConn.PID)
 	}
 }
 
@@ -278,7 +278,7 @@ func (e *sessionEnv) counters(slot session.Slot) *counterShard {
 	}
 	c := &e.slotCounters[slot]
 	if c.shard == nil || c.backend != sv.serverConn.Backend {
-		c.backend, c.shard = sv.serverConn.Backend, &e.shared.metrics.of(sv.serverConn.Backend)[e.shard]
+		c.backend, c.shard = sv.serverConn.Backend, &e.shared.metrics.forBackend(sv.serverConn.Backend)[e.shard]
 	}
 	return c.shard
 }

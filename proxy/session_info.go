@@ -51,7 +51,7 @@ func (s *Server) Sessions() []SessionInfo {
 	for _, k := range s.sessions.consoles.list() {
 		all = append(all, SessionInfo{
 			ID: k.id, Client: k.Addr(), User: cleantext.Name(k.User), Database: consoleDatabase, Application: k.application,
-			State: stateIdle.String(), For: k.idle(), Began: k.began,
+			State: stateIdle.String(), For: k.idleTime(), Began: k.began,
 		})
 	}
 	slices.SortFunc(all, func(a, b SessionInfo) int { return cmp.Compare(a.ID, b.ID) })

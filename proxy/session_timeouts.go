@@ -167,7 +167,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 	for _, s := range sh.mu.byID {
 		t := &s.timeouts
 		if t.limits != l {
-			t.limits, t.entry = l, l.of(s.client.User, s.client.Database)
+			t.limits, t.entry = l, l.entryFor(s.client.User, s.client.Database)
 		}
 		if t.entry == nil || t.ending.Load() {
 			continue
@@ -229,7 +229,7 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		s.timeouts.ending.Store(false) // the session's activity changed just in time
 		return
 	}
-	sh.metrics.limited(v.limit)
+	sh.metrics.countLimitExceeded(v.limit)
 	sh.log.Info("session exceeded a limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
 		"session", s.id, "client", s.client.Addr(), "user", s.client.User, "database", s.client.Database, "error", err)
 }

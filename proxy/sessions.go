@@ -284,7 +284,7 @@ func (sh *sessions) setLimits(entries []LimitConfig) {
 func (sh *sessions) enter(c *client) error {
 	err := sh.counts.enter(sh.limits.Load(), c.User, c.Database)
 	if err != nil {
-		sh.metrics.limited(limitMaxClients)
+		sh.metrics.countLimitExceeded(limitMaxClients)
 	}
 	return err
 }

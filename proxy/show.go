@@ -134,7 +134,7 @@ func (r *reporter) nodes(s *clientSession) (rows [][]string) {
 		if total > 0 {
 			weight = float64(b.Weight) / float64(total)
 		}
-		sum := sh.metrics.of(b.Name).sum()
+		sum := sh.metrics.forBackend(b.Name).sum()
 		rows = append(rows, []string{
 			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), pgStatus(o),
 			fmt.Sprintf("%.6f", weight), roleOf(b), o.Role.String(),
@@ -167,7 +167,7 @@ func delayOf(b cluster.Backend, o cluster.Observation) string {
 func (r *reporter) backends() (rows [][]string) {
 	for i, b := range r.sessions.cluster.State().Backends {
 		address, _ := pgaddr.Parse(b.Address) // the address was validated when the configuration was loaded
-		sum := r.sessions.metrics.of(b.Name).sum()
+		sum := r.sessions.metrics.forBackend(b.Name).sum()
 		rows = append(rows, []string{
 			strconv.Itoa(i), address.Host, address.Port, b.Status.String(), roleOf(b),
 			number(sum.byKind(kindSelect)), number(sum.byKind(kindInsert)), number(sum.byKind(kindUpdate)), number(sum.byKind(kindDelete)),

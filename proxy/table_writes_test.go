@@ -140,7 +140,7 @@ func TestCommitsUnderWay(t *testing.T) {
 	want(tables(1), false)
 	want(tables(2), true)
 	shared := []lb.Tables{{Shared: true}}
-	a.begin(w.of("other", shared), shared, 100)
+	a.begin(w.entryFor("other", shared), shared, 100)
 	want(tables(1), true)
 	a.end()
 	want(tables(1), false)
