@@ -14,9 +14,9 @@ const maxSampleWait = 100 * time.Millisecond
 // primary, and the session holds no server connection that other sessions could be waiting for.
 const maxSampleWaitPoolBusy = time.Second
 
-// awaitSamples makes the core check each new sample of WAL positions until it stops waiting or the timeout
-// expires. If the core still has to wait after that, it checks only once per timeout, because many sessions
-// may be waiting at the same time.
+// awaitSamples makes the session core check each new sample of WAL positions until it stops waiting or the
+// timeout expires. If the core still has to wait after that, it checks only once per timeout, because many
+// sessions may be waiting at the same time.
 func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -28,7 +28,7 @@ func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration)
 			timer.Reset(timeout)
 		}
 		s.mu.Lock()
-		s.noteProgress() // resumeInput passes the waiting read to the core again
+		s.noteProgress() // resumeInput passes the waiting read to the session core again
 		s.mu.Unlock()
 		select {
 		case <-changed:

@@ -106,7 +106,7 @@ func (k *consoleClient) end(why *pgError) {
 	}
 }
 
-// idle returns the time since the client's last command.
+// idleTime returns the time since the client's last command.
 func (k *consoleClient) idleTime() time.Duration {
 	return time.Duration(monotonic() - k.lastShow.Load())
 }

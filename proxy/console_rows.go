@@ -60,8 +60,8 @@ func oneIf(b bool) int {
 	return 0
 }
 
-// waiting returns the monotonic time since which the session has been waiting for a server, or 0 if it is not
-// waiting.
+// waitingSince returns the monotonic time since which the session has been waiting for a server, or 0 if it
+// is not waiting.
 func (s *clientSession) waitingSince() int64 {
 	if since := s.io.waitsSince.Load(); since != 0 {
 		return since

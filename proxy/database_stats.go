@@ -73,7 +73,7 @@ func newDatabaseStats(shards int) *databaseStats {
 	return d
 }
 
-// of returns the given shard of a database's counters, creating the counters if necessary.
+// shardFor returns the given shard of a database's counters, creating the counters if necessary.
 func (d *databaseStats) shardFor(database string, shard int) *databaseShard {
 	d.mu.Lock()
 	defer d.mu.Unlock()

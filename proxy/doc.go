@@ -14,7 +14,7 @@
 //
 // # Terms
 //
-//   - The core is a session's protocol state machine, session.Core.
+//   - The session core, or core, is a session's protocol state machine, session.Core.
 //   - A slot is one of the core's two places for a server connection, Primary and Standby.
 //   - A term (pool.PrimaryTerm) is a period in which one server is the primary and this member holds the
 //     lease on it.

@@ -46,7 +46,7 @@ func (u *userLastWrite) record(mark uint64) bool {
 	return u.mark.Load() != evictedMark
 }
 
-// of returns the Sampler.Mark of the user's last write. ok is false if no write is recorded.
+// lookup returns the Sampler.Mark of the user's last write. ok is false if no write is recorded.
 func (w *lastWrites) lookup(user userDatabase) (mark uint64, ok bool) {
 	u := w.peek(user)
 	if u == nil {

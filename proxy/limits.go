@@ -39,7 +39,7 @@ func (l *limits) find(user, database string) int {
 	return slices.IndexFunc(l.entries, func(e LimitConfig) bool { return e.connections().Matches(user, database) })
 }
 
-// of returns the first matching entry, or nil if none matches.
+// entryFor returns the first matching entry, or nil if none matches.
 func (l *limits) entryFor(user, database string) *LimitConfig {
 	if i := l.find(user, database); i >= 0 {
 		return &l.entries[i]

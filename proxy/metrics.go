@@ -52,7 +52,7 @@ func (m *metrics) configure(backends []cluster.Backend) {
 	}
 }
 
-// of returns the counters of a backend, creating them if necessary.
+// forBackend returns the counters of a backend, creating them if necessary.
 func (m *metrics) forBackend(backend string) backendCounters {
 	if c := (*m.byBackend.Load())[backend]; c != nil {
 		return c

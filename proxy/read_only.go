@@ -19,7 +19,7 @@ import (
 )
 
 // A session is read-only if its client connected to listen.read_only or to the virtual IP for reads. All its
-// statements run on one server, which the core holds in slot Primary. That server is a standby within
+// statements run on one server, which the session core holds in slot Primary. That server is a standby within
 // balance.max_lag, or the primary while no such standby exists. The session moves when its standby stops
 // serving reads, or when it is on the primary and a standby becomes available.
 
@@ -169,9 +169,9 @@ func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startSta
 	return first, err
 }
 
-// recheckReadOnlyServer makes the core release a server that should no longer serve this read-only session,
-// as soon as nothing is running there. It also handles a pause and the promotion of the session's standby.
-// s.mu must be held.
+// recheckReadOnlyServer makes the session core release a server that should no longer serve this read-only
+// session, as soon as nothing is running there. It also handles a pause and the promotion of the session's
+// standby. s.mu must be held.
 func (s *clientSession) recheckReadOnlyServer() {
 	state, core := s.shared.cluster.State(), s.mu.core
 	blocked := false

@@ -31,24 +31,25 @@ type clientSession struct {
 
 	mu struct {
 		sync.Mutex
-		core               *session.Core
-		client             outbound
-		servers            [session.Standby + 1]*attachedConn
-		ctx                context.Context // canceled when the session ends; created on first use
-		cancel             context.CancelFunc
-		spawned            int  // number of goroutines and pool waits that must finish before the session is done
-		waiting            int  // number of goroutines blocked in wait
-		progress           bool // true if resumeInput should offer the blocked input to the core again
-		stage              sessionStage
-		attaching          session.Slot            // slot for which a connection is being acquired, or None
-		cancelAttach       context.CancelCauseFunc // cancels the acquisition for the slot in attaching
-		visibilityRequest  uint32                  // number of the core's last request for a visibility check
-		checkingShutdown   bool                    // true while checkShutdown is running
-		draining           bool                    // true while the core must not start new work on the primary
-		pauseTimer         *time.Timer             // fails a batch that is queued by a pause after hold.timeout; nil if none is queued
-		sampling           bool                    // true while awaitSamples is running
-		lingerUntil        time.Time               // time until which the core keeps its idle connection to the primary; zero if it does not
-		lingerTimerRunning bool                    // true while endLinger is running
+		core              *session.Core
+		client            outbound
+		servers           [session.Standby + 1]*attachedConn
+		ctx               context.Context // canceled when the session ends; created on first use
+		cancel            context.CancelFunc
+		spawned           int  // number of goroutines and pool waits that must finish before the session is done
+		waiting           int  // number of goroutines blocked in wait
+		progress          bool // true if resumeInput should offer the blocked input to the session core again
+		stage             sessionStage
+		attaching         session.Slot            // slot for which a connection is being acquired, or None
+		cancelAttach      context.CancelCauseFunc // cancels the acquisition for the slot in attaching
+		visibilityRequest uint32                  // number of the session core's last request for a visibility check
+		checkingShutdown  bool                    // true while checkShutdown is running
+		draining          bool                    // true while the session core must not start new work on the primary
+		pauseTimer        *time.Timer             // fails a batch that is queued by a pause after hold.timeout; nil if none is queued
+		sampling          bool                    // true while awaitSamples is running
+		// time until which the session core keeps its idle connection to the primary; zero if it does not
+		lingerUntil        time.Time
+		lingerTimerRunning bool // true while endLinger is running
 
 		cancelling bool // true while cancelOverdue blocks the client's input
 	}
@@ -96,7 +97,7 @@ type attachedConn struct {
 	slot       session.Slot
 	serverConn *pool.LeasedConn
 	pinned     bool // true if the session keeps the connection between transactions
-	unread     bool // true if the core has not consumed all bytes from the server
+	unread     bool // true if the session core has not consumed all bytes from the server
 	stalled    bool // true if reading is suspended until the client has read its pending output
 
 	awaitsLease bool // true if the standby was promoted and this member has no lease on it yet
@@ -142,8 +143,8 @@ func (s *clientSession) recheck() {
 	s.update(func() {}) // also lets a queued batch proceed
 }
 
-// locked calls f with s.mu held. Because f may have closed the core, locked then advances the teardown of the
-// session.
+// locked calls f with s.mu held. Because f may have closed the session core, locked then advances the
+// teardown of the session.
 func (s *clientSession) locked(f func()) {
 	s.mu.Lock()
 	f()
@@ -164,8 +165,8 @@ func (s *clientSession) serve(l *eventLoop, f func()) {
 	})
 }
 
-// update calls f with s.mu held, from outside an event loop. It then writes the core's output and schedules a
-// retry of blocked client input.
+// update calls f with s.mu held, from outside an event loop. It then writes the session core's output and
+// schedules a retry of blocked client input.
 func (s *clientSession) update(f func()) {
 	s.locked(func() {
 		f()
@@ -174,8 +175,8 @@ func (s *clientSession) update(f func()) {
 	})
 }
 
-// noteProgress records that the core may now accept input that it refused earlier, and schedules a retry on
-// the event loop. s.mu must be held.
+// noteProgress records that the session core may now accept input that it refused earlier, and schedules a
+// retry on the event loop. s.mu must be held.
 func (s *clientSession) noteProgress() {
 	s.mu.progress = true
 	s.wakeLoop()

@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// applyRequests carries out the core's requests other than writes, such as releasing and acquiring server
-// connections. It returns the slot that received a connection immediately, or None. s.mu must be held.
+// applyRequests carries out the session core's requests other than writes, such as releasing and acquiring
+// server connections. It returns the slot that received a connection immediately, or None. s.mu must be held.
 func (s *clientSession) applyRequests() (placed session.Slot) {
 	want := s.mu.core.Requests()
 	for _, d := range want.Released {
@@ -108,7 +108,7 @@ func (s *clientSession) beginAttach(slot session.Slot, backend string, w *pool.W
 	})
 }
 
-// attach acquires the server connection that the core has requested and puts it into slot. It blocks.
+// attach acquires the server connection that the session core has requested and puts it into slot. It blocks.
 func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) {
 	var serverConn *pool.LeasedConn
 	var err error
@@ -187,17 +187,17 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 	return true
 }
 
-// attachRequested calls attachIdle for the connection that the core has requested, and reports whether it
-// attached one. It does nothing if the slot is still occupied, because emit must first remove the connection
-// that the core has released.
+// attachRequested calls attachIdle for the connection that the session core has requested, and reports
+// whether it attached one. It does nothing if the slot is still occupied, because emit must first remove the
+// connection that the core has released.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
 	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
 }
 
 // backendFor returns the server from which the requested connection can be acquired without a goroutine. It
-// returns nil if attach must handle the request: in session mode, if the core wants one specific connection,
-// or if the server is unavailable or paused. s.mu must be held.
+// returns nil if attach must handle the request: in session mode, if the session core wants one specific
+// connection, or if the server is unavailable or paused. s.mu must be held.
 func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	state := s.shared.cluster.State()
 	if want.Exact || s.shared.statements == nil {
@@ -229,8 +229,8 @@ func (s *clientSession) closeUnsuitable(serverConn *pool.LeasedConn) {
 	serverConn.CloseFor(pool.LoginUnsuitable)
 }
 
-// acquireExact acquires the connection that ran the session's last write, if the core requests it and no
-// other session has used it since. Otherwise it returns nil.
+// acquireExact acquires the connection that ran the session's last write, if the session core requests it and
+// no other session has used it since. Otherwise it returns nil.
 func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 	s.mu.Lock()
 	want := s.mu.core.Requests().Conn
@@ -278,7 +278,7 @@ func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*po
 // poolWait is a session's entry in the pool's queue for a server connection.
 type poolWait struct {
 	w           *pool.Waiter // reused for each wait; nil until it is needed
-	backend     string       // name of the standby that the core requested
+	backend     string       // name of the standby that the session core requested
 	cancelCause error        // why the wait was canceled; nil if it was not
 }
 
@@ -344,8 +344,8 @@ func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
 	return sv != nil && e.shared.pools.Awaited(sv.serverConn)
 }
 
-// serverLost detaches and closes a server connection that has failed or lost its lease, and informs the core.
-// s.mu must be held.
+// serverLost detaches and closes a server connection that has failed or lost its lease, and informs the
+// session core. s.mu must be held.
 func (s *clientSession) serverLost(slot session.Slot, sv *attachedConn) {
 	s.mu.servers[slot] = nil
 	sv.serverConn.MarkBroken()
@@ -375,7 +375,7 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 }
 
 // closeServer aborts a connection that has failed or lost its lease, and requests a probe of its server. The
-// core either retries the statements that were in flight or reports an error to the client.
+// session core either retries the statements that were in flight or reports an error to the client.
 func (s *clientSession) closeServer(sv *attachedConn) {
 	sv.sock.owner.Store(nil)
 	sv.sock.unread = nil

@@ -69,7 +69,7 @@ func (e *sessionEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, e.settings)
 }
 
-// unprove clears the guarantees in v that were derived from the catalog, because the objects that the
+// clearGuarantees clears the guarantees in v that were derived from the catalog, because the objects that the
 // statement uses may have changed.
 func clearGuarantees(v *lb.Verdict) {
 	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false

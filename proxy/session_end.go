@@ -86,9 +86,9 @@ func (s *clientSession) unregister() {
 	s.shared.remove(s)
 }
 
-// advanceEnd tears the session down if it was aborted, or if the core is closed, all output is written and no
-// deferred work is left. It returns true exactly once, when the session's goroutines have also finished. s.mu
-// must be held.
+// advanceEnd tears the session down if it was aborted, or if the session core is closed, all output is
+// written and no deferred work is left. It returns true exactly once, when the session's goroutines have also
+// finished. s.mu must be held.
 func (s *clientSession) advanceEnd() (done bool) {
 	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.deferred) {
 		s.flushDeferred()

@@ -17,7 +17,7 @@ import (
 type sessionEnv struct {
 	shared  *sessions
 	session *clientSession
-	now     int64 // cached time for the current calls into the core; 0 if not read yet
+	now     int64 // cached time for the current calls into the session core; 0 if not read yet
 	shard   int   // index of the metrics shard that this session updates
 	// slotCounters caches, for each slot, the counters of the backend that was last attached there.
 	slotCounters [session.Standby + 1]struct {
@@ -69,8 +69,8 @@ func newSessionEnv(sh *sessions, s *clientSession) *sessionEnv {
 	return e
 }
 
-// setTime sets the cached time for the following calls into the core. An event loop passes the start time of
-// its iteration. Passing 0 clears the cache, so that the next call of time reads the clock.
+// setTime sets the cached time for the following calls into the session core. An event loop passes the start
+// time of its iteration. Passing 0 clears the cache, so that the next call of time reads the clock.
 func (e *sessionEnv) setTime(now int64) { e.now = now }
 
 // time returns the cached monotonic time, reading the clock if none is cached.

@@ -12,8 +12,8 @@ import (
 // An event loop reads each ready connection once per iteration. It holds the session's lock the whole time,
 // which is safe because nothing blocks. A server connection moves to the loop of the client that acquires it.
 
-// This compile-time check ensures that a loop's buffer can hold all client bytes that the core may leave
-// unconsumed.
+// This compile-time check ensures that a loop's buffer can hold all client bytes that the session core may
+// leave unconsumed.
 const _ uint = netpoll.BufferLen - session.MinBuffer
 
 // ioState is the event loop state of a session. The session's lock guards it.
@@ -23,7 +23,7 @@ type ioState struct {
 	serving          *eventLoop
 	deferred         bool  // true while the session is in eventLoop.deferred
 	posted           bool  // true while a task for the session is posted to its loop
-	yielded          bool  // true if the core stopped to let other sessions run; it continues in the next iteration
+	yielded          bool  // true if the session core stopped to let other sessions run; it continues in the next iteration
 	inputBlocked     bool  // true if the client's input must wait until noteProgress is called
 	vacuumHeld       bool  // true while delayVacuum holds back the client's input
 	startupBytesLeft int32 // unsent bytes of the startup response, which statSent does not count
@@ -163,7 +163,8 @@ func (s *clientSession) inputMustWait() bool {
 	return s.io.inputBlocked
 }
 
-// feed passes the client's input to the core, writes the resulting output, and saves any unconsumed bytes.
+// feed passes the client's input to the session core, writes the resulting output, and saves any unconsumed
+// bytes.
 func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.env.setTime(l.Now())
 	s.enforceLease()
@@ -181,12 +182,12 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.io.inputBlocked = s.mu.core.Paused()
 	s.emit(&l.outputs, b)
 	s.client.sock.keepUnread(b[done:])
-	if s.io.inputBlocked && !s.mu.core.Paused() { // emit has already provided what the core was waiting for
+	if s.io.inputBlocked && !s.mu.core.Paused() { // emit has already provided what the session core was waiting for
 		s.mu.progress = true
 	}
 }
 
-// resumeInput passes buffered client input to the core again, for as long as the core makes progress.
+// resumeInput passes buffered client input to the session core again, for as long as the core makes progress.
 func (s *clientSession) resumeInput(l *eventLoop) {
 	for s.mu.progress && !s.io.yielded && !s.over() && !s.mu.core.Closed() {
 		s.mu.progress = false

@@ -24,8 +24,8 @@ func (s *clientSession) deliver(body []byte) {
 // disconnected implements subscriber.
 func (s *clientSession) disconnected() { s.callCore((*session.Core).ListensLost) }
 
-// callCore calls f with s.mu held and then writes the core's output. It does nothing if the session is
-// ending.
+// callCore calls f with s.mu held and then writes the session core's output. It does nothing if the session
+// is ending.
 func (s *clientSession) callCore(f func(*session.Core)) {
 	s.locked(func() {
 		if s.over() {

@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// The goroutine that calls the core also writes the core's output. An event loop that has other connections
-// to serve may defer the write to the end of its iteration. Bytes that a socket does not accept are queued,
-// and its event loop sends them later.
+// The goroutine that calls the session core also writes the core's output. An event loop that has other
+// connections to serve may defer the write to the end of its iteration. Bytes that a socket does not accept
+// are queued, and its event loop sends them later.
 
 // outbound is the output state for the client or for one server of a session. The session's lock guards it.
 type outbound struct {
@@ -27,15 +27,15 @@ const (
 	writeFailed                     // output is discarded, because a write has failed
 )
 
-// pendingWrite is the output of one call into the core for one peer.
+// pendingWrite is the output of one call into the session core for one peer.
 type pendingWrite struct {
 	to     *outbound
 	pieces [][]byte
-	own    []byte // buffer for the bytes that the core generated itself; swapped with the core's buffer
+	own    []byte // buffer for the bytes that the session core generated itself; swapped with the core's buffer
 }
 
-// collect takes the core's output for peer p. If p is ready, the output is stored in w for an immediate
-// write. Otherwise it is appended to p's queue, or discarded if a write to p has failed.
+// collect takes the session core's output for peer p. If p is ready, the output is stored in w for an
+// immediate write. Otherwise it is appended to p's queue, or discarded if a write to p has failed.
 func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	if out.Empty() {
 		return
@@ -56,22 +56,22 @@ func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 // outputs holds one reusable pendingWrite each for the client, the primary and the standby.
 type outputs [3]pendingWrite
 
-// flush writes any deferred output and then the core's new output. It is for callers outside an event loop's
-// iteration. s.mu must be held.
+// flush writes any deferred output and then the session core's new output. It is for callers outside an event
+// loop's iteration. s.mu must be held.
 func (s *clientSession) flush() {
 	var o outputs
 	s.flushDeferred()
 	s.emit(&o, nil)
 }
 
-// emit finishes a call into the core. It applies a pending shutdown or pause, carries out the core's
+// emit finishes a call into the session core. It applies a pending shutdown or pause, carries out the core's
 // requests, and writes its output. input is the buffer that the core was given. s.mu must be held.
 func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.shared.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
 	s.applyPrimaryBlock()
-	s.mu.core.Settle() // must come first, because the core may send a query before it releases a connection
+	s.mu.core.Settle() // must come first, because the session core may send a query before it releases a connection
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		out := s.mu.core.ToServer(slot)
@@ -147,7 +147,7 @@ func (s *clientSession) flushDeferredTo(p *outbound) {
 func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	n, err := p.sock.tryWrite(pieces)
 	if err != nil {
-		// For a server, the next read fails too and reports the loss to the core.
+		// For a server, the next read fails too and reports the loss to the session core.
 		p.state, p.queue = writeFailed, nil
 		if p == &s.mu.client {
 			s.mu.core.ClientGone() // a half-closed client could still be written to, so this one is really gone

@@ -17,8 +17,8 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 	return nil
 }
 
-// checkShutdown finds out why the primary ended a connection with SQLSTATE 57P01, and informs the core.
-// Either the server is shutting down, or an administrator terminated only this connection with
+// checkShutdown finds out why the primary ended a connection with SQLSTATE 57P01, and informs the session
+// core. Either the server is shutting down, or an administrator terminated only this connection with
 // pg_terminate_backend.
 func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
 	stillRunning := s.shared.stillRunning(ctx, from.Backend, from.Run)
@@ -29,9 +29,9 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 }
 
 // enforceLease drops the connection to the primary if the lease has expired, and applies a pause or drain. It
-// is called before client input is passed to the core, so that a statement is queued instead of being sent to
-// a former primary. The write checks the lease again, in case the process was suspended in between; the
-// outcome is then reported as unknown. s.mu must be held.
+// is called before client input is passed to the session core, so that a statement is queued instead of being
+// sent to a former primary. The write checks the lease again, in case the process was suspended in between;
+// the outcome is then reported as unknown. s.mu must be held.
 func (s *clientSession) enforceLease() {
 	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
 		s.serverLost(session.Primary, sv)
@@ -39,8 +39,9 @@ func (s *clientSession) enforceLease() {
 	s.applyPrimaryBlock()
 }
 
-// applyPrimaryBlock passes the start or end of a pause or switchover drain on to the core. While the primary
-// is blocked, the core starts no new work there and releases its connection if it can. s.mu must be held.
+// applyPrimaryBlock passes the start or end of a pause or switchover drain on to the session core. While the
+// primary is blocked, the core starts no new work there and releases its connection if it can. s.mu must be
+// held.
 func (s *clientSession) applyPrimaryBlock() {
 	if s.client.readOnly {
 		s.recheckReadOnlyServer()
@@ -94,8 +95,8 @@ func (s *clientSession) stopPauseTimer() {
 	}
 }
 
-// limitLinger starts a timer when the core begins to linger, that is, to keep its idle connection to the
-// primary for session.LingerTime. s.mu must be held.
+// limitLinger starts a timer when the session core begins to linger, that is, to keep its idle connection to
+// the primary for session.LingerTime. s.mu must be held.
 func (s *clientSession) limitLinger(lingers bool) {
 	switch {
 	case !lingers:
@@ -111,7 +112,7 @@ func (s *clientSession) limitLinger(lingers bool) {
 	}
 }
 
-// endLinger waits until lingerUntil and then makes the core release its idle connection.
+// endLinger waits until lingerUntil and then makes the session core release its idle connection.
 func (s *clientSession) endLinger(ctx context.Context) {
 	timer := time.NewTimer(session.LingerTime)
 	defer timer.Stop()

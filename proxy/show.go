@@ -73,7 +73,7 @@ func (r *reporter) sql(name string, s *clientSession) string {
 }
 
 // lastRouteOf returns the row of SHOW pgproxy_route: where the session's last statement ran, and why. It is
-// called from the core, so s.mu is held.
+// called from the session core, so s.mu is held.
 func lastRouteOf(s *clientSession) [][]string {
 	last := s.mu.core.LastRoute()
 	if last.Slot == session.None {

@@ -36,7 +36,8 @@ type socket struct {
 	transport *tlsTransport
 	// owner receives the socket's events. If it is nil, read events set readReady instead.
 	owner atomic.Pointer[socketOwner]
-	// unread holds bytes that were read but not yet consumed by the core. The session's lock guards it.
+	// unread holds bytes that were read but not yet consumed by the session core. The session's lock guards
+	// it.
 	unread []byte
 
 	readReady notify.Signal // wakes a blocked Read when data arrives and the socket has no owner
@@ -254,7 +255,7 @@ func (rawSocket) Read(func(uintptr) bool) error { return errors.ErrUnsupported }
 // Write is not supported.
 func (rawSocket) Write(func(uintptr) bool) error { return errors.ErrUnsupported }
 
-// keepUnread saves a copy of b, the input that the core has not consumed.
+// keepUnread saves a copy of b, the input that the session core has not consumed.
 func (s *socket) keepUnread(b []byte) {
 	if len(b) == 0 {
 		s.unread = nil

@@ -71,8 +71,8 @@ func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables
 	}
 }
 
-// of returns the entry that tracks writes to tables: the shared entry if they include cluster-wide objects,
-// and otherwise that of the database.
+// entryFor returns the entry that tracks writes to tables: the shared entry if they include cluster-wide
+// objects, and otherwise that of the database.
 func (w *writeTracker) entryFor(database string, tables []lb.Tables) *tableWrites {
 	if changesShared(tables) {
 		return &w.shared

@@ -226,8 +226,8 @@ func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	return xids, nil
 }
 
-// checkVisibility submits the core's request for a visibility check, unless it was submitted already. s.mu
-// must be held.
+// checkVisibility submits the session core's request for a visibility check, unless it was submitted already.
+// s.mu must be held.
 func (s *clientSession) checkVisibility(question session.ShownQuestion) {
 	if question.Number == s.mu.visibilityRequest || s.over() {
 		return
