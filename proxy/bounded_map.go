@@ -2,12 +2,13 @@ package proxy
 
 import "sync"
 
-// boundedMap holds a value for each of a bounded number of keys. With more keys, any one is dropped for
-// each new one, and drop tells those who still have its value to get another.
+// boundedMap is a concurrent map with at most maxKeys entries. When it is full, each new key evicts an
+// arbitrary entry. onEvict marks the evicted value, so that code that still holds a pointer to it knows to
+// look the key up again.
 type boundedMap[K comparable, V any] struct {
-	most  int
-	begin func() *V
-	drop  func(*V)
+	maxKeys  int
+	newValue func() *V
+	onEvict  func(*V)
 
 	mu struct {
 		sync.Mutex
@@ -15,7 +16,7 @@ type boundedMap[K comparable, V any] struct {
 	}
 }
 
-// get returns the value of a key, a new one if there is none.
+// get returns the value for key, creating it if necessary.
 func (r *boundedMap[K, V]) get(key K) *V {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -25,19 +26,19 @@ func (r *boundedMap[K, V]) get(key K) *V {
 	if r.mu.values == nil {
 		r.mu.values = make(map[K]*V)
 	}
-	if len(r.mu.values) >= r.most {
+	if len(r.mu.values) >= r.maxKeys {
 		for k, old := range r.mu.values {
-			r.drop(old)
+			r.onEvict(old)
 			delete(r.mu.values, k)
 			break
 		}
 	}
-	v := r.begin()
+	v := r.newValue()
 	r.mu.values[key] = v
 	return v
 }
 
-// peek returns the value of a key; nil: there is none.
+// peek returns the value for key, or nil if there is none.
 func (r *boundedMap[K, V]) peek(key K) *V {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -19,84 +19,86 @@ import (
 )
 
 const (
-	// secretLen30 and secretLen32 are the sizes of our cancel keys in bytes.
+	// secretLen30 and secretLen32 are the sizes in bytes of the cancel keys that pgproxy issues in protocol
+	// 3.0 and 3.2.
 	secretLen30 = 4
 	secretLen32 = 32
-	// cancelTimeout bounds one CancelRequest to a backend, and maxCancels how many are
-	// under way at once.
+	// cancelTimeout is the timeout for one CancelRequest to a server. maxCancels limits the number of
+	// concurrent requests.
 	cancelTimeout = 10 * time.Second
 	maxCancels    = 64
-	// elsewhereTimeout bounds the search for a session on the other members, the
-	// CancelRequest of the one that has it included.
-	elsewhereTimeout = 3 * time.Second
+	// remoteCancelTimeout is the timeout for finding a session on the other members and canceling its
+	// statement there.
+	remoteCancelTimeout = 3 * time.Second
 )
 
-// canceler is a session whose statement can be cancelled.
+// canceler is a session whose statement can be canceled.
 type canceler interface {
-	// beginCancel returns the loan of the server that works for the session now, whose
-	// beginCancel it has called, or nil, and whether what it does may be a commit. It is
-	// called by other goroutines than the session's.
-	beginCancel() (loan *pool.LeasedConn, mayCommit bool)
-	// cancelWaiting cancels a statement that no server works for yet; false: there is
-	// none. It blocks until ctx ends at most.
+	// beginCancel returns the server connection that is running the session's statement, after calling its
+	// BeginCancel method. It returns nil if no statement is running. mayCommit is true if the statement may
+	// be committing. Any goroutine may call beginCancel.
+	beginCancel() (serverConn *pool.LeasedConn, mayCommit bool)
+	// cancelWaiting cancels a statement that has not been sent to a server yet, and reports whether there was
+	// such a statement. It returns at the latest when ctx is canceled.
 	cancelWaiting(ctx context.Context) bool
 }
 
-// cancelRegistry knows by which key each session is cancelled. The keys are our
-// own: a client never learns a server's.
+// cancelRegistry maps cancel keys to sessions. pgproxy generates the keys itself, so a client never learns a
+// server's key.
 type cancelRegistry struct {
-	connector   *backend.Connector
-	waits       *commitWaits
-	elsewhere   func(ctx context.Context, pid uint32, secret []byte) bool // nil: there are no others
-	slots       chan struct{}
-	unknownKeys *cancelLimiter
-	refused     logthrottle.Throttle
-	kept        logthrottle.Throttle
-	outcomes    *prometheus.CounterVec
-	log         *slog.Logger
+	connector *backend.Connector
+	syncRep   *syncRepChecker
+	// forwards a request to the other members; nil if there are none
+	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool
+	slots        chan struct{}
+	unknownKeys  *cancelLimiter
+	refusedLog   logthrottle.Throttle
+	withheldLog  logthrottle.Throttle
+	outcomes     *prometheus.CounterVec
+	log          *slog.Logger
 
 	mu struct {
 		sync.Mutex
-		byPID map[uint32]*cancelEntry // the first of those with that process id
+		byPID map[uint32]*cancelEntry // head of the list of sessions with each process ID
 	}
 }
 
 // cancelEntry is a session in the registry.
 type cancelEntry struct {
-	target canceler
-	next   *cancelEntry // with the same process id, as those of different servers may be
-	pid    uint32
-	len    uint8 // of the secret
-	bytes  [secretLen32]byte
+	target    canceler
+	next      *cancelEntry // next entry with the same process ID; processes on different servers can share an ID
+	pid       uint32
+	secretLen uint8 // number of bytes used in secretBuf
+	secretBuf [secretLen32]byte
 }
 
-// secret is what a CancelRequest has to show beside the process id.
-func (e *cancelEntry) secret() []byte { return e.bytes[:e.len] }
+// secret returns the secret key that a CancelRequest must present together with the process ID.
+func (e *cancelEntry) secret() []byte { return e.secretBuf[:e.secretLen] }
 
-// What becomes of a CancelRequest: labels of pgproxy_cancels_total.
+// Outcomes of a CancelRequest, used as label values of pgproxy_cancels_total.
 const (
-	cancelForwarded = "forwarded" // to the server
-	cancelWaited    = "waited"    // the statement was waiting for a server, and is answered here
-	cancelIdle      = "idle"      // no server works for the session
-	cancelCommit    = "commit"    // kept from a commit that waits for a synchronous standby
-	cancelFailed    = "failed"    // the server could not be told
-	cancelElsewhere = "elsewhere" // another member had the session
-	cancelUnknown   = "unknown"   // nobody has the key
-	cancelRefused   = "refused"   // this member does not know the key, and its sender guesses too much
+	cancelForwarded = "forwarded" // sent to the server
+	cancelWaited    = "waited"    // the statement was still waiting for a server, and pgproxy canceled it
+	cancelIdle      = "idle"      // the session had no running statement
+	cancelCommit    = "commit"    // withheld because a commit may be waiting for a synchronous standby
+	cancelFailed    = "failed"    // could not be sent to the server
+	cancelElsewhere = "elsewhere" // the session was on another member
+	cancelUnknown   = "unknown"   // no member knows the key
+	cancelRefused   = "refused"   // unknown key from a network that has sent too many unknown keys
 )
 
-func newCancelRegistry(to *backend.Connector, w *commitWaits, deps Deps) (*cancelRegistry, error) {
+func newCancelRegistry(to *backend.Connector, w *syncRepChecker, deps Deps) (*cancelRegistry, error) {
 	r := &cancelRegistry{
-		connector: to, waits: w, elsewhere: deps.CancelElsewhere,
+		connector: to, syncRep: w, cancelRemote: deps.CancelElsewhere,
 		slots: make(chan struct{}, maxCancels), unknownKeys: newCancelLimiter(), log: deps.Logger,
 		outcomes: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_cancels_total",
-			Help: "Cancel requests, by what became of them.",
+			Help: "Cancel requests, by outcome.",
 		}, []string{"outcome"}),
 	}
 	r.mu.byPID = make(map[uint32]*cancelEntry)
 	for _, outcome := range []string{cancelForwarded, cancelWaited, cancelIdle, cancelCommit, cancelFailed, cancelElsewhere, cancelUnknown, cancelRefused} {
-		r.outcomes.WithLabelValues(outcome) // shown as 0
+		r.outcomes.WithLabelValues(outcome) // export the series with the value 0 from the start
 	}
 	if err := deps.Registerer.Register(r.outcomes); err != nil {
 		return nil, fmt.Errorf("register metrics of cancel requests: %w", err)
@@ -106,17 +108,18 @@ func newCancelRegistry(to *backend.Connector, w *commitWaits, deps Deps) (*cance
 
 func (r *cancelRegistry) count(outcome string) { r.outcomes.WithLabelValues(outcome).Inc() }
 
-// register makes a key for a session that is told the process id pid. long: the
-// client speaks protocol 3.2. unregister must be called once, when the session ends.
+// register generates a cancel key for a session whose client is given the process ID pid. long is true if the
+// client uses protocol 3.2, which allows longer keys. The caller must call unregister once, when the session
+// ends.
 func (r *cancelRegistry) register(pid uint32, long bool, target canceler) *cancelEntry {
-	e := &cancelEntry{pid: pid, target: target, len: secretLen30}
+	e := &cancelEntry{pid: pid, target: target, secretLen: secretLen30}
 	if long {
-		e.len = secretLen32
+		e.secretLen = secretLen32
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for again := true; again; again = r.find(pid, e.secret()) != nil {
-		rand.Read(e.secret()) // never fails (crypto/rand)
+		rand.Read(e.secret()) // crypto/rand.Read never fails
 	}
 	e.next = r.mu.byPID[pid]
 	r.mu.byPID[pid] = e
@@ -138,8 +141,8 @@ func (r *cancelRegistry) unregister(e *cancelEntry) {
 	r.mu.byPID[e.pid] = first
 }
 
-// find compares the secret with those of all sessions of that process id, each in
-// constant time.
+// find returns the entry with the given process ID and secret, or nil. It compares secrets in constant time.
+// r.mu must be held.
 func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 	var found *cancelEntry
 	for e := r.mu.byPID[pid]; e != nil; e = e.next {
@@ -150,38 +153,38 @@ func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 	return found
 }
 
-// cancel carries out a client's CancelRequest, and returns when the server that works
-// for the session with that key has taken it. A key that is not this member's is looked
-// for on the others. A key that nobody has, and a session with which no server is busy,
-// are passed over in silence.
+// cancel handles a client's CancelRequest and returns when the server has received it. If this member does
+// not know the key, the request is forwarded to the other members. An unknown key or an idle session is not
+// an error.
 func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
-	if known, err := r.here(ctx, pid, secret); known {
+	if known, err := r.cancelLocal(ctx, pid, secret); known {
 		return err
 	}
-	if r.elsewhere == nil || len(secret) != secretLen30 && len(secret) != secretLen32 {
+	if r.cancelRemote == nil || len(secret) != secretLen30 && len(secret) != secretLen32 {
 		r.count(cancelUnknown)
 		return nil
 	}
 	if !r.unknownKeys.allow(from.Addr()) {
 		r.count(cancelRefused)
-		if n := r.refused.Count(""); n > 0 {
-			r.log.Info("cancel requests refused: too many with unknown keys from one address", "client", admission.AddrName(from), "times", n)
+		if n := r.refusedLog.Count(""); n > 0 {
+			r.log.Info("cancel requests refused: this client's network has sent too many unknown cancel keys", "client", admission.AddrName(from), "times", n)
 		}
 		return nil
 	}
-	ctx, done := context.WithTimeout(ctx, elsewhereTimeout)
+	ctx, done := context.WithTimeout(ctx, remoteCancelTimeout)
 	defer done()
-	if !r.elsewhere(ctx, pid, secret) {
+	if !r.cancelRemote(ctx, pid, secret) {
 		r.count(cancelUnknown)
 		return nil
 	}
-	r.unknownKeys.giveBack(from.Addr())
+	r.unknownKeys.refund(from.Addr())
 	r.count(cancelElsewhere)
 	return nil
 }
 
-// here cancels what runs for the session with that key, if this member has it.
-func (r *cancelRegistry) here(ctx context.Context, pid uint32, secret []byte) (known bool, err error) {
+// cancelLocal cancels the statement of the session with the given key. known is false if this member has no
+// such session.
+func (r *cancelRegistry) cancelLocal(ctx context.Context, pid uint32, secret []byte) (known bool, err error) {
 	r.mu.Lock()
 	e := r.find(pid, secret)
 	r.mu.Unlock()
@@ -194,11 +197,11 @@ func (r *cancelRegistry) here(ctx context.Context, pid uint32, secret []byte) (k
 		r.count(cancelWaited)
 		return true, nil
 	}
-	return true, r.cancelFor(ctx, e.target)
+	return true, r.cancelSession(ctx, e.target)
 }
 
-// cancelFor cancels what runs for a session, if anything does.
-func (r *cancelRegistry) cancelFor(ctx context.Context, target canceler) error {
+// cancelSession cancels the statement that a server is running for target, if there is one.
+func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) error {
 	ctx, done := context.WithTimeout(ctx, cancelTimeout)
 	defer done()
 	select {
@@ -206,35 +209,35 @@ func (r *cancelRegistry) cancelFor(ctx context.Context, target canceler) error {
 		defer func() { <-r.slots }()
 	case <-ctx.Done():
 		r.count(cancelFailed)
-		return fmt.Errorf("wait to cancel: %w", ctx.Err())
+		return fmt.Errorf("wait for other cancel requests to finish: %w", ctx.Err())
 	}
-	loan, mayCommit := target.beginCancel()
-	if loan == nil {
+	serverConn, mayCommit := target.beginCancel()
+	if serverConn == nil {
 		r.count(cancelIdle)
 		return nil
 	}
-	return r.send(ctx, loan, mayCommit)
+	return r.send(ctx, serverConn, mayCommit)
 }
 
-// send sends a CancelRequest to the server of a loan after its beginCancel, and ends
-// what that began. A commit that waits for a synchronous standby is left alone; one that
-// begins to wait after the look is answered with a warning, which is not taken for
-// success.
-func (r *cancelRegistry) send(ctx context.Context, loan *pool.LeasedConn, mayCommit bool) error {
+// send sends a CancelRequest for serverConn and calls EndCancel. The caller must have called BeginCancel. The
+// request is withheld if the server process is waiting for a synchronous standby to confirm a commit. A
+// commit that starts waiting after this check is canceled with a warning from the server, and the session
+// does not report it as successful.
+func (r *cancelRegistry) send(ctx context.Context, serverConn *pool.LeasedConn, mayCommit bool) error {
 	lost := false
-	defer func() { loan.EndCancel(lost) }()
+	defer func() { serverConn.EndCancel(lost) }()
 	if mayCommit {
-		if forbidden, why := r.waits.forbidsCancel(ctx, loan); forbidden {
+		if forbidden, why := r.syncRep.forbidsCancel(ctx, serverConn); forbidden {
 			r.count(cancelCommit)
-			if n := r.kept.Count(""); n > 0 {
-				r.log.Info("cancel request not passed on: a commit waits for a synchronous standby, or may do so",
-					"backend", loan.Backend, "times", n, "error", why)
+			if n := r.withheldLog.Count(""); n > 0 {
+				r.log.Info("cancel request not forwarded: the statement may be a commit that is waiting for a synchronous standby",
+					"backend", serverConn.Backend, "times", n, "error", why)
 			}
 			return nil
 		}
 	}
 	var err error
-	if lost, err = r.connector.Cancel(ctx, loan.Address, loan.PID, loan.Secret); err != nil {
+	if lost, err = r.connector.Cancel(ctx, serverConn.Address, serverConn.PID, serverConn.Secret); err != nil {
 		r.count(cancelFailed)
 		return err
 	}

@@ -15,21 +15,21 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// stormSessions run stormStatements statements each on few server connections. All but
-// the spared ones are cancelled at random moments.
+// The test runs stormSessions sessions with stormStatements statements each on a few server connections. Some
+// sessions are spared, and the others are canceled at random times.
 const (
 	stormSessions   = 16
 	stormSpared     = 4
 	stormStatements = 150
 )
 
-// TestCancelStorm cancels sessions that share server connections: what is answered with
-// 57014 must have been running while its own session was cancelled.
+// TestCancelStorm cancels sessions that share server connections. It checks that a statement fails with 57014
+// only if its own session was canceled while it ran.
 func TestCancelStorm(t *testing.T) {
 	for _, mode := range []pool.Mode{pool.Session, pool.Transaction} {
 		for _, size := range []int{1, 2} {
 			if mode == pool.Session && size == 1 {
-				continue // there the size bounds idle connections only
+				continue // in session mode, pool.size limits only idle connections
 			}
 			t.Run(fmt.Sprintf("%s of %d", mode, size), func(t *testing.T) {
 				l := newLeased(t, 0, func(cfg *Config, _ *Server) {
@@ -51,7 +51,7 @@ func storm(t *testing.T, l *leased) {
 	var wg sync.WaitGroup
 	var struck atomic.Int64
 	for i := range stormSessions {
-		s := &stormy{
+		s := &stormSession{
 			t: t, name: i, conn: l.client(), began: began,
 			random: rand.New(rand.NewPCG(seed, uint64(i))),
 		}
@@ -75,8 +75,8 @@ func storm(t *testing.T, l *leased) {
 	t.Logf("%d statements were cancelled", struck.Load())
 }
 
-// stormy is one session of a storm and what is known of its cancels.
-type stormy struct {
+// stormSession is one session of TestCancelStorm, with the times of its cancel requests.
+type stormSession struct {
 	t      *testing.T
 	name   int
 	conn   *pgx.Conn
@@ -86,15 +86,15 @@ type stormy struct {
 
 	mu struct {
 		sync.Mutex
-		cancels []span // the last one may be under way: then its end is zero
+		cancels []span // the last span has a zero end while that request is in progress
 	}
 }
 
-// span is a time, since the storm began.
+// span is a time interval, relative to the start of the test.
 type span struct{ start, end time.Duration }
 
-// cancel sends cancel requests until ctx ends.
-func (s *stormy) cancel(ctx context.Context, random *rand.Rand) {
+// cancel sends cancel requests until ctx is canceled.
+func (s *stormSession) cancel(ctx context.Context, random *rand.Rand) {
 	for ctx.Err() == nil {
 		pause := time.NewTimer(time.Duration(random.IntN(8000)) * time.Microsecond)
 		select {
@@ -117,9 +117,8 @@ func (s *stormy) cancel(ctx context.Context, random *rand.Rand) {
 	}
 }
 
-// cancelledIn reports that a cancel of the session was under way at some moment of that
-// time.
-func (s *stormy) cancelledIn(d span) bool {
+// cancelledIn reports whether a cancel request for this session overlapped the interval d.
+func (s *stormSession) cancelledIn(d span) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(s.mu.cancels, func(c span) bool {
@@ -127,8 +126,8 @@ func (s *stormy) cancelledIn(d span) bool {
 	})
 }
 
-// step runs a short statement, or a transaction of some.
-func (s *stormy) step() {
+// step runs one short statement, or a transaction with several.
+func (s *stormSession) step() {
 	if s.random.IntN(3) > 0 {
 		s.exec(s.statement())
 		return
@@ -143,7 +142,7 @@ func (s *stormy) step() {
 	if good && s.exec("COMMIT") {
 		return
 	}
-	for range 100 { // it may be cancelled itself
+	for range 100 { // retry, because the ROLLBACK can be canceled too
 		if s.exec("ROLLBACK") {
 			return
 		}
@@ -151,7 +150,7 @@ func (s *stormy) step() {
 	s.t.Errorf("session %d: no end of its transaction", s.name)
 }
 
-func (s *stormy) statement() string {
+func (s *stormSession) statement() string {
 	switch s.random.IntN(3) {
 	case 0:
 		return fmt.Sprintf("SELECT pg_sleep(%f)", s.random.Float64()/200)
@@ -161,8 +160,8 @@ func (s *stormy) statement() string {
 	return fmt.Sprintf("SELECT count(*) FROM generate_series(1, %d)", s.random.IntN(8000))
 }
 
-// exec runs a statement, which nobody but the session itself may have cancelled.
-func (s *stormy) exec(sql string) bool {
+// exec runs a statement and fails the test if another session's cancel request hit it.
+func (s *stormSession) exec(sql string) bool {
 	d := span{start: time.Since(s.began)}
 	_, err := s.conn.Exec(context.WithoutCancel(s.t.Context()), sql, pgx.QueryExecModeSimpleProtocol)
 	d.end = time.Since(s.began)

@@ -12,44 +12,44 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// commitWaitQuery tells what a process waits for, and whether the monitor may know.
-const commitWaitQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
+// waitEventQuery returns the wait event of a server process, and whether that process's activity is visible
+// to the monitor role.
+const waitEventQuery = `SELECT coalesce(wait_event, ''), coalesce(state <> 'disabled', false)
 FROM pg_stat_activity WHERE pid = $1`
 
-var errNotAllowedToSee = errors.New("the server does not say what the process waits for")
+var errWaitEventHidden = errors.New("the monitor role cannot see the wait event of the server process")
 
-// commitWaits asks the primary whether a process waits for a synchronous standby to
-// confirm its commit. PostgreSQL makes a commit that is cancelled then visible although
-// no standby may have it: after a failover it would be gone. It is safe for concurrent
-// use.
-type commitWaits struct {
+// syncRepChecker queries the primary to find out whether a server process is waiting for a synchronous
+// standby to confirm its commit. If that wait is canceled, PostgreSQL makes the commit visible although no
+// standby may have it, so a failover could lose it. A syncRepChecker is safe for concurrent use.
+type syncRepChecker struct {
 	cluster   Cluster
 	connector *backend.Connector
 
-	// lock is full while somebody uses what follows. It is one that a context ends the wait for.
+	// lock guards conn and closed. It is a channel so that a context can cancel the wait for it.
 	lock   chan struct{}
-	conn   *backend.MonitorConn // kept open, for a server that is full takes no new one
+	conn   *backend.MonitorConn // kept open, because a server at max_connections would refuse a new one
 	closed bool
 }
 
-func newCommitWaits(c Cluster, to *backend.Connector) *commitWaits {
-	return &commitWaits{cluster: c, connector: to, lock: make(chan struct{}, 1)}
+func newSyncRepChecker(c Cluster, to *backend.Connector) *syncRepChecker {
+	return &syncRepChecker{cluster: c, connector: to, lock: make(chan struct{}, 1)}
 }
 
-// forbidsCancel reports that the server of a loan must not be told to cancel what it
-// does, which may be a commit. Without synchronous standbys it costs nothing. err is why
-// the server was not asked or did not answer; then it is to be feared.
-func (w *commitWaits) forbidsCancel(ctx context.Context, loan *pool.LeasedConn) (forbidden bool, err error) {
-	if loan.Term == nil || w.cluster.State().Sync.Method == cluster.SyncNone {
+// forbidsCancel reports whether a CancelRequest for serverConn must be withheld because its process is
+// waiting for a synchronous standby. It sends no query if replication is asynchronous. If the check fails, it
+// returns true and the error.
+func (w *syncRepChecker) forbidsCancel(ctx context.Context, serverConn *pool.LeasedConn) (forbidden bool, err error) {
+	if serverConn.Term == nil || w.cluster.State().Sync.Method == cluster.SyncNone {
 		return false, nil
 	}
 	ctx, done := context.WithTimeout(ctx, w.connector.Patience)
 	defer done()
-	waits, err := w.ask(ctx, loan)
+	waits, err := w.inSyncRepWait(ctx, serverConn)
 	return waits || err != nil, err
 }
 
-func (w *commitWaits) ask(ctx context.Context, loan *pool.LeasedConn) (waits bool, err error) {
+func (w *syncRepChecker) inSyncRepWait(ctx context.Context, serverConn *pool.LeasedConn) (waits bool, err error) {
 	select {
 	case w.lock <- struct{}{}:
 		defer func() { <-w.lock }()
@@ -59,39 +59,39 @@ func (w *commitWaits) ask(ctx context.Context, loan *pool.LeasedConn) (waits boo
 	if w.closed {
 		return false, net.ErrClosed
 	}
-	if t := termOf(loan.Term); w.conn == nil || !w.conn.Current(t) {
-		w.drop()
-		b := cluster.Backend{Name: loan.Backend, Address: loan.Address}
+	if t := termOf(serverConn.Term); w.conn == nil || !w.conn.Current(t) {
+		w.closeConn()
+		b := cluster.Backend{Name: serverConn.Backend, Address: serverConn.Address}
 		if w.conn, err = w.connector.OpenMonitor(ctx, b, t, "", w.connector.Patience); err != nil {
 			return false, err
 		}
 	}
 	var event string
 	var visible bool
-	err = w.conn.QueryRow(ctx, commitWaitQuery, int32(loan.PID)).Scan(&event, &visible)
+	err = w.conn.QueryRow(ctx, waitEventQuery, int32(serverConn.PID)).Scan(&event, &visible)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
-		return false, nil // it has ended
+		return false, nil // the server process has exited
 	case err != nil:
 		return false, err
 	case !visible:
-		return false, errNotAllowedToSee
+		return false, errWaitEventHidden
 	}
 	return event == "SyncRep", nil
 }
 
-// drop closes the connection; the lock is held.
-func (w *commitWaits) drop() {
+// closeConn closes the monitor connection. w.lock must be held.
+func (w *syncRepChecker) closeConn() {
 	if w.conn != nil {
 		w.conn.Close()
 		w.conn = nil
 	}
 }
 
-// close ends the connection; who asks afterwards gets no answer.
-func (w *commitWaits) close() {
+// close closes the monitor connection. Later checks fail with net.ErrClosed.
+func (w *syncRepChecker) close() {
 	w.lock <- struct{}{}
 	defer func() { <-w.lock }()
-	w.drop()
+	w.closeConn()
 	w.closed = true
 }

@@ -22,13 +22,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// cancelServer reports the CancelRequests that it gets.
+// cancelServer starts a fake server that sends each CancelRequest it receives to the returned channel.
 func cancelServer(t *testing.T) (*fake.Server, chan []byte) {
 	got := make(chan []byte, 1)
 	return fake.NewServer(t, func(conn net.Conn) { got <- fake.ReadStartup(conn) }), got
 }
 
-func loanOn(address string, pid uint32) *pool.LeasedConn {
+func connOn(address string, pid uint32) *pool.LeasedConn {
 	return &pool.LeasedConn{BackendConn: &pool.BackendConn{Address: address, PID: pid, Secret: []byte("real")}}
 }
 
@@ -38,9 +38,9 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BackendTLS.Mode = backend.SSLDisable
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
-	// Two sessions on two servers that happen to have equal process ids.
-	key1, end1 := registered(s.cancels, 42, false, loanTarget{loanOn(first.Address, 42)})
-	key2, end2 := registered(s.cancels, 42, true, loanTarget{loanOn(second.Address, 7)})
+	// Register two sessions on different servers with the same process ID.
+	key1, end1 := registered(s.cancels, 42, false, connCanceler{connOn(first.Address, 42)})
+	key2, end2 := registered(s.cancels, 42, true, connCanceler{connOn(second.Address, 7)})
 	defer end1()
 	if len(key1) != 4 || len(key2) != 32 {
 		t.Fatalf("keys of %d and %d bytes", len(key1), len(key2))
@@ -72,8 +72,8 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	}
 }
 
-// TestCancelByEveryWay sends CancelRequests over every kind of connection; a listener
-// that demands TLS takes them without it, as PostgreSQL does: libpq may send them so.
+// TestCancelByEveryWay sends CancelRequests over every kind of connection. Like PostgreSQL, a listener that
+// requires TLS must accept them unencrypted, because libpq may send them that way.
 func TestCancelByEveryWay(t *testing.T) {
 	a := fake.NewAuthority(t)
 	server, got := cancelServer(t)
@@ -103,7 +103,7 @@ func TestCancelByEveryWay(t *testing.T) {
 		},
 	} {
 		for _, long := range []bool{false, true} {
-			key, end := registered(s.cancels, 42, long, loanTarget{loanOn(server.Address, 7)})
+			key, end := registered(s.cancels, 42, long, connCanceler{connOn(server.Address, 7)})
 			conn := dial()
 			send(t, conn, pgwire.AppendCancelRequest(nil, 42, key))
 			wantClosed(t, conn)
@@ -120,8 +120,8 @@ func TestCancelByEveryWay(t *testing.T) {
 	}
 }
 
-// TestCancelAfterAFailover: a session that goes on on another primary is cancelled by
-// the key that it was given at its start.
+// TestCancelAfterAFailover checks that a session's original cancel key still works after the session has
+// moved to a new primary.
 func TestCancelAfterAFailover(t *testing.T) {
 	l := newLeased(t, 1, nil)
 	conn := l.client()
@@ -142,7 +142,7 @@ func TestCancelAfterAFailover(t *testing.T) {
 	}
 }
 
-// testCancels makes a registry that asks elsewhere about keys that it does not know.
+// testCancels returns a registry that passes unknown keys to the function elsewhere.
 func testCancels(t *testing.T, elsewhere func(ctx context.Context, pid uint32, secret []byte) bool) *cancelRegistry {
 	t.Helper()
 	r, err := newCancelRegistry(testConnector(t), nil, Deps{
@@ -154,7 +154,7 @@ func testCancels(t *testing.T, elsewhere func(ctx context.Context, pid uint32, s
 	return r
 }
 
-// wantOutcomes compares pgproxy_cancels_total.
+// wantOutcomes checks the values of pgproxy_cancels_total.
 func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
 	t.Helper()
 	for outcome, n := range want {
@@ -168,11 +168,11 @@ func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
 	}
 }
 
-// noTarget is a session with which no server is busy.
+// noTarget is a canceler for an idle session.
 type noTarget struct{}
 
-func (noTarget) beginCancel() (loan *pool.LeasedConn, mayCommit bool) { return nil, false }
-func (noTarget) cancelWaiting(context.Context) bool                   { return false }
+func (noTarget) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) { return nil, false }
+func (noTarget) cancelWaiting(context.Context) bool                         { return false }
 
 func TestCancelWithoutServer(t *testing.T) {
 	r := testCancels(t, nil)
@@ -214,7 +214,7 @@ func TestCancelOfAnotherMember(t *testing.T) {
 		{7, make([]byte, secretLen30)},
 		{7, nil},
 		{7, make([]byte, 5)},
-		{7, make([]byte, 9000)}, // nobody's
+		{7, make([]byte, 9000)}, // no member issues keys of this length
 	} {
 		if err := r.cancel(t.Context(), from, c.pid, c.secret); err != nil {
 			t.Error(err)
@@ -260,8 +260,8 @@ func TestCancelWithGuessedKeys(t *testing.T) {
 		if want := unknownKeyBurst + 3*unknownKeyRate; guessed != want {
 			t.Errorf("%d unknown keys in three seconds are looked for, want %d", guessed, want)
 		}
-		// Keys of this member are never refused, and real ones of others cost nothing.
-		send("[2001:db8::2]:1", key) // the same /64
+		// Local keys are never refused, and valid keys of other members do not use up the budget.
+		send("[2001:db8::2]:1", key) // in the same /64 network
 		for range 10 * unknownKeyBurst {
 			send("192.0.2.1:1", real)
 		}
@@ -284,7 +284,7 @@ func TestCancelLimiterIsBounded(t *testing.T) {
 		if allowed != maxLimitedNetworks+unknownKeyBurst || len(g.mu.byNetwork) != maxLimitedNetworks {
 			t.Errorf("%d allowed, %d remembered, want %d and %d", allowed, len(g.mu.byNetwork), maxLimitedNetworks+unknownKeyBurst, maxLimitedNetworks)
 		}
-		advance(sweepInterval)
+		advance(limiterSweepInterval)
 		if !g.allow(from(-1)) || len(g.mu.byNetwork) != 1 {
 			t.Errorf("%d are remembered that have nothing to be remembered", len(g.mu.byNetwork)-1)
 		}
@@ -294,7 +294,7 @@ func TestCancelLimiterIsBounded(t *testing.T) {
 	})
 }
 
-// registered gives a session a key until end is called.
+// registered registers target and returns its cancel key, with a function that unregisters it.
 func registered(r *cancelRegistry, pid uint32, long bool, target canceler) (key []byte, end func()) {
 	e := r.register(pid, long, target)
 	return e.secret(), func() { r.unregister(e) }

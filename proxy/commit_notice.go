@@ -9,12 +9,13 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// commitNoticeAfter is for how long a commit must have waited until its client is told why.
+// commitNoticeAfter is how long a commit must wait before its client gets a notice with the reason.
 const commitNoticeAfter = 2 * time.Second
 
-// explainWaits tells the clients whose commits wait for a standby that there is none, until ctx ends.
-func (sh *sessions) explainWaits(ctx context.Context) {
-	var told map[*clientSession]int64
+// notifyCommitWaits sends a notice to each client whose commit is waiting for an unavailable synchronous
+// standby. It runs until ctx is canceled.
+func (sh *sessions) notifyCommitWaits(ctx context.Context) {
+	var notified map[*clientSession]int64
 	tick := time.NewTicker(commitNoticeAfter / 2)
 	defer tick.Stop()
 	for {
@@ -23,13 +24,14 @@ func (sh *sessions) explainWaits(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		told = sh.explainWait(whyCommitsWait(sh.cluster.State(), sh.observed()), told)
+		notified = sh.notifyCommitWait(whyCommitsWait(sh.cluster.State(), sh.observed()), notified)
 	}
 }
 
-// explainWait tells those clients why; "": nothing. told are the sessions that know, by since when their statement runs. It
-// returns them as they are now.
-func (sh *sessions) explainWait(why string, told map[*clientSession]int64) map[*clientSession]int64 {
+// notifyCommitWait sends the notice why to the sessions whose commit has waited for commitNoticeAfter. It
+// does nothing if why is empty. notified maps each session that already got the notice to the start time of
+// its statement, so that a statement gets only one. The result is the map for the next call.
+func (sh *sessions) notifyCommitWait(why string, notified map[*clientSession]int64) map[*clientSession]int64 {
 	if why == "" {
 		return nil
 	}
@@ -39,18 +41,19 @@ func (sh *sessions) explainWait(why string, told map[*clientSession]int64) map[*
 		if s.env.commit.pid.Load() == 0 || a.state != stateActive || monotonic()-a.since < int64(commitNoticeAfter) {
 			continue
 		}
-		if now[s] = a.since; told[s] != a.since {
-			s.hearBy(func(core *session.Core) { core.Notice(why) })
+		if now[s] = a.since; notified[s] != a.since {
+			s.callCore(func(core *session.Core) { core.Notice(why) })
 		}
 	}
 	return now
 }
 
-// whyCommitsWait says for which standbys the primary's commits wait that are not there; "" they do not.
+// whyCommitsWait returns the text of the notice if commits on the primary are blocked because too few
+// synchronous standbys are available. Otherwise it returns "".
 func whyCommitsWait(state *cluster.State, observed map[string]cluster.Observation) string {
 	g, o := state.Guarantee, observed[state.Primary]
 	if g == nil || !g.Rule.Strict || !o.Ready || state.NotDown(o.Sync.Standbys) >= g.Num {
 		return ""
 	}
-	return "the commit waits for a synchronous standby, and too few of them are there: " + strings.Join(g.Names(), ", ")
+	return "the commit is waiting because too few of these synchronous standbys are available: " + strings.Join(g.Names(), ", ")
 }

@@ -9,12 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// What is counted for each statement is counted in shards, so that sessions on different
-// processors write to different lines of their caches. A session keeps to one shard, and
-// who reads a counter adds the shards up. A shard fills two lines, as processors fetch
-// them in pairs.
+// Per-statement counters are sharded, so that sessions on different CPUs write to different cache lines. A
+// session always uses the same shard, and readers sum all shards. Each shard is padded to two cache lines,
+// because CPUs fetch lines in pairs.
 
-// kind is what a statement did, by the first word of its command tag.
+// kind is the type of a statement, derived from the first word of its command tag.
 type kind uint8
 
 const (
@@ -24,7 +23,7 @@ const (
 	kindDelete
 	kindDDL
 	kindOther
-	kinds
+	numKinds
 )
 
 func kindOf(tag []byte) kind {
@@ -47,13 +46,13 @@ func kindOf(tag []byte) kind {
 	return kindOther
 }
 
-// route is the way that a statement went.
+// route says whether a statement ran on the primary or on a standby.
 type route uint8
 
 const (
 	routePrimary route = iota
 	routeStandby
-	routes
+	numRoutes
 )
 
 func routeOf(slot session.Slot) route {
@@ -63,7 +62,7 @@ func routeOf(slot session.Slot) route {
 	return routePrimary
 }
 
-// String is the value of the label.
+// String returns the value of the metric label "route".
 func (r route) String() string {
 	if r == routeStandby {
 		return "standby"
@@ -71,11 +70,11 @@ func (r route) String() string {
 	return "primary"
 }
 
-// backendCounters count what one backend has done for clients since the start.
+// backendCounters counts the statements and errors of one backend since this process started.
 type backendCounters []counterShard
 
 type counterShard struct {
-	statements     [routes][kinds]atomic.Uint64
+	statements     [numRoutes][numKinds]atomic.Uint64
 	fatals, errors atomic.Uint64
 	_              [16]byte
 }
@@ -92,9 +91,9 @@ func (c *counterShard) failed(fatal bool) {
 	}
 }
 
-// totals are backendCounters added up.
+// totals is the sum of all shards of a backendCounters.
 type totals struct {
-	statements     [routes][kinds]uint64
+	statements     [numRoutes][numKinds]uint64
 	fatals, errors uint64
 }
 
@@ -112,55 +111,55 @@ func (c backendCounters) sum() (sum totals) {
 	return sum
 }
 
-func (t *totals) of(k kind) uint64 {
+func (t *totals) byKind(k kind) uint64 {
 	return t.statements[routePrimary][k] + t.statements[routeStandby][k]
 }
 
-func (t *totals) by(r route) (n uint64) {
+func (t *totals) byRoute(r route) (n uint64) {
 	for _, of := range t.statements[r] {
 		n += of
 	}
 	return n
 }
 
-// The upper bounds of a histogram's buckets are leastBound and, from each to the next,
-// four times as much.
+// A histogram has numBucketBounds upper bounds. The first is firstBucketBound, and each further bound is four
+// times the previous one.
 const (
-	leastBound = 100 * time.Microsecond
-	bounds     = 10
+	firstBucketBound = 100 * time.Microsecond
+	numBucketBounds  = 10
 )
 
-// histogram counts durations.
+// histogram is a sharded histogram of durations.
 type histogram []histogramShard
 
 type histogramShard struct {
-	buckets [bounds + 1]atomic.Uint64 // the last one has no bound
-	sum     atomic.Int64              // nanoseconds
+	buckets [numBucketBounds + 1]atomic.Uint64 // the last bucket has no upper bound
+	sum     atomic.Int64                       // nanoseconds
 	_       [32]byte
 }
 
 func (h histogram) observe(shard int, d time.Duration) {
 	i := 0
-	for bound := leastBound; i < bounds && d > bound; bound *= 4 {
+	for bound := firstBucketBound; i < numBucketBounds && d > bound; bound *= 4 {
 		i++
 	}
 	h[shard].buckets[i].Add(1)
 	h[shard].sum.Add(int64(d))
 }
 
-// metric returns the histogram as it is now.
+// metric returns a snapshot of the histogram as a Prometheus metric.
 func (h histogram) metric(desc *prometheus.Desc, labels ...string) prometheus.Metric {
 	var count uint64
 	var sum time.Duration
-	upTo := make(map[float64]uint64, bounds)
-	for i, bound := range prometheus.ExponentialBuckets(leastBound.Seconds(), 4, bounds) {
+	upTo := make(map[float64]uint64, numBucketBounds)
+	for i, bound := range prometheus.ExponentialBuckets(firstBucketBound.Seconds(), 4, numBucketBounds) {
 		for s := range h {
 			count += h[s].buckets[i].Load()
 		}
 		upTo[bound] = count
 	}
 	for s := range h {
-		count += h[s].buckets[bounds].Load()
+		count += h[s].buckets[numBucketBounds].Load()
 		sum += time.Duration(h[s].sum.Load())
 	}
 	return prometheus.MustNewConstHistogram(desc, count, sum.Seconds(), upTo, labels...)

@@ -19,32 +19,32 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// watchTest is a watch whose connections the test plays.
+// watchTest is a ddlWatch with fake connections that the test controls.
 type watchTest struct {
 	*ddlWatch
 	catalogs *catalogs
 	opened   atomic.Int32
 	refusal  atomic.Pointer[pgconn.PgError]
 	complete atomic.Bool
-	behind   atomic.Bool // only a standby lets the catalog be read
-	told     chan error  // what next returns
+	behind   atomic.Bool // makes catalog loads report that they came from a standby
+	told     chan error  // results for ddlListener.next
 }
 
-// newWatchTest runs it in the bubble of a test until that ends.
+// newWatchTest runs a ddlWatch in the current synctest bubble until the test ends.
 func newWatchTest(t *testing.T) *watchTest {
 	w := &watchTest{told: make(chan error)}
 	w.complete.Store(true)
 	log := slog.New(slog.DiscardHandler)
 	w.ddlWatch = &ddlWatch{
 		changed: func() <-chan struct{} { return nil }, needed: func() bool { return true }, user: func() string { return "pgproxy" }, log: log,
-		wanted: make(chan *catalogOf, maxWatched),
+		requests: make(chan *databaseCatalog, maxWatched),
 		open: func(context.Context, string) (*ddlListener, error) {
 			w.opened.Add(1)
 			if err := w.refusal.Load(); err != nil {
 				return nil, err
 			}
 			return &ddlListener{
-				complete: func(context.Context) (bool, error) { return w.complete.Load(), nil },
+				triggerInstalled: func(context.Context) (bool, error) { return w.complete.Load(), nil },
 				next: func(ctx context.Context) (told string, err error) {
 					select {
 					case err := <-w.told:
@@ -57,11 +57,11 @@ func newWatchTest(t *testing.T) *watchTest {
 			}, nil
 		},
 	}
-	w.mu.lacks, w.mu.ends = make(map[string]watchLack), make(map[*catalogOf]context.CancelCauseFunc)
+	w.mu.problems, w.mu.cancels = make(map[string]watchProblem), make(map[*databaseCatalog]context.CancelCauseFunc)
 	w.catalogs = newCatalogs(lb.Default(), func(context.Context, string) (*lb.Catalog, bool, error) {
 		return lbtest.Catalog(lbtest.Schema{}), w.behind.Load(), nil
 	}, log)
-	w.catalogs.watch = w.want
+	w.catalogs.watch = w.request
 	ctx, cancel := context.WithCancel(t.Context())
 	t.Cleanup(func() { cancel(); synctest.Wait() })
 	go w.run(ctx)
@@ -69,29 +69,30 @@ func newWatchTest(t *testing.T) *watchTest {
 	return w
 }
 
-// use is a statement in that database; the catalog is read behind it.
-func (w *watchTest) use(database string) *catalogOf {
-	d := w.catalogs.of(database)
+// use simulates a statement in the database, which causes its catalog to be loaded.
+func (w *watchTest) use(database string) *databaseCatalog {
+	d := w.catalogs.forDatabase(database)
 	d.get(monotonic())
 	advance(time.Second)
 	return d
 }
 
-// TestFirstSession: DDL between the first reading and the first word of the watch would be missed.
+// TestFirstSession checks that listening starts before the first catalog load. Otherwise DDL between the two
+// would be missed.
 func TestFirstSession(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
-		d := w.catalogs.of("app")
-		d.await(t.Context())
-		if now := d.known.Load(); !proven(now) || d.attempts.Load() != 1 {
+		d := w.catalogs.forDatabase("app")
+		d.awaitFirstLoad(t.Context())
+		if now := d.current.Load(); !proven(now) || d.attempts.Load() != 1 {
 			t.Errorf("after %d readings: %+v", d.attempts.Load(), now)
 		}
 
 		w.refusal.Store(&pgconn.PgError{Code: pgerrcode.InsufficientPrivilege})
 		begin := time.Now()
-		d = w.catalogs.of("refused")
-		d.await(t.Context())
-		if now := d.known.Load(); now.catalog == nil || time.Since(begin) > 0 {
+		d = w.catalogs.forDatabase("refused")
+		d.awaitFirstLoad(t.Context())
+		if now := d.current.Load(); now.catalog == nil || time.Since(begin) > 0 {
 			t.Errorf("where nobody tells of DDL a session waited %v, %+v", time.Since(begin), now)
 		}
 	})
@@ -101,51 +102,51 @@ func TestWatchOfADatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
 		d := w.use("app")
-		first := d.known.Load()
+		first := d.current.Load()
 		if !proven(first) {
 			t.Fatalf("not proven: %+v", first)
 		}
 
 		w.told <- nil
 		synctest.Wait()
-		if now := d.known.Load(); now.trust != trustChanged || now.version == first.version {
+		if now := d.current.Load(); now.trust != trustChanged || now.version == first.version {
 			t.Errorf("after DDL: %+v", now)
 		}
 		advance(time.Second)
-		second := d.known.Load()
+		second := d.current.Load()
 		if !proven(second) || second.version == first.version {
 			t.Errorf("read again: %+v", second)
 		}
 
 		w.told <- errors.New("connection lost")
 		synctest.Wait()
-		if now := d.known.Load(); now.trust != trustUnheard {
+		if now := d.current.Load(); now.trust != trustListenerLost {
 			t.Errorf("without a connection: %+v", now)
 		}
 		advance(time.Second)
-		if now := d.known.Load(); !proven(now) || now.version == second.version || w.opened.Load() != 2 {
+		if now := d.current.Load(); !proven(now) || now.version == second.version || w.opened.Load() != 2 {
 			t.Errorf("listening again by connection %d: %+v", w.opened.Load(), now)
 		}
 
-		w.complete.Store(false) // disabled, which nobody tells of
-		advance(watchCheck)
-		if now := d.known.Load(); now.trust != trustAge || len(w.notices()) != 1 {
+		w.complete.Store(false) // disable the trigger, which causes no notification
+		advance(watchCheckInterval)
+		if now := d.current.Load(); now.trust != trustUnwatched || len(w.notices()) != 1 {
 			t.Errorf("without the trigger: %+v, %q", now, w.notices())
 		}
 
-		advance(watchIdle + watchCheck)
-		if d.followed.Load() {
+		advance(watchIdle + watchCheckInterval)
+		if d.watching.Load() {
 			t.Error("a database that nobody uses is still watched")
 		}
 		w.complete.Store(true)
-		if w.use("app"); w.opened.Load() != 3 || !proven(d.known.Load()) {
-			t.Errorf("used again: %d connections, %+v", w.opened.Load(), d.known.Load())
+		if w.use("app"); w.opened.Load() != 3 || !proven(d.current.Load()) {
+			t.Errorf("used again: %d connections, %+v", w.opened.Load(), d.current.Load())
 		}
 	})
 }
 
-// TestUnheardSettings: what nobody has told of may have brought settings, also when the next DDL that is
-// told of brings none. That holds until a reading has begun behind both.
+// TestUnheardSettings checks that DDL missed while no connection listened is assumed to involve new settings,
+// even if the next reported DDL does not. This lasts until a load that started after both.
 func TestUnheardSettings(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -156,23 +157,23 @@ func TestUnheardSettings(t *testing.T) {
 			return load(ctx, database)
 		}
 		w.told <- errors.New("connection lost")
-		advance(watchRetry + watchRetry/2) // it listens again, and the catalog is being read since before
+		advance(watchRetry + watchRetry/2) // the listener has reconnected, but the running load started earlier
 		w.told <- nil
 		for _, when := range []string{"told of DDL", "read meanwhile"} {
 			synctest.Wait()
-			if now := d.known.Load(); now.trust != trustNewSettings {
+			if now := d.current.Load(); now.trust != trustNewSettings {
 				t.Errorf("%s: %+v", when, now)
 			}
 			advance(watchRetry)
 		}
-		if advance(time.Second); !proven(d.known.Load()) {
-			t.Errorf("read again: %+v", d.known.Load())
+		if advance(time.Second); !proven(d.current.Load()) {
+			t.Errorf("read again: %+v", d.current.Load())
 		}
 	})
 }
 
-// TestStandbyProvesNothing: it may not have replayed the DDL that was told of, so that a catalog that
-// was read there because the primary was full must not vouch for what that has changed.
+// TestStandbyProvesNothing checks that a catalog loaded from a standby, because the primary was full, does
+// not get trustProven. The standby may not have replayed the reported DDL.
 func TestStandbyProvesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -180,19 +181,19 @@ func TestStandbyProvesNothing(t *testing.T) {
 		w.behind.Store(true)
 		w.told <- nil
 		advance(time.Second)
-		if now := d.known.Load(); now.trust != trustAge {
+		if now := d.current.Load(); now.trust != trustUnwatched {
 			t.Errorf("read from a standby: %+v", now)
 		}
 		w.behind.Store(false)
 		advance(unwatchedRefresh)
-		if w.use("app"); !proven(d.known.Load()) {
-			t.Errorf("read from the primary again: %+v", d.known.Load())
+		if w.use("app"); !proven(d.current.Load()) {
+			t.Errorf("read from the primary again: %+v", d.current.Load())
 		}
 	})
 }
 
-// TestSlowCatalog: a reading that takes too long is a failure like any other, after which the next
-// one comes later and later.
+// TestSlowCatalog checks that a load that times out counts as a failure and is retried with increasing
+// delays.
 func TestSlowCatalog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
@@ -211,24 +212,24 @@ func TestSlowCatalog(t *testing.T) {
 	})
 }
 
-// TestWatchMakesWay: DROP DATABASE fails while others are connected, also where an administrator has
-// ended them just before.
+// TestWatchMakesWay checks that the DDL listener stays disconnected long enough for DROP DATABASE, including
+// after an administrator has terminated its connection.
 func TestWatchMakesWay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
 		d := w.use("app")
 		for i, end := range []func(){
-			w.makeWay,
+			w.suspend,
 			func() { w.told <- &pgconn.PgError{Code: pgerrcode.AdminShutdown} },
 		} {
 			end()
-			advance(watchAway - time.Millisecond)
-			if w.opened.Load() != int32(i+1) || proven(d.known.Load()) {
-				t.Errorf("%d connections instead of %d, %+v", w.opened.Load(), i+1, d.known.Load())
+			advance(watchSuspendTime - time.Millisecond)
+			if w.opened.Load() != int32(i+1) || proven(d.current.Load()) {
+				t.Errorf("%d connections instead of %d, %+v", w.opened.Load(), i+1, d.current.Load())
 			}
 			advance(time.Second)
-			if w.opened.Load() != int32(i+2) || !proven(d.known.Load()) {
-				t.Errorf("afterwards %d connections, %+v", w.opened.Load(), d.known.Load())
+			if w.opened.Load() != int32(i+2) || !proven(d.current.Load()) {
+				t.Errorf("afterwards %d connections, %+v", w.opened.Load(), d.current.Load())
 			}
 		}
 	})
@@ -240,7 +241,7 @@ func TestWatchIsBounded(t *testing.T) {
 		for i := range maxWatched + 1 {
 			w.use(strings.Repeat("x", i+1))
 		}
-		if n := w.notices(); w.opened.Load() != maxWatched || len(n) != 1 || !strings.Contains(n[0], "16 others are in use") {
+		if n := w.notices(); w.opened.Load() != maxWatched || len(n) != 1 || !strings.Contains(n[0], "16 other databases are being watched") {
 			t.Errorf("%d connections, %q", w.opened.Load(), n)
 		}
 	})
@@ -253,7 +254,7 @@ func TestRefusedWatch(t *testing.T) {
 		monitor := "old"
 		w.user = func() string { return monitor }
 		d := w.use("my app")
-		monitor = "the monitor" // by a reload
+		monitor = "the monitor" // simulates a reload that changes the monitor role
 		const run = `pgproxy setup-sql --trigger-only --user 'the monitor' | psql -h PRIMARY -U postgres -d 'my app';`
 		if n := w.notices(); len(n) != 1 || !strings.Contains(n[0], run) {
 			t.Errorf("notices: %q", n)
@@ -265,21 +266,21 @@ func TestRefusedWatch(t *testing.T) {
 		w.use("my app")
 		w.refusal.Store(nil)
 		advance(maxWatchRetry)
-		if n := w.notices(); len(n) > 0 || !proven(d.known.Load()) {
-			t.Errorf("after the grant: %q, %+v", n, d.known.Load())
+		if n := w.notices(); len(n) > 0 || !proven(d.current.Load()) {
+			t.Errorf("after the grant: %q, %+v", n, d.current.Load())
 		}
 	})
 }
 
-// TestDroppedDatabase: one that is gone is not asked for again, keeps none of the others waiting, and
-// does not stay in memory; nor does one that nobody uses.
+// TestDroppedDatabase checks that a dropped database is not queried again, does not delay other databases,
+// and is removed from memory. An unused database is removed from memory too.
 func TestDroppedDatabase(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)
 		load := w.catalogs.load
-		var loads atomic.Int32 // of the first database
+		var loads atomic.Int32 // loads of the first database
 		forgotten := make(map[string]bool)
-		var forgetting sync.Mutex // each database has a goroutine
+		var forgetting sync.Mutex // each database is loaded in its own goroutine
 		w.catalogs.load = func(ctx context.Context, database string) (*lb.Catalog, bool, error) {
 			if database == "dropped0" {
 				loads.Add(1)
@@ -289,7 +290,7 @@ func TestDroppedDatabase(t *testing.T) {
 			}
 			return load(ctx, database)
 		}
-		w.catalogs.forgotten = func(database string) {
+		w.catalogs.onForget = func(database string) {
 			forgetting.Lock()
 			defer forgetting.Unlock()
 			forgotten[database] = true
@@ -309,30 +310,31 @@ func TestDroppedDatabase(t *testing.T) {
 			t.Errorf("%d logins more, %d readings, forgotten: %v", w.opened.Load()-opened, loads.Load(), forgotten)
 		}
 
-		for range 8 { // somebody still tries to use them
+		for range 8 { // clients keep trying to use the dropped databases
 			for i := range dropped {
 				w.use(fmt.Sprint("dropped", i))
 			}
 		}
 		w.refusal.Store(nil)
-		d, began := w.catalogs.of("new"), time.Now()
-		d.await(t.Context())
-		if waited := time.Since(began); waited > 0 || d.known.Load().catalog == nil {
+		d, began := w.catalogs.forDatabase("new"), time.Now()
+		d.awaitFirstLoad(t.Context())
+		if waited := time.Since(began); waited > 0 || d.current.Load().catalog == nil {
 			t.Errorf("another database's first session waited for %v", waited)
 		}
 
 		w.use("new")
 		advance(watchIdle + 2*time.Minute)
-		if d.known.Load().catalog != nil || !forgotten["new"] {
+		if d.current.Load().catalog != nil || !forgotten["new"] {
 			t.Errorf("kept although nobody uses it: %v", forgotten)
 		}
-		if w.use("new"); !proven(d.known.Load()) {
-			t.Errorf("used again: %+v", d.known.Load())
+		if w.use("new"); !proven(d.current.Load()) {
+			t.Errorf("used again: %+v", d.current.Load())
 		}
 	})
 }
 
-// TestNoticesOfManyDatabases checks that databases with the same lack share a notice, and that names are shown clean.
+// TestNoticesOfManyDatabases checks that databases with the same problem share a notice, and that names are
+// sanitized.
 func TestNoticesOfManyDatabases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWatchTest(t)

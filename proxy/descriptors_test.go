@@ -16,11 +16,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// TestNoDescriptorForServer: a server to which no file descriptor is left has no room, and is not lost.
+// TestNoDescriptorForServer checks that running out of file descriptors makes a server look full instead of
+// down.
 func TestNoDescriptorForServer(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState()), Deps{})
 	dial := func(failure error) error {
-		_, err := s.withinDescriptors(func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error) {
+		_, err := s.limitDescriptors(func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error) {
 			return nil, fmt.Errorf("connect: %w", failure)
 		})(t.Context(), cluster.Backend{Name: "h1"}, nil, nil)
 		return err

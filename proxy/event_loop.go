@@ -9,27 +9,27 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
-// eventLoop is a loop and what the sessions use while it serves them.
+// eventLoop is a netpoll.Loop with the buffers that its sessions share.
 type eventLoop struct {
 	*netpoll.Loop
-	index int              // among the loops
-	o     outputs          // of the session that is served
-	late  []*clientSession // those that wait for the end of the turn
-	kept  []byte           // their output
-	batch lateBatch
+	index         int              // position in sessions.loops
+	outputs       outputs          // scratch space for the output of the session being served
+	deferred      []*clientSession // sessions with work deferred to the end of the iteration
+	deferredBytes []byte           // buffer for the deferred output of those sessions
+	batch         deferredBatch
 }
 
 func newEventLoop(index int) (*eventLoop, error) {
-	l := &eventLoop{index: index, kept: make([]byte, 0, maxKept)}
+	l := &eventLoop{index: index, deferredBytes: make([]byte, 0, maxDeferredBytes)}
 	var err error
 	l.Loop, err = netpoll.New(l, monotonic)
 	return l, err
 }
 
-// ownerOf returns the eventLoop that a loop is of.
-func ownerOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
+// eventLoopOf returns the eventLoop that wraps l.
+func eventLoopOf(l *netpoll.Loop) *eventLoop { return l.Owner().(*eventLoop) }
 
-// newLoops makes the event loops that the configuration asks for, and says in the log what they run on.
+// newLoops creates the configured number of event loops and logs whether they use io_uring or epoll.
 func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	n := cfg.Loops
 	if n == 0 {
@@ -53,14 +53,14 @@ func newLoops(cfg *ListenConfig, log *slog.Logger) ([]*eventLoop, error) {
 	case refused == nil:
 		log.Info("event loops use io_uring", "loops", n)
 	case cfg.Driver == DriverIOUring:
-		return nil, fmt.Errorf("listen.driver is io_uring, which the kernel lacks or forbids (%w): set it to auto", refused)
+		return nil, fmt.Errorf("listen.driver is io_uring, but the kernel does not support or allow it (%w): set listen.driver to auto", refused)
 	default:
-		log.Info("event loops use epoll, since the kernel lacks or forbids io_uring", "loops", n, "err", refused)
+		log.Info("event loops use epoll, because the kernel does not support or allow io_uring", "loops", n, "err", refused)
 	}
 	return loops, nil
 }
 
-// AutoDriver returns what DriverAuto stands for in this process.
+// AutoDriver returns the driver that DriverAuto selects in this process.
 func AutoDriver() Driver {
 	if netpoll.RingWorks() != nil {
 		return DriverEpoll

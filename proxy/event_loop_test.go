@@ -15,7 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// TestRingForbidden: pgproxy does without io_uring and says why, unless it was told to use it.
+// TestRingForbidden checks that pgproxy falls back to epoll and logs the reason if io_uring is forbidden,
+// unless listen.driver requires io_uring.
 func TestRingForbidden(t *testing.T) {
 	if err := noring.Forbid(); err != nil {
 		t.Fatal(err)
@@ -26,10 +27,10 @@ func TestRingForbidden(t *testing.T) {
 	over, end := context.WithCancel(t.Context())
 	end()
 	for driver, want := range map[Driver]string{
-		DriverAuto:      `since the kernel lacks or forbids io_uring" loops=1 err="io_uring_setup: operation not permitted"`,
-		DriverGoroutine: "since the kernel lacks or forbids io_uring",
+		DriverAuto:      `because the kernel does not support or allow io_uring" loops=1 err="io_uring_setup: operation not permitted"`,
+		DriverGoroutine: "because the kernel does not support or allow io_uring",
 		DriverEpoll:     `"event loops use epoll"`,
-		DriverIOUring:   "listen.driver is io_uring, which the kernel lacks or forbids (io_uring_setup: operation not permitted): set it to auto",
+		DriverIOUring:   "listen.driver is io_uring, but the kernel does not support or allow it (io_uring_setup: operation not permitted): set listen.driver to auto",
 	} {
 		var said bytes.Buffer
 		loops, err := newLoops(&ListenConfig{Driver: driver, Loops: 1}, slog.New(slog.NewTextHandler(&said, nil)))
@@ -40,15 +41,15 @@ func TestRingForbidden(t *testing.T) {
 			t.Errorf("%s: %v; it says %s", driver, err, &said)
 		}
 		for _, l := range loops {
-			_ = l.Run(over) // closes it
+			_ = l.Run(over) // Run returns at once and closes the loop
 		}
 	}
 }
 
-// TestLateWriteWithoutLease: what was queued for the end of a turn while the lease was held does not reach the primary when the lease
-// has ended by then (S1). Other servers get theirs.
+// TestLateWriteWithoutLease checks that a deferred write is not sent to the primary if the lease expires
+// before the end of the iteration (rule S1). Writes to other servers are still sent.
 func TestLateWriteWithoutLease(t *testing.T) {
-	st := newStage(testState("h:1"))
+	st := newFakeLeasedCluster(testState("h:1"))
 	l := &eventLoop{Loop: runLoop(t)}
 	s := &clientSession{}
 	var servers [session.Standby + 1]io.Reader
@@ -67,9 +68,9 @@ func TestLateWriteWithoutLease(t *testing.T) {
 			for _, sv := range s.mu.servers[session.Primary:] {
 				sv.queue = []byte(text)
 			}
-			l.late = []*clientSession{s}
-			l.sendLate()
-			l.late = nil
+			l.deferred = []*clientSession{s}
+			l.sendDeferred()
+			l.deferred = nil
 		}))
 		<-done
 	}

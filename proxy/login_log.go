@@ -11,16 +11,19 @@ import (
 )
 
 const (
-	// maxLoginLines bounds the lines on clients that wait for a slow log. What is more is counted.
+	// maxLoginLines limits the number of lines that are buffered while the log output is slow. Further lines
+	// are dropped and counted.
 	maxLoginLines = 4096
-	// loginLogDelay is how long lines are collected, unless they are many: to wake the writer costs more than a line.
+	// loginLogDelay is how long lines are collected before they are written, unless the buffer fills to half.
+	// Waking the writer costs more than writing one line.
 	loginLogDelay = 100 * time.Millisecond
 )
 
-// loginLog writes lines on clients in their order, with the time at which they were added. No client waits for it.
+// loginLog logs client logins and disconnects in the background, so that a slow log never delays a client.
+// Lines keep their order and their original timestamps.
 type loginLog struct {
 	log   *slog.Logger
-	on    func() bool // log.connections
+	on    func() bool // reports whether log.connections is enabled
 	added notify.Signal
 	mu    struct {
 		sync.Mutex
@@ -48,7 +51,7 @@ func (l *loginLog) add(at time.Time, message string, about []slog.Attr) {
 	}
 }
 
-// run writes the lines until ctx ends, and then those that are left.
+// run writes buffered lines until ctx is canceled, and then writes the remaining lines.
 func (l *loginLog) run(ctx context.Context) {
 	for {
 		select {
@@ -60,7 +63,7 @@ func (l *loginLog) run(ctx context.Context) {
 		case <-l.added:
 		case <-ctx.Done():
 		}
-		last := ctx.Err() != nil // before write: lines may be added while it writes
+		last := ctx.Err() != nil // check before writing, because lines can be added during the write
 		l.write()
 		if last {
 			return
@@ -76,39 +79,39 @@ func (l *loginLog) write() {
 	handler := l.log.Handler()
 	for _, line := range lines {
 		if handler.Enabled(context.Background(), line.Level) {
-			_ = handler.Handle(context.Background(), line) // as slog.Logger does
+			_ = handler.Handle(context.Background(), line) // slog.Logger also ignores this error
 		}
 	}
 	if missed > 0 {
-		l.log.Warn("the log is too slow: lines on clients are missing", "lines", missed)
+		l.log.Warn("log output is too slow; some client login and disconnect lines were dropped", "lines", missed)
 	}
 }
 
-// loggedIn logs that the client's session begins. loan is nil where it gets a server connection with its
-// first statement.
-func (l *loginLog) loggedIn(c *client, loan *pool.LeasedConn) {
+// loggedIn logs the start of a client's session. serverConn is nil if the session has no server connection
+// yet.
+func (l *loginLog) loggedIn(c *client, serverConn *pool.LeasedConn) {
 	if !l.on() {
 		return
 	}
-	c.began = time.Now()
+	c.loggedInAt = time.Now()
 	about := c.describe()
-	if loan != nil {
-		c.served.backend, c.served.pid = loan.Backend, loan.PID
-		about = append(about, c.servedBy()...)
+	if serverConn != nil {
+		c.lastServer.backend, c.lastServer.pid = serverConn.Backend, serverConn.PID
+		about = append(about, c.lastServerAttrs()...)
 	}
-	l.add(c.began, "client logged in", about)
+	l.add(c.loggedInAt, "client logged in", about)
 }
 
-// loggedOut logs the end of a session whose beginning was logged, with the server process that it had last. The servers'
-// logs have pgproxy's address and that process.
+// loggedOut logs the end of a session whose start was logged. The line includes the last server process that
+// the session used. That links it to the server log, which shows pgproxy's address instead of the client's.
 func (l *loginLog) loggedOut(c *client) {
-	if c.began.IsZero() {
+	if c.loggedInAt.IsZero() {
 		return
 	}
 	now := time.Now()
-	about := append(c.describe(), slog.String("after", now.Sub(c.began).Round(time.Millisecond).String()))
-	if c.served.backend != "" {
-		about = append(about, c.servedBy()...)
+	about := append(c.describe(), slog.String("after", now.Sub(c.loggedInAt).Round(time.Millisecond).String()))
+	if c.lastServer.backend != "" {
+		about = append(about, c.lastServerAttrs()...)
 	}
 	l.add(now, "client left", about)
 }
@@ -119,6 +122,6 @@ func (c *client) describe() []slog.Attr {
 		slog.Bool("tls", c.raw != c.conn || c.sock != nil && c.sock.tls != nil))
 }
 
-func (c *client) servedBy() []slog.Attr {
-	return []slog.Attr{slog.String("backend", c.served.backend), slog.Uint64("server_pid", uint64(c.served.pid))}
+func (c *client) lastServerAttrs() []slog.Attr {
+	return []slog.Attr{slog.String("backend", c.lastServer.backend), slog.Uint64("server_pid", uint64(c.lastServer.pid))}
 }

@@ -11,18 +11,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// metrics are the instruments of the data path, and the counters of SHOW.
+// metrics holds the Prometheus metrics of the data path and the counters for the SHOW commands.
 type metrics struct {
-	shards   int               // of each counter and histogram
-	duration [routes]histogram // of statements
+	shards   int                  // number of shards of each counter and histogram
+	duration [numRoutes]histogram // statement durations
 	poolWait histogram
 	stalls   prometheus.Counter
-	limits   *prometheus.CounterVec // by limit
+	limits   *prometheus.CounterVec // exceeded limits, labeled by configuration key
 
-	// byBackend has all backends that there ever were: who holds counters need not ask
-	// whether they still count.
+	// byBackend holds the counters of every backend that was ever configured. Entries are never removed, so
+	// sessions can cache pointers to them.
 	byBackend atomic.Pointer[map[string]backendCounters]
-	adding    sync.Mutex // held by who makes the next byBackend
+	adding    sync.Mutex // serializes updates of byBackend
 }
 
 func newMetrics() *metrics {
@@ -30,11 +30,11 @@ func newMetrics() *metrics {
 		shards: runtime.GOMAXPROCS(0),
 		stalls: prometheus.NewCounter(prometheus.CounterOpts{
 			Name: "pgproxy_event_loop_stalls_total",
-			Help: "Turns of an event loop that took a second of CPU time or more, while the other clients of the loop waited.",
+			Help: "Event loop iterations that used a second of CPU time or more, while the other clients of the loop waited.",
 		}),
 		limits: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pgproxy_limits_exceeded_total",
-			Help: "Clients refused, statements cancelled and sessions ended for a limit, by its key in the configuration.",
+			Help: "Clients refused, statements canceled and sessions ended because of a limit, by the configuration key of the limit.",
 		}, []string{"limit"}),
 	}
 	m.poolWait = make(histogram, m.shards)
@@ -45,15 +45,15 @@ func newMetrics() *metrics {
 	return m
 }
 
-// configure makes the counters of the backends.
+// configure creates the counters of any backends that have none yet.
 func (m *metrics) configure(backends []cluster.Backend) {
 	for i := range backends {
-		m.of(backends[i].Name)
+		m.forBackend(backends[i].Name)
 	}
 }
 
-// of returns the counters of a backend.
-func (m *metrics) of(backend string) backendCounters {
+// forBackend returns the counters of a backend, creating them if necessary.
+func (m *metrics) forBackend(backend string) backendCounters {
 	if c := (*m.byBackend.Load())[backend]; c != nil {
 		return c
 	}
@@ -67,9 +67,9 @@ func (m *metrics) of(backend string) backendCounters {
 	return all[backend]
 }
 
-func (m *metrics) limited(limit limitKey) { m.limits.WithLabelValues(string(limit)).Inc() }
+func (m *metrics) countLimitExceeded(limit limitKey) { m.limits.WithLabelValues(string(limit)).Inc() }
 
-// statementCollector adds up the shards when it is asked.
+// statementCollector sums the sharded counters and histograms at scrape time.
 type statementCollector struct {
 	metrics *metrics
 }
@@ -80,7 +80,7 @@ var (
 	statementDuration = prometheus.NewDesc("pgproxy_statement_duration_seconds",
 		"Time from sending a simple query or a pipeline up to Sync to a server until its ReadyForQuery.", []string{"route"}, nil)
 	poolWaits = prometheus.NewDesc("pgproxy_pool_wait_seconds",
-		"Time that a session waited for the right to use or open a server connection, where it did not find one idle at once.", nil, nil)
+		"Time that a session waited in the pool's queue when no idle server connection was immediately available.", nil, nil)
 )
 
 // Describe implements prometheus.Collector.
@@ -94,11 +94,11 @@ func (c statementCollector) Describe(ch chan<- *prometheus.Desc) {
 func (c statementCollector) Collect(ch chan<- prometheus.Metric) {
 	for backend, counters := range *c.metrics.byBackend.Load() {
 		sum := counters.sum()
-		for r := range routes {
-			ch <- prometheus.MustNewConstMetric(statementsTotal, prometheus.CounterValue, float64(sum.by(r)), backend, r.String())
+		for r := range numRoutes {
+			ch <- prometheus.MustNewConstMetric(statementsTotal, prometheus.CounterValue, float64(sum.byRoute(r)), backend, r.String())
 		}
 	}
-	for r := range routes {
+	for r := range numRoutes {
 		ch <- c.metrics.duration[r].metric(statementDuration, r.String())
 	}
 	ch <- c.metrics.poolWait.metric(poolWaits)

@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// exposed returns the metrics of a registry that have a value, a line for each.
+// exposed returns one line for each series of the named metric that has a value.
 func exposed(t *testing.T, reg *prometheus.Registry, name string) (lines []string) {
 	t.Helper()
 	families, err := reg.Gather()
@@ -46,7 +46,7 @@ func exposed(t *testing.T, reg *prometheus.Registry, name string) (lines []strin
 	return lines
 }
 
-// TestStatementsAreCounted has sessions on all shards count at the same time.
+// TestStatementsAreCounted checks the totals after sessions on all shards have counted concurrently.
 func TestStatementsAreCounted(t *testing.T) {
 	m, reg := newMetrics(), prometheus.NewRegistry()
 	reg.MustRegister(statementCollector{m})
@@ -56,13 +56,13 @@ func TestStatementsAreCounted(t *testing.T) {
 	for i := range sessions {
 		wg.Go(func() {
 			shard := i % m.shards
-			primary, standby := &m.of("h1")[shard], &m.of("h2")[shard]
+			primary, standby := &m.forBackend("h1")[shard], &m.forBackend("h2")[shard]
 			for range each {
 				primary.completed(session.Primary, []byte("INSERT 0 1"))
 				primary.completed(session.Primary, []byte("COMMIT"))
 				primary.failed(false)
 				standby.completed(session.Standby, []byte("SELECT 3"))
-				m.of("added")[shard].failed(true)
+				m.forBackend("added")[shard].failed(true)
 				m.duration[routeStandby].observe(shard, time.Millisecond)
 			}
 		})
@@ -84,17 +84,17 @@ func TestStatementsAreCounted(t *testing.T) {
 	if got := exposed(t, reg, "pgproxy_statement_duration_seconds"); !slices.Equal(got, want) {
 		t.Errorf("durations %q, want %q", got, want)
 	}
-	sum := m.of("h1").sum()
-	if sum.of(kindInsert) != 8000 || sum.of(kindOther) != 8000 || sum.errors != 8000 || sum.fatals != 0 {
+	sum := m.forBackend("h1").sum()
+	if sum.byKind(kindInsert) != 8000 || sum.byKind(kindOther) != 8000 || sum.errors != 8000 || sum.fatals != 0 {
 		t.Errorf("h1: %+v", sum)
 	}
-	if sum := m.of("added").sum(); sum.fatals != 8000 || sum.errors != 0 {
+	if sum := m.forBackend("added").sum(); sum.fatals != 8000 || sum.errors != 0 {
 		t.Errorf("added: %+v", sum)
 	}
 }
 
-// TestHistogramIsPrometheuss: the same observations give the same metric as the
-// library's own histogram, at the bounds and beyond them, too.
+// TestHistogramIsPrometheuss checks that histogram yields the same metric as the Prometheus library's
+// histogram, including for values on and above the bucket bounds.
 func TestHistogramIsPrometheuss(t *testing.T) {
 	m, reg, theirs := newMetrics(), prometheus.NewRegistry(), prometheus.NewRegistry()
 	reg.MustRegister(statementCollector{m})
@@ -131,8 +131,8 @@ func TestKindOf(t *testing.T) {
 	}
 }
 
-// BenchmarkCounting is what a transaction costs to be counted, with -cpu 1,2 beside another
-// session's.
+// BenchmarkCounting measures the cost of counting one transaction. Run it with -cpu 1,2 to see the contention
+// with another session.
 func BenchmarkCounting(b *testing.B) {
 	m := newMetrics()
 	m.configure([]cluster.Backend{{Name: "h1"}})
@@ -145,7 +145,7 @@ func BenchmarkCounting(b *testing.B) {
 		shard := sessions % m.shards
 		sessions++
 		mu.Unlock()
-		counters := &m.of("h1")[shard]
+		counters := &m.forBackend("h1")[shard]
 		for d := time.Duration(0); pb.Next(); d = (d + 1000) % math.MaxInt32 {
 			counters.completed(session.Standby, tag)
 			m.duration[routeStandby].observe(shard, d)

@@ -18,69 +18,77 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// A session is read-only that has come by listen.read_only or by a virtual address for standbys. All of it runs on one
-// server, which its core has in slot Primary: a standby within balance.max_lag or, while there is none, the primary. It
-// stays there until that server takes no reads any more, or the primary is relieved by a standby.
+// A session is read-only if its client connected to listen.read_only or to the virtual IP for reads. All its
+// statements run on one server, which the session core holds in slot Primary. That server is a standby within
+// balance.max_lag, or the primary while no such standby exists. The session moves when its standby stops
+// serving reads, or when it is on the primary and a standby becomes available.
 
-// ReadAddress is a virtual address whose sessions are read-only.
+// ReadAddress is a virtual IP whose sessions are read-only.
 type ReadAddress struct {
 	Addr netip.Addr
-	// StandbysOnly: the primary does not serve them.
+	// StandbysOnly is true if these sessions must never fall back to the primary.
 	StandbysOnly bool
 }
 
-// readerRetry is how often a read-only session looks for a server while there is none.
-const readerRetry = 50 * time.Millisecond
+// readOnlyServerRetry is how often a read-only session tries again to find a server while none is available.
+const readOnlyServerRetry = 50 * time.Millisecond
 
-// makeReadOnly has all transactions of a client's session begin read-only. The last value of a parameter counts.
+// makeReadOnly marks the client as read-only and turns on default_transaction_read_only. The parameter is
+// appended last, so it overrides a value that the client sent.
 func (c *client) makeReadOnly() {
 	c.readOnly = true
 	c.Params = append(slices.Clone(c.Params), pgwire.Parameter{Name: "default_transaction_read_only", Value: "on"})
 }
 
-// readAddress returns the address for read-only sessions by which the client has come; nil: another one.
+// readAddress returns the virtual IP for reads to which the client connected, or nil if it connected to
+// another address.
 func (c *Config) readAddress(by *client) *ReadAddress {
-	i := slices.IndexFunc(c.ReadAddresses, func(a ReadAddress) bool { return a.Addr == arrival(by) })
+	i := slices.IndexFunc(c.ReadAddresses, func(a ReadAddress) bool { return a.Addr == arrivalAddr(by) })
 	if i < 0 {
 		return nil
 	}
 	return &c.ReadAddresses[i]
 }
 
-// standbysOnly reports that the primary does not serve a read-only client, because of its port or of its address.
+// standbysOnly reports whether the port or address of a read-only client forbids falling back to the primary.
 func (c *Config) standbysOnly(by *client) bool {
 	address := c.readAddress(by)
 	return address != nil && address.StandbysOnly || by.byReadOnlyPort && c.Listen.ReadOnlyFallback == FallbackNone
 }
 
-// reads reports that a standby serves read-only sessions.
-func (r *routing) reads(name string) bool {
-	return r != nil && slices.ContainsFunc(r.readers, func(c lb.Candidate) bool { return c.Name == name })
+// servesReadOnly reports whether the named standby may serve read-only sessions.
+func (r *routing) servesReadOnly(name string) bool {
+	return r != nil && slices.ContainsFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
 }
 
-// reader returns the server of a read-only session; nil: there is none now. The lock is held.
-func (s *clientSession) reader() *cluster.Backend {
+// readOnlyServer chooses the server for a read-only session. It returns nil if none is available. s.mu must
+// be held.
+func (s *clientSession) readOnlyServer() *cluster.Backend {
 	sh, e, state := s.shared, s.env, s.shared.cluster.State()
 	r, cfg := sh.routing.Load(), sh.cfg.Load()
 	if r == nil {
 		return nil
 	}
-	fit := func(name string) bool { return r.reads(name) && !(name == e.shunned && e.time() < e.until) }
+	fit := func(name string) bool {
+		return r.servesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
+	}
 	address := cfg.readAddress(s.client)
-	if e.home == "" && address != nil { // its holder was chosen for the server there
+	// prefer the local server, because this member holds the virtual IP on account of it
+	if e.readBackend == "" && address != nil {
 		if i := slices.IndexFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" && b.Agent == cfg.Member }); i >= 0 {
-			e.home = state.Backends[i].Name
+			e.readBackend = state.Backends[i].Name
 		}
 	}
-	if !fit(e.home) {
-		e.home = ""
-		if i := sh.readerRoundRobin.Next(r.readers); i >= 0 && fit(r.readers[i].Name) {
-			e.home = r.readers[i].Name
-		} else if i := slices.IndexFunc(r.readers, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 { // none has a weight
-			e.home = r.readers[i].Name
+	if !fit(e.readBackend) {
+		e.readBackend = ""
+		if i := sh.readOnlyRoundRobin.Next(r.readOnlyStandbys); i >= 0 && fit(r.readOnlyStandbys[i].Name) {
+			e.readBackend = r.readOnlyStandbys[i].Name
+		} else if i := slices.IndexFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
+			// no usable standby was picked by weight; take any
+			e.readBackend = r.readOnlyStandbys[i].Name
 		}
 	}
-	if b := upStandby(state, e.home); b != nil {
+	if b := upStandby(state, e.readBackend); b != nil {
 		return b
 	}
 	if cfg.standbysOnly(s.client) || state.PrimaryBlocked() {
@@ -89,89 +97,92 @@ func (s *clientSession) reader() *cluster.Backend {
 	return upPrimary(state)
 }
 
-// anyReader returns a standby for a replication client; nil: there is none.
-func (sh *sessions) anyReader() *cluster.Backend {
+// anyReadOnlyStandby picks a standby for a read-only replication client. It returns nil if none is available.
+func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
 	r := sh.routing.Load()
-	if r == nil || len(r.readers) == 0 {
+	if r == nil || len(r.readOnlyStandbys) == 0 {
 		return nil
 	}
-	i := max(sh.readerRoundRobin.Next(r.readers), 0)
-	return upStandby(sh.cluster.State(), r.readers[i].Name)
+	i := max(sh.readOnlyRoundRobin.Next(r.readOnlyStandbys), 0)
+	return upStandby(sh.cluster.State(), r.readOnlyStandbys[i].Name)
 }
 
-// onReader calls try with the session's server, and with the next one as long as that may help, for hold.timeout at most.
-func (s *clientSession) onReader(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
+// tryReadOnlyServers calls try with the server of a read-only session. After a retryable error it chooses a
+// server again and repeats, for at most hold.timeout.
+func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
 	timeout := s.shared.cfg.Load().Hold.Timeout
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &pgError{
-		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server for a read-only session within %v", timeout),
+		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server became available for a read-only session within %v", timeout),
 	})
 	defer cancel()
 	for {
 		s.mu.Lock()
-		b := s.reader()
-		s.env.tick(0)
+		b := s.readOnlyServer()
+		s.env.setTime(0)
 		s.mu.Unlock()
 		if b != nil {
 			err := try(ctx, b)
 			if err == nil || !pool.MayRetry(err) {
 				return err
 			}
-			s.avoidReader(b.Name)
+			s.avoidReadOnlyServer(b.Name)
 		}
 		select {
-		case <-time.After(readerRetry):
+		case <-time.After(readOnlyServerRetry):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-// acquireReader returns a connection for a read-only session, the one for which w waits unless that is nil or its server
-// is lost.
-func (s *clientSession) acquireReader(ctx context.Context, w *pool.Waiter) (loan *pool.LeasedConn, err error) {
+// acquireReadOnly acquires a server connection for a read-only session. If w is not nil, it first waits for
+// w, and tries other servers only after a retryable error.
+func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	if w != nil {
-		if loan, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
-			return loan, err
+		if serverConn, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
+			return serverConn, err
 		}
-		s.avoidReader("")
+		s.avoidReadOnlyServer("")
 	}
-	err = s.onReader(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
-		loan, err = s.shared.pools.Acquire(ctx, *b, s.client.request())
+	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
+		serverConn, err = s.shared.pools.Acquire(ctx, *b, s.client.request())
 		return err
 	})
-	return loan, err
+	return serverConn, err
 }
 
-// avoidReader keeps the session from trying a server again at once; "": the standby that it has chosen last.
-func (s *clientSession) avoidReader(name string) {
+// avoidReadOnlyServer stops the session from using a server for standbyAvoidTime. An empty name means the
+// standby that it chose last.
+func (s *clientSession) avoidReadOnlyServer(name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.env.avoid(cmp.Or(name, s.env.home))
-	s.env.tick(0)
+	s.env.avoid(cmp.Or(name, s.env.readBackend))
+	s.env.setTime(0)
 }
 
-// firstReader is firstServer for a read-only session.
-func (s *clientSession) firstReader(ctx context.Context) (first startState, err error) {
-	err = s.onReader(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
+// firstReadOnlyServer is firstServer for a read-only session.
+func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startState, err error) {
+	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
 		first, err = s.startOn(ctx, session.Primary, b)
 		return err
 	})
 	return first, err
 }
 
-// changeReader has the core let go of a server that is not the session's any more, as soon as nothing runs there. The
-// lock is held.
-func (s *clientSession) changeReader() {
+// recheckReadOnlyServer makes the session core release a server that should no longer serve this read-only
+// session, as soon as nothing is running there. It also handles a pause and the promotion of the session's
+// standby. s.mu must be held.
+func (s *clientSession) recheckReadOnlyServer() {
 	state, core := s.shared.cluster.State(), s.mu.core
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
 		r := s.shared.routing.Load()
 		primary := sv.toPrimary()
-		promoted := !primary && state.Primary == sv.loan.Backend
+		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
-		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.loan.Backend)
-		fallsBack := primary && !blocked && (r == nil || len(r.readers) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
-		if stays := r.reads(sv.loan.Backend) || fallsBack; !stays {
+		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
+		fallsBack := primary && !blocked && (r == nil || len(r.readOnlyStandbys) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
+		if stays := r.servesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}
 		if promoted && (core.KeepsIdle() || core.OnPrimary()) {
@@ -179,33 +190,35 @@ func (s *clientSession) changeReader() {
 		}
 	}
 	core.SetDraining(blocked)
-	s.mu.yielding = blocked
+	s.mu.draining = blocked
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
 		s.shared.switchoverDrain.note(o.ID, s, s.onPrimary())
 	}
 }
 
-// onPrimary reports that something is unfinished on the primary. The lock is held.
+// onPrimary reports whether the session has an unfinished batch or transaction on the primary. s.mu must be
+// held.
 func (s *clientSession) onPrimary() bool {
 	sv := s.mu.servers[session.Primary]
 	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.toPrimary())
 }
 
-// ranOn returns the slot that stands for the kind of server on which something has run: a read-only session has a standby
-// in that of the primary. The lock is held.
-func (s *clientSession) ranOn(slot session.Slot) session.Slot {
-	if s.client.readOnly && s.client.served.standby { // it may have given the connection back
+// effectiveSlot returns the slot that matches the actual role of the server in slot. They differ for a
+// read-only session, which holds its standby in slot Primary. s.mu must be held.
+func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
+	// use lastServer, because the connection may have been released already
+	if s.client.readOnly && s.client.lastServer.standby {
 		return session.Standby
 	}
 	return slot
 }
 
-// primaryBlocked reports that nothing may begin on the server in that slot, because it is the primary.
+// primaryBlocked reports whether slot refers to the primary and the cluster state forbids new work there.
 func (s *clientSession) primaryBlocked(slot session.Slot) bool {
 	return slot == session.Primary && !s.client.readOnly && s.shared.cluster.State().PrimaryBlocked()
 }
 
-// ReadOnlyAddr returns the address of listen.read_only; nil: there is none. It must not be called before Ready is
-// closed.
+// ReadOnlyAddr returns the address of listen.read_only, or nil if that is not configured. It must not be
+// called before Ready is closed.
 func (s *Server) ReadOnlyAddr() net.Addr { return s.admitter.ReadOnlyAddr() }

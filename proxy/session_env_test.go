@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// TestSessionsKeepTheirStandby: also one that the session could not read from yet, so that
-// among all sessions each standby keeps its share.
+// TestSessionsKeepTheirStandby checks that a session keeps its chosen standby even before it could read from
+// it, so that each standby keeps its share of the sessions.
 func TestSessionsKeepTheirStandby(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{})
 	standbys := []lb.Candidate{{Name: "h2", Weight: 1}, {Name: "h3", Weight: 3}}
@@ -17,11 +17,11 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 	got := make(map[string]int)
 	for range 64 {
 		env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-		env.tick(now)
+		env.setTime(now)
 		first := env.Choose("", lb.ToAny)
 		got[first]++
 		for n := range 5 {
-			env.tick(now + int64(n+1)*int64(homeTime))
+			env.setTime(now + int64(n+1)*int64(readBackendTime))
 			if again := env.Choose("", lb.ToAny); again != first {
 				t.Fatalf("%s, and then %s", first, again)
 			}
@@ -32,14 +32,14 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 	}
 }
 
-// TestAnotherStandbyWhereOneRefuses: a session that a standby has refused gets another one, unless the
-// operator keeps reads from that.
+// TestAnotherStandbyWhereOneRefuses checks that a session that cannot connect to one standby gets another,
+// unless the operator has excluded that one from reads.
 func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3", "h:4")), Deps{})
 	standbys := []lb.Candidate{{Name: "h4"}, {Name: "h2", Weight: 1}, {Name: "h3", Weight: 1}}
 	s.sessions.routing.Store(&routing{standbys: standbys, all: standbys, standbyWeight: 2, primary: primaryBlocked})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-	env.tick(monotonic())
+	env.setTime(monotonic())
 	env.avoid("h2")
 	for range 4 {
 		if got := env.Choose("h2", lb.ToAny); got != "h3" {
@@ -51,14 +51,15 @@ func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	}
 }
 
-// TestNothingIsProvenWhileTheCatalogIsRead: a statement may call what a migration has just changed.
+// TestNothingIsProvenWhileTheCatalogIsRead checks that verdicts carry no guarantees during a catalog reload,
+// because a migration may have changed the objects that a statement uses.
 func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	env.settings = lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}
 	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	for trust, current := range map[trust]bool{trustAge: true, trustProven: true, trustUnheard: false, trustChanged: false, trustNewSettings: false} {
-		env.catalog.known.Store(&schema{catalog: catalog, version: 1, trust: trust})
+	for trust, current := range map[trust]bool{trustUnwatched: true, trustProven: true, trustListenerLost: false, trustChanged: false, trustNewSettings: false} {
+		env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trust})
 		v := env.Classify([]byte("SELECT lower('A')"))
 		for what, proven := range map[string]bool{
 			"leaves nothing": v.Clean, "leaves no values of sequences": v.NoNextval, "asks for none": v.NoCurrval,
@@ -71,14 +72,14 @@ func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	}
 }
 
-// TestDeniedStatementsThatArePrepared: what a standby has refused goes to the primary also where it was prepared before,
-// in whatever session.
+// TestDeniedStatementsThatArePrepared checks that a statement that failed on a standby goes to the primary,
+// even in sessions that prepared it earlier.
 func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
 	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	other := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
 	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	env.catalog.known.Store(&schema{catalog: catalog, version: 1, trust: trustProven})
+	env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trustProven})
 	for _, sql := range []string{"SELECT lower('A')", "PREPARE p AS SELECT lower('A')", "EXECUTE p ('A')"} {
 		before := other.Sharing().Schema
 		if v := other.Classify([]byte(sql)); !v.Read && !v.Inner {
@@ -94,8 +95,8 @@ func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	}
 }
 
-// TestSessionIDsOfTwoProcesses: who has an ID from one member ends nobody else's session on another one, or after
-// a restart.
+// TestSessionIDsOfTwoProcesses checks that two processes use different session IDs, so that an ID cannot kill
+// the wrong session on another member or after a restart.
 func TestSessionIDsOfTwoProcesses(t *testing.T) {
 	ids := make(map[uint64]bool)
 	for range 2 {

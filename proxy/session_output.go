@@ -6,43 +6,44 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// What the core has put out is written by whoever called it, or at the end of a turn in which others are served,
-// too; what a socket does not take is left to its loop.
+// The goroutine that calls the session core also writes the core's output. An event loop that has other
+// connections to serve may defer the write to the end of its iteration. Bytes that a socket does not accept
+// are queued, and its event loop sends them later.
 
-// outbound is what goes out to the client or to one server of a session. The session's lock guards it.
+// outbound is the output state for the client or for one server of a session. The session's lock guards it.
 type outbound struct {
 	sock  *socket
 	state writeState
-	queue []byte // what is still to be written
+	queue []byte // bytes that have not been written yet
 }
 
-// writeState tells what becomes of the next bytes for a peer.
+// writeState determines what happens to new output for a peer.
 type writeState uint8
 
 const (
-	writeReady    writeState = iota // they are written at once
-	writeDeferred                   // they are queued until the end of the loop's turn
-	writeBlocked                    // they are queued until the socket has taken what was written before
-	writeFailed                     // they are thrown away, since a write has failed
+	writeReady    writeState = iota // output is written immediately
+	writeDeferred                   // output is queued until the end of the loop's iteration
+	writeBlocked                    // output is queued until the socket has accepted the earlier output
+	writeFailed                     // output is discarded, because a write has failed
 )
 
-// writing is what a call of the core has put out for a peer.
-type writing struct {
+// pendingWrite is the output of one call into the session core for one peer.
+type pendingWrite struct {
 	to     *outbound
 	pieces [][]byte
-	own    []byte // the core's own bytes among them, and then its next buffer
+	own    []byte // buffer for the bytes that the session core generated itself; swapped with the core's buffer
 }
 
-// collect takes what the core has put out for a peer: to be written, or into the queue behind what
-// the socket has not taken yet.
-func (w *writing) collect(p *outbound, out *session.Output, input []byte) {
+// collect takes the session core's output for peer p. If p is ready, the output is stored in w for an
+// immediate write. Otherwise it is appended to p's queue, or discarded if a write to p has failed.
+func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	if out.Empty() {
 		return
 	}
 	pieces := out.Take(w.pieces[:0], input)
 	switch p.state {
 	case writeReady:
-		p.state = writeBlocked // until write has come to it
+		p.state = writeBlocked // temporary, so that later output queues up until write has sent this
 		w.to, w.pieces, w.own = p, pieces, out.Swap(w.own)
 	case writeDeferred, writeBlocked:
 		for _, piece := range pieces {
@@ -52,47 +53,49 @@ func (w *writing) collect(p *outbound, out *session.Output, input []byte) {
 	}
 }
 
-// outputs are what is written after one call of the core, reused.
-type outputs [3]writing
+// outputs holds one reusable pendingWrite each for the client, the primary and the standby.
+type outputs [3]pendingWrite
 
-// flush writes what a call of the core has put out outside of a loop's turn, after all that was
-// put out before. The lock is held.
+// flush writes any deferred output and then the session core's new output. It is for callers outside an event
+// loop's iteration. s.mu must be held.
 func (s *clientSession) flush() {
 	var o outputs
-	s.writeLate()
+	s.flushDeferred()
 	s.emit(&o, nil)
 }
 
-// emit writes what a call of the core has put out. The lock is held.
+// emit finishes a call into the session core. It applies a pending shutdown or pause, carries out the core's
+// requests, and writes its output. input is the buffer that the core was given. s.mu must be held.
 func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.shared.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
-	s.yield()
-	s.mu.core.Settle() // first: it may have something to ask before it gives a connection back
+	s.applyPrimaryBlock()
+	s.mu.core.Settle() // must come first, because the session core may send a query before it releases a connection
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		out := s.mu.core.ToServer(slot)
 		if sv := s.mu.servers[slot]; sv != nil {
 			o[slot].collect(&sv.outbound, out, input)
 		} else {
-			out.Take(nil, input) // for a connection that has just been lost
+			out.Take(nil, input) // discard output for a connection that was just lost
 		}
 	}
-	if slot := s.applyRequests(); slot != session.None { // what waited for that connection
+	// collect the messages that were waiting for the new connection
+	if slot := s.applyRequests(); slot != session.None {
 		o[slot].collect(&s.mu.servers[slot].outbound, s.mu.core.ToServer(slot), nil)
 	}
 	s.noteState()
-	s.env.tick(0)
-	for i := len(o) - 1; i >= 0; i-- { // the servers first: they have work to do
+	s.env.setTime(0)
+	for i := len(o) - 1; i >= 0; i-- { // write to the servers first, so that they can start working
 		if o[i].to != nil {
 			s.write(&o[i])
 		}
 	}
 }
 
-// write hands to a socket what was collected for it.
-func (s *clientSession) write(w *writing) {
+// write sends the collected output in w, or defers it to the end of the loop's iteration.
+func (s *clientSession) write(w *pendingWrite) {
 	p := w.to
 	w.to = nil
 	if p == &s.mu.client {
@@ -110,49 +113,50 @@ func (s *clientSession) write(w *writing) {
 }
 
 // writeResponse writes the response to the startup packet, which is the first output of a session.
-func (s *clientSession) writeResponse(w *writing, response []byte) {
-	s.io.uncounted = int32(len(response))
+func (s *clientSession) writeResponse(w *pendingWrite, response []byte) {
+	s.io.startupBytesLeft = int32(len(response))
 	w.to, w.pieces = &s.mu.client, append(w.pieces[:0], response)
 	s.write(w)
 }
 
-// writeLate writes what waits for the end of the turn; the servers first, as emit does.
-func (s *clientSession) writeLate() {
+// flushDeferred immediately writes all output of the session that was deferred to the end of the iteration.
+// Like emit, it writes to the servers first.
+func (s *clientSession) flushDeferred() {
 	for _, sv := range s.mu.servers {
 		if sv != nil {
-			s.writeNow(&sv.outbound)
+			s.flushDeferredTo(&sv.outbound)
 		}
 	}
-	s.writeNow(&s.mu.client)
+	s.flushDeferredTo(&s.mu.client)
 }
 
-// writeNow writes what waits for the end of the turn, if anything does.
-func (s *clientSession) writeNow(p *outbound) {
+// flushDeferredTo immediately writes the deferred output for p, if there is any.
+func (s *clientSession) flushDeferredTo(p *outbound) {
 	switch {
 	case p.state != writeDeferred:
-	case len(p.queue) == 0: // sendLate has written it
+	case len(p.queue) == 0: // sendDeferred has already written everything
 		s.written(p)
 	default:
 		if s.send(p, [][]byte{p.queue}); p.state == writeBlocked {
-			p.queue = bytes.Clone(p.queue) // that was the loop's
+			p.queue = bytes.Clone(p.queue) // the queue pointed into the loop's buffer, which will be reused
 		}
 	}
 }
 
-// send writes what a socket takes, and queues the rest for when it takes more.
+// send writes as much as the socket accepts, and queues the rest until the socket is writable again.
 func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	n, err := p.sock.tryWrite(pieces)
 	if err != nil {
-		// The reader finds out and tells the core.
+		// For a server, the next read fails too and reports the loss to the session core.
 		p.state, p.queue = writeFailed, nil
 		if p == &s.mu.client {
-			s.mu.core.ClientGone() // one that has only closed its own direction can be written to
+			s.mu.core.ClientGone() // a half-closed client could still be written to, so this one is really gone
 			s.markOver()
 		}
 		return
 	}
 	s.countSent(p, n)
-	p.queue = after(p.queue, pieces, n)
+	p.queue = unsentBytes(p.queue, pieces, n)
 	if len(p.queue) > 0 || p.sock.hasPendingWrite() {
 		p.state = writeBlocked
 		return
@@ -160,30 +164,31 @@ func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	s.written(p)
 }
 
-// countSent counts n bytes that a socket has taken.
+// countSent adds n written bytes to the database statistics if p is the client. The startup response is not
+// counted.
 func (s *clientSession) countSent(p *outbound, n int) {
 	if p == &s.mu.client {
-		login := min(n, int(s.io.uncounted))
-		s.io.uncounted -= int32(login)
+		login := min(n, int(s.io.startupBytesLeft))
+		s.io.startupBytesLeft -= int32(login)
 		s.env.database.add(statSent, uint64(n-login))
 	}
 }
 
-// written notes that a socket has taken all that there was for it.
+// written records that all output for p has been written, and resumes any reading that was waiting for that.
 func (s *clientSession) written(p *outbound) {
 	p.state, p.queue = writeReady, nil
 	if p == &s.mu.client {
 		s.clock.writes.Add(1)
-		s.unstall()
+		s.resumeServers()
 	}
 	if s.io.inputBlocked {
-		s.progressed()
+		s.noteProgress()
 	}
 }
 
-// after returns what follows the first n bytes of the pieces, in queue, which may be one of
-// them.
-func after(queue []byte, pieces [][]byte, n int) []byte {
+// unsentBytes copies everything after the first n bytes of pieces into queue and returns the result. queue
+// may itself be one of the pieces.
+func unsentBytes(queue []byte, pieces [][]byte, n int) []byte {
 	kept := queue[:0]
 	for _, p := range pieces {
 		skip := min(n, len(p))
@@ -193,8 +198,8 @@ func after(queue []byte, pieces [][]byte, n int) []byte {
 	return kept
 }
 
-// unstall has the servers read again, since the client has taken what there was.
-func (s *clientSession) unstall() {
+// resumeServers resumes reading from the servers after the client has accepted all its pending output.
+func (s *clientSession) resumeServers() {
 	for _, sv := range s.mu.servers {
 		if sv != nil && sv.stalled {
 			sv.stalled = false

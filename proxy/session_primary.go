@@ -9,8 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// drainingSwitchover returns the switchover for which nothing new may begin on the primary; nil:
-// there is none.
+// drainingSwitchover returns the switchover that is currently draining the primary, or nil if there is none.
 func drainingSwitchover(state *cluster.State) *cluster.Operation {
 	if o := state.Operation; o != nil && o.Phase == cluster.PhaseDrain {
 		return o
@@ -18,43 +17,45 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 	return nil
 }
 
-// checkShutdown finds out why the primary has ended a connection by 57P01: the server stops, or
-// it goes on and an administrator meant this one (pg_terminate_backend).
+// checkShutdown finds out why the primary ended a connection with SQLSTATE 57P01, and informs the session
+// core. Either the server is shutting down, or an administrator terminated only this connection with
+// pg_terminate_backend.
 func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
-	goesOn := s.shared.goesOn(ctx, from.Backend, from.Run)
+	stillRunning := s.shared.stillRunning(ctx, from.Backend, from.Run)
 	s.update(func() {
 		s.mu.checkingShutdown = false
-		s.mu.core.ShutdownChecked(goesOn)
+		s.mu.core.ShutdownChecked(stillRunning)
 	})
 }
 
-// keepToLease is called with the session's lock held before the core takes something
-// from the client, so that no statement is given to a server which is not the primary
-// any more: it is queued instead. That the write itself looks again is for a process
-// that is paused in between; then the outcome is called unknown.
-func (s *clientSession) keepToLease() {
-	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leased() {
-		s.lose(session.Primary, sv)
+// enforceLease drops the connection to the primary if the lease has expired, and applies a pause or drain. It
+// is called before client input is passed to the session core, so that a statement is queued instead of being
+// sent to a former primary. The write checks the lease again, in case the process was suspended in between;
+// the outcome is then reported as unknown. s.mu must be held.
+func (s *clientSession) enforceLease() {
+	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
+		s.serverLost(session.Primary, sv)
 	}
-	s.yield()
+	s.applyPrimaryBlock()
 }
 
-// yield has the core let go of a primary on which nothing new is to begin. The lock is
+// applyPrimaryBlock passes the start or end of a pause or switchover drain on to the session core. While the
+// primary is blocked, the core starts no new work there and releases its connection if it can. s.mu must be
 // held.
-func (s *clientSession) yield() {
+func (s *clientSession) applyPrimaryBlock() {
 	if s.client.readOnly {
-		s.changeReader()
+		s.recheckReadOnlyServer()
 		return
 	}
 	state := s.shared.cluster.State()
 	blocked := state.PrimaryBlocked()
-	if !blocked && !s.mu.yielding {
+	if !blocked && !s.mu.draining {
 		return
 	}
-	s.mu.yielding = blocked
+	s.mu.draining = blocked
 	s.mu.core.SetDraining(blocked)
 	if s.mu.attaching == session.Primary && s.mu.core.Requests().Conn.Slot != session.Primary {
-		s.mu.unattach(errRerouted)
+		s.mu.cancelAttach(errRerouted)
 	}
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
@@ -62,10 +63,11 @@ func (s *clientSession) yield() {
 	}
 }
 
-// limitQueuedWait keeps to hold.timeout for a batch that waits beside a connection to the
-// primary which the session cannot give back. The lock is held.
+// limitQueuedWait applies hold.timeout to a batch that is queued in the session because the primary is
+// blocked. Such a batch does not wait in the pool, which has its own timer, for example because the session
+// is pinned. s.mu must be held.
 func (s *clientSession) limitQueuedWait() {
-	switch waits := s.mu.yielding && s.mu.core.Queued() && !s.over(); {
+	switch waits := s.mu.draining && s.mu.core.Queued() && !s.over(); {
 	case !waits:
 		s.stopPauseTimer()
 	case s.mu.pauseTimer == nil:
@@ -77,7 +79,7 @@ func (s *clientSession) limitQueuedWait() {
 				}
 				s.mu.pauseTimer = nil
 				s.mu.core.FailQueued(s.shared.pools.Refuse(s.shared.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
-				s.progressed()
+				s.noteProgress()
 				s.flush()
 			})
 		})
@@ -85,7 +87,7 @@ func (s *clientSession) limitQueuedWait() {
 	}
 }
 
-// stopPauseTimer ends the bound. The lock is held.
+// stopPauseTimer stops the timer that limitQueuedWait started. s.mu must be held.
 func (s *clientSession) stopPauseTimer() {
 	if s.mu.pauseTimer != nil {
 		s.mu.pauseTimer.Stop()
@@ -93,24 +95,24 @@ func (s *clientSession) stopPauseTimer() {
 	}
 }
 
-// limitLinger has a goroutine end the time for which the core keeps its connection, when that has
-// begun. The lock is held.
+// limitLinger starts a timer when the session core begins to linger, that is, to keep its idle connection to
+// the primary for session.LingerTime. s.mu must be held.
 func (s *clientSession) limitLinger(lingers bool) {
 	switch {
 	case !lingers:
-		s.mu.linger = time.Time{}
+		s.mu.lingerUntil = time.Time{}
 		return
-	case s.mu.linger.IsZero():
-		s.mu.linger = time.Now().Add(session.LingerTime)
+	case s.mu.lingerUntil.IsZero():
+		s.mu.lingerUntil = time.Now().Add(session.LingerTime)
 	}
-	if !s.mu.timing && !s.over() {
-		s.mu.timing = true
+	if !s.mu.lingerTimerRunning && !s.over() {
+		s.mu.lingerTimerRunning = true
 		ctx := s.context()
 		s.spawn(func() { s.endLinger(ctx) })
 	}
 }
 
-// endLinger lets the connection go when its time is over.
+// endLinger waits until lingerUntil and then makes the session core release its idle connection.
 func (s *clientSession) endLinger(ctx context.Context) {
 	timer := time.NewTimer(session.LingerTime)
 	defer timer.Stop()
@@ -120,13 +122,13 @@ func (s *clientSession) endLinger(ctx context.Context) {
 		case <-ctx.Done():
 		}
 		s.locked(func() {
-			left := time.Until(s.mu.linger)
+			left := time.Until(s.mu.lingerUntil)
 			if ended = left <= 0 || ctx.Err() != nil; !ended {
 				timer.Reset(left)
 				return
 			}
 			s.mu.core.StopLingering()
-			s.mu.timing = false
+			s.mu.lingerTimerRunning = false
 			s.flush()
 		})
 	}

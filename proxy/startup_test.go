@@ -36,7 +36,7 @@ func TestTLSModes(t *testing.T) {
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'N')
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	})
 	t.Run("allow", func(t *testing.T) {
 		cfg := testConfig(t)
@@ -44,14 +44,14 @@ func TestTLSModes(t *testing.T) {
 		s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 		conn := dialTest(t, s.Addr())
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 
 		conn = dialTest(t, s.Addr())
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'S')
 		tc := tlsOver(t, conn, a)
 		send(t, tc, startupFor("user", "a"))
-		wantIn(t, tc)
+		wantLoggedIn(t, tc)
 		wantClosed(t, tc)
 	})
 	t.Run("require", func(t *testing.T) {
@@ -68,7 +68,7 @@ func TestTLSModes(t *testing.T) {
 		send(t, conn, sslRequest)
 		wantByte(t, conn, 'N')
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	})
 	t.Run("old versions", func(t *testing.T) {
 		cfg := testConfig(t)
@@ -91,12 +91,12 @@ func TestDirectTLS(t *testing.T) {
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 
 	tc := tlsOver(t, dialTest(t, s.Addr()), a, "postgresql")
-	send(t, tc, sslRequest) // no TLS in TLS
+	send(t, tc, sslRequest) // an SSLRequest inside TLS must be rejected
 	wantError(t, tc, "0A000", "unsupported frontend protocol 1234.5679: server supports 3.0 to 3.2")
 
 	tc = tlsOver(t, dialTest(t, s.Addr()), a, "postgresql")
 	send(t, tc, startupFor("user", "a"))
-	wantIn(t, tc)
+	wantLoggedIn(t, tc)
 
 	tc = tlsOver(t, dialTest(t, s.Addr()), a)
 	wantClosed(t, tc)
@@ -112,7 +112,8 @@ func TestDirectTLS(t *testing.T) {
 	}
 }
 
-// CVE-2021-23214: what follows the request before the answer is not encrypted.
+// TestBytesBeforeHandshake checks that unencrypted bytes that directly follow an encryption request are
+// rejected (CVE-2021-23214).
 func TestBytesBeforeHandshake(t *testing.T) {
 	a := fake.NewAuthority(t)
 	cfg := testConfig(t)
@@ -141,7 +142,7 @@ func TestEncryptionRequestsInEitherOrder(t *testing.T) {
 			wantByte(t, conn, 'N')
 		}
 		send(t, conn, startupFor("user", "a"))
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 	}
 	conn := dialTest(t, s.Addr())
 	send(t, conn, gssRequest)
@@ -155,7 +156,7 @@ func TestProtocolVersions(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
 			seen.Store(c.Protocol)
-			return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})
 	for _, tc := range []struct {
@@ -183,7 +184,7 @@ func TestProtocolVersions(t *testing.T) {
 				t.Errorf("%x: negotiated %v", tc.asked, body)
 			}
 		}
-		wantIn(t, conn)
+		wantLoggedIn(t, conn)
 		if got := seen.Load(); got != tc.got {
 			t.Errorf("asked for %x, session has %x", tc.asked, got)
 		}
@@ -195,17 +196,17 @@ func TestStartupPacket(t *testing.T) {
 	s := serveTest(t, testConfig(t), newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
 			clients <- c
-			return c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			return c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		}
 	})
 	long := strings.Repeat("x", 70)
 	conn := dialTest(t, s.Addr())
-	// In pieces, as a slow network delivers it.
+	// Send the packet in pieces, as a slow network would deliver it.
 	packet := startupFor("user", long, "application_name", "app", "DateStyle", "ISO", "replication", "off")
 	for _, part := range [][]byte{packet[:3], packet[3:6], packet[6:40], packet[40:]} {
 		send(t, conn, part)
 	}
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	seen := <-clients
 	if seen.User != long[:63] || seen.Database != long[:63] || seen.AppName != "app" || len(seen.Params) != 2 {
 		t.Errorf("client = %+v", seen)
@@ -230,7 +231,7 @@ func TestStartupPacket(t *testing.T) {
 		})
 	}
 	for name, packet := range map[string][]byte{
-		"too long":     {0, 0, 0x27, 0x15}, // 10005
+		"too long":     {0, 0, 0x27, 0x15}, // length 10005
 		"negative":     {0xff, 0xff, 0xff, 0xff},
 		"too short":    {0, 0, 0, 7},
 		"http":         []byte("GET / HTTP/1.0\r\n\r\n"),
@@ -247,12 +248,12 @@ func TestStartupPacket(t *testing.T) {
 	}
 }
 
-// A length that cannot be is a failed authentication, as in PostgreSQL.
+// TestOversizedPassword checks that an invalid message length fails the authentication, as in PostgreSQL.
 func TestOversizedPassword(t *testing.T) {
 	cfg := testConfig(t)
-	cfg.Auth.HBAFile = "" // scram
+	cfg.Auth.HBAFile = "" // the built-in rules, which use SCRAM
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
-		s.knows(t, func(_ context.Context, user string) (auth.Role, error) { return auth.Role{Name: user}, nil })
+		s.setRoleLookup(t, func(_ context.Context, user string) (auth.Role, error) { return auth.Role{Name: user}, nil })
 	})
 	for _, length := range [][]byte{{0, 1, 0, 4}, {0x7f, 0xff, 0xff, 0xff}, {0xff, 0xff, 0xff, 0xff}, {0, 0, 0, 3}} {
 		conn := dialTest(t, s.Addr())
@@ -275,26 +276,26 @@ func TestMaxClients(t *testing.T) {
 	leave := make(chan struct{})
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, func(s *Server) {
 		s.handle = func(_ context.Context, c *client) error {
-			err := c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+			err := c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 			<-leave
 			return err
 		}
 	})
 	first := dialTest(t, s.Addr())
 	send(t, first, startupFor("user", "a"))
-	wantIn(t, first)
+	wantLoggedIn(t, first)
 	second := dialTest(t, s.Addr())
 	send(t, second, startupFor("user", "a"))
 	wantError(t, second, "53300", "pgproxy: sorry, too many clients already")
 	wantClosed(t, second)
 	close(leave)
 	wantClosed(t, first)
-	for s.clients.Load() != 0 { // its goroutine is about to count it out
+	for s.clients.Load() != 0 { // wait until the first client is no longer counted
 		first.Close()
 	}
 	third := dialTest(t, s.Addr())
 	send(t, third, startupFor("user", "a"))
-	wantIn(t, third)
+	wantLoggedIn(t, third)
 }
 
 func TestHalfOpenFlood(t *testing.T) {
@@ -304,13 +305,13 @@ func TestHalfOpenFlood(t *testing.T) {
 	var flood []net.Conn
 	for range 100 {
 		conn := dialTest(t, s.Addr())
-		send(t, conn, []byte{0}) // without a byte it may stay with the kernel
+		send(t, conn, []byte{0}) // without data, TCP_DEFER_ACCEPT could hold the connection back
 		flood = append(flood, conn)
 	}
-	// It waits behind the flood, and gets in although nobody of the flood gives up.
+	// This client queues after the flood, and must get in although none of the flooding clients disconnects.
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	wantError(t, flood[0], "53300", "pgproxy: too many connections are authenticating")
 	wantClosed(t, flood[0])
 }
@@ -378,7 +379,7 @@ func TestClientCertificate(t *testing.T) {
 
 	tc := connect(alice)
 	send(t, tc, startupFor("user", "alice"))
-	wantIn(t, tc)
+	wantLoggedIn(t, tc)
 
 	tc = connect(alice)
 	send(t, tc, startupFor("user", "bob"))
@@ -396,7 +397,7 @@ func TestClientCertificate(t *testing.T) {
 	}
 }
 
-// unixAddr is the address of the server's Unix socket.
+// unixAddr returns the address of the server's Unix socket.
 func unixAddr(cfg Config, s *Server) net.Addr {
 	_, port, _ := net.SplitHostPort(s.Addr().String())
 	return &net.UnixAddr{Name: filepath.Join(cfg.Listen.UnixSocketDir, ".s.PGSQL."+port), Net: "unix"}
@@ -425,7 +426,7 @@ func TestUnixSocket(t *testing.T) {
 	}
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 
 	contains(t, newTest(t, cfg, newFakeCluster(testState()), Deps{}).Run(t.Context()), "another server has it")
 	stop()
@@ -440,7 +441,7 @@ func TestShutdown(t *testing.T) {
 	s := newTest(t, cfg, newFakeCluster(testState()), Deps{})
 	finish := make(chan struct{})
 	s.handle = func(ctx context.Context, c *client) error {
-		_ = c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		_ = c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		<-finish
 		_, err := c.conn.Write(errShutdown.Encode(pgwire.SeverityFatal))
 		return err
@@ -448,7 +449,7 @@ func TestShutdown(t *testing.T) {
 	stop := runTest(t, s)
 	session := dialTest(t, s.Addr())
 	send(t, session, startupFor("user", "a"))
-	wantIn(t, session)
+	wantLoggedIn(t, session)
 	half := dialTest(t, s.Addr())
 	send(t, half, sslRequest)
 	wantByte(t, half, 'N')
@@ -457,7 +458,7 @@ func TestShutdown(t *testing.T) {
 		defer close(stopped)
 		stop()
 	}()
-	for _, conn := range []net.Conn{half, session} { // who has not begun is not waited for
+	for _, conn := range []net.Conn{half, session} { // a client that is still logging in is disconnected immediately
 		wantError(t, conn, "57P01", "pgproxy: shutting down")
 		wantClosed(t, conn)
 		if conn == half {
@@ -472,14 +473,14 @@ func TestDrainIsBounded(t *testing.T) {
 	cfg.Listen.Drain = time.Millisecond
 	s := newTest(t, cfg, newFakeCluster(testState()), Deps{})
 	s.handle = func(ctx context.Context, c *client) error {
-		_ = c.tell(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
+		_ = c.send(pgwire.AppendReadyForQuery(nil, pgwire.TxIdle))
 		<-ctx.Done()
 		return nil
 	}
 	stop := runTest(t, s)
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "a"))
-	wantIn(t, conn)
+	wantLoggedIn(t, conn)
 	stop()
 	wantClosed(t, conn)
 }

@@ -13,85 +13,87 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Startup is one client between accept and the start of its session. The event loop that watches its
-// connection tells it of what comes, and it goes on at once wherever that does not wait. What does is
-// done by a goroutine, while nothing is read.
+// Startup drives one client from accept to the start of its session. The client's event loop calls Readable,
+// which runs all non-blocking steps directly. A blocking step runs in a goroutine, and the connection is not
+// read in the meantime.
 type Startup struct {
 	exchange
 	slot    *halfopen.Slot
-	serving context.Context // bounds what goroutines do for it
+	serving context.Context // parent context for the startup's goroutines
 
 	mu struct {
 		sync.Mutex
-		rest   []byte                  // read, and not used yet
-		work   context.CancelCauseFunc // ends what a goroutine does for it; nil: none does
-		cause  error                   // why it is to end, once that goroutine has ended
-		over   bool                    // closed, or handed to the session
-		inTurn bool                    // Readable has the lock
+		unread     []byte                  // bytes that were read but not yet consumed
+		cancelWork context.CancelCauseFunc // cancels the running goroutine; nil if none is running
+		cause      error                   // error with which to close the connection after that goroutine has returned
+		done       bool                    // true after the connection was closed or handed to its session
+		inLoop     bool                    // true while Readable is processing input
 	}
 }
 
-// newStartup makes the startup of a client that was accepted and has no slot yet.
+// newStartup creates the Startup of an accepted client that does not hold a half-open slot yet.
 func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Startup {
 	s := &Startup{serving: serving}
 	s.Conn, s.Remote, s.admitter = a.deps.Open(), from, a
 	s.slot = a.halfOpen.NewSlot(from.Addr(), s.evicted)
-	s.slot.Local, s.spoke = s.Conn.LocalAddr, s.slot.Spoke
+	s.slot.Local, s.onFirstPacket = s.Conn.LocalAddr, s.slot.Spoke
 	return s
 }
 
-// Readable reads once into buf, which is the loop's. again: there may be more.
+// Readable reads once into buf, the event loop's buffer, and processes the input. again is true if more input
+// may be available.
 func (s *Startup) Readable(buf []byte) (again bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.mu.over || s.mu.work != nil {
+	if s.mu.done || s.mu.cancelWork != nil {
 		return false
 	}
-	n := copy(buf, s.mu.rest)
+	n := copy(buf, s.mu.unread)
 	r, err := s.Conn.Take(buf[n:])
 	switch {
 	case errors.Is(err, errWouldBlock):
 		return false
 	case err != nil:
-		// A port scan or a health check: not worth a word in the log.
+		// This is usually a port scan or a health check, so it is logged only at debug level.
 		s.closeWith(fmt.Errorf("read: %w: %w", err, errSilent))
 		return false
 	}
-	s.mu.inTurn = true
+	s.mu.inLoop = true
 	s.feed(buf[:n+r])
-	s.mu.inTurn = false
-	return !s.mu.over && s.mu.work == nil
+	s.mu.inLoop = false
+	return !s.mu.done && s.mu.cancelWork == nil
 }
 
-// feed takes what the client has sent, as far as it is complete. The lock is held, as by
-// all that follow.
+// feed processes all complete messages in b and saves the remainder. s.mu must be held.
 func (s *Startup) feed(b []byte) {
 	for {
 		used, need, err := s.advance(b)
-		later := err == nil && need == needAuth && !s.prompt()
+		later := err == nil && need == needAuth && !s.canProceedInline()
 		switch {
 		case later:
 			s.body = bytes.Clone(s.body)
 		case err == nil && need == needAuth:
 			need, err = s.proceed(s.serving)
 		}
-		s.mu.rest = append(s.mu.rest[:0], b[used:]...) // body may have been there
+		// done last, because s.body may have pointed into this buffer
+		s.mu.unread = append(s.mu.unread[:0], b[used:]...)
 		if later {
-			s.spawn(s.identifyAndProceed)
+			s.spawn(s.lookUpAndProceed)
 			return
 		}
-		if !s.goOn(need, err) || used == 0 {
+		if !s.dispatch(need, err) || used == 0 {
 			return
 		}
-		b = s.mu.rest
+		b = s.mu.unread
 	}
 }
 
-// goOn does what the startup needs. It returns false if nothing is to be taken from the client now.
-func (s *Startup) goOn(n need, err error) bool {
+// dispatch performs the action n, or closes the connection if err is not nil. It reports whether more client
+// input may be processed now. s.mu must be held.
+func (s *Startup) dispatch(n need, err error) bool {
 	if err == nil && n != needSession {
-		if err = s.tell(nil); err != nil {
-			err = fmt.Errorf("answer: %w: %w", err, errSilent)
+		if err = s.send(nil); err != nil {
+			err = fmt.Errorf("send response: %w: %w", err, errSilent)
 		}
 	}
 	switch {
@@ -111,39 +113,40 @@ func (s *Startup) goOn(n need, err error) bool {
 	return false
 }
 
-// spawn has a goroutine do what may wait, and goes on when that is done.
+// spawn runs the blocking step f in a goroutine, and continues the startup with its result. s.mu must be
+// held.
 func (s *Startup) spawn(f func(ctx context.Context) (need, error)) {
 	ctx, end := context.WithCancelCause(s.serving)
-	s.mu.work = end
+	s.mu.cancelWork = end
 	go func() {
 		n, err := f(ctx)
 		end(nil)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		s.mu.work = nil
+		s.mu.cancelWork = nil
 		if s.mu.cause != nil {
 			err = s.mu.cause
 		}
-		if s.goOn(n, err) {
-			s.feed(s.mu.rest)
+		if s.dispatch(n, err) {
+			s.feed(s.mu.unread)
 			s.Conn.Resume()
 		}
 	}()
 }
 
-// encrypt makes the connection a TLS connection.
+// encrypt performs the TLS handshake.
 func (s *Startup) encrypt(ctx context.Context) (need, error) {
 	s.layer = layerHandshake
-	state, err := s.Conn.Secure(ctx, s.certificate.config, s.mu.rest, s.admitter.rules.Load().Startup.Timeout)
+	state, err := s.Conn.Secure(ctx, s.certificate.config, s.mu.unread, s.admitter.rules.Load().Startup.Timeout)
 	if err != nil {
 		return needTLS, fmt.Errorf("TLS handshake: %w: %w", err, errSilent)
 	}
-	s.mu.rest = nil
-	return needBytes, s.secured(state)
+	s.mu.unread = nil
+	return needBytes, s.finishHandshake(state)
 }
 
-// cancel carries out a CancelRequest. The client learns nothing but the end of the
-// connection, when the server has the request.
+// cancel handles a CancelRequest. The client gets no response. Its connection is closed after the server has
+// received the request.
 func (s *Startup) cancel(ctx context.Context) (need, error) {
 	pid, secret, ok := pgwire.ReadCancelRequest(s.request)
 	if !ok {
@@ -155,8 +158,9 @@ func (s *Startup) cancel(ctx context.Context) (need, error) {
 	return needClose, nil
 }
 
-// evicted has the startup end that has lost its slot. Where others come in its slot the
-// loop sees to it, which accepts them: so it has no more descriptors open than it may.
+// evicted ends a startup that has lost its half-open slot. If a new client took the slot, the connection is
+// closed by an event loop task. Closing then keeps pace with accepting, which keeps the number of open
+// descriptors within the limit.
 func (s *Startup) evicted(cause error) {
 	switch {
 	case errors.Is(cause, halfopen.ErrEvicted):
@@ -168,40 +172,43 @@ func (s *Startup) evicted(cause error) {
 	go s.end(cause)
 }
 
-// end ends a startup that has lost its slot.
+// end closes the connection with the error cause. If a goroutine is running for the startup, end cancels it,
+// and the connection is closed when it returns.
 func (s *Startup) end(cause error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.mu.over:
-	case s.mu.work != nil:
+	case s.mu.done:
+	case s.mu.cancelWork != nil:
 		s.mu.cause = cause
-		s.mu.work(cause)
+		s.mu.cancelWork(cause)
 	default:
 		s.closeWith(cause)
 	}
 }
 
-// closeWith closes the connection. The client is told of the error, if it may know it.
+// closeWith closes the connection. It first sends err to the client, if err is meant for clients. s.mu must
+// be held.
 func (s *Startup) closeWith(err error) {
-	s.mu.over = true
+	s.mu.done = true
 	s.slot.Leave()
 	if s.layer != layerHandshake {
 		if message := errorResponse(err); message != nil {
-			_ = s.tell(message) // without waiting for one that does not read
+			_ = s.send(message) // does not block if the client is not reading
 		}
 		if s.layer == layerTLS {
-			_ = s.Conn.CloseWrite() // a hint
+			_ = s.Conn.CloseWrite() // best effort; sends the TLS close_notify alert
 		}
 	}
 	_ = s.Conn.Close()
-	go func() { // a log may be slow
+	go func() { // logging may block, so keep it off the event loop
 		s.admitter.logFailure(&s.Client, err)
 		s.admitter.starting.Done()
 	}()
 }
 
-// errorResponse is what a client is told that does not get in. It is nil if the client may not know why.
+// errorResponse encodes err as the ErrorResponse for a rejected client. It returns nil if the error must not
+// be revealed.
 func errorResponse(err error) []byte {
 	if own, ok := errors.AsType[*pgwire.Error](err); ok {
 		return own.Encode(pgwire.SeverityFatal)
@@ -212,16 +219,16 @@ func errorResponse(err error) []byte {
 	return nil
 }
 
-// admit has the client's session begin.
+// admit hands the authenticated client to Deps.Admit and starts its session. s.mu must be held.
 func (s *Startup) admit() {
-	s.Unread = s.mu.rest
+	s.Unread = s.mu.unread
 	serve, err := s.admitter.deps.Admit(s.serving, &s.Client)
 	if err != nil {
 		s.closeWith(err)
 		return
 	}
-	s.mu.over, s.mu.rest = true, nil
+	s.mu.done, s.mu.unread = true, nil
 	s.slot.Leave()
-	serve(s.mu.inTurn)
+	serve(s.mu.inLoop)
 	s.admitter.starting.Done()
 }

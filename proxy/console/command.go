@@ -10,31 +10,33 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// command is what a client has sent, understood.
+// command is a parsed console command.
 type command struct {
-	tag     string // "": nothing was sent
-	show    string // the word after SHOW; "": there is no answer but the tag
+	tag     string // command tag; empty for an empty query
+	show    string // word after SHOW; empty if the command returns no rows
 	columns []column
 	help    bool
 }
 
-// orders are PgBouncer's commands that change something, and what does the same here.
-var orders = map[string]string{
+// controlCommands maps PgBouncer's administrative commands, which the console rejects, to their pgproxy
+// equivalents.
+var controlCommands = map[string]string{
 	"PAUSE": "pgproxy pause", "RESUME": "pgproxy resume", "SUSPEND": "pgproxy pause", "WAIT_CLOSE": "pgproxy pause --wait 30s",
 	"RELOAD": "pgproxy reload", "KILL": "pgproxy kill ID", "KILL_CLIENT": "pgproxy kill ID", "RECONNECT": "pgproxy kill ID",
-	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after a line with reject in auth.hba_file", "ENABLE": "pgproxy reload, after a change of auth.hba_file",
+	"SHUTDOWN": "systemctl stop pgproxy", "DISABLE": "pgproxy reload, after adding a reject line to auth.hba_file", "ENABLE": "pgproxy reload, after editing auth.hba_file",
 }
 
-// ofDrivers are settings that drivers set for themselves when they connect.
-var ofDrivers = []string{
+// driverSettings lists the settings that drivers commonly set after connecting. The console accepts and
+// ignores SET for them.
+var driverSettings = []string{
 	"application_name", "bytea_output", "client_encoding", "client_min_messages", "datestyle", "extra_float_digits", "intervalstyle",
 	"names", "session", "standard_conforming_strings", "timezone", "time",
 }
 
-// parse understands one command.
+// parse parses one console command.
 func parse(sql string) (command, *pgwire.Error) {
 	sql = strings.TrimSpace(sql)
-	for strings.HasPrefix(sql, "--") { // pgx looks so if somebody is there
+	for strings.HasPrefix(sql, "--") { // skip comments; pgx sends one as a ping
 		_, sql, _ = strings.Cut(sql, "\n")
 		sql = strings.TrimSpace(sql)
 	}
@@ -59,13 +61,13 @@ func parse(sql string) (command, *pgwire.Error) {
 	case "SET":
 		if len(words) > 1 {
 			name, _, _ := strings.Cut(words[1], "=")
-			if slices.Contains(ofDrivers, strings.ToLower(name)) {
+			if slices.Contains(driverSettings, strings.ToLower(name)) {
 				return command{tag: "SET"}, nil
 			}
 		}
-		return command{}, refuse(first, "a change of pgproxy.yaml")
+		return command{}, refuse(first, "the equivalent key in pgproxy.yaml")
 	default:
-		if ours := orders[first]; ours != "" {
+		if ours := controlCommands[first]; ours != "" {
 			return command{}, refuse(first, ours)
 		}
 	}
@@ -75,14 +77,14 @@ func parse(sql string) (command, *pgwire.Error) {
 	}
 }
 
-func refuse(order, ours string) *pgwire.Error {
+func refuse(name, ours string) *pgwire.Error {
 	return &pgwire.Error{
 		Code:    pgerrcode.FeatureNotSupported,
-		Message: fmt.Sprintf("pgproxy: %s is not possible here: on pgproxy's host it is %s", order, ours),
+		Message: fmt.Sprintf("pgproxy: this console does not support %s; on the pgproxy host, use: %s", name, ours),
 	}
 }
 
-// help is what SHOW HELP answers.
+// help returns the text of SHOW HELP.
 func help() string {
 	all := make([]string, 0, len(tables()))
 	for name := range tables() {

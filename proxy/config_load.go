@@ -1,0 +1,97 @@
+package proxy
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
+
+func newBalancing(cfg lb.Config) (*lb.Classifier, *lb.Redirects, error) {
+	c, err := lb.NewClassifier(cfg)
+	if err != nil {
+		return nil, nil, fmt.Errorf("configure balance: %w", err)
+	}
+	r, err := lb.NewRedirects(cfg.Redirects)
+	if err != nil {
+		return nil, nil, fmt.Errorf("configure balance.redirects: %w", err)
+	}
+	return c, r, nil
+}
+
+// admission returns the settings that apply to clients until they are authenticated.
+func (l *ListenConfig) admission() admission.Config {
+	return admission.Config{Address: l.Address, ReadOnly: l.ReadOnly, UnixSocketDir: l.UnixSocketDir, TLS: l.TLS, Startup: l.Startup, Keepalive: l.Keepalive}
+}
+
+// pools returns the settings for package pool.
+func (c *Config) pools() pool.Settings {
+	limits := make([]pool.Limit, len(c.Limits))
+	for i := range c.Limits {
+		limits[i] = c.Limits[i].connections()
+	}
+	return pool.Settings{Config: c.Pool, Hold: c.Hold, Limits: limits, Trust: c.Auth.Cache, Retry: pool.RetryPrimary}
+}
+
+// connections returns the entry's limit on server connections.
+func (e *LimitConfig) connections() pool.Limit {
+	return pool.Limit{User: e.User, Database: e.Database, MaxConnections: e.MaxConnections}
+}
+
+// newRules builds the rules for connecting to the servers, and reads the files that they name.
+func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
+	return backend.NewRules(backend.Config{
+		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile,
+		Monitor: cfg.Monitor, MonitorPassword: monitorPassword, AuthQuery: cfg.Auth.Query,
+	})
+}
+
+// loadHBA loads the HBA rules and the user name maps. It returns the built-in rules if auth.hba_file is not
+// set.
+func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
+	maps, err := loadFile("auth.ident_file", cfg.Auth.IdentFile, auth.ParseIdentMap)
+	if err != nil {
+		return nil, nil, err
+	}
+	switch {
+	case cfg.Auth.HBAFile == "" && cfg.FirstRelease:
+		return auth.FirstReleaseHBA(), maps, nil
+	case cfg.Auth.HBAFile == "":
+		return auth.DefaultHBA(cfg.OwnRoles...), maps, nil
+	}
+	hba, err := loadFile("auth.hba_file", cfg.Auth.HBAFile, auth.ParseHBA)
+	return hba, maps, err
+}
+
+// loadFile parses the file at path. key is the configuration key to name in errors. It returns nil if path is
+// empty.
+func loadFile[T any](key, path string, parse func(r io.Reader, name string) (*T, error)) (*T, error) {
+	if path == "" {
+		return nil, nil
+	}
+	f, err := inputlimit.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("load %s: %w", key, err)
+	}
+	defer f.Close()
+	parsed, err := parse(f, path)
+	if err != nil {
+		return nil, fmt.Errorf("load %s: %w", key, err)
+	}
+	return parsed, nil
+}
+
+func newAuthenticator(cfg *Config, store *auth.Store, to *backend.Connector, secret []byte) (*auth.Authenticator, error) {
+	hba, maps, err := loadHBA(cfg)
+	if err != nil {
+		return nil, err
+	}
+	return auth.NewAuthenticator(auth.AuthenticatorConfig{
+		HBA: hba, IdentMap: maps, Store: store, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups, Refusal: to.MonitorRefusal},
+	})
+}

@@ -1,0 +1,98 @@
+package proxy
+
+import (
+	"testing"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
+
+// TestLastValueIsOnesOwn checks that lastval never returns another session's value, even on a connection
+// where another session has used a sequence.
+func TestLastValueIsOnesOwn(t *testing.T) {
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.Loops = pool.Transaction, 2, 1 })
+	exec := func(c *pgx.Conn, sql string) {
+		t.Helper()
+		if _, err := c.PgConn().Exec(t.Context(), sql).ReadAll(); err != nil {
+			t.Fatalf("%s: %v", sql, err)
+		}
+	}
+	a, b := l.client(), l.client()
+	exec(a, "CREATE SEQUENCE s; CREATE TABLE counted (n int)")
+	lastval := func() (n int64) {
+		t.Helper()
+		if err := a.QueryRow(t.Context(), "SELECT lastval()", pgx.QueryExecModeSimpleProtocol).Scan(&n); err != nil {
+			t.Fatal(err)
+		}
+		return n
+	}
+	for range 2 {
+		exec(a, "BEGIN")
+		exec(b, "SELECT nextval('s')") // runs on the other connection
+		awaitUsed(t, l.Server, 1)
+		exec(a, "SELECT nextval('s')")
+		own := lastval()
+		exec(a, "COMMIT")
+		awaitIdle(t, l.Server)
+		exec(b, "BEGIN") // b acquires the most recently released connection
+		exec(a, "INSERT INTO counted VALUES (1)")
+		exec(b, "COMMIT")
+		var got int64
+		err := a.QueryRow(t.Context(), "SELECT lastval()", pgx.QueryExecModeSimpleProtocol).Scan(&got)
+		if err != nil {
+			wantCode(t, err, pgerrcode.ObjectNotInPrerequisiteState)
+		} else if got != own {
+			t.Errorf("lastval %d, want the session's own %d", got, own)
+		}
+		_, err = b.PgConn().Exec(t.Context(), "SELECT currval('s') + 0").ReadAll()
+		if err != nil {
+			wantCode(t, err, pgerrcode.ObjectNotInPrerequisiteState)
+		}
+	}
+	exec(a, "SELECT nextval('s')")
+	last, next := lastval(), int64(0)
+	if err := a.QueryRow(t.Context(), "SELECT last_value FROM s", pgx.QueryExecModeSimpleProtocol).Scan(&next); err != nil {
+		t.Fatal(err)
+	}
+	if last != next {
+		t.Errorf("lastval %d, want %d", last, next)
+	}
+}
+
+// TestLastValueIsRemembered checks that lastval is correct if a session first calls it after many writes, and
+// another session has used its connection in between.
+func TestLastValueIsRemembered(t *testing.T) {
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size, cfg.Listen.Loops = pool.Transaction, 1, 1 })
+	a, b := l.client(), l.client()
+	if _, err := a.Exec(t.Context(), "CREATE TABLE numbered (id serial, n int)"); err != nil {
+		t.Fatal(err)
+	}
+	insert := func(c *pgx.Conn) (id int64) {
+		t.Helper()
+		if err := c.QueryRow(t.Context(), "INSERT INTO numbered (n) VALUES (1) RETURNING id").Scan(&id); err != nil {
+			t.Fatal(err)
+		}
+		return id
+	}
+	for range 5 {
+		insert(a)
+	}
+	for _, mode := range []pgx.QueryExecMode{pgx.QueryExecModeSimpleProtocol, pgx.QueryExecModeExec, pgx.QueryExecModeCacheStatement, pgx.QueryExecModeCacheStatement} {
+		own := insert(a)
+		awaitIdle(t, l.Server)
+		insert(b)
+		awaitIdle(t, l.Server)
+		// does not use the sequence
+		if _, err := a.Exec(t.Context(), "INSERT INTO numbered VALUES (0, 1)"); err != nil {
+			t.Fatal(err)
+		}
+		awaitIdle(t, l.Server)
+		insert(b)
+		var got int64
+		if err := a.QueryRow(t.Context(), "SELECT lastval()", mode).Scan(&got); err != nil || got != own {
+			t.Errorf("%v: lastval %d (%v), want %d", mode, got, err, own)
+		}
+	}
+}
