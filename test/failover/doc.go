@@ -1,10 +1,11 @@
-// Package failover holds the acceptance tests of the whole: hosts in network
-// namespaces, each with a real PostgreSQL and a real pgproxy process, one virtual
-// address, and a client that writes numbered rows through it while something breaks.
-// What breaks, and what must come of it, is package scenario's; here each scenario is
-// run once on three hosts, and in `make test-all` on two with a witness; what happens rarely is left to
-// that, too. `make bench-failover` runs them often enough to say how long they take.
+// Package failover contains the end-to-end failover tests. Each host is a network namespace with a real
+// PostgreSQL server and a real pgproxy process. A client writes numbered rows through the virtual IP while a
+// failure is injected.
 //
-// The tests need root: they make network namespaces. When one fails, it prints the
-// logs of all members and servers and what pgproxy-pcp says.
+// Package scenario defines the failures and the required results. These tests run each common scenario once
+// on three hosts. `make test-all` adds the rare scenarios and a cluster of two hosts with a witness. `make
+// bench OF=failover` repeats the scenarios to measure how long they interrupt writes.
+//
+// The tests need root to create network namespaces. A failed test prints the logs of all members and servers,
+// and the output of pgproxy-pcp.
 package failover

@@ -16,13 +16,13 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// startTimeout bounds the start of an installation on a loaded machine.
+// startTimeout limits the time to start a test cluster on a busy machine.
 const startTimeout = 2 * time.Minute
 
-// reportLines is how much of each log a failed test shows.
+// reportLines is the number of lines that a failed test prints from each log.
 const reportLines = 80
 
-// programs are built once for all tests.
+// programs holds the paths of the binaries, which are built once for all tests.
 var programs installation.Programs
 
 func TestMain(m *testing.M) {
@@ -40,18 +40,20 @@ func TestMain(m *testing.M) {
 	}())
 }
 
-// All hosts are on one machine, and where that stops for a second all of them do: it is to change no leader, to
-// end no lease, and to leave an operator the time to start his server again. As in the defaults a lease is five heartbeats: an
-// election may begin after three, and a quarter of the lease may have passed before.
+// These settings make the cluster tolerate a slow test machine. All hosts share one machine, so they all
+// stall together. A stall of a second must not change the leader or expire a lease, and an operator must have
+// time to restart a server. As in the defaults, a lease lasts five heartbeats: an election can begin after
+// three, and a quarter of the lease may already have passed.
 const (
 	steadyWatchdog = "heartbeat: 1s\nleader_lease: 1s\nlease: 5s\n"
 	steadyFailover = "failover: {restart_wait: 1m, start_wait: 5m}\n"
-	// memory holds what the members keep: a leader whose disk hangs for two seconds ends, and the disk of a
-	// machine that tests may do that.
+	// memory is the directory for the members' data. It is in RAM because a leader exits if its disk stalls
+	// for two seconds, which can happen on a test machine.
 	memory = "/dev/shm"
 )
 
-// start starts an installation that ends with the test, and reports when that has failed.
+// start starts a cluster that is stopped when the test ends. If the test fails, the cluster's logs are
+// printed.
 func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Installation {
 	t.Helper()
 	o.Watchdog += steadyWatchdog
@@ -61,7 +63,7 @@ func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Insta
 	o.Data = memory
 	in := startWithin(ctx, t, o)
 	t.Cleanup(func() {
-		if t.Failed() || t.Skipped() { // package late skips what is tried again
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			t.Log(in.Report(context.WithoutCancel(ctx), reportLines))
 		}
 		end(t, in)
@@ -69,7 +71,8 @@ func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Insta
 	return in
 }
 
-// end ends an installation. No pgproxy of it may have panicked, also where a test was late.
+// end stops a cluster. It fails the test if any pgproxy panicked, even if the test only exceeded a time
+// limit.
 func end(t *testing.T, in *installation.Installation) {
 	t.Helper()
 	if err := errors.Join(in.Panicked(), in.Close()); err != nil {
@@ -88,13 +91,15 @@ func startWithin(ctx context.Context, t *testing.T, o rig.Options) (in *installa
 	return in
 }
 
-// TestRunningInstallation has what breaks nothing, on one installation.
+// TestRunningInstallation runs the tests of problems, reloads, a graceful stop and the status page on one
+// shared cluster.
 func TestRunningInstallation(t *testing.T) {
 	token, tokenFile := newToken(t)
 	in := start(t.Context(), t, rig.Options{PCPKeys: "token_file: " + tokenFile, Drain: "1m", Sections: "hold: {drain: 1m}\n", Settings: map[string]string{"archive_mode": "on", "archive_command": "true"}})
 	run := func(what string, test func(context.Context, *testing.T, *installation.Installation)) {
 		t.Run(what, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout) // the one before may have been late
+			// each subtest has its own timeout, in case an earlier one was slow
+			ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
 			defer cancel()
 			test(ctx, t, in)
 		})
@@ -119,7 +124,8 @@ func TestTwoHostsAndWitness(t *testing.T) {
 	runAll(t, rig.Options{Servers: 2, Witness: true}, func(s scenario.Scenario) bool { return s.Servers < 3 })
 }
 
-// runAll runs those scenarios: on one installation as long as nothing fails, for each leaves it as it should be.
+// runAll runs the scenarios that which selects. They share one cluster until one of them fails, because a
+// successful scenario leaves the cluster healthy.
 func runAll(t *testing.T, o rig.Options, which func(scenario.Scenario) bool) {
 	o.Watchdog, o.Sections, o.Data = steadyWatchdog, steadyFailover, memory
 	var in *installation.Installation

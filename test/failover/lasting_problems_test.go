@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// linkDisk gives a server another disk of a megabyte, as a tablespace has it.
+// linkDisk mounts a 1 MB file system and links it into the server's pg_tblspc, like a tablespace.
 func linkDisk(t *testing.T, h *rig.Host, name string, fill bool, flags uintptr) {
 	t.Helper()
 	dir, link := t.TempDir(), filepath.Join(h.DataDir, "pg_tblspc", name)
@@ -26,7 +26,8 @@ func linkDisk(t *testing.T, h *rig.Host, name string, fill bool, flags uintptr) 
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = errors.Join(os.Remove(link), unix.Unmount(dir, unix.MNT_DETACH)) })
-	for parent := dir; parent != os.TempDir(); parent = filepath.Dir(parent) { // the server's user looks at it
+	// the server's OS user needs access to the directory
+	for parent := dir; parent != os.TempDir(); parent = filepath.Dir(parent) {
 		if err := os.Chmod(parent, 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -39,7 +40,8 @@ func linkDisk(t *testing.T, h *rig.Host, name string, fill bool, flags uintptr) 
 	}
 }
 
-// TestLastingProblems has what is wrong only when it has lasted, all at once: testProblems has the rest.
+// TestLastingProblems checks the problems that pgproxy reports only after they have lasted for some time. It
+// provokes them concurrently to save time. testProblems covers the others.
 func TestLastingProblems(t *testing.T) {
 	pgtest.Long(t)
 	ctx := t.Context()
@@ -49,7 +51,7 @@ func TestLastingProblems(t *testing.T) {
 	}
 	defer os.RemoveAll(dir)
 	certificate, key := filepath.Join(dir, "crt"), filepath.Join(dir, "key")
-	fake.NewAuthority(t).Issue("pgproxy", certificate, key) // for an hour
+	fake.NewAuthority(t).Issue("pgproxy", certificate, key) // the certificate expires in an hour
 	bin, err := pgserver.FindBinaries()
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +76,7 @@ func TestLastingProblems(t *testing.T) {
 	unlocked := make(chan struct{})
 	go func() {
 		defer close(unlocked)
-		_ = h1.Exec(locked, "BEGIN; LOCK TABLE pg_authid; SELECT pg_sleep(3600)") // nobody can log in
+		_ = h1.Exec(locked, "BEGIN; LOCK TABLE pg_authid; SELECT pg_sleep(3600)") // the lock blocks all logins
 	}()
 	defer func() { unlock(); <-unlocked }()
 	awaitProblems(ctx, t, h2, false, "slow h1 note")
@@ -110,7 +112,7 @@ func TestLastingProblems(t *testing.T) {
 	awaitProblems(ctx, t, h2, false, "archive_late h1", "certificate_expires h1", "certificate_expires h2", "certificate_expires h3",
 		"login_refused h1", "unprepared h1 note", "writes_fail h1", "disk_filling h2", "no_readers h1 note")
 	awaitProblems(ctx, t, h2, false, "not_replaying h2", "not_streaming h3")
-	status, _ := h2.PCP(ctx, "status") // which fails, since something is wrong
+	status, _ := h2.PCP(ctx, "status") // status exits with 1 because there are problems
 	for _, text := range []string{"is read-only", "it waits for ", "log has waited for more than 5 minutes"} {
 		if !strings.Contains(status, text) {
 			t.Errorf("no %q in\n%s", text, status)

@@ -18,10 +18,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// pageTimeout bounds each thing that the page is to show, on a loaded machine.
+// pageTimeout limits each wait for the status page to show something on a busy machine.
 const pageTimeout = time.Minute
 
-// newToken writes an operators' token where the members can read it.
+// newToken writes an operator token to a file that the members can read, and returns the token and the path.
 func newToken(t *testing.T) (token, file string) {
 	t.Helper()
 	token = strings.Repeat("0123456789abcdef", 4)
@@ -41,20 +41,21 @@ func newToken(t *testing.T) (token, file string) {
 	return token, f.Name()
 }
 
-// testPage opens the status page in a real browser on a host, which then loses the primary, its pgproxy, and the other members.
+// testPage opens a member's status page in a real browser. It checks the page during a failover, after a
+// restart of that member, and while the member is cut off from the others.
 func testPage(ctx context.Context, t *testing.T, in *installation.Installation, token string) {
 	for _, h := range in.Servers() {
 		if len(h.MemberProcesses()) > 0 {
 			continue
 		}
-		if err := h.StartMember(); err != nil { // the test before has stopped it
+		if err := h.StartMember(); err != nil { // the previous subtest stopped this member
 			t.Fatal(err)
 		}
 	}
 	if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
 		late.Fatal(t, err)
 	}
-	var primary, viewer *rig.Host // the page is that of viewer
+	var primary, viewer *rig.Host // the browser shows the status page of viewer
 	nodes, err := in.Nodes(ctx)
 	if err != nil {
 		t.Fatal(err)

@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// standing is what pgproxy status says on a host: what is wrong, and its exit status.
+// currentProblems runs pgproxy status on a host and returns the problems and the exit status.
 func standing(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.Problem, code int) {
 	t.Helper()
 	out, err := h.PCP(ctx, "status", "-o", "json")
@@ -34,8 +34,9 @@ func standing(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.Problem
 	return s.Watchdog.Problems, code
 }
 
-// testProblems: a healthy cluster has none. Then as much is wrong as can be in some seconds, and each place where people and programs
-// look has all of it. TestLastingProblems has the kinds that take minutes.
+// testProblems checks that a healthy cluster reports no problem. It then provokes the problems that appear
+// within seconds, and checks that status, the status page, /readyz, the metrics and the events report them.
+// TestLastingProblems covers the problems that take minutes to appear.
 func testProblems(ctx context.Context, t *testing.T, in *installation.Installation) {
 	h1, h2, h3 := in.Host("h1"), in.Host("h2"), in.Host("h3")
 	until(t, "a healthy cluster has no problem", func() bool {
@@ -92,7 +93,7 @@ func testProblems(ctx context.Context, t *testing.T, in *installation.Installati
 	if err := <-committed; err != nil {
 		t.Error(err)
 	}
-	sql("DROP TABLE waits", "SELECT pg_switch_wal()") // the archiver looks again when there is another file
+	sql("DROP TABLE waits", "SELECT pg_switch_wal()") // a new WAL segment makes the archiver retry
 	edit(h2, string(file))
 	edit(h3, string(file3))
 	order("attach", "h2")
@@ -101,7 +102,7 @@ func testProblems(ctx context.Context, t *testing.T, in *installation.Installati
 	order("resume")
 }
 
-// digits are those of a time that grows while one looks.
+// digits matches numbers, so that texts can be compared although the durations in them keep growing.
 var digits = regexp.MustCompile(`[0-9][0-9.]*`)
 
 // publicText returns the part of a problem's text that the status port must show without a token.
@@ -118,8 +119,9 @@ func publicText(p pcp.Problem) string {
 	return p.Text
 }
 
-// awaitProblems waits until status says that this is wrong, each "KIND SERVER-OR-MEMBER" and perhaps "note", and nothing else where that
-// is all. Then each place where people and programs look must say it.
+// awaitProblems waits until status reports the wanted problems. Each has the form "KIND SERVER-OR-MEMBER",
+// optionally followed by " note". If only is true, status must report no others. awaitProblems then checks
+// that the status page, /readyz, the metrics and the events agree with status.
 func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, want ...string) {
 	t.Helper()
 	var all []pcp.Problem
@@ -142,7 +144,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		bad := slices.ContainsFunc(all, func(p pcp.Problem) bool { return !p.Note })
 		return len(missing) == 0 && (code == 1) == bad
 	})
-	until(t, "the page says all of it", func() bool { // it may be a second old
+	until(t, "the page says all of it", func() bool { // the page can be a second out of date
 		all, _ = standing(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
 		return !slices.ContainsFunc(all, func(p pcp.Problem) bool {

@@ -16,8 +16,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// TestReadAddress: the address for those who only read is where a standby is, also after that was taken out, and on the
-// primary's host while there is none. Nobody writes through it.
+// TestReadAddress checks that the virtual IP for reads is on a standby's host, moves to another standby if
+// that one is detached, and moves to the primary's host if no standby is left. Writes through it must always
+// fail.
 func TestReadAddress(t *testing.T) {
 	pgtest.Long(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
@@ -72,13 +73,14 @@ func TestReadAddress(t *testing.T) {
 	}
 }
 
-// oldest is how old data may be that a report gets: balance.max_lag, and what it takes to see that a standby is later.
+// maxStaleness is the maximum age of the data that a reporting query may read: balance.max_lag plus the time
+// to detect that a standby exceeds it.
 const oldest = 10*time.Second + 5*time.Second
 
 var reportsFor = flag.Duration("reports", 0, "TestReports repeats its faults for this long; 0: each once")
 
-// TestReports: a reporting tool on the read address meets nothing but closed connections, and no data older than that, whatever
-// happens to the servers and to the address.
+// TestReports runs a reporting client against the virtual IP for reads while servers and members fail. The
+// client must see no errors other than closed connections, and no data older than maxStaleness.
 func TestReports(t *testing.T) {
 	pgtest.Long(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout+*reportsFor)
@@ -106,7 +108,7 @@ func TestReports(t *testing.T) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var acked, reports, closed, stalest atomic.Int64
-	// repeat does something on a connection, and on a new one when that was closed.
+	// repeat calls each periodically on a connection to ip, and reconnects after an error.
 	repeat := func(ip string, each func(*pgx.Conn) error) {
 		working.Go(func() {
 			pace := time.NewTicker(50 * time.Millisecond)
@@ -136,7 +138,7 @@ func TestReports(t *testing.T) {
 	repeat(address, func(conn *pgx.Conn) error {
 		before := acked.Load()
 		var last int64
-		within, done := context.WithTimeout(ctx, 5*time.Second) // a frozen host says nothing
+		within, done := context.WithTimeout(ctx, 5*time.Second) // a frozen host never responds
 		defer done()
 		err := conn.QueryRow(within, "SELECT coalesce(max(at), 0) FROM beat").Scan(&last)
 		switch pe, said := errors.AsType[*pgconn.PgError](err); {
@@ -196,7 +198,7 @@ func TestReports(t *testing.T) {
 		}},
 		{"its server is promoted", func() {
 			h := reader()
-			until(t, "it is promoted", func() bool { // not before all members are back
+			until(t, "it is promoted", func() bool { // the command is refused until all members are back
 				_, err := h.PCP(ctx, "promote", h.Name)
 				is, _ := h.Query(ctx, "SELECT NOT pg_is_in_recovery()")
 				return err == nil || is == "t"

@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// outside is a host that is not of the cluster, and receives its log through an address.
+// outside is a host outside the cluster that receives the primary's WAL through a virtual IP.
 type outside struct {
 	t   *testing.T
 	net *netlab.Host
@@ -25,7 +25,7 @@ type outside struct {
 	env string
 }
 
-// command prepares a program of PostgreSQL, which writes to a file.
+// command returns a command that runs a PostgreSQL program and appends its output to the host's log file.
 func (o *outside) command(program string, args ...string) *exec.Cmd {
 	cmd := o.bin.Command(o.t.Context(), program, args...)
 	cmd.Env, cmd.SysProcAttr.Pdeathsig = append(cmd.Env, o.env), 0
@@ -53,7 +53,7 @@ func (o *outside) run(program string, args ...string) {
 	}
 }
 
-// startStandby starts a copy of the primary.
+// startStandby takes a base backup of the primary and starts it as a standby.
 func (o *outside) startStandby(data string, args ...string) {
 	o.t.Helper()
 	o.run("pg_basebackup", append(args, "-D", data, "--checkpoint=fast")...)
@@ -70,8 +70,9 @@ func (o *outside) log() string {
 	return strings.Join(lines[max(0, len(lines)-40):], "\n")
 }
 
-// TestReceiversOutside: a standby and an archive that are not of the cluster follow its primary through an address, by slots that they
-// have made once. Neither a switchover nor a failover needs anybody there, unless one has log that the new primary lacks.
+// TestReceiversOutside checks that a standby and a pg_receivewal outside the cluster follow the primary
+// through a virtual IP, using replication slots that they create only once. They need no operator action
+// after a switchover or failover, unless they have received WAL that the new primary does not have.
 func TestReceiversOutside(t *testing.T) {
 	pgtest.Long(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*startTimeout)
@@ -106,7 +107,7 @@ func TestReceiversOutside(t *testing.T) {
 	o.run("pg_receivewal", append(connect, "-S", "archive", "--create-slot")...)
 	o.start(o.command("pg_receivewal", append(connect, "-S", "archive", "-D", archive)...))
 
-	// follow waits until both receive from a server, and have what was written there last.
+	// follow waits until both receivers stream from h and have received its latest WAL.
 	follow := func(h *rig.Host) {
 		t.Helper()
 		must(h.Exec(ctx, "CREATE TABLE IF NOT EXISTS seen (); CREATE TABLE IF NOT EXISTS seen_too ()"))
@@ -132,7 +133,7 @@ func TestReceiversOutside(t *testing.T) {
 	}
 	follow(in.Host("h2"))
 
-	// next waits for another primary than the one of before.
+	// next waits until a server other than before is the primary, and returns it.
 	next := func(before string) (h *rig.Host) {
 		t.Helper()
 		until(t, "there is another primary", func() bool {
@@ -155,16 +156,16 @@ func TestReceiversOutside(t *testing.T) {
 	must(in.AwaitReady(ctx))
 	copied("h1", "h2", "h3")
 
-	// One more has no slot.
+	// Start a third receiver, which uses no replication slot.
 	bare := filepath.Join(o.dir, "bare")
 	must(o.bin.Mkdir(bare))
 	o.start(o.command("pg_receivewal", append(connect, "-d", "application_name=bare", "-D", bare)...))
 	until(t, "it receives", func() bool {
 		n, err := h.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'bare' AND backend_start < now() - interval '8 s'")
-		return err == nil && n == "1" // and each agent has had its look at the slots
+		return err == nil && n == "1" // 8 s lets every agent inspect the slots
 	})
 
-	// Only those outside still reach the primary, and get what nobody else has.
+	// Cut the primary off from the other members, so that only the outside receivers get its next WAL.
 	for _, other := range in.Servers() {
 		if other != h {
 			must(h.Net.CutFrom(other.Net, netlab.Both))
@@ -179,11 +180,11 @@ func TestReceiversOutside(t *testing.T) {
 		return !slices.ContainsFunc([]string{"slot report", "slot archive", "bare at 10.77.0.60"}, func(name string) bool { return !strings.Contains(all[0].Text, name) })
 	})
 
-	// What docs/operations.md says helps.
+	// Apply the remedy that the manual describes.
 	for _, dir := range []string{archive, bare} {
 		files, err := filepath.Glob(filepath.Join(dir, "0*"))
 		must(err)
-		for _, last := range files[len(files)-2:] { // the one that was switched from, and the one after it
+		for _, last := range files[len(files)-2:] { // the completed segment and its successor
 			must(os.Remove(last))
 		}
 	}

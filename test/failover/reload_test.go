@@ -16,7 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// until waits until what is so.
+// until waits until the condition so returns true, for at most startTimeout. The argument what describes the
+// condition in the failure message.
 func until(t *testing.T, what string, so func() bool) {
 	t.Helper()
 	timeout := time.After(startTimeout)
@@ -29,8 +30,8 @@ func until(t *testing.T, what string, so func() bool) {
 	}
 }
 
-// testReload: a changed list of backends counts when the files of all
-// members say the same, without a restart and under a session that goes on.
+// testReload checks that changed backend weights take effect only when the configuration files of all members
+// agree, without a restart and without ending an open session.
 func testReload(ctx context.Context, t *testing.T, in *installation.Installation) {
 	conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, time.Minute))
 	if err != nil {

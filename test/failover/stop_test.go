@@ -16,9 +16,9 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// testStopOfTheHolder: who is in a transaction may finish it, also one that came to the
-// address, which moves before anything else ends. Who is idle, or has just sent
-// something, has to reconnect, and is told so.
+// testStopOfTheHolder stops the pgproxy that holds the virtual IP. Clients in a transaction must be able to
+// finish it, including clients connected through the virtual IP, which moves before the process exits.
+// Clients that are idle or have just sent a new statement must get a shutdown error and be able to reconnect.
 func testStopOfTheHolder(ctx context.Context, t *testing.T, in *installation.Installation) {
 	holders, err := in.Holders()
 	if err != nil || len(holders) != 1 {
@@ -60,7 +60,7 @@ func testStopOfTheHolder(ctx context.Context, t *testing.T, in *installation.Ins
 	stopped := make(chan error, 1)
 	working := make(chan error, 1)
 	go func() {
-		_, err := near.Exec(ctx, "SELECT pg_sleep(0.3)") // the stop comes while it runs
+		_, err := near.Exec(ctx, "SELECT pg_sleep(0.3)") // the shutdown begins during this statement
 		working <- err
 	}()
 	go func() { stopped <- holder.StopMember(ctx) }()
@@ -70,7 +70,7 @@ func testStopOfTheHolder(ctx context.Context, t *testing.T, in *installation.Ins
 	held := make(chan error, 1)
 	go func() {
 		err := error(nil)
-		for err == nil { // until the stop has begun
+		for err == nil { // repeat until the shutdown has begun
 			_, err = busy.Exec(ctx, "DELETE FROM stopped WHERE who = 'busy'")
 		}
 		held <- err
@@ -82,14 +82,15 @@ func testStopOfTheHolder(ctx context.Context, t *testing.T, in *installation.Ins
 	told := func(who string, err error) {
 		t.Helper()
 		pe, ok := errors.AsType[*pgconn.PgError](err)
-		if err == nil || ok && (pe.Code != "57P01" || pe.Message != "pgproxy: shutting down") { // the address may leave before the words
+		// the virtual IP may move before the error message arrives
+		if err == nil || ok && (pe.Code != "57P01" || pe.Message != "pgproxy: shutting down") {
 			t.Errorf("%s is told %v", who, err)
 		}
 	}
 	told("who has just sent something", <-held)
 	_, err = idle.Exec(ctx, "SELECT 1")
 	told("who is idle", err)
-	// Who comes back in the moment in which the address leaves may be refused, or cut off.
+	// A client that reconnects while the virtual IP is moving may be refused or disconnected.
 	var again *pgx.Conn
 	if err := late.Within(ctx, startTimeout, func(ctx context.Context) error {
 		return rig.Poll(ctx, "a client is let in again", func(ctx context.Context) (err error) {

@@ -16,12 +16,13 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// synchronousFailover is steadyFailover with pgproxy's own synchronous replication.
+// synchronousFailover returns steadyFailover with failover.synchronous set to mode.
 func synchronousFailover(mode string) string {
 	return strings.Replace(steadyFailover, "{", "{synchronous: "+mode+", ", 1)
 }
 
-// TestSynchronousFailovers: with failover.synchronous no acknowledged row is lost, whatever happens to the primary.
+// TestSynchronousFailovers checks that with failover.synchronous no failure of the primary loses an
+// acknowledged row.
 func TestSynchronousFailovers(t *testing.T) {
 	in := startWithin(t.Context(), t, rig.Options{Servers: 3, Watchdog: steadyWatchdog, Sections: synchronousFailover("on"), Data: memory})
 	t.Cleanup(func() { end(t, in) })
@@ -40,13 +41,15 @@ func TestSynchronousFailovers(t *testing.T) {
 	}
 }
 
-// testSynchronousProblems: status says that somebody else has changed the list of standbys, and that no standby has what is written.
+// testSynchronousProblems checks that status reports a manual change of synchronous_standby_names, and
+// reports when no standby confirms commits.
 func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 	healthy := func() bool {
 		all, code := standing(ctx, t, h1)
 		return len(all) == 0 && code == 0
 	}
-	until(t, "a standby confirms commits", func() bool { // nothing is wrong either before pgproxy has chosen one
+	// status is also healthy before a synchronous standby is chosen
+	until(t, "a standby confirms commits", func() bool {
 		nodes, _ := h1.PCP(ctx, "nodes")
 		return strings.Contains(nodes, " sync ") && healthy()
 	})
@@ -69,7 +72,8 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 	until(t, "a standby confirms commits again", healthy)
 }
 
-// TestStrict: without a standby writes wait, and everybody can see why. A commit whose wait is cancelled is not called done.
+// TestStrict checks that in strict mode writes wait if no standby responds, and that both the client and
+// status are given the reason. A commit whose wait is canceled must not be reported as successful.
 func TestStrict(t *testing.T) {
 	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Witness: true, Watchdog: steadyWatchdog, Sections: synchronousFailover("strict"), Data: memory})
 	t.Cleanup(func() {
@@ -89,7 +93,7 @@ func TestStrict(t *testing.T) {
 	h1, h2 := in.Hosts[0], in.Hosts[1]
 	says := func(verb, text string) func(context.Context) error {
 		return func(ctx context.Context) error {
-			got, err := h1.PCP(ctx, verb) // status has an exit code of its own
+			got, err := h1.PCP(ctx, verb) // status exits with 1 if there is a problem
 			if !strings.Contains(got, text) {
 				return fmt.Errorf("%s (%w):\n%s", verb, err, got)
 			}
@@ -108,7 +112,7 @@ func TestStrict(t *testing.T) {
 	if _, err := conn.Exec(ctx, "CREATE TABLE strict (n int)"); err != nil {
 		t.Fatal(err)
 	}
-	// The standby falls silent, as a lost host does, and its primary goes on calling it synchronous.
+	// The standby stops responding, like a lost host, while the primary still lists it as synchronous.
 	if err := errors.Join(h1.Exec(ctx, "ALTER SYSTEM SET wal_sender_timeout = 0"), h1.Exec(ctx, "SELECT pg_reload_conf()"), h2.FreezeServer()); err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +146,9 @@ func TestStrict(t *testing.T) {
 	}
 }
 
-// TestEndOfTheGuarantee: an operator gives up what only a lost primary has, and later takes synchronous_standby_names back.
+// TestEndOfTheGuarantee checks that an operator can promote a standby with --accept-loss if only the lost
+// primary has the latest commits. It then checks that turning failover.synchronous off returns control of
+// synchronous_standby_names to the operator.
 func TestEndOfTheGuarantee(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
 	defer cancel()
@@ -163,7 +169,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	says := func(h *rig.Host, verb, text string) {
 		t.Helper()
 		until(t, text, func() bool {
-			got, _ := h.PCP(ctx, verb) // status has an exit code of its own
+			got, _ := h.PCP(ctx, verb) // status exits with 1 if there is a problem
 			return strings.Contains(got, text)
 		})
 	}
@@ -177,7 +183,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	}
 	says(h1, "events", "synchronous: first 1 of [h2]")
 	write(1)
-	must(errors.Join(h2.FreezeMember(), h2.KillServer())) // which would start it again
+	must(errors.Join(h2.FreezeMember(), h2.KillServer())) // a suspended agent cannot restart the server
 	says(h1, "events", "writes go on without a synchronous standby")
 	write(2)
 	must(errors.Join(h1.KillMember(), h1.KillServer(), h2.ThawMember()))

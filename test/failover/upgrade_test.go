@@ -15,13 +15,13 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// TestUpgrade replaces the members of each released version one by one, while a client writes and the
-// primary is lost in between.
+// TestUpgrade performs a rolling upgrade from each released version while a client writes. It kills the
+// primary between the upgrades of the members.
 func TestUpgrade(t *testing.T) {
 	pgtest.Long(t)
 	for i, commit := range installation.Released {
 		options := rig.Options{Servers: 3}
-		if i < len(installation.Released)-2 { // the two oldest releases do not know the key
+		if i < len(installation.Released)-2 { // the two oldest releases do not support failover.synchronous
 			options.Sections = synchronousFailover("on")
 		}
 		t.Run(commit, func(t *testing.T) { upgrade(t, commit, options) })
@@ -88,9 +88,9 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 	w.check(ctx, t)
 }
 
-// writer inserts numbers through the virtual address, and knows which were acknowledged.
+// writer inserts numbers through the virtual IP and records which ones were acknowledged.
 type writer struct {
-	acknowledged chan int // each
+	acknowledged chan int // receives an acknowledged number whenever it has room
 	end          func() (last []int)
 	connect      func(context.Context) (*pgx.Conn, error)
 }
@@ -141,11 +141,11 @@ func startWriter(ctx context.Context, t *testing.T, c *rig.Cluster) *writer {
 	return w
 }
 
-// await waits for a write that begins now to be acknowledged.
+// await waits until a write that started after the call has been acknowledged.
 func (w *writer) await(t *testing.T) {
 	t.Helper()
 	timeout := time.After(startTimeout)
-	for range 3 { // one may have waited in the channel, one may have been under way
+	for range 3 { // one write may be buffered in the channel and another in progress
 		select {
 		case <-w.acknowledged:
 		case <-timeout:
@@ -154,11 +154,11 @@ func (w *writer) await(t *testing.T) {
 	}
 }
 
-// lostAtMost is how many acknowledged rows a primary may take with it that is killed:
-// replication is asynchronous.
+// lostAtMost is the number of acknowledged rows that the test may lose by killing primaries, because
+// replication can be asynchronous.
 const lostAtMost = 2
 
-// check ends the writer, and looks for what was acknowledged.
+// check stops the writer and fails the test if more than lostAtMost acknowledged rows are missing.
 func (w *writer) check(ctx context.Context, t *testing.T) {
 	t.Helper()
 	all := w.end()

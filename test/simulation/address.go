@@ -10,27 +10,28 @@ import (
 const (
 	virtualAddress = "10.0.0.1/24"
 	addressRenewed = 400 * time.Millisecond
-	// addressLives is when the kernel takes an address away at the latest after it was renewed.
+	// addressLives is the longest time for which the kernel keeps the virtual IP after a renewal.
 	addressLives = 2500 * time.Millisecond
 
-	// idleBound is for how long a host may have the address whose pgproxy does nothing (S8).
+	// idleBound is how long a host may keep the virtual IP while its pgproxy is dead or suspended (S8).
 	idleBound = addressLives + addressRenewed + 100*time.Millisecond
-	// formerBound is for how long the former holder may have it: until it hears of the next one, or until its
-	// lease and then the address run out.
+	// formerBound is how long a former holder may keep the virtual IP. It keeps the IP until it learns of the
+	// new holder, or until first its lease and then the IP's lifetime expire.
 	formerBound = 3*time.Second + length + addressLives
-	// apartBound is for how long the holder may be cut from a primary that all others reach.
+	// apartBound is how long the holder of the virtual IP may be cut off from a primary that all other
+	// members reach.
 	apartBound = 5 * time.Second
 )
 
-// address is the virtual address on a member's host. Instants are real: the kernel has it whatever became of
-// the process.
+// address is the state of the virtual IP on a member's host. Its times are true time, because the kernel
+// keeps the IP regardless of the pgproxy process.
 type address struct {
-	until time.Duration // the kernel's lease
-	seen  time.Duration // when the process looked at it last
-	left  time.Duration // when the State gave it to another
+	until time.Duration // when the kernel removes the virtual IP
+	seen  time.Duration // when pgproxy last renewed or removed the virtual IP
+	left  time.Duration // when the cluster state assigned the virtual IP to another member
 }
 
-// startAddress removes what an earlier process left, and looks after the address from now on.
+// startAddress removes a virtual IP that an earlier process left behind, and starts the periodic renewal.
 func (m *member) startAddress() {
 	m.address = address{left: m.address.left, seen: m.sim.now}
 	run := m.run
@@ -47,13 +48,13 @@ func (m *member) startAddress() {
 	m.sim.after(addressRenewed, again)
 }
 
-// wantsAddress reports whether this member is to have the address on its host now.
+// wantsAddress reports whether this member should have the virtual IP on its host now.
 func (m *member) wantsAddress() bool {
 	a := m.state.Address(virtualAddress)
 	return a != nil && a.Holder == m.name && (m.clock().Before(m.holder.End()) || m.sim.mutant == addressWithoutLease)
 }
 
-// keepAddress renews the address, or removes it.
+// keepAddress renews the virtual IP if this member should have it, and otherwise removes it.
 func (m *member) keepAddress() {
 	s, a := m.sim, &m.address
 	a.seen = s.now
@@ -67,7 +68,7 @@ func (m *member) keepAddress() {
 	}
 }
 
-// assertAddresses looks at all hosts again and again (S8).
+// assertAddresses checks every 100 ms that no host keeps the virtual IP for longer than S8 allows.
 func (s *sim) assertAddresses() {
 	s.after(100*time.Millisecond, s.assertAddresses)
 	now := s.latest().Address(virtualAddress)
@@ -86,7 +87,8 @@ func (s *sim) assertAddresses() {
 	}
 }
 
-// assertHolderReaches: the address is where the primary is reached, when one member leads that hears all (S8).
+// assertHolderReaches checks that the virtual IP does not stay on a host that cannot reach the primary,
+// provided that the leader reaches all members (S8).
 func (s *sim) assertHolderReaches(holder *member) {
 	state, leader := s.latest(), s.leader()
 	p := s.server(state.Primary)
@@ -105,8 +107,9 @@ func (s *sim) assertHolderReaches(holder *member) {
 	}
 }
 
-// assertHeld: the address goes to a member that has clients, and stays with one that is there (S8). An old
-// command is one of a former leader: what it decided on may be long over.
+// assertHeld checks a move of the virtual IP (S8). The IP must not go to a witness, and it must not leave a
+// healthy, reachable holder. If old is true, a former leader proposed the command. The second check is then
+// skipped, because the reason for the move may have passed.
 func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 	if c.Member != "" && s.servers[s.memberNamed(c.Member).host] == nil {
 		s.fail("S8: %s is a witness and gets the address", c.Member)
@@ -122,7 +125,7 @@ func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 	}
 	for i := len(s.committed) - 1; i > 0 && s.now-s.changedAt[i] < length; i-- {
 		if !slices.Contains(s.committed[i].voters, holder.raft.id) {
-			return // it lost its disk, and has just become a member again
+			return // the holder lost its disk and has only just become a voter again
 		}
 	}
 	for _, m := range s.members {
@@ -133,7 +136,8 @@ func (s *sim) assertHeld(prev *cluster.State, c *cluster.Command, old bool) {
 	s.fail("S8: the address leaves %s, which is there and reaches all: %s", holder.name, c)
 }
 
-// calm reports whether messages arrive and processes go on but for the faults that are planned.
+// calm reports whether the run has no random message loss, delays, pauses or lag in addition to the planned
+// faults.
 func (s *sim) calm() bool {
 	return s.shape.late == 0 && s.shape.loss == 0 && s.shape.pauses == 0 && s.shape.lagging == 0
 }
@@ -147,7 +151,8 @@ func (s *sim) memberNamed(name string) *member {
 	return nil
 }
 
-// changedPrimary returns when another server became the primary, or the same one again.
+// changedPrimary returns the time at which the current primary was most recently recorded in the cluster
+// state.
 func (s *sim) changedPrimary() time.Duration {
 	now := s.latest()
 	for i := len(s.states) - 1; i > 0; i-- {

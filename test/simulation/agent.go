@@ -17,14 +17,15 @@ const (
 	rebuildTakes = 3 * time.Second
 )
 
-// agent is the shell around agent.Next: it looks, asks, and has the server do it.
+// agent models a server's agent. It inspects the simulated server, lets the production function agent.Next
+// choose a step, and carries that step out.
 type agent struct {
 	m      *member
 	v      *server
-	files  real.Files // on disk
+	files  real.Files // the agent's files on disk, which survive a crash
 	halted bool       // the server was shut down by an operator
 
-	// Of the process.
+	// The remaining fields model the memory of the agent's process.
 	seen    real.Server
 	tried   map[real.Action]real.Attempt
 	task    *task
@@ -33,22 +34,22 @@ type agent struct {
 	idle    time.Time
 	looking bool
 
-	frozen    time.Time      // since when its server was seen to be frozen at every look
-	tested    real.TestWrite // of the Guarantee
-	inForce   uint64         // as cluster.Local.Guaranteed
+	frozen    time.Time      // since when every inspection has found the server frozen
+	tested    real.TestWrite // the last test write for the synchronous configuration
+	inForce   uint64         // reported as cluster.Local.Guaranteed
 	followers []string
 	renamed   bool
-	ordered   string // synchronous_standby_names
+	ordered   string // the last value requested for synchronous_standby_names
 
-	asked    time.Time // of the question that waits for the server
+	asked    time.Time // when the agent sent the query that is still unanswered
 	answered time.Time
 }
 
-// task is a step that is being carried out.
+// task is a step that the agent is carrying out.
 type task struct {
 	step   real.Step
 	ended  bool
-	asking bool // it waits for the leader's word
+	asking bool // true while the step waits for the leader's confirmation
 }
 
 func newAgent(m *member, v *server) *agent { return &agent{m: m, v: v} }
@@ -65,10 +66,10 @@ func (a *agent) start() {
 	}
 }
 
-// crash leaves what the server does by itself.
+// crash drops the agent's current task. Work that the server has already begun continues.
 func (a *agent) crash() { a.task = nil }
 
-// lookSoon has the agent look because the state has changed.
+// inspectSoon schedules an inspection because the cluster state has changed.
 func (a *agent) lookSoon() {
 	if !a.looking {
 		a.looking = true
@@ -79,7 +80,8 @@ func (a *agent) lookSoon() {
 	}
 }
 
-// look sees what the server is, and begins the next step some time later.
+// inspect records the server's current state. If no step is running, it schedules the choice of the next
+// step.
 func (a *agent) look() {
 	now := a.m.clock()
 	before := a.seen
@@ -169,7 +171,8 @@ func (a *agent) report() *cluster.Local {
 	return &l
 }
 
-// processes tells what the agent sees of the server's processes as it reports.
+// processes returns the state of the postmaster and the evidence about the server's processes, for the
+// agent's report.
 func (a *agent) processes() (cluster.Postmaster, *cluster.ProcessEvidence) {
 	v, now := a.v, a.m.clock()
 	switch {
@@ -201,7 +204,8 @@ func (a *agent) processes() (cluster.Postmaster, *cluster.ProcessEvidence) {
 	return cluster.PostmasterRunning, e
 }
 
-// next decides and begins, once the leader has confirmed what cannot be taken back.
+// next chooses the next step and starts it. An irreversible step starts only after the leader has confirmed
+// the cluster state.
 func (a *agent) next() {
 	if a.task != nil || !a.v.powered {
 		return
@@ -242,8 +246,8 @@ func (a *agent) next() {
 	})
 }
 
-// confirmed calls f when the leader has confirmed that it leads, and this member has
-// applied what the leader had.
+// confirmed calls f after the leader has confirmed its leadership and this member has applied the leader's
+// cluster state.
 func (m *member) confirmed(f func()) {
 	id, run := m.raft.id, m.run
 	m.send(m.raft.leader, func(leader *member) {
@@ -272,7 +276,7 @@ func (a *agent) drop(t *task) {
 	}
 }
 
-// end notes how a step ended.
+// end records the result of a step and inspects the server again.
 func (a *agent) end(t *task, err string, final bool) {
 	if t.ended || a.task != t {
 		return
@@ -287,8 +291,8 @@ func (a *agent) end(t *task, err string, final bool) {
 	a.look()
 }
 
-// begin has the server do the step. What the agent does next is lost when it
-// crashes; what the server was told is not.
+// begin starts a step on the server. If the agent crashes, the rest of the step is lost, but the server
+// completes any command that it has already received.
 func (a *agent) begin(t *task) {
 	v := a.v
 	done := a.m.guard(func() { a.end(t, "", false) })
@@ -332,7 +336,7 @@ func (a *agent) begin(t *task) {
 	case real.ActionFollow:
 		a.reload(t.step.Source, done)
 	case real.ActionPromote:
-		v.newest = max(v.newest, a.m.state.Timeline) // the agent writes its history file
+		v.newest = max(v.newest, a.m.state.Timeline) // the agent writes the timeline's history file
 		if o := a.m.state.Operation; o != nil && o.Chosen != nil {
 			v.setNames(a.spoiltNames(o.Chosen.Setting(a.m.state.Guarantee)))
 		}
@@ -350,11 +354,11 @@ func (a *agent) begin(t *task) {
 	case real.ActionCleanUp:
 		a.files.Marker, a.files.InPlace, a.files.Fenced, a.files.Left = false, false, false, false
 		done()
-	case real.ActionNone, real.ActionEndSenders: // no simulated shutdown waits for anybody
+	case real.ActionNone, real.ActionEndSenders: // a simulated shutdown never needs its WAL senders terminated
 	}
 }
 
-// reload gives the server another primary_conninfo.
+// reload changes the server's primary_conninfo to source, and calls done after the WAL receiver has exited.
 func (a *agent) reload(source string, done func()) {
 	v := a.v
 	v.guard(func() {
@@ -368,7 +372,8 @@ func (a *agent) reload(source string, done func()) {
 	})()
 }
 
-// stopHard stops the server whatever it takes; it is a standby afterwards.
+// stopHard shuts the server down, and kills it if that takes too long. It then sets standby.signal, so that
+// the server next starts as a standby.
 func (a *agent) stopHard(done func()) {
 	v := a.v
 	stopped := func() {
@@ -389,7 +394,7 @@ func (a *agent) stopHard(done func()) {
 	})
 }
 
-// rewind is pg_rewind: it sees timelines and positions, not what the log holds.
+// rewind models pg_rewind, which compares timelines and WAL positions but not the contents of the WAL.
 func (a *agent) rewind(t *task) {
 	v, s := a.v, a.m.sim
 	from := s.server(t.step.Source)
@@ -411,7 +416,7 @@ func (a *agent) rewind(t *task) {
 	})
 }
 
-// rebuild is pg_basebackup into a new directory that takes the old one's place.
+// rebuild models pg_basebackup into a new directory, which then replaces the old data directory.
 func (a *agent) rebuild(t *task) {
 	v, s := a.v, a.m.sim
 	from := s.server(t.step.Source)
@@ -437,7 +442,8 @@ func (a *agent) rebuild(t *task) {
 	})
 }
 
-// reach calls f when the source is a running primary that this host reaches.
+// reach calls f if from is a running primary that this host can reach. Otherwise it ends the task with an
+// error.
 func (a *agent) reach(t *task, from *server, f func()) {
 	n := &a.m.sim.net
 	if from == nil || !from.writable() || !n.reaches(a.m.host, from.host) || !n.reaches(from.host, a.m.host) {

@@ -8,13 +8,13 @@ import (
 
 const writeEvery = 100 * time.Millisecond
 
-// client writes through one member, one record at a time.
+// client models a client that writes one record at a time through one member.
 type client struct {
-	generation int // of the connections; raised when they are closed
-	running    int // writes handed over and not answered
+	generation int // incremented whenever the member closes its server connections
+	running    int // number of writes that were sent and have no response yet
 }
 
-// startClient has a client write again and again.
+// startClient starts a client that writes periodically.
 func (m *member) startClient() {
 	m.every(writeEvery, func() {
 		if m.client.running == 0 {
@@ -23,8 +23,8 @@ func (m *member) startClient() {
 	})
 }
 
-// write hands one record to the primary, if the member may. What it finds out and
-// what it does next are two things: it may be stopped between them.
+// write sends one record to the primary if the member holds a lease. The lease check and the send are
+// separate events, so the process can be suspended between them.
 func (m *member) write() {
 	s := m.sim
 	p, timeline := m.holder.Primary()
@@ -32,7 +32,7 @@ func (m *member) write() {
 		return
 	}
 	if o := m.state.Operation; o != nil && o.Phase == cluster.PhaseDrain {
-		return // queued
+		return // writes are held during a switchover
 	}
 	if s.mutant == routeWithoutLease {
 		p, timeline = m.state.Primary, m.state.Timeline
@@ -54,7 +54,7 @@ func (m *member) write() {
 					m.guard(func() { m.answered(id, p, timeline, generation) })()
 				})
 			}
-			unknown := func() { // 08007: the warning came with the answer
+			unknown := func() { // the commit's wait was canceled, so the client gets error 08007
 				s.carry(v.host, m.host, func() { m.guard(func() { m.client.running = 0 })() })
 			}
 			if s.mutant == warningOverlooked {
@@ -63,7 +63,7 @@ func (m *member) write() {
 			v.write(id, answer, unknown)
 		})
 	})
-	// A connection that brings no answer is closed in the end.
+	// A connection that gets no response is eventually closed.
 	m.in(3*time.Second, func() {
 		if m.client.generation == generation && m.client.running > 0 {
 			m.client.generation++
@@ -72,7 +72,7 @@ func (m *member) write() {
 	})
 }
 
-// answered forwards the server's answer when the lease still runs.
+// answered forwards the server's response to the client if the member's lease is still valid.
 func (m *member) answered(id uint64, backend string, timeline uint32, generation int) {
 	s := m.sim
 	if m.client.generation != generation {
@@ -92,7 +92,8 @@ func (m *member) nudgeDrained() {
 	}
 }
 
-// drained returns the operation for which nothing runs on the primary any more.
+// drained returns the ID of the operation o if no write is in progress. It returns 0 if a write is in
+// progress or o is nil.
 func (c *client) drained(o *cluster.Operation) uint64 {
 	if o == nil || c.running > 0 {
 		return 0

@@ -8,9 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
-// The deliberate mistakes in schedules with disks. TestDiskMutants says what each one is.
+// These are the deliberate bugs for runs with a DRBD disk. TestDiskMutants describes each one.
 const (
-	// In the record.
+	// Bugs in the disk record of the cluster state.
 	giveToAnyDisk mutant = lastMutant + iota
 	termStays
 	orderWithoutTerm
@@ -19,7 +19,7 @@ const (
 	rejoinByOldLook
 	rejoinUnseen
 
-	// In the handlers, and in DRBD's configuration.
+	// Bugs in the DRBD handlers and in DRBD's configuration.
 	handlerSaysYes
 	handlerBlocks
 	resumeBeforeRecord
@@ -27,7 +27,7 @@ const (
 	unfenceIsBelieved
 	protocolA
 
-	// In the steps.
+	// Bugs in the steps that manage the disk.
 	resumeBeforeDetach
 	demoteMounted
 	cutWithoutForce
@@ -39,7 +39,8 @@ const (
 	lookTouchesDisk
 )
 
-// spoiltState returns the state that the leader decides on, and that a command is applied to.
+// mutateState returns the cluster state on which the leader decides and to which a command is applied. For
+// giveToAnyDisk it marks both disks as up to date during an operation.
 func (m mutant) spoiltState(state *cluster.State) *cluster.State {
 	if m != giveToAnyDisk || state.Disk == nil || state.Operation == nil {
 		return state
@@ -51,7 +52,7 @@ func (m mutant) spoiltState(state *cluster.State) *cluster.State {
 	})
 }
 
-// apply is cluster.Apply with the mistakes in the record.
+// apply calls cluster.Apply, and injects the mutant's bug if it concerns the disk record.
 func (m mutant) apply(state *cluster.State, c cluster.Command) (cluster.State, error) {
 	record := diskOf(state)
 	if c.Kind == cluster.KindDisk {
@@ -76,7 +77,7 @@ func (m mutant) apply(state *cluster.State, c cluster.Command) (cluster.State, e
 	return next, err
 }
 
-// spoiltStep is the action of drbd.Next with the mistakes in the steps.
+// mutateStep returns the action that drbd.Next chooses, altered by the mutant's bug if it concerns the steps.
 func (k *keeper) spoiltStep(v drbd.View) drbd.Action {
 	m := k.m.sim.mutant
 	v.Waited = v.Waited && m != waitUnbounded
@@ -98,7 +99,7 @@ func (k *keeper) spoiltStep(v drbd.View) drbd.Action {
 	return step.Action
 }
 
-// spoiltArguments returns those of drbdadm with --force in the wrong place.
+// mutateArguments returns the arguments for drbdadm. Two mutants wrongly remove or add --force.
 func (k *keeper) spoiltArguments(args []string) []string {
 	switch m := k.m.sim.mutant; {
 	case m == cutWithoutForce && slices.Contains(args, "disconnect"):
@@ -109,7 +110,8 @@ func (k *keeper) spoiltArguments(args []string) []string {
 	return args
 }
 
-// goesOnUnrecorded reports whether a host goes on alone without waiting for the leader's answer.
+// proceedsUnrecorded reports whether the mutant makes this host continue without its peer before the leader
+// has recorded that.
 func (k *keeper) goesOnUnrecorded(t *diskTask) bool {
 	if t.look.Role == drbd.Primary {
 		return k.m.sim.mutant == resumeBeforeRecord

@@ -10,33 +10,38 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 )
 
-// diskSeeds are the seeds of schedules in which h1 and h2 are one server, whose disk DRBD replicates, and h3 is a witness.
+// diskSeeds is the first seed of the runs in which h1 and h2 share one server on a DRBD disk, and h3 is a
+// witness.
 const diskSeeds = 1 << 41
 
 const (
 	diskTick = 100 * time.Millisecond
-	// takeoverBound is for how long there may be no primary when nobody answers on the holder, and nothing else is broken (D4).
+	// takeoverBound is the time within which the other host must take over if the disk owner stops responding
+	// and nothing else has failed (D4).
 	takeoverBound = 30 * time.Second
 )
 
-// disks are those of h1 and h2. Their rules are those of docs/drbd.md:
-//
-//	D1  never do two disks both complete writes, and one that completes any has all that were acknowledged
-//	D2  a disk that the record calls current has every acknowledged write
-//	D3  leases and orders are of one holding: none counts after the disk was given again
-//	D4  a takeover does not wait for the former holder without an end
+// disks models the DRBD disks of h1 and h2, and checks the rules of docs/drbd.md:
+//   - D1: The two disks never both complete writes, and a disk that completes writes has all acknowledged
+//     writes.
+//   - D2: A disk that the cluster state records as current has every acknowledged write.
+//   - D3: Leases and disk commands belong to one period of ownership. They are invalid after the disk has
+//     been assigned again.
+//   - D4: A takeover does not wait indefinitely for the former owner.
 type disks struct {
 	sim     *sim
 	pair    *drbdpair.Pair
 	keepers [2]*keeper
-	cut     bool    // only DRBD's link
-	copies  float64 // that a synchronization ends in one tick
-	// givenAt is the epoch in which the disk was last given to a host. orders has the epoch of the state that each order followed from.
+	cut     bool    // DRBD's link is cut, independently of the members' network
+	copies  float64 // probability that a resynchronization completes in one tick
+	// givenAt is the epoch in which the disk was last assigned to a host. orders maps each disk command to
+	// the epoch of the cluster state on which it was based.
 	givenAt uint64
 	orders  map[*cluster.Command]uint64
 }
 
-// newDisks returns nil for a schedule without them. The server runs on h1.
+// newDisks returns the DRBD model with the disk mounted on h1. It returns nil if the seed selects a run
+// without DRBD.
 func newDisks(s *sim) *disks {
 	if s.seed < diskSeeds {
 		return nil
@@ -54,7 +59,7 @@ func newDisks(s *sim) *disks {
 	return d
 }
 
-// diskOf returns what a state says of the disk.
+// diskOf returns the disk record of a cluster state, or a zero record if there is none.
 func diskOf(state *cluster.State) diskowner.Disk {
 	if state.Disk == nil {
 		return diskowner.Disk{}
@@ -62,7 +67,8 @@ func diskOf(state *cluster.State) diskowner.Disk {
 	return *state.Disk
 }
 
-// tick is DRBD, which takes its time to notice a cut and to copy, and programs on both hosts that write past pgproxy.
+// tick advances the DRBD model, which detects a cut link and resynchronizes only after random delays. It also
+// simulates programs on both hosts that write to the disk without going through pgproxy.
 func (d *disks) tick() {
 	s := d.sim
 	s.after(diskTick, d.tick)
@@ -83,7 +89,7 @@ func (d *disks) tick() {
 	d.assert()
 }
 
-// planFaults adds what only two disks have.
+// planFaults schedules the faults that are specific to DRBD.
 func (d *disks) planFaults() {
 	s := d.sim
 	at := func(f func()) {
@@ -114,10 +120,11 @@ func (d *disks) planFaults() {
 	}
 }
 
-// held reports whether the disk has had a holder. Before that nobody would start a server that is lost.
+// held reports whether the disk has been assigned an owner. Before that, no agent would restart a crashed
+// server.
 func (d *disks) held() bool { return diskOf(d.sim.latest()).Holder != "" }
 
-// acceptLoss is an operator who does without what only a host has that is switched off.
+// acceptLoss models an operator who accepts the loss of the writes that only a powered-off disk owner has.
 func (d *disks) acceptLoss() {
 	s := d.sim
 	record, m := diskOf(s.latest()), s.leader()
@@ -129,7 +136,7 @@ func (d *disks) acceptLoss() {
 	m.proposeAll([]cluster.Command{{Kind: cluster.KindAcceptLoss, At: m.clock(), Expect: m.state.Epoch, Backend: other.name, Reason: "an operator wants it"}})
 }
 
-// endSplitBrain is an operator who types the command that status names.
+// endSplitBrain models an operator who resolves a split brain with the commands that status suggests.
 func (d *disks) endSplitBrain() {
 	state := d.sim.latest()
 	loser := d.pair.Host(d.sim.server(state.Disk.Other(state.Disk.Holder)).host)
@@ -144,7 +151,7 @@ func splitBrain(state *cluster.State) bool {
 	return slices.ContainsFunc(state.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 }
 
-// assert looks at D1 and D2.
+// assert checks the rules D1 and D2.
 func (d *disks) assert() {
 	s := d.sim
 	if d.pair.Host(0).Writes() && d.pair.Host(1).Writes() {
@@ -162,7 +169,8 @@ func (d *disks) assert() {
 	}
 }
 
-// assertChange looks at D3 for what was just committed. It counts the holdings itself.
+// assertChange checks rule D3 for a command that was just committed. It tracks changes of ownership itself
+// instead of trusting the term in the disk record.
 func (d *disks) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	s, former := d.sim, diskOf(prev).Holder
 	if from, ok := d.orders[c]; ok && from < d.givenAt {
@@ -180,7 +188,7 @@ func (d *disks) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	d.assert()
 }
 
-// unwell is sim.unwell for the disks.
+// unhealthyReason returns the reason why the disks are not healthy, or "" if they are.
 func (d *disks) unwell() string {
 	d.endSplitBrain()
 	record := d.sim.latest().Disk
@@ -194,7 +202,8 @@ func (d *disks) unwell() string {
 	return ""
 }
 
-// assertTakeover ends the holder's pgproxy and server for good, in a cluster that is whole. The disks stay connected (D4).
+// assertTakeover permanently kills the disk owner's pgproxy and server in a healthy cluster, while the disks
+// stay connected. It checks that the other host takes over in time (D4).
 func (d *disks) assertTakeover() {
 	s := d.sim
 	old := s.server(s.latest().Primary)

@@ -8,15 +8,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestDiskMutants is TestMutants for one server on two hosts.
+// TestDiskMutants injects each deliberate DRBD bug and checks that some run detects it as a violation of the
+// expected rule.
 func TestDiskMutants(t *testing.T) {
 	pgtest.Long(t)
 	const seeds = 1000
 	for _, c := range []struct {
 		mutant mutant
 		what   string
-		rule   string // that it breaks
-		known  uint64 // the seed that has found it last, which is tried first
+		rule   string // the rule that the bug violates
+		known  uint64 // a seed that is known to detect the bug; it is tried first
 	}{
 		{giveToAnyDisk, "a disk that lacks commits is given", "D2", 7},
 		{termStays, "the term does not grow with the holder", "D3", 36},

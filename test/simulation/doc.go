@@ -1,30 +1,34 @@
-// Package simulation plays whole clusters in virtual time and asserts the safety
-// rules S1 to S9 of docs/failover.md after every step.
+// Package simulation runs whole clusters in virtual time and checks the safety rules S1 to S9 of
+// docs/failover.md after every step.
 //
-// A schedule is made by one seed: the topology, the clocks, the delays, the faults
-// and the order of everything. It runs in one goroutine and reads no clock, so the
-// same seed gives the same schedule; a violation is reported with its seed, which
-// is then played again with a trace (go test ./test/simulation -seed=N -v).
+// A schedule is one simulated run. Its seed determines the topology, the clocks, the delays, the faults and
+// the order of all events. A schedule runs in one goroutine and reads no real clock, so the same seed always
+// gives the same run. A violation is reported with its seed, which can be replayed with a trace (go test
+// ./test/simulation -seed=N -v). "True time" is the simulation's own clock; the clock of each member drifts
+// from it.
 //
-// Real are cluster.Apply, lease.Grantor and lease.Holder, failover.Decide, the
-// next step of failover/agent, and the steps and the Service of failover/drbd. Models are:
+// The simulation runs the production code of cluster.Apply, lease.Grantor, lease.Holder, failover.Decide, the
+// step selection of failover/agent, and the steps and the Service of failover/drbd. Everything else is a
+// model:
 //
-//	network.go   hosts and links: delays, loss, late duplicates, partitions
-//	process.go   a member's process: its clock, pauses (SIGSTOP), crashes
-//	raft.go      elections, replication, membership; disks that are wiped
-//	leader.go    nonce rounds, the table of grants, the reconcile loop
-//	member.go    requests for leases, reports, probes, clients' writes
-//	server.go    PostgreSQL: log, timelines, promotion, crash, freeze
-//	stream.go    its streaming and synchronous replication
-//	agent.go     the agent of a server: what it sees, and how long its steps take
-//	address.go   the virtual address on the members' hosts
-//	disks.go     one server on two hosts: DRBD as internal/testing/drbdpair has it, and the rules D1 to D4
-//	keeper.go    what keeps such a disk on one host: its steps hang, are killed, and its orders are late
-//	faults.go    what is broken when, and the healing at the end
-//	rules.go     the assertions, written against what the models know to be true
-//	mutants.go   deliberate mistakes, each of which the assertions must find; more in disk_mutants.go
+//	network.go      hosts and links: delays, loss, late duplicates, partitions
+//	process.go      a member's process: its clock, pauses (SIGSTOP), crashes
+//	raft.go         elections, log replication, membership, wiped disks
+//	leader.go       leadership confirmation, lease grants, the reconcile loop
+//	member.go       lease requests, reports, probes
+//	client.go       a client's writes through a member
+//	server.go       PostgreSQL: WAL, timelines, promotion, crashes, freezes
+//	stream.go       PostgreSQL's streaming and synchronous replication
+//	synchronous.go  synchronous replication managed by pgproxy
+//	agent.go        a server's agent: its inspections and the duration of its steps
+//	address.go      the virtual IP on the members' hosts
+//	disks.go        one server on a DRBD disk (internal/testing/drbdpair), and the rules D1 to D4
+//	keeper.go       the DRBD manager on each host, with hung or killed steps and delayed requests
+//	faults.go       the timing of faults, and their repair at the end
+//	rules.go        the assertions, which use the true state of the models
+//	mutants.go      deliberate bugs that the assertions must detect; more are in disk_mutants.go
 //
-// What is not modelled: reads, the data path beyond one write at a time for each
-// client, disks that lie or fail, standbys next to a server on two hosts, strangers who claim the address, a leadership that is handed
-// to a member that hears more.
+// The simulation does not model reads, more than one write at a time per client, disks that fail or lose
+// synced data, standbys of a server on a DRBD disk, foreign hosts that claim the virtual IP, or the transfer
+// of leadership to a better connected member.
 package simulation

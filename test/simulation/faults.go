@@ -8,11 +8,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// firstOfTwo lets PostgreSQL change its synchronous standby by itself. A slow primary tells of that late, which
-// is the hole that docs/failover.md, S5, names.
+// firstOfTwo is a value of synchronous_standby_names that lets PostgreSQL switch its synchronous standby by
+// itself. A slow primary reports such a switch late, which is a known limit described in docs/failover.md,
+// S5.
 const firstOfTwo = `FIRST 1 (h1, h2, h3)`
 
-// planFaults draws what is broken and when, and the healing.
+// planFaults schedules the random faults and their final repair.
 func (s *sim) planFaults() {
 	for range s.shape.faults {
 		s.after(s.between(3*time.Second, s.healed), s.fault)
@@ -39,8 +40,8 @@ func (s *sim) planFaults() {
 	s.after(s.healed, s.heal)
 }
 
-// planLists has an operator change synchronous_standby_names, on all servers, in half of the schedules. It draws by
-// itself: the rest of a schedule stays as it is without.
+// planLists schedules up to two changes of synchronous_standby_names by an operator, on all servers. It uses
+// its own random generator, so that it does not alter the other random choices of the run.
 func (s *sim) planLists() {
 	rng := rand.New(rand.NewPCG(s.seed, 1))
 	lists := []string{"h1, h2", "h2, h3", "h3, h1", "ANY 1 (h1, h2)", "ANY 1 (h2, h3)", "ANY 1 (h3, h1)", "ANY 1 (*)"}
@@ -50,13 +51,13 @@ func (s *sim) planLists() {
 			s.trace("operator: synchronous_standby_names is %s", list)
 			s.truth.relisted = append(s.truth.relisted, s.now)
 			for _, v := range s.servers {
-				v.waitFor(list) // a frozen one has no commit to release
+				v.waitFor(list) // safe on a frozen server too, because this releases no commits
 			}
 		})
 	}
 }
 
-// fault breaks something. Often it is what is in use just now.
+// fault injects one random fault. It prefers the hosts of the primary and the leader.
 func (s *sim) fault() {
 	if s.disks != nil && !s.disks.held() {
 		return
@@ -119,7 +120,7 @@ func (s *sim) breakLink(a, b int) {
 	})
 }
 
-// powerOff takes a host down for a while, with all that runs there.
+// powerOff turns a host off, with its pgproxy and its server, and schedules it to be turned on again.
 func (s *sim) powerOff(host int) {
 	m, v := s.members[host], s.servers[host]
 	s.trace("h%d: powered off", host+1)
@@ -142,7 +143,8 @@ func (s *sim) powerOn(host int) {
 	s.members[host].restart()
 }
 
-// wipe loses a member's disk, while the others are voters and there: of three, one.
+// wipe crashes a member, erases its disk and restarts it. It does nothing unless all members are voters and
+// the other two are running, because the cluster survives only one such loss at a time.
 func (s *sim) wipe(m *member) {
 	voters := s.committed[len(s.committed)-1].voters
 	for _, o := range s.members {
@@ -155,7 +157,7 @@ func (s *sim) wipe(m *member) {
 	s.after(s.between(100*time.Millisecond, time.Second), m.restart)
 }
 
-// leader returns the member that leads in the newest term, or nil.
+// leader returns the leader with the highest Raft term, or nil if there is no leader.
 func (s *sim) leader() *member {
 	var best *member
 	for _, m := range s.members {
@@ -166,7 +168,7 @@ func (s *sim) leader() *member {
 	return best
 }
 
-// switchover is an operator's wish for another primary.
+// switchover models an operator who requests a switchover.
 func (s *sim) switchover() {
 	m := s.leader()
 	if m == nil || m.paused || m.lease.proposing || m.state.Primary == "" {
@@ -183,7 +185,8 @@ func (s *sim) switchover() {
 	}
 }
 
-// meddle is an operator who does not ask pgproxy.
+// meddle models an operator who promotes or stops a server without using pgproxy, or who requests a rebuild
+// of a random server.
 func (s *sim) meddle() {
 	v := s.servers[s.rng.IntN(s.shape.servers)]
 	switch a := s.members[v.host].agent; s.rng.IntN(3) {
@@ -205,7 +208,7 @@ func (s *sim) meddle() {
 	}
 }
 
-// startAgain is the operator who starts what he stopped.
+// startAgain models an operator who restarts a stopped server.
 func (s *sim) startAgain(v *server) {
 	a := s.members[v.host].agent
 	if !v.up && v.powered && a.task == nil && !v.torn {

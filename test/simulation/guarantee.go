@@ -8,11 +8,12 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// guaranteedSeeds are the seeds of schedules in which pgproxy has commits wait for standbys (failover.synchronous). The others stay
-// as they are without.
+// guaranteedSeeds is the first seed of the runs in which pgproxy manages synchronous replication
+// (failover.synchronous). A separate range keeps the runs of lower seeds independent of this feature.
 const guaranteedSeeds = 1 << 40
 
-// drawRule decides how commits are to wait.
+// drawRule returns a random value for failover.synchronous. It returns nil if the seed selects a run without
+// that setting.
 func (s *sim) drawRule() *cluster.SyncRule {
 	if s.seed < guaranteedSeeds || s.seed >= diskSeeds {
 		return nil
@@ -25,17 +26,18 @@ func (s *sim) drawRule() *cluster.SyncRule {
 	return rule
 }
 
-// synchronous reports whether a failover must lose nothing.
+// synchronous reports whether the run uses synchronous replication, so that a failover must lose no
+// acknowledged write.
 func (s *sim) synchronous() bool { return s.shape.sync != "" || s.shape.rule != nil }
 
 const (
 	guaranteeEvery = 250 * time.Millisecond
-	cancelEvery    = 700 * time.Millisecond // that somebody cancels the commits that wait
-	turnEvery      = 4 * time.Second        // that servers are lost in turn
+	cancelEvery    = 700 * time.Millisecond // interval at which waiting commits are canceled
+	turnEvery      = 4 * time.Second        // interval between calls of loseInTurn
 )
 
-// planGuarantee plans what synchronous replication is for: commits that are cancelled, and standbys that are lost just before the
-// primary.
+// planGuarantee schedules the events that stress synchronous replication: canceled commits, and standbys that
+// are cut off just before the primary crashes.
 func (s *sim) planGuarantee() {
 	for at := 3 * time.Second; at < s.healed; at += cancelEvery {
 		s.after(at, func() {
@@ -49,7 +51,8 @@ func (s *sim) planGuarantee() {
 	}
 }
 
-// loseInTurn keeps the log from some standbys for a moment. Then the primary crashes, and maybe those that got it.
+// loseInTurn briefly cuts a random set of standbys off from the primary, and then crashes the primary. If any
+// standby was cut off, the standbys that kept receiving WAL crash too.
 func (s *sim) loseInTurn() {
 	p := s.server(s.latest().Primary)
 	if p == nil || !p.writable() {
@@ -82,8 +85,9 @@ func (s *sim) loseInTurn() {
 	})
 }
 
-// setNames sets synchronous_standby_names of a running server. Its processes go by it a little later, and its checkpointer, whose flag
-// has commits wait at all, maybe much later.
+// setNames sets synchronous_standby_names on a running server. The server's processes apply the new list
+// after a short delay. The checkpointer, whose flag decides whether commits wait at all, may apply it much
+// later.
 func (v *server) setNames(list string) {
 	v.list = list
 	v.in(v.sim.between(time.Millisecond, 20*time.Millisecond), func() {
@@ -104,7 +108,8 @@ func (v *server) setNames(list string) {
 	})
 }
 
-// cancelWaits has somebody cancel the commits that wait. PostgreSQL calls them successful, and warns.
+// cancelWaits cancels all commits that are waiting for a standby. PostgreSQL reports such a commit as
+// successful, with a warning.
 func (v *server) cancelWaits() {
 	waits := v.waits
 	v.waits = nil
@@ -115,7 +120,7 @@ func (v *server) cancelWaits() {
 	}
 }
 
-// guarantee looks after synchronous_standby_names, as the agent does beside its steps.
+// guarantee maintains synchronous_standby_names, which the real agent does concurrently with its steps.
 func (a *agent) guarantee() {
 	v, s := a.v, a.m.sim
 	a.inForce, a.followers, a.renamed = 0, nil, false
@@ -127,11 +132,11 @@ func (a *agent) guarantee() {
 		Primary: !v.standby && a.m.state.Primary == v.name && a.m.state.Timeline == v.timeline,
 	}
 	if s.mutant == spareNames && v.list != "" {
-		view.Setting = a.ordered // and nobody notices
+		view.Setting = a.ordered // hide the extra names from the production code
 	}
 	for _, to := range v.senders {
 		sender := real.Sender{Name: to.to.name, Slot: "pgproxy_" + to.to.name, Streams: true, Flush: lsn(to.flushed)}
-		if g := a.m.state.Guarantee; g != nil { // the model's standbys change their names at once
+		if g := a.m.state.Guarantee; g != nil { // simulated standbys change their application_name immediately
 			sender.Name = g.StandbyName(to.to.name)
 		}
 		for i, name := range v.names.Names {
@@ -166,7 +171,8 @@ func (a *agent) guarantee() {
 	a.m.nudge()
 }
 
-// spoiltNames lets PostgreSQL itself choose among all standbys.
+// mutateNames records and returns the list for synchronous_standby_names. For the mutant spareNames it
+// appends the other standbys, so that PostgreSQL chooses among them.
 func (a *agent) spoiltNames(list string) string {
 	if a.ordered = list; a.m.sim.mutant != spareNames || list == "" {
 		return list
@@ -183,7 +189,8 @@ func (a *agent) spoiltNames(list string) string {
 	return names.String()
 }
 
-// onlyOld forgets, while the standbys are changed, that the new ones may have acknowledged alone.
+// onlyOld removes the new synchronous standbys from the state while a change of standbys is in progress. This
+// is a deliberate bug, because a new standby may be the only one that has confirmed a commit.
 func onlyOld(s *cluster.State) {
 	g := s.Guarantee
 	if g == nil || g.InForce {

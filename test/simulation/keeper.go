@@ -14,7 +14,7 @@ import (
 
 const (
 	keepEvery = 500 * time.Millisecond
-	// diskStepBound stands for the bounds of a step, which are longer than a schedule.
+	// diskStepBound is the simulated timeout of a disk step. The real timeouts are longer than a whole run.
 	diskStepBound = 4 * time.Second
 )
 
@@ -23,29 +23,31 @@ var (
 	errPending = errors.New("the leader has not answered yet")
 )
 
-// keeper is the shell around drbd.Next and drbd.Deps.Take on one host, with the real drbd.Service below it.
+// keeper models the DRBD manager of one host. It runs the production code of drbd.Next, drbd.Deps.Take and
+// drbd.Service.
 type keeper struct {
 	m       *member
 	host    *drbdpair.Host
 	device  *drbd.Device
 	service *drbd.Service
-	// programs is how many more the step under way may run before it is killed; below 0: all.
+	// programs is the number of external programs that the current step may still run before it is killed. A
+	// negative value means no limit.
 	programs int
-	begun    drbd.Action // on disk, by the mistake stepOnce alone
+	begun    drbd.Action // the unfinished step; survives a crash, and only the mutant stepOnce reads it
 
-	// Of the process.
+	// The remaining fields model the memory of the process.
 	report drbd.Report
-	since  time.Time // of the term in report
+	since  time.Time // when the term in report was first seen
 	task   *diskTask
 }
 
-// diskTask is a step that is being carried out, with what it followed from.
+// diskTask is a disk step in progress, together with the observations on which it was based.
 type diskTask struct {
 	action   drbd.Action
 	look     drbd.Look
 	record   diskowner.Disk
 	epoch    uint64
-	recorded bool // a majority has the order
+	recorded bool // the step's disk command has been committed
 }
 
 func newKeeper(m *member) *keeper {
@@ -61,7 +63,7 @@ func newKeeper(m *member) *keeper {
 	return k
 }
 
-// run runs a program on the host.
+// run executes a program, such as drbdadm or mount, on the simulated host.
 func (k *keeper) run(_ context.Context, program string, args ...string) (string, error) {
 	if k.programs == 0 {
 		return "", errors.New("killed")
@@ -77,7 +79,7 @@ func (k *keeper) run(_ context.Context, program string, args ...string) (string,
 	return output, nil
 }
 
-// delay is how long a call is on its way: now and then for longer than anybody waits.
+// delay returns the transit time of a call. Occasionally it is long enough to exceed every timeout.
 func (k *keeper) delay() time.Duration {
 	s := k.m.sim
 	if s.now < s.healed && s.chance(0.15) {
@@ -93,7 +95,7 @@ func (k *keeper) start() {
 
 func (k *keeper) usable() bool { return k.report.Usable(diskOf(k.m.state), k.m.name) }
 
-// unfenced is the call of DRBD's unfence-peer handler.
+// unfenced handles a call of DRBD's unfence-peer handler.
 func (k *keeper) unfenced() {
 	k.m.sim.truth.count["disk: unfence-peer"]++
 	if m := k.m; m.sim.mutant == unfenceIsBelieved {
@@ -102,7 +104,7 @@ func (k *keeper) unfenced() {
 	k.look()
 }
 
-// look sees how the disk stands, and begins the next step.
+// inspect reads the state of the disk and starts the next step, if one is needed.
 func (k *keeper) look() {
 	m, s := k.m, k.m.sim
 	record := diskOf(m.state)
@@ -138,12 +140,13 @@ func (k *keeper) look() {
 	m.in(s.between(time.Millisecond, 300*time.Millisecond), func() { k.take(t) })
 }
 
-// take carries the step out. Where it has to wait for the leader it is played again when the answer is there.
+// take carries out a step. If the step must wait for the leader, take returns and is called again when the
+// leader's response arrives.
 func (k *keeper) take(t *diskTask) {
 	if k.task != t {
 		return
 	}
-	// With a context that has ended, a step does not wait in real time before it tries again.
+	// A canceled context keeps the step from sleeping in real time between retries.
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	err := drbd.Deps{
@@ -180,7 +183,7 @@ func (k *keeper) end(t *diskTask) {
 	}
 }
 
-// do has the Service carry out a step, which may be killed between two of its programs.
+// do lets drbd.Service carry out an action. The action may be killed at random between two of its programs.
 func (k *keeper) do(ctx context.Context, action drbd.Action, alone bool) error {
 	s := k.m.sim
 	if s.mutant == handlerBlocks && k.report.Frozen {
@@ -195,7 +198,8 @@ func (k *keeper) do(ctx context.Context, action drbd.Action, alone bool) error {
 	return err
 }
 
-// order has the leader record a change of the disks.
+// requestChange asks the leader to record a change of the disks, and resumes the task after the change has
+// been committed.
 func (k *keeper) order(t *diskTask, change cluster.DiskChange) {
 	m, s := k.m, k.m.sim
 	answer := m.guard(func() {
@@ -222,7 +226,7 @@ func (k *keeper) order(t *diskTask, change cluster.DiskChange) {
 	})
 }
 
-// local is what the leader is told.
+// local returns the disk state that the member reports to the leader.
 func (k *keeper) local() *cluster.LocalDisk {
 	r := k.report
 	return &cluster.LocalDisk{Resource: r.Resource, State: string(r.Disk), Connected: r.Connection == drbd.Connected, Generations: r.Generations}

@@ -11,7 +11,7 @@ import (
 
 const (
 	reconcileEvery = 100 * time.Millisecond
-	reconcileGap   = 5 * time.Millisecond // between two looks for events
+	reconcileGap   = 5 * time.Millisecond // minimum interval between reconciliations triggered by events
 	roundTimeout   = 400 * time.Millisecond
 	askEvery       = 1500 * time.Millisecond
 
@@ -21,34 +21,36 @@ const (
 	hungAfter      = 3 * time.Second
 )
 
-// leading is what a leader has in memory only.
+// leading is the leader's in-memory state.
 type leading struct {
-	grantor *lease.Grantor // nil: the own term's first entry is not applied yet
-	hears   time.Time      // since when others can report
+	grantor *lease.Grantor // nil until the first entry of the leader's own term has been applied
+	hears   time.Time      // since when this leader has accepted reports
 	reports map[string]cluster.Reported
-	heard   map[string]heard // by member: its last request
-	waiting []request        // for the next round
+	heard   map[string]heard // the latest lease request of each member
+	waiting []request        // requests that wait for the next confirmation round
 	round   *round
 
-	asked      map[string]time.Time // backends that all were asked to probe
+	asked      map[string]time.Time // when all members were last asked to probe each backend
 	proposing  bool
 	looked     time.Time
 	lookingFor bool
-	why        string // Decision.Waiting
+	why        string // the last value of Decision.Waiting
 }
 
-// heard is a request of a member.
+// lastRequest identifies a member's latest lease request.
 type heard struct {
-	run    int // of its process
+	run    int // start count of the member's process
 	number uint64
 }
 
-// request is what is answered after a round; f gets when its nonce was sent.
+// request is a request that waits for a confirmation round. When the round succeeds, f is called with the
+// time at which the round began.
 type request struct {
 	f func(sent time.Time)
 }
 
-// round is one of S1.
+// round is one confirmation round, in which the leader verifies that a majority still accepts its leadership
+// (S1).
 type round struct {
 	sent    time.Time
 	echoes  map[string]bool
@@ -82,16 +84,17 @@ func (m *member) endLeadership() {
 	m.raft.proposals = nil
 }
 
-// request comes in from a member that wants its lease for longer, with its report.
+// request handles a member's request to renew its lease. The request includes the member's report.
 func (m *member) request(from *member, run int, number uint64, report cluster.Report, reply func(lease.Grant)) {
 	l := &m.lease
 	if !m.leads() || l.grantor == nil {
-		m.send(from.raft.id, func(from *member) { from.in(length/32, from.nudge) }) // not the leader, or not yet
+		// this member cannot grant leases now, so the sender retries
+		m.send(from.raft.id, func(from *member) { from.in(length/32, from.nudge) })
 		return
 	}
 	h := l.heard[from.name]
 	if run < h.run || run == h.run && number <= h.number {
-		return // overtaken by a later one
+		return // a later request has already arrived
 	}
 	l.heard[from.name] = heard{run, number}
 	l.reports[from.name] = cluster.Reported{Report: report, At: m.clock()}
@@ -103,7 +106,7 @@ func (m *member) request(from *member, run int, number uint64, report cluster.Re
 		}
 		state, now, g := m.state, m.clock(), l.grantor
 		if state.Epoch < report.Epoch {
-			return // behind its own log
+			return // the leader's state is older than the requesting member's
 		}
 		m.soon(func() {
 			if l.grantor != g || g == nil {
@@ -116,7 +119,7 @@ func (m *member) request(from *member, run int, number uint64, report cluster.Re
 	})
 }
 
-// serve calls f when a round that covers it has passed.
+// serve calls f after a confirmation round that began no earlier than this call has succeeded.
 func (m *member) serve(f func(sent time.Time)) {
 	l := &m.lease
 	if m.sim.mutant == grantWithoutRound {
@@ -129,7 +132,7 @@ func (m *member) serve(f func(sent time.Time)) {
 	}
 }
 
-// beginRound sends a fresh nonce to every voter.
+// beginRound starts a confirmation round by sending a message to every voter.
 func (m *member) beginRound() {
 	l, id, term := &m.lease, m.raft.id, m.raft.term
 	r := &round{sent: m.clock(), echoes: map[string]bool{id: true}, batch: l.waiting}
@@ -172,15 +175,17 @@ func (m *member) roundEnds(r *round) {
 	}
 }
 
-// confirm tells an agent that this member still leads, and at which epoch (S3). A leader applies what it commits
-// at once; that it lags, as others do, is there for what it grants.
+// confirm verifies that this member is still the leader, and then calls reply with the committed epoch (S3).
+// It uses the committed state, because a real leader applies entries as soon as it commits them. The
+// simulated delay in applying entries is there to test lease grants.
 func (m *member) confirm(reply func(epoch uint64)) {
 	if m.leads() && m.lease.grantor != nil {
 		m.serve(func(time.Time) { reply(m.sim.states[m.raft.commit].Epoch) })
 	}
 }
 
-// lookSoon has the leader look again because something has changed.
+// reconcileSoon schedules a reconciliation because something has changed. It does nothing on a member that is
+// not the leader.
 func (m *member) lookSoon() {
 	l := &m.lease
 	if l.lookingFor || l.grantor == nil {
@@ -196,7 +201,7 @@ func (m *member) lookSoon() {
 	})
 }
 
-// reconcile looks once, as failover.Reconciler does.
+// reconcile runs failover.Decide once and carries out the decision, as failover.Reconciler does.
 func (m *member) reconcile() {
 	l := &m.lease
 	if l.proposing || l.grantor == nil {
@@ -241,7 +246,8 @@ func (m *member) input() failover.Input {
 	return in
 }
 
-// proposeAll proposes one after the other, each when the one before is applied.
+// proposeAll proposes the commands in order, each after the previous one has been applied. It stops at the
+// first error.
 func (m *member) proposeAll(all []cluster.Command) {
 	l := &m.lease
 	if len(all) == 0 {
@@ -261,7 +267,7 @@ func (m *member) proposeAll(all []cluster.Command) {
 	})
 }
 
-// ask has every member look at a backend now.
+// requestProbes asks every member to probe a backend immediately.
 func (m *member) ask(backend string) {
 	for _, to := range m.sim.members {
 		m.sim.send(m.host, to.host, func() {

@@ -10,17 +10,17 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
-// member is one pgproxy.
+// member models one pgproxy process.
 type member struct {
 	process
 	name         string
 	raft         raft
-	lease        leading // while it leads
+	lease        leading // valid only while this member is the leader
 	grant        pending
 	state        *cluster.State
 	holder       lease.Holder
-	since        time.Time // start of the process
-	primarySince time.Time // when it learnt of the primary
+	since        time.Time // when the process started
+	primarySince time.Time // when this member learned of the current primary
 	known        failover.Known
 
 	requests uint64
@@ -29,42 +29,44 @@ type member struct {
 	sync     syncWatch
 
 	client              client
-	barrierAcknowledged uint64  // operation for which the connections are closed
-	agent               *agent  // nil: a witness
-	keeper              *keeper // nil: it has no disk together with another host
+	barrierAcknowledged uint64  // ID of the last operation for which the server connections were closed
+	agent               *agent  // nil on a witness
+	keeper              *keeper // nil unless the host has a DRBD disk
 	address             address
 	wipes               int
 }
 
-// syncWatch is what a member has seen of a primary's synchronous replication.
+// syncWatch holds a member's observations of the primary's synchronous replication.
 type syncWatch struct {
 	cluster.SyncWatch
 	primary  string
 	timeline uint32
 }
 
-// pending is a grant whose epoch is not applied yet.
+// pending is a lease grant whose epoch the member has not applied yet.
 type pending struct {
 	grant lease.Grant
 	asked time.Time
 }
 
-// lastProbe is what a member saw of a server last.
+// lastProbe holds a member's latest probe results for one server.
 type lastProbe struct {
 	result cluster.ProbeResult
 	at     time.Time
-	number uint64 // of the probe; a late answer is none
+	number uint64 // sequence number of the last completed probe; older results are ignored
 	asked  uint64
-	failed time.Duration // real, when a probe failed last
+	failed time.Duration // true time of the last failed probe
 
-	answered time.Time     // when an answer last came, late ones too
-	waits    time.Time     // of the first question since; zero: none waits
-	unheard  time.Time     // when something was first sent that the host did not acknowledge
-	heard    time.Duration // before answered, when it last got something from its primary; 0: it has none
+	answered time.Time // when the last response arrived, even if it came after the timeout
+	waits    time.Time // start of the first probe since the last response; zero if there is none
+	unheard  time.Time // when the first packet was sent that the host did not acknowledge
+	// heard is how long before the time answered the standby last received a message from its primary. It is
+	// 0 if the server was not streaming.
+	heard time.Duration
 }
 
-// evidence returns what is known beside the last probe. The kernel of a host answers as long as the host
-// has power and the links work.
+// evidence returns the timing evidence that accompanies the last probe result. A host's kernel acknowledges
+// packets as long as the host has power and the links work.
 func (g *lastProbe) evidence(m *member, v *server) *cluster.Evidence {
 	now := m.clock()
 	if m.sim.acknowledges(m, v) {
@@ -83,7 +85,7 @@ func (g *lastProbe) evidence(m *member, v *server) *cluster.Evidence {
 	return e
 }
 
-// acknowledges tells whether the kernel of a server's host answers a member's.
+// acknowledges reports whether the kernel of the server's host acknowledges packets from the member.
 func (s *sim) acknowledges(m *member, v *server) bool {
 	return v.powered && s.net.reaches(m.host, v.host) && s.net.reaches(v.host, m.host)
 }
@@ -103,7 +105,7 @@ func newMember(s *sim, host int) *member {
 	return m
 }
 
-// start begins a process, with what is on its disk.
+// start starts the member's process from the state on its disk.
 func (m *member) start() {
 	s := m.sim
 	m.up, m.paused, m.pending = true, false, nil
@@ -132,7 +134,7 @@ func (m *member) start() {
 	}
 }
 
-// crash ends the process.
+// crash kills the member's process.
 func (m *member) crash() {
 	if !m.up {
 		return
@@ -153,7 +155,7 @@ func (m *member) restart() {
 	}
 }
 
-// wipe loses the disk of a process that does not run.
+// wipe erases the disk of a member whose process is not running.
 func (m *member) wipe() {
 	m.sim.trace("%s: disk wiped", m.name)
 	m.sim.truth.count["members wiped"]++
@@ -165,7 +167,7 @@ func (m *member) wipe() {
 	m.raft.disk = disk{id: newID(m.name, m.wipes)}
 }
 
-// applied takes the newest state; those between it and the last are not seen.
+// applied makes state the member's current cluster state. The member does not see any intermediate states.
 func (m *member) applied(state *cluster.State) {
 	if state == m.state {
 		return
@@ -191,7 +193,7 @@ func (m *member) applied(state *cluster.State) {
 	}
 }
 
-// closeConnections ends what runs on the old primary and says so.
+// closeConnections closes the member's connections to the old primary and reports that to the leader.
 func (m *member) closeConnections(id uint64) {
 	m.client.generation++
 	m.client.running = 0
@@ -199,7 +201,7 @@ func (m *member) closeConnections(id uint64) {
 	m.nudge()
 }
 
-// nudge has a report sent at once.
+// nudge schedules an immediate lease request, which also delivers the member's report.
 func (m *member) nudge() {
 	if m.nudged {
 		return
@@ -243,7 +245,7 @@ func (m *member) granted(g lease.Grant, asked time.Time) {
 		return
 	}
 	if m.sim.mutant == leaseNamesTimeline && g.Primary == "" {
-		return // the timeline is the same, and so the lease goes on
+		return // the timeline has not changed, so this mutant keeps its lease
 	}
 	before := m.holder
 	m.holder = m.holder.Accept(g, asked, m.state)
@@ -258,7 +260,7 @@ func (m *member) granted(g lease.Grant, asked time.Time) {
 	}
 }
 
-// seeSync takes what the primary said of its synchronous replication.
+// seeSync records what a probe of the primary returned about its synchronous replication.
 func (m *member) seeSync(v *server, o cluster.ProbeResult, standbys []cluster.SyncStandby) {
 	if m.sync.primary != v.name || m.sync.timeline != o.Timeline {
 		m.sync = syncWatch{primary: v.name, timeline: o.Timeline}
@@ -270,7 +272,7 @@ func (m *member) seeSync(v *server, o cluster.ProbeResult, standbys []cluster.Sy
 	m.sync.SyncWatch = m.sync.Next(names, o.LSN, standbys)
 }
 
-// mayWrite tells whether bytes may be handed to the primary now.
+// mayWrite reports whether the member currently holds a lease for the given backend and timeline.
 func (m *member) mayWrite(backend string, timeline uint32) bool {
 	return m.clock().Before(m.holder.Until(backend, timeline))
 }
@@ -316,7 +318,7 @@ var (
 	errRefused = errors.New("connection refused")
 )
 
-// probe looks at a server; then is called when the look has ended.
+// probe probes a server. If then is not nil, it is called when the probe completes or times out.
 func (m *member) probe(v *server, then func()) {
 	g := m.probes[v.name]
 	if g == nil {

@@ -8,46 +8,46 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// mutant is a deliberate mistake. The assertions must find each of them.
+// mutant identifies a deliberate bug. The assertions must detect every one of them.
 type mutant uint8
 
 const (
 	noMutant              mutant = iota
-	grantWithoutRound            // the leader grants because it believes that it leads (S1)
-	grantBeforeBarrier           // a new leader grants before it has applied its log (S1)
-	countFromReceipt             // a member counts its lease from the answer (S1)
-	takeUnapplied                // a member takes a lease whatever it has applied (S1)
-	routeWithoutLease            // a member hands bytes over without looking (S1)
-	forwardWithoutLease          // a member forwards an answer without looking again (S1)
-	noBarrier                    // the leader does not wait for the members (S2)
-	noWaitAfterElection          // a new leader does not wait out the leases of the last one (S2)
-	acknowledgeEarly             // a member acknowledges and keeps its lease (S2)
-	promoteWithoutConfirm        // an agent acts on what it knows (S3)
-	oneVoterIsEnough             // a backend is down when the leader says so (S4)
-	slowIsHung                   // a server that answers late is taken for one that does nothing (S4)
-	silentIsLost                 // a host whose server is silent is taken for one that is gone (S4)
-	notTheNewest                 // another standby than the newest is promoted (S5)
-	syncForgotten                // what is recorded about synchronous standbys is not looked at (S5)
-	markForgotten                // a server that is to be rebuilt is used like any other (S6)
-	newerTimelineTouched         // an agent stops a server on a newer timeline (S6)
-	sameTimelineRewound          // an agent takes the number of a timeline for its history (S6)
-	undetachedCounts             // a standby counts that still gets log from the old primary (S5)
-	neverFenced                  // an agent leaves a primary without a majority as it is (S7)
-	addressWithoutLease          // a member keeps the address when its lease has ended (S8)
-	addressForEver               // the kernel gets the address without an end (S8)
-	addressFollowsLeader         // the address goes to who leads (S8)
-	witnessIsFit                 // a witness may have the address (S8)
-	cutOffIsFit                  // a member that does not reach the primary keeps the address (S8)
-	markerOverlooked             // an agent starts what a broken rewind has left (S9)
-	wipedVoterVotes              // a member with an empty disk votes as what it was
-	changeNotRecorded            // a standby that is to confirm commits counts when it does, not from the entry before on (S5)
-	shownIsInForce               // synchronous_standby_names is in force when the server shows it (S5)
-	spareNames                   // PostgreSQL itself chooses the synchronous standby (S5)
-	warningOverlooked            // a commit whose wait was cancelled is called done (S5)
+	grantWithoutRound            // the leader grants leases without confirming its leadership (S1)
+	grantBeforeBarrier           // a new leader grants leases before it has applied its Raft log (S1)
+	countFromReceipt             // a member counts its lease from the response, not the request (S1)
+	takeUnapplied                // a member accepts a lease for an epoch that it has not applied (S1)
+	routeWithoutLease            // a member sends a write without checking its lease (S1)
+	forwardWithoutLease          // a member forwards a response without rechecking its lease (S1)
+	noBarrier                    // the leader does not wait for the members to pass the barrier (S2)
+	noWaitAfterElection          // a new leader does not wait for earlier leases to expire (S2)
+	acknowledgeEarly             // a member acknowledges the barrier but keeps its lease (S2)
+	promoteWithoutConfirm        // an agent acts without the leader's confirmation (S3)
+	oneVoterIsEnough             // the leader's own probe is enough to declare a server down (S4)
+	slowIsHung                   // a slow server is treated as hung (S4)
+	silentIsLost                 // a host is treated as lost because its server does not respond (S4)
+	notTheNewest                 // a standby other than the most advanced one is promoted (S5)
+	syncForgotten                // the recorded synchronous standbys are ignored (S5)
+	markForgotten                // a server that is marked for a rebuild is used like any other (S6)
+	newerTimelineTouched         // an agent stops a server that is on a newer timeline (S6)
+	sameTimelineRewound          // an agent assumes that equal timeline IDs mean equal history (S6)
+	undetachedCounts             // a standby that still streams from the old primary is a candidate (S5)
+	neverFenced                  // an agent does not fence a primary that has no majority (S7)
+	addressWithoutLease          // a member keeps the virtual IP after its lease has expired (S8)
+	addressForEver               // the virtual IP is added with a practically unlimited lifetime (S8)
+	addressFollowsLeader         // the virtual IP always moves to the leader (S8)
+	witnessIsFit                 // a witness may hold the virtual IP (S8)
+	cutOffIsFit                  // a member that cannot reach the primary keeps the virtual IP (S8)
+	markerOverlooked             // an agent starts a server whose rewind was interrupted (S9)
+	wipedVoterVotes              // a member with an erased disk votes under its old identity
+	changeNotRecorded            // a new synchronous standby is ignored until the change is complete (S5)
+	shownIsInForce               // synchronous_standby_names counts as soon as the server shows it (S5)
+	spareNames                   // PostgreSQL chooses the synchronous standby itself (S5)
+	warningOverlooked            // a commit whose wait was canceled is reported as successful (S5)
 	lastMutant
 )
 
-// String returns what a test calls it.
+// String returns the mutant's name, which is also the name of its subtest.
 func (m mutant) String() string {
 	return [...]string{
 		"none", "grant without a round", "grant before the barrier", "count from receipt", "take unapplied",
@@ -60,7 +60,7 @@ func (m mutant) String() string {
 	}[m]
 }
 
-// shape returns that of a schedule in which the mistake can matter.
+// shape adjusts the parameters of a run so that the mutant's bug is likely to have an effect.
 func (m mutant) shape(h shape) shape {
 	if m != noMutant {
 		h.faults = max(h.faults, 6)
@@ -91,14 +91,14 @@ func (m mutant) shape(h shape) shape {
 	case witnessIsFit:
 		h.servers, h.sync = 2, ""
 	case changeNotRecorded, shownIsInForce, spareNames, warningOverlooked:
-		h.servers, h.faults, h.switches = 3, 0, false // servers are lost in turn
+		h.servers, h.faults, h.switches = 3, 0, false // loseInTurn provides the faults
 	case noMutant:
 	default:
 	}
 	return h
 }
 
-// input spoils what the leader decides on.
+// input injects the mutant's bug into the input of failover.Decide.
 func (m mutant) input(in failover.Input) failover.Input {
 	switch m {
 	case oneVoterIsEnough:
@@ -137,7 +137,7 @@ func (m mutant) input(in failover.Input) failover.Input {
 			}
 		})
 	case changeNotRecorded, spareNames:
-		// How far the servers' logs went would save most of it, where the leader has heard that.
+		// Remove the known WAL positions of the servers, which would otherwise mask the bug in most runs.
 		in.Known.Logs = nil
 		in.State = changed(in.State, func(s *cluster.State) {
 			if s.Logs = nil; m == changeNotRecorded {
@@ -155,7 +155,7 @@ func (m mutant) input(in failover.Input) failover.Input {
 	return in
 }
 
-// spoilt returns reports that f has changed.
+// mutateReports returns a copy of reports in which f has modified each report.
 func spoilt(reports map[string]cluster.Reported, f func(*cluster.Report)) map[string]cluster.Reported {
 	next := make(map[string]cluster.Reported, len(reports))
 	for member, r := range reports {
@@ -165,7 +165,7 @@ func spoilt(reports map[string]cluster.Reported, f func(*cluster.Report)) map[st
 	return next
 }
 
-// decision spoils what the leader has decided.
+// decision injects the mutant's bug into the result of failover.Decide.
 func (m mutant) decision(in failover.Input, d failover.Decision) failover.Decision {
 	a, own := in.State.Address(virtualAddress), in.Reports[in.Self]
 	if m == addressFollowsLeader && len(d.Commands) == 0 && a != nil && a.Holder != in.Self && own.Local != nil {
@@ -193,7 +193,7 @@ func (m mutant) decision(in failover.Input, d failover.Decision) failover.Decisi
 	return d
 }
 
-// seen spoils the state that an agent acts on.
+// seen injects the mutant's bug into the cluster state that an agent sees.
 func (m mutant) seen(s *cluster.State, backend string, timeline uint32) *cluster.State {
 	switch m {
 	case markForgotten:
@@ -219,7 +219,7 @@ func unmarked(s *cluster.State) *cluster.State {
 	})
 }
 
-// changed returns a copy of s that f has changed.
+// changed returns a copy of s, modified by f.
 func changed(s *cluster.State, f func(*cluster.State)) *cluster.State {
 	next := *s
 	next.Backends = append([]cluster.Backend(nil), s.Backends...)

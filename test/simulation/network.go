@@ -2,12 +2,12 @@ package simulation
 
 import "time"
 
-// network is the links between hosts. Every message travels by itself: it may be
-// late, lost, overtaken, and arrive again.
+// network models the links between hosts. Each message travels independently and can be delayed, lost,
+// reordered or duplicated.
 type network struct {
-	cut    [][]bool          // from, to
-	parted [][]time.Duration // when a link was cut last
-	joined [][]time.Duration // when a link was mended last
+	cut    [][]bool          // cut[from][to] is true while that direction is cut
+	parted [][]time.Duration // when each link was last cut
+	joined [][]time.Duration // when each link was last restored
 }
 
 func newNetwork(hosts int) network {
@@ -18,7 +18,7 @@ func newNetwork(hosts int) network {
 	return n
 }
 
-// send has f called on the host to, unless the message is lost.
+// send delivers a message by calling f after a delay. The message can be lost or duplicated.
 func (s *sim) send(from, to int, f func()) {
 	s.carry(from, to, f)
 	if s.net.reaches(from, to) && s.now < s.healed && s.chance(s.shape.double) {
@@ -26,7 +26,7 @@ func (s *sim) send(from, to int, f func()) {
 	}
 }
 
-// carry is send over a connection that gives each byte once.
+// carry is like send, but never duplicates the message.
 func (s *sim) carry(from, to int, f func()) {
 	if from == to {
 		s.after(s.between(10*time.Microsecond, 100*time.Microsecond), f)
@@ -50,7 +50,7 @@ func (s *sim) arrive(from, to int, f func()) {
 
 func (n *network) reaches(from, to int) bool { return !n.cut[from][to] }
 
-// cutLink cuts a link in one direction, or mends it.
+// cutLink cuts or restores one direction of a link.
 func (s *sim) cutLink(from, to int, cut bool) {
 	n := &s.net
 	switch {
@@ -62,7 +62,7 @@ func (s *sim) cutLink(from, to int, cut bool) {
 	n.cut[from][to] = cut
 }
 
-// isolate cuts a host off from all others, or joins it again.
+// isolate cuts or restores all links of a host.
 func (s *sim) isolate(host int, cut bool) {
 	for i := range s.members {
 		if i != host {
@@ -72,7 +72,7 @@ func (s *sim) isolate(host int, cut bool) {
 	}
 }
 
-// alone tells whether a host has asked and answered nobody else for that long.
+// alone reports whether every link of a host has been cut in at least one direction for d or longer.
 func (s *sim) alone(host int, d time.Duration) bool {
 	n := &s.net
 	for i := range s.members {
@@ -83,7 +83,7 @@ func (s *sim) alone(host int, d time.Duration) bool {
 	return true
 }
 
-// connected tells whether two hosts reach each other, and have for that long.
+// connected reports whether two hosts have been able to reach each other for at least d.
 func (s *sim) connected(a, b int, d time.Duration) bool {
 	n := &s.net
 	return a == b || n.reaches(a, b) && n.reaches(b, a) && s.now-n.joined[a][b] >= d && s.now-n.joined[b][a] >= d

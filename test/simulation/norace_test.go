@@ -2,5 +2,5 @@
 
 package simulation
 
-// schedules is how many are played.
+// schedules is the number of runs that TestSchedules simulates by default.
 const schedules = 2000

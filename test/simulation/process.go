@@ -2,31 +2,31 @@ package simulation
 
 import "time"
 
-// epoch0 is what a member's clock without skew shows at the beginning.
+// epoch0 is the time that a member's clock shows at the start of a run, before its offset is added.
 var epoch0 = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 
-// process is the process of a member: what it is about to do is lost when it
-// crashes and waits while it is stopped. Its clock goes on.
+// process models a member's operating system process. Its scheduled work is lost if it crashes, and is
+// deferred while it is suspended. Its clock keeps running in both cases.
 type process struct {
 	sim     *sim
 	host    int
 	up      bool
 	paused  bool
-	resumed time.Duration // when it was stopped last, and went on
-	run     int           // counts starts
+	resumed time.Duration // when the process last resumed after being suspended
+	run     int           // number of times that the process has started
 	pending []func()
 
-	rate   int64         // of its clock, per mille of real time
-	offset time.Duration // of its clock
+	rate   int64         // clock speed, in thousandths of true time
+	offset time.Duration // offset of the process's clock
 }
 
-// clock is a fresh reading.
+// clock returns the current time on the process's own clock.
 func (p *process) clock() time.Time {
 	return epoch0.Add(p.offset + p.sim.now*time.Duration(p.rate)/1000)
 }
 
-// guard returns f to be called for the process that runs now: never in a later
-// one, and not while it is stopped.
+// guard binds f to the current run of the process. The returned function does nothing after a crash or
+// restart, and defers f while the process is suspended.
 func (p *process) guard(f func()) func() {
 	run := p.run
 	return func() {
@@ -41,12 +41,12 @@ func (p *process) guard(f func()) func() {
 	}
 }
 
-// in has f called after d of its own clock.
+// in schedules f to run after d has passed on the process's own clock.
 func (p *process) in(d time.Duration, f func()) {
 	p.sim.after(d*1000/time.Duration(p.rate), p.guard(f))
 }
 
-// every has f called again and again.
+// every schedules f to run repeatedly at intervals of d.
 func (p *process) every(d time.Duration, f func()) {
 	p.in(d, func() {
 		f()
@@ -54,8 +54,8 @@ func (p *process) every(d time.Duration, f func()) {
 	})
 }
 
-// soon has f called after a moment in which the process may be stopped: between
-// two instructions that look like one.
+// soon schedules f after a tiny delay, during which the process may be suspended. It models a pause between
+// two consecutive instructions.
 func (p *process) soon(f func()) {
 	s := p.sim
 	if s.now < s.healed && s.chance(s.shape.pauses) && !p.paused {
@@ -64,7 +64,7 @@ func (p *process) soon(f func()) {
 	s.after(s.between(time.Microsecond, 200*time.Microsecond), p.guard(f))
 }
 
-// pause stops the process for a while (SIGSTOP).
+// pause suspends the process for d, like SIGSTOP.
 func (p *process) pause(d time.Duration) {
 	if !p.up || p.paused {
 		return
@@ -79,7 +79,7 @@ func (p *process) pause(d time.Duration) {
 	})
 }
 
-// resume lets it do what came meanwhile, in order but not at once.
+// resume continues a suspended process. The deferred work runs in order, as separate events.
 func (p *process) resume() {
 	if !p.paused {
 		return

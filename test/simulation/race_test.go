@@ -2,6 +2,6 @@
 
 package simulation
 
-// schedules is how many are played: there is one goroutine in each, and the race
-// detector makes them slow.
+// schedules is the number of runs that TestSchedules simulates by default. It is lower with the race
+// detector, which slows the runs down and can find little in a single goroutine.
 const schedules = 1000

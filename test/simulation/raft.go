@@ -12,34 +12,34 @@ import (
 const (
 	heartbeatEvery  = 60 * time.Millisecond
 	electionTimeout = 200 * time.Millisecond
-	commitWithin    = 2 * time.Second // or the leader exits
+	commitWithin    = 2 * time.Second // a leader exits if an entry takes longer to commit
 )
 
-// entry is one of the log. Entries are shared by all logs and never change, so
-// that equal pointers are equal entries.
+// entry is a Raft log entry. Entries are immutable and shared by the logs of all members, so they can be
+// compared by pointer.
 type entry struct {
 	number uint64
 	term   uint64
 	cmd    *cluster.Command
-	voters []string // in force from this entry on, also where it is not about them
-	change bool     // it is about the voters
+	voters []string // the voters as of this entry; set in every entry
+	change bool     // true if this entry changes the voters
 }
 
-// disk is what a member's raft keeps: the id, which a wiped disk changes, too.
+// disk is a member's persistent Raft state. It includes the member's ID, which changes if the disk is wiped.
 type disk struct {
-	id    string // name#incarnation
+	id    string // has the form name#incarnation
 	term  uint64
 	voted string
 	log   []*entry
-	// snapshot is how many entries the state has that a new process starts with.
+	// snapshot is the number of entries already applied in the state that a restarted process loads.
 	snapshot int
 }
 
-// raft is a member's part in the log, as the thesis has it, but that the whole log
-// is sent each time.
+// raft is a member's Raft state. The model follows the Raft thesis, except that the leader always sends its
+// whole log.
 type raft struct {
 	disk
-	leader    string // id; "" unknown
+	leader    string // ID of the leader, or "" if unknown
 	heard     time.Time
 	patience  time.Duration
 	commit    int
@@ -48,10 +48,10 @@ type raft struct {
 	votes     map[string]bool
 	preVotes  map[string]bool
 	match     map[string]int
-	answered  map[string]time.Time // of followers, by the leader's clock
+	answered  map[string]time.Time // when each follower last responded, on the leader's clock
 	elected   time.Time
-	written   time.Time                              // when the disk has all of the log
-	proposals map[uint64]func(*cluster.State, error) // by number
+	written   time.Time                              // when the disk will have finished writing the Raft log
+	proposals map[uint64]func(*cluster.State, error) // completion callbacks, by entry number
 }
 
 func name(id string) string { n, _, _ := strings.Cut(id, "#"); return n }
@@ -72,7 +72,7 @@ func (d *disk) lastTerm() uint64 {
 
 func (m *member) leads() bool { return m.raft.leader == m.raft.id }
 
-// bootstrap gives all members the first entry.
+// bootstrap gives all members the first Raft log entry and starts them.
 func (s *sim) bootstrap() {
 	var ids []string
 	for _, m := range s.members {
@@ -86,7 +86,8 @@ func (s *sim) bootstrap() {
 	}
 }
 
-// send sends to a member whose id is known; one with another disk is not it.
+// send sends a message to the member with the given Raft ID. The message is dropped if that member has a new
+// ID because its disk was wiped.
 func (m *member) send(id string, f func(to *member)) {
 	for _, to := range m.sim.members {
 		if to.name != name(id) {
@@ -102,7 +103,7 @@ func (m *member) send(id string, f func(to *member)) {
 	}
 }
 
-// startRaft begins the loops of the process.
+// startRaft resets the volatile Raft state and starts the periodic Raft tick.
 func (m *member) startRaft() {
 	r := &m.raft
 	m.raft = raft{disk: r.disk, heard: m.clock(), commit: r.snapshot, applied: r.snapshot}
@@ -143,7 +144,8 @@ func (m *member) isMajority(of func(id string) bool) bool {
 	return n > len(m.raft.voters())/2
 }
 
-// follow steps down, or back.
+// follow makes the member a follower of leader in the given term. It ends any leadership or candidacy of this
+// member.
 func (m *member) follow(term uint64, leader string) {
 	r := &m.raft
 	if term > r.term {
@@ -156,7 +158,7 @@ func (m *member) follow(term uint64, leader string) {
 	r.votes, r.preVotes = nil, nil
 }
 
-// campaign asks whether it would be elected (pre-vote).
+// campaign starts a pre-vote, which asks the voters whether they would elect this member.
 func (m *member) campaign() {
 	r := &m.raft
 	m.follow(r.term, "")
@@ -207,7 +209,8 @@ func (m *member) askVotes(term uint64, pre bool) {
 	}
 }
 
-// vote answers a candidate; one who hears a leader knows better.
+// vote reports whether this member grants its vote to a candidate. It refuses if it is the leader or has
+// recently received a message from one.
 func (m *member) vote(candidate string, term, last uint64, size int, pre bool) bool {
 	r := &m.raft
 	if m.leads() || r.leader != "" && m.clock().Sub(r.heard) < electionTimeout {
@@ -239,8 +242,8 @@ func (m *member) counted(term uint64, pre bool) {
 	}
 }
 
-// lead begins a leadership with an entry of its term: what is committed before it
-// is known when it is.
+// lead makes the member the leader and proposes an empty entry of the new term. When that entry is committed,
+// all earlier entries are known to be committed too.
 func (m *member) lead() {
 	r := &m.raft
 	r.leader, r.votes, r.elected = r.id, nil, m.clock()
@@ -256,7 +259,7 @@ func (m *member) lead() {
 		m.beginLeadership(term)
 	}
 	m.propose(nil, nil, func(*cluster.State, error) {
-		m.in(0, func() { // when its state has this entry, and all before
+		m.in(0, func() { // runs after the member's state includes this entry and all earlier ones
 			if m.leads() && r.term == term && m.lease.grantor == nil {
 				m.beginLeadership(term)
 			}
@@ -264,8 +267,8 @@ func (m *member) lead() {
 	})
 }
 
-// propose appends an entry; done is called when it is applied here. If it is not
-// committed in time the process exits: its disk may hang.
+// propose appends an entry to the Raft log, and calls done when this member has applied it. If the entry is
+// not committed in time, the process exits, because its disk may be hung.
 func (m *member) propose(c *cluster.Command, voters []string, done func(*cluster.State, error)) {
 	r := &m.raft
 	m.sim.entries++
@@ -286,7 +289,7 @@ func (m *member) propose(c *cluster.Command, voters []string, done func(*cluster
 	m.replicate()
 }
 
-// replicate sends the log to all, which is a heartbeat too.
+// replicate sends the Raft log to all voters. The message also serves as a heartbeat.
 func (m *member) replicate() {
 	r := &m.raft
 	id, term, log, commit := r.id, r.term, slices.Clip(r.log), r.commit
@@ -307,7 +310,7 @@ func (m *member) replicate() {
 			}
 			wait := max(r.written.Sub(now), 0)
 			if wait > heartbeatEvery {
-				answer(0)() // to the heartbeat: that does not wait for the disk
+				answer(0)() // the heartbeat response does not wait for the disk
 			}
 			to.in(wait, answer(len(log)))
 		})
@@ -344,8 +347,8 @@ func (m *member) appended(voter string, term, newest uint64, ok bool, size int) 
 	m.advanceCommit()
 }
 
-// advanceCommit counts copies of the newest entry of the own term that a majority
-// has (thesis, 3.6.2).
+// advanceCommit commits up to the newest entry of the current term that a majority has stored (Raft thesis,
+// section 3.6.2).
 func (m *member) advanceCommit() {
 	r := &m.raft
 	for n := len(r.log); n > r.commit && r.log[n-1].term == r.term; n-- {
@@ -357,7 +360,7 @@ func (m *member) advanceCommit() {
 	}
 }
 
-// committed has the entries up to n applied, by and by.
+// committed raises the commit index to n and applies the new entries after a random delay.
 func (m *member) committed(n int) {
 	r := &m.raft
 	r.commit = max(r.commit, n)
@@ -387,7 +390,7 @@ func (m *member) committed(n int) {
 	})
 }
 
-// outcome is the state after an entry.
+// outcome returns the cluster state that results from applying e to prev.
 func (s *sim) outcome(prev *cluster.State, e *entry) (*cluster.State, error) {
 	if e.cmd == nil {
 		return prev, nil
@@ -399,7 +402,8 @@ func (s *sim) outcome(prev *cluster.State, e *entry) (*cluster.State, error) {
 	return &next, nil
 }
 
-// commitTo notes what is committed for ever.
+// commitTo records the entries of log as committed and checks each new one. It reports a violation if a
+// different entry was already committed at the same index.
 func (s *sim) commitTo(log []*entry) {
 	for i, e := range log {
 		if i < len(s.committed) {
@@ -427,7 +431,7 @@ func (s *sim) commitTo(log []*entry) {
 	}
 }
 
-// askToJoin tells everybody that a member with an empty disk is there.
+// askToJoin asks all other members to add this member, whose disk is empty, as a voter.
 func (m *member) askToJoin() {
 	id := m.raft.id
 	for _, to := range m.sim.members {
@@ -437,11 +441,12 @@ func (m *member) askToJoin() {
 	}
 }
 
-// admit replaces the old self of a member that lost its disk, one step at a time.
+// admit handles a join request from a member that lost its disk. One call removes the member's old ID from
+// the voters, and a later call adds the new ID.
 func (m *member) admit(id string) {
 	r := &m.raft
 	if !m.leads() || m.lease.grantor == nil || slices.ContainsFunc(r.voters(), func(v string) bool { return name(v) == name(id) && v >= id }) {
-		return // it is one, or its successor is
+		return // not ready to lead, or this ID or a newer one is already a voter
 	}
 	for i := len(r.log); i > r.commit; i-- {
 		if r.log[i-1].change {
@@ -457,5 +462,5 @@ func (m *member) admit(id string) {
 	m.propose(nil, voters, func(*cluster.State, error) {})
 }
 
-// newID returns the id of a member after its disk was lost.
+// newID returns the Raft ID of a member whose disk has been wiped incarnation times.
 func newID(m string, incarnation int) string { return fmt.Sprintf("%s#%02d", m, incarnation) }

@@ -9,27 +9,27 @@ import (
 )
 
 const (
-	// confirmBound is for how long a confirmation is good, by any clock (S3).
+	// confirmBound is how long a confirmation from the leader stays valid, allowing for clock drift (S3).
 	confirmBound = length * 102 / 100
-	// reachBound is for how long a member must have reached a server that nobody may
-	// call lost then: longer than any look is fresh (S4).
+	// reachBound is how long a member must have been able to reach a server before it is wrong to consider
+	// that server lost. It exceeds the time for which any probe result is considered fresh (S4).
 	reachBound = 4 * time.Second
-	// fenceBound is for how long the recorded primary may take writes while its host is cut off (S7).
+	// fenceBound is how long the recorded primary may accept writes while its host is cut off (S7).
 	fenceBound = fenceAfter*102/100 + fenceTakes
 	fenceTakes = 3 * time.Second
 )
 
-// truth is what only the simulation knows.
+// truth holds the facts that the assertions need and that no member knows.
 type truth struct {
 	acks map[uint64]ack
-	// left is the newest timeline whose primary was replaced: what was written on it is
-	// acknowledged no more.
+	// left is the newest timeline whose primary has been replaced. No write on it may be acknowledged
+	// anymore.
 	left     uint32
-	orders   map[*server]order // of promotions under way
-	promoted order             // the last one of an operation
-	meddled  bool              // an operator promoted a server himself
-	relisted []time.Duration   // when he changed synchronous_standby_names
-	count    map[string]int    // of what has happened, for the statistics
+	orders   map[*server]order // promotions in progress, by server
+	promoted order             // the last completed promotion that belonged to an operation
+	meddled  bool              // an operator has promoted a server without using pgproxy
+	relisted []time.Duration   // times at which an operator changed synchronous_standby_names
+	count    map[string]int    // number of occurrences of each event, for the statistics
 }
 
 type ack struct {
@@ -39,18 +39,18 @@ type ack struct {
 	at       time.Duration
 }
 
-// order is what an agent had in mind when it promoted its server.
+// promotion records the operation and the old primary for which an agent began to promote its server.
 type order struct {
 	operation uint64
 	old       string
-	timeline  uint32 // of old
+	timeline  uint32 // timeline of the old primary
 }
 
 func newTruth() truth {
 	return truth{acks: map[uint64]ack{}, orders: map[*server]order{}, count: map[string]int{}}
 }
 
-// assertLeases: at no instant do members hold leases on two servers (S1).
+// assertLeases checks that the members do not hold valid leases for two different servers (S1).
 func (s *sim) assertLeases() {
 	first := ""
 	for _, m := range s.members {
@@ -68,15 +68,15 @@ func (s *sim) assertLeases() {
 	}
 }
 
-// assertHandOver: bytes go to a server only under a lease (S1).
+// assertHandOver checks that a member sends a write to a server only while it holds a lease (S1).
 func (s *sim) assertHandOver(m *member, backend string, timeline uint32) {
 	if !m.mayWrite(backend, timeline) {
 		s.fail("S1: %s hands a write to %s without a lease", m.name, backend)
 	}
 }
 
-// acknowledged: a client hears that its write is there, under a lease and while
-// nobody was promoted in the server's place (S1).
+// acknowledged records that a write was acknowledged to a client. It checks that the member holds a lease
+// (S1) and that no other server has been promoted in the meantime (S2).
 func (s *sim) acknowledged(m *member, id uint64, backend string, timeline uint32) {
 	if !m.mayWrite(backend, timeline) {
 		s.fail("S1: %s forwards an answer of %s without a lease", m.name, backend)
@@ -84,14 +84,13 @@ func (s *sim) acknowledged(m *member, id uint64, backend string, timeline uint32
 	if o := s.latest().Operation; timeline <= s.truth.left || o != nil && o.ID == s.truth.promoted.operation {
 		s.fail("S2: %s forwards an answer of %s on timeline %d after another was promoted", m.name, backend, timeline)
 	}
-	if s.disks == nil { // those know what was acknowledged
+	if s.disks == nil { // the DRBD model tracks acknowledged writes itself
 		s.truth.acks[id] = ack{m.name, backend, timeline, s.now}
 	}
 	s.truth.count["acknowledged"]++
 }
 
-// assertPromoted: no lease names the old primary when a server becomes one in its
-// place (S2).
+// assertPromoted checks that no member holds a lease for the old primary when v is promoted (S2).
 func (s *sim) assertPromoted(v *server) {
 	o, ok := s.truth.orders[v]
 	delete(s.truth.orders, v)
@@ -108,9 +107,9 @@ func (s *sim) assertPromoted(v *server) {
 	s.truth.promoted = o
 }
 
-// assertStep: what an agent does for an operation is of the one under way, or was so
-// within the bound of the confirmation (S3); a server on a newer timeline is left
-// alone (S6).
+// assertStep checks a step that an agent is about to take. An irreversible step of an operation must belong
+// to an operation that was in progress within the last confirmBound (S3). A server on a newer timeline must
+// be left alone (S6).
 func (s *sim) assertStep(a *agent, step real.Step) {
 	if step.Action == real.ActionPromote {
 		o := a.m.state.Operation
@@ -130,16 +129,16 @@ func (s *sim) assertStep(a *agent, step real.Step) {
 	}
 }
 
-// assertFenced: a primary without a majority takes no writes, nor from those who know nothing of pgproxy
-// (S7).
+// assertFenced checks that a primary that has been cut off for fenceBound accepts no writes, even from
+// clients that connect directly (S7).
 func (s *sim) assertFenced(a *agent) {
 	if s.disks == nil && a.v.writable() && a.v.name == a.m.state.Primary && s.alone(a.m.host, fenceBound) && a.m.clock().Sub(a.m.since) > fenceBound && s.now-a.v.since > fenceTakes {
 		s.fail("S7: %s has heard nobody for %v, and its server takes writes", a.m.name, fenceBound)
 	}
 }
 
-// assertTouched: a server on a timeline newer than the recorded one is stopped,
-// rewound or rebuilt only when it is marked, or on an operator's order (S6).
+// assertTouched checks that a server on a newer timeline than the recorded one is stopped, rewound or rebuilt
+// only if it is marked for a rebuild or an operator has requested one (S6).
 func (s *sim) assertTouched(a *agent, step real.Step) {
 	now := s.latest()
 	b := now.Backend(a.v.name)
@@ -148,7 +147,8 @@ func (s *sim) assertTouched(a *agent, step real.Step) {
 	}
 }
 
-// wasSo tells whether a committed state within the bound had a property.
+// heldRecently reports whether any cluster state that was current within the last confirmBound satisfies the
+// predicate.
 func (s *sim) wasSo(is func(*cluster.State) bool) bool {
 	for i := len(s.states) - 1; i >= 0; i-- {
 		if is(s.states[i]) {
@@ -161,7 +161,7 @@ func (s *sim) wasSo(is func(*cluster.State) bool) bool {
 	return false
 }
 
-// assertChange looks at what was just committed.
+// assertChange checks the rules for a command that was just committed.
 func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	s.truth.count[c.Kind.String()]++
 	if s.disks != nil {
@@ -174,7 +174,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 		}
 	case cluster.KindAdoptPrimary:
 		s.assertAdopted(prev, next, c)
-	case cluster.KindAbandon: // it may promote itself yet, and nobody uses it then
+	case cluster.KindAbandon: // the abandoned candidate may still finish its promotion, but is never used
 		delete(s.truth.orders, s.server(c.Backend))
 	case cluster.KindClearPrimary:
 		if v := s.server(prev.Primary); v.writable() && v.timeline == prev.Timeline && s.now-v.since > reachBound {
@@ -190,8 +190,8 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	}
 }
 
-// assertLost: a majority of the voters could not reach a primary that is given up
-// (S4). One that has asked and was answered all the time could.
+// assertLost checks that a failover does not begin while a majority of the voters can reach the primary (S4).
+// A voter can reach the primary if all its recent probes succeeded.
 func (s *sim) assertLost(backend string) {
 	voters := s.committed[len(s.committed)-1].voters
 	var reach []string
@@ -217,8 +217,8 @@ func (s *sim) assertLost(backend string) {
 	}
 }
 
-// assertCause: a server that runs on a host that a majority reaches is not given up, however late it
-// answers (S4).
+// assertCause checks that a failover does not begin for a running server whose host a majority can reach,
+// however slowly the server responds (S4).
 func (s *sim) assertCause(v *server, voters []string) {
 	near := 0
 	for _, m := range s.members {
@@ -231,12 +231,13 @@ func (s *sim) assertCause(v *server, voters []string) {
 	}
 }
 
-// assertDecision: the candidate is the newest of the standbys that have said how far
-// they got (S5), and none that is to be rebuilt (S6).
+// assertDecision checks the leader's choice of a candidate for promotion. The candidate must be the most
+// advanced of the standbys that have reported their WAL position (S5), and must not be marked for a rebuild
+// (S6).
 func (s *sim) assertDecision(m *member, commands []cluster.Command) {
 	state := m.state
 	if state.Epoch != s.latest().Epoch {
-		return // it was paused: what it decides is refused
+		return // this leader's state is outdated, so its commands will be rejected
 	}
 	abandoned := ""
 	for _, c := range commands {
@@ -271,8 +272,8 @@ func (s *sim) assertDecision(m *member, commands []cluster.Command) {
 	}
 }
 
-// assertAdopted: a new primary has every acknowledged write, but for what
-// asynchronous replication had not sent when the old one was lost (S5, S6).
+// assertAdopted checks that a new primary has every acknowledged write (S5, S6). The main exception is writes
+// that asynchronous replication had not sent when the old primary failed.
 func (s *sim) assertAdopted(prev, next *cluster.State, c *cluster.Command) {
 	v := s.server(c.Backend)
 	o := prev.Operation
@@ -301,13 +302,14 @@ func (s *sim) assertAdopted(prev, next *cluster.State, c *cluster.Command) {
 	s.truth.count["lost"] += len(missing)
 }
 
-// relistedAt reports whether synchronous_standby_names had just been changed: until that is recorded, a standby that
-// was added may have acknowledged alone (docs/failover.md, S5).
+// relistedAt reports whether an operator had changed synchronous_standby_names shortly before the time at.
+// Until pgproxy records such a change, a newly listed standby may be the only one to confirm a commit
+// (docs/failover.md, S5).
 func (s *sim) relistedAt(at time.Duration) bool {
 	return slices.ContainsFunc(s.truth.relisted, func(changed time.Duration) bool { return at >= changed && at < changed+3*time.Second })
 }
 
-// guaranteedAt reports whether pgproxy had ever had commits wait then.
+// guaranteedAt reports whether pgproxy's synchronous replication had first taken effect by the time at.
 func (s *sim) guaranteedAt(at time.Duration) bool {
 	for i, state := range s.states {
 		if state.Guarantee != nil && state.Guarantee.InForce {
@@ -317,7 +319,7 @@ func (s *sim) guaranteedAt(at time.Duration) bool {
 	return false
 }
 
-// missing returns the acknowledged writes that a server does not have.
+// missing returns the IDs of the acknowledged writes that are not in the server's WAL.
 func (s *sim) missing(v *server) []uint64 {
 	has := make(map[uint64]bool, len(v.log))
 	for _, r := range v.log {
@@ -333,15 +335,15 @@ func (s *sim) missing(v *server) []uint64 {
 	return all
 }
 
-// assertFollows: a standby goes on from what it has, whatever the numbers say (S6).
+// assertFollows checks that a standby does not stream from a server whose WAL has diverged from its own, even
+// if the timeline IDs and positions match (S6). A standby that is marked for a rebuild is exempt.
 func (s *sim) assertFollows(v, from *server) {
 	if b := s.latest().Backend(v.name); v.corrupt && b != nil && !b.Rebuild {
 		s.fail("S6: %s streams from %s, and their logs differ before record %d", v.name, from.name, len(v.log))
 	}
 }
 
-// unwell says what is not as it should be when nothing is broken any more; "" all is
-// well.
+// unhealthyReason returns the reason why the cluster has not recovered from the faults, or "" if it has.
 func (s *sim) unwell() string {
 	m := s.leader()
 	if m == nil {
@@ -357,7 +359,7 @@ func (s *sim) unwell() string {
 			}
 		}
 		if excused(m.lease.why) || marked > 1 && s.synchronous() {
-			return "" // nobody is known to have all that was acknowledged: an operator decides (S5, S6)
+			return "" // no server is known to have all commits, so an operator must decide (S5, S6)
 		}
 		return "there is no primary: " + m.lease.why
 	}
@@ -390,8 +392,8 @@ func (s *sim) unwell() string {
 	return ""
 }
 
-// assertEnd: all that was acknowledged is on the primary, and the standbys have no
-// other log.
+// assertEnd checks at the end of a run that the primary has all acknowledged writes and that the WAL of its
+// standbys matches its own.
 func (s *sim) assertEnd() {
 	p := s.server(s.latest().Primary)
 	if p == nil {

@@ -8,61 +8,61 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// systemID is that of all servers.
+// systemID is the database system identifier of all simulated servers.
 const systemID = 7
 
-// record is one of the log; no two have the same id, whatever server made them.
+// record is a WAL record. Its id is unique across all servers.
 type record struct {
 	id       uint64
 	timeline uint32
 }
 
-// server is one PostgreSQL: its data directory, and its processes while they run.
+// server models one PostgreSQL server: its data directory and, while it runs, its processes.
 type server struct {
 	sim  *sim
 	host int
 	name string
 
-	// On disk.
+	// The following fields model the data directory.
 	log        []record
 	timeline   uint32
 	history    []cluster.Fork
-	newest     uint32 // timeline of which it has a history file
-	signal     bool   // standby.signal
-	source     string // that primary_conninfo names; "" nobody
-	clean      bool   // pg_control: shut down
-	wasPrimary bool   // pg_control: it was a primary when it ended
-	backup     bool   // a copy that was never started
-	torn       bool   // some of its files are another server's: a rewind is under way, or has broken off
-	corrupt    bool   // its log is no server's: it followed one with another log of the same number
+	newest     uint32 // the newest timeline for which the server has a history file
+	signal     bool   // the file standby.signal exists
+	source     string // the server named in primary_conninfo, or ""
+	clean      bool   // pg_control shows a clean shutdown
+	wasPrimary bool   // pg_control shows that the server last ran as a primary
+	backup     bool   // the directory is a base backup that has never been started
+	torn       bool   // a rewind is in progress or was interrupted, so the files are inconsistent
+	corrupt    bool   // the WAL mixes two histories, after streaming from a diverged server
 
-	// Of its processes.
-	powered  bool // the host runs
+	// The remaining fields model the running server.
+	powered  bool // the host has power
 	up       bool
 	starting bool
 	stopping bool
-	stopped  []func() // to be called when it has shut down
+	stopped  []func() // callbacks to run when the shutdown completes
 	frozen   bool
 	frozenAt time.Duration
-	delay    time.Duration // of its answers to questions: it has too much to do
+	delay    time.Duration // delay of responses to probes while the server is overloaded
 	standby  bool
-	run      int           // counts starts
-	since    time.Duration // start, or the end of a freeze
+	run      int           // number of times that the server has started
+	since    time.Duration // when the server last started or was thawed
 	pending  []func()
 	receiver *receiver
 	senders  []*sender
 	waits    []*wait
-	byHand   bool              // an operator promoted it past pgproxy
-	list     string            // synchronous_standby_names
-	names    cluster.SyncNames // the same without the server itself
-	waiting  bool              // the checkpointer's flag: commits wait at all
+	byHand   bool              // an operator promoted the server without using pgproxy
+	list     string            // value of synchronous_standby_names
+	names    cluster.SyncNames // the parsed list, without this server's own name
+	waiting  bool              // the checkpointer's flag that makes commits wait for standbys
 }
 
-// wait is a commit that is not answered yet.
+// wait is a commit that has not been acknowledged yet.
 type wait struct {
-	end       int // of the log behind its record
+	end       int // number of WAL records up to and including the commit
 	reply     func()
-	cancelled func() // called instead when somebody has cancelled the wait
+	cancelled func() // called instead of reply if the wait is canceled
 }
 
 func newServer(s *sim, host int) *server {
@@ -96,7 +96,7 @@ func (v *server) waitFor(list string) {
 	v.names = names
 }
 
-// record returns the id of a new record.
+// record returns a new unique ID for a WAL record.
 func (s *sim) record() uint64 {
 	s.writes++
 	return s.writes
@@ -124,16 +124,16 @@ func (s *sim) specs() []cluster.Spec {
 	return all
 }
 
-// lsn is where a log of n records ends.
+// lsn returns the WAL position after n records.
 func lsn(n int) cluster.LSN { return cluster.LSN(0x100 + 0x10*n) }
 
-// records is how many records a log has that ends there.
+// records returns the number of WAL records before position l. It is the inverse of lsn.
 func records(l cluster.LSN) int { return int(l-0x100) / 0x10 }
 
 func (v *server) end() cluster.LSN { return lsn(len(v.log)) }
 
-// guard returns f for the processes that run now; a frozen server does it when it
-// goes on.
+// guard binds f to the current run of the server. The returned function does nothing after the server has
+// stopped or restarted, and defers f while the server is frozen.
 func (v *server) guard(f func()) func() {
 	run := v.run
 	return func() {
@@ -151,12 +151,13 @@ func (v *server) in(d time.Duration, f func()) { v.sim.after(d, v.guard(f)) }
 
 func (v *server) writable() bool { return v.up && !v.starting && !v.standby && !v.frozen }
 
-// unmounted reports that its host does not see the data directory.
+// unmounted reports whether the data directory is on a DRBD disk that this host has not mounted.
 func (v *server) unmounted() bool {
 	return v.sim.disks != nil && !v.sim.disks.pair.Host(v.host).Mounted()
 }
 
-// look answers a probe: not at all when nobody is there to answer.
+// handleProbe responds to a probe, after a delay if the server is overloaded. There is no response if the
+// server is frozen or its host has no power.
 func (v *server) look(answer func(cluster.ProbeResult, []cluster.SyncStandby)) {
 	if v.up && v.delay > 0 {
 		v.in(v.delay, func() { v.answer(answer) })
@@ -187,7 +188,7 @@ func (v *server) answer(answer func(cluster.ProbeResult, []cluster.SyncStandby))
 	}
 }
 
-// write appends a record and replies when it is committed.
+// write appends a WAL record and calls reply when the record is committed.
 func (v *server) write(id uint64, reply, cancelled func()) {
 	v.guard(func() {
 		if !v.writable() || v.stopping {
@@ -214,8 +215,8 @@ func (v *server) append(id uint64) {
 	v.push()
 }
 
-// start begins its processes; ready is called when it accepts connections, as a
-// standby or not, or when it cannot.
+// start starts the server. It calls ready with true when the server accepts connections, or with false if the
+// server cannot be started.
 func (v *server) start(ready func(ok bool)) {
 	if v.up || !v.powered || v.unmounted() {
 		ready(false)
@@ -243,7 +244,7 @@ func (v *server) start(ready func(ok bool)) {
 	})
 }
 
-// crash ends its processes at once.
+// crash kills all processes of the server.
 func (v *server) crash() {
 	if !v.up {
 		return
@@ -257,13 +258,13 @@ func (v *server) ended(clean bool) {
 	v.up, v.starting, v.stopping, v.frozen = false, false, false, false
 	v.pending, v.waits, v.stopped = nil, nil, nil
 	v.dropStreams()
-	for _, m := range v.sim.members { // a broken connection triggers a probe
+	for _, m := range v.sim.members { // each member notices its broken connection and probes the server
 		v.sim.carry(v.host, m.host, m.guard(func() { m.probe(v, nil) }))
 	}
 }
 
-// shutDown stops it cleanly; a primary sends its last record to all standbys that
-// are connected first, and waits for them. done is called when it has ended.
+// shutDown stops the server cleanly and then calls done. A primary first writes a final WAL record and waits
+// until all connected standbys have received it.
 func (v *server) shutDown(done func()) {
 	if !v.up || v.frozen {
 		return
@@ -274,7 +275,7 @@ func (v *server) shutDown(done func()) {
 			return
 		}
 		v.stopping = true
-		v.waits = nil // told that they were not replicated
+		v.waits = nil // waiting commits end without an acknowledgment
 		if !v.standby && !v.starting {
 			v.append(v.sim.record())
 		}
@@ -295,7 +296,8 @@ func (v *server) shutDown(done func()) {
 	})
 }
 
-// promote makes a primary of a standby, on the next timeline that it knows of.
+// promote turns a standby into a primary. The new timeline is one higher than the newest timeline that the
+// server knows.
 func (v *server) promote(by string, asked func()) {
 	if !v.up || !v.standby || v.starting || v.stopping {
 		return
@@ -320,7 +322,7 @@ func (v *server) promote(by string, asked func()) {
 	})()
 }
 
-// freeze stops its processes (SIGSTOP).
+// freeze suspends the server's processes, like SIGSTOP.
 func (v *server) freeze() {
 	if v.up && !v.frozen {
 		v.sim.trace("server %s: frozen", v.name)
@@ -328,7 +330,7 @@ func (v *server) freeze() {
 	}
 }
 
-// burden has it answer late for a while. Its writes go on.
+// overload delays the server's responses to probes for the duration d. Writes are not affected.
 func (v *server) burden(delay, d time.Duration) {
 	v.sim.trace("server %s: answers after %v for %v", v.name, delay, d)
 	v.delay = delay
@@ -347,7 +349,7 @@ func (v *server) thaw() {
 	v.pending = nil
 }
 
-// copyFrom makes its files those of a running server.
+// copyFrom replaces the server's data with a copy of the data of from.
 func (v *server) copyFrom(from *server) {
 	v.log = slices.Clone(from.log)
 	v.timeline, v.newest = from.timeline, from.newest
@@ -355,8 +357,8 @@ func (v *server) copyFrom(from *server) {
 	v.corrupt, v.torn = from.corrupt, false
 }
 
-// forked returns the number of records up to which the logs of two servers are the
-// same as far as their histories tell (findCommonAncestorTimeline of pg_rewind).
+// forked returns the number of WAL records that two servers have in common according to their timeline
+// histories, like findCommonAncestorTimeline in pg_rewind.
 func forked(a, b *server) int {
 	at := func(v *server, i int) (uint32, int) {
 		if i < len(v.history) {
@@ -373,7 +375,7 @@ func forked(a, b *server) int {
 		}
 		common = min(end1, end2)
 		if end1 != end2 {
-			break // what follows begins at another position, and is another timeline
+			break // the next timelines begin at different positions, so they differ
 		}
 	}
 	return common

@@ -8,11 +8,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// length is L, of every lease.
+// length is the duration of every lease.
 const length = time.Second
 
-// sim is one schedule. Instants are real time since its beginning; members have
-// clocks of their own.
+// sim is the state of one simulated run (a schedule). Times of type time.Duration are true time since the
+// start of the run. Each member also has its own drifting clock.
 type sim struct {
 	seed   uint64
 	mutant mutant
@@ -22,40 +22,40 @@ type sim struct {
 	shape  shape
 	net    network
 
-	members []*member // by host
-	servers []*server // by host; nil on the host of a witness
-	disks   *disks    // nil: each server has its disk to itself
+	members []*member // indexed by host
+	servers []*server // indexed by host; nil on the witness's host
+	disks   *disks    // the DRBD disks, or nil if each server has its own disk
 
-	committed []*entry         // of the raft log, what a leader ever committed
-	states    []*cluster.State // states[i] is that after i entries
-	changedAt []time.Duration  // when states[i] was committed
-	entries   uint64           // made so far
-	writes    uint64           // records made so far
+	committed []*entry         // all Raft log entries that any leader has committed
+	states    []*cluster.State // states[i] is the cluster state after i entries
+	changedAt []time.Duration  // changedAt[i] is the time at which states[i] was committed
+	entries   uint64           // number of Raft log entries created so far
+	writes    uint64           // number of WAL records created so far
 	truth     truth
-	healed    time.Duration // when the faults end
+	healed    time.Duration // the time at which all faults end
 
 	violation error
-	out       func(string) // of the trace; nil: none
+	out       func(string) // receives the lines of the trace; nil if tracing is off
 }
 
-// shape is what the seed decides about the whole schedule.
+// shape holds the parameters that the seed determines for a whole run.
 type shape struct {
 	servers  int
-	sync     string            // synchronous_standby_names
-	rule     *cluster.SyncRule // failover.synchronous; nil: off
-	loss     float64           // of one message
-	late     float64           // that a message takes long
-	double   float64           // that it arrives again
+	sync     string            // value of synchronous_standby_names
+	rule     *cluster.SyncRule // the setting failover.synchronous; nil if it is off
+	loss     float64           // probability that a message is lost
+	late     float64           // probability that a message is delayed
+	double   float64           // probability that a message is duplicated
 	faults   int
-	links    bool          // nothing breaks but links between two hosts
-	apart    time.Duration // for how long a host or a link is cut off at least
-	pauses   float64       // that a member stops between two steps of a write or a grant
-	lagging  float64       // that a member applies an entry late
-	belief   time.Duration // for how long a leader believes that it leads without an answer
-	skew     time.Duration // of wall clocks
-	disk     time.Duration // that a member's disk takes at most to write an entry
-	switches bool          // an operator asks for switchovers
-	meddling bool          // an operator promotes and stops servers himself
+	links    bool          // the only faults are broken links between two hosts
+	apart    time.Duration // minimum duration of a network cut
+	pauses   float64       // probability that a member is suspended between two steps of a write or grant
+	lagging  float64       // probability that a member applies a Raft log entry late
+	belief   time.Duration // how long a leader keeps leading without responses from a majority
+	skew     time.Duration // maximum offset between the members' clocks
+	disk     time.Duration // maximum time for a member's disk to write a Raft log entry
+	switches bool          // an operator requests switchovers
+	meddling bool          // an operator promotes, stops or rebuilds servers
 }
 
 func newSim(seed uint64, m mutant, out func(string)) *sim {
@@ -127,10 +127,10 @@ func (s *sim) drawShape() shape {
 	return s.mutant.shape(h)
 }
 
-// chance is true with probability p.
+// chance returns true with probability p.
 func (s *sim) chance(p float64) bool { return p > 0 && s.rng.Float64() < p }
 
-// between returns a duration in [a, b).
+// between returns a random duration in [a, b), or a if the range is empty.
 func (s *sim) between(a, b time.Duration) time.Duration {
 	if b <= a {
 		return a
@@ -138,10 +138,10 @@ func (s *sim) between(a, b time.Duration) time.Duration {
 	return a + time.Duration(s.rng.Int64N(int64(b-a)))
 }
 
-// after has f called in d.
+// after schedules f to run after d of true time.
 func (s *sim) after(d time.Duration, f func()) { s.queue.push(s.now+max(d, 0), f) }
 
-// step plays the next event and asserts the rules.
+// step runs the next event and checks the leases.
 func (s *sim) step() {
 	at, f := s.queue.pop()
 	s.now = at
@@ -149,7 +149,8 @@ func (s *sim) step() {
 	s.assertLeases()
 }
 
-// run plays until the cluster is whole again after the faults, or a violation.
+// run simulates until the cluster is healthy again after the faults, or until a rule is violated. It returns
+// the violation.
 func (s *sim) run() error {
 	const settle = 90 * time.Second
 	next := s.healed + time.Second
@@ -176,7 +177,7 @@ func (s *sim) run() error {
 	return s.violation
 }
 
-// fail notes the first violation.
+// fail records a violation, unless an earlier one is already recorded.
 func (s *sim) fail(format string, args ...any) {
 	if s.violation != nil {
 		return
@@ -185,18 +186,18 @@ func (s *sim) fail(format string, args ...any) {
 	s.trace("VIOLATION %v", s.violation)
 }
 
-// trace writes a line when somebody reads it.
+// trace writes a line to the trace if tracing is on.
 func (s *sim) trace(format string, args ...any) {
 	if s.out != nil {
 		s.out(fmt.Sprintf("%9.3f ", s.now.Seconds()) + fmt.Sprintf(format, args...))
 	}
 }
 
-// latest is the newest state that was ever committed.
+// latest returns the most recently committed cluster state.
 func (s *sim) latest() *cluster.State { return s.states[len(s.states)-1] }
 
-// queue is a binary heap of events, the first to happen on top; those of one
-// instant in the order in which they were made.
+// queue is a binary min-heap of events, ordered by time. Events with the same time run in the order in which
+// they were scheduled.
 type queue struct {
 	events []event
 	made   uint64

@@ -22,12 +22,12 @@ var (
 	only  = flag.Uint64("seed", 0, "the one schedule to play, with its trace")
 )
 
-// found are schedules behind those that are always played. Each has broken a rule once, but for the first: it is one of the
-// few in which a fenced server is the primary again.
+// regressionSeeds are additional seeds beyond the default range. The first is one of the few runs in which a
+// fenced server becomes the primary again. Each of the others has exposed a violation of a rule.
 var found = []uint64{2514, 5906, 6104, 10696, 11483, 14563, 14888, 402986}
 
-// play runs one schedule, and returns what happened in it. A violation of the rules
-// by what is not a mutant comes with the end of its trace.
+// play simulates one run and returns its event counts and any violation. If there is no mutant, the error
+// includes the end of the trace.
 func play(seed uint64, m mutant) (map[string]int, error) {
 	s := newSim(seed, m, nil)
 	err := s.run()
@@ -38,14 +38,14 @@ func play(seed uint64, m mutant) (map[string]int, error) {
 	return s.truth.count, err
 }
 
-// trace plays a schedule again and returns what it says.
+// trace simulates a run with tracing on and returns the lines of the trace.
 func trace(seed uint64) []string {
 	var lines []string
 	_ = newSim(seed, noMutant, func(line string) { lines = append(lines, line) }).run()
 	return lines
 }
 
-// TestSchedules plays schedules that differ in all that a seed decides.
+// TestSchedules simulates many runs with different seeds and checks that none violates a rule.
 func TestSchedules(t *testing.T) {
 	if *only != 0 {
 		t.Log("\n" + strings.Join(trace(*only), "\n"))
@@ -103,7 +103,7 @@ func TestSchedules(t *testing.T) {
 	if failed.Load() > 0 || count < schedules {
 		return
 	}
-	// The schedules are worth something only when what they are about happens in them.
+	// The runs prove something only if the interesting events actually occur in them.
 	for _, what := range []string{
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
@@ -116,7 +116,7 @@ func TestSchedules(t *testing.T) {
 	}
 }
 
-// TestSeedDecides plays schedules twice.
+// TestSeedDecides checks that two runs with the same seed produce the same trace.
 func TestSeedDecides(t *testing.T) {
 	for _, seed := range []uint64{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, diskSeeds + 1} {
 		one, two := trace(seed), trace(seed)
@@ -131,14 +131,14 @@ func TestSeedDecides(t *testing.T) {
 	}
 }
 
-// TestMutants makes one mistake at a time and wants it found, as a violation of the
-// rule that it breaks, within so many schedules.
+// TestMutants injects each deliberate bug and checks that, within a limited number of seeds, a run detects it
+// as a violation of the expected rule.
 func TestMutants(t *testing.T) {
 	pgtest.Long(t)
 	for m, want := range map[mutant]struct {
-		rules string // any of them
+		rules string // a violation of any of these rules counts
 		seeds uint64
-		known uint64 // the seed that has found it last, which is tried first
+		known uint64 // a seed that is known to detect the bug; it is tried first
 	}{
 		grantWithoutRound:     {"S1 S2", 500, 3},
 		grantBeforeBarrier:    {"S1 S2", 2000, 5},

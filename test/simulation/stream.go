@@ -12,12 +12,12 @@ const (
 	receiverTimeout = 2 * time.Second
 )
 
-// sender is a primary's end of a stream, receiver its standby's. Either may be gone
-// without the other knowing.
+// sender is the primary's end of a replication stream, and receiver is the standby's end. Either end can
+// disappear without the other noticing.
 type sender struct {
 	to      *server
 	toRun   int
-	flushed int // records that the standby has said it has
+	flushed int // number of WAL records that the standby has confirmed
 	heard   time.Duration
 }
 
@@ -26,7 +26,7 @@ type receiver struct {
 	heard time.Duration
 }
 
-// streamLater has a standby look after its walreceiver from now on.
+// streamLater makes the server call stream periodically until it stops.
 func (v *server) streamLater() {
 	v.in(v.sim.between(receiverRetry/2, receiverRetry), func() {
 		if !v.stopping {
@@ -36,7 +36,8 @@ func (v *server) streamLater() {
 	})
 }
 
-// stream begins or ends what primary_conninfo asks for.
+// stream starts a standby's WAL receiver according to primary_conninfo. It stops a receiver that has timed
+// out or is connected to another server.
 func (v *server) stream() {
 	s := v.sim
 	if !v.standby {
@@ -70,8 +71,8 @@ func (v *server) stream() {
 	}))
 }
 
-// serves tells whether PostgreSQL would stream from there: it compares numbers, not
-// what the log holds.
+// serves reports whether PostgreSQL would stream to a standby at the given timeline and position. Like
+// PostgreSQL, it compares only the numbers and not the contents of the WAL.
 func (v *server) serves(timeline uint32, end int) bool {
 	if timeline == v.timeline {
 		return end <= len(v.log)
@@ -84,7 +85,7 @@ func (v *server) serves(timeline uint32, end int) bool {
 	return false
 }
 
-// beat sends to a standby what it does not have, again and again.
+// beat periodically sends WAL to a standby, and drops the sender if the standby stops responding.
 func (v *server) beat(to *sender) {
 	if !slices.Contains(v.senders, to) {
 		return
@@ -98,7 +99,7 @@ func (v *server) beat(to *sender) {
 	v.in(250*time.Millisecond, func() { v.beat(to) })
 }
 
-// push sends the end of the log to all standbys.
+// push sends the current WAL to all connected standbys.
 func (v *server) push() {
 	for _, to := range v.senders {
 		v.sendTo(to)
@@ -131,7 +132,7 @@ func (v *server) sendTo(to *sender) {
 	})
 }
 
-// receive appends what is new.
+// receive appends the WAL records that lie beyond the end of the standby's WAL.
 func (v *server) receive(from *server, log []record, timeline uint32, history []cluster.Fork) {
 	v.receiver.heard = v.sim.now
 	n := len(v.log)
@@ -153,8 +154,8 @@ func (v *server) receive(from *server, log []record, timeline uint32, history []
 	v.sim.assertFollows(v, from)
 }
 
-// dropStreams closes all connections of that kind; the other ends see it soon when
-// the network lets them.
+// dropStreams closes all replication connections of the server. The other ends notice it shortly afterwards
+// if the network works.
 func (v *server) dropStreams() {
 	for _, to := range v.senders {
 		w := to.to
@@ -168,7 +169,7 @@ func (v *server) dropStreams() {
 	v.dropReceiver()
 }
 
-// dropReceiver ends the walreceiver.
+// dropReceiver stops the server's WAL receiver.
 func (v *server) dropReceiver() {
 	if v.receiver == nil {
 		return
@@ -181,8 +182,8 @@ func (v *server) dropReceiver() {
 	}))
 }
 
-// release answers the commits that have waited for enough standbys
-// (SyncRepGetSyncRecPtr).
+// release acknowledges the commits that enough standbys have confirmed (see SyncRepGetSyncRecPtr in
+// PostgreSQL).
 func (v *server) release() {
 	for len(v.waits) > 0 && v.synced(v.waits[0].end) {
 		v.waits[0].reply()
@@ -203,8 +204,7 @@ func (v *server) synced(end int) bool {
 	return n >= v.names.Num
 }
 
-// listed returns the senders to standbys that commits may wait for, in the order of
-// synchronous_standby_names.
+// listed returns the senders of the standbys in synchronous_standby_names, in the order of that list.
 func (v *server) listed() []*sender {
 	var all []*sender
 	for _, name := range v.names.Names {
@@ -217,7 +217,8 @@ func (v *server) listed() []*sender {
 	return all
 }
 
-// syncStandbys returns whom commits wait for: pg_stat_replication where sync_state is sync or quorum.
+// syncStandbys returns the standbys that commits wait for. They correspond to the rows of pg_stat_replication
+// whose sync_state is sync or quorum.
 func (v *server) syncStandbys() (all []cluster.SyncStandby) {
 	for i, to := range v.listed() {
 		if v.names.Method == cluster.SyncAny || i < v.names.Num {

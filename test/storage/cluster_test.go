@@ -21,13 +21,14 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// cluster is a pgproxy on each machine and a witness on this host, with one PostgreSQL whose disk both machines have. Its times are for
-// machines that run on a part of one processor.
+// cluster consists of a pgproxy on each virtual machine, a witness on the test host, and one PostgreSQL
+// server on the machines' DRBD disk. Its timeouts are long because each machine gets only a fraction of a
+// CPU.
 type cluster struct {
 	*machines
 	built  installation.Programs
-	dir    string // of the witness
-	state  string // where the machines have pgproxy's state
+	dir    string // the witness's directory
+	state  string // directory of pgproxy's state on the virtual machines
 	secret string
 }
 
@@ -63,9 +64,10 @@ agent:
   storage: {kind: drbd, resource: r0, mount: /data, filesystem: ext4}
 `
 
-// startCluster does by hand what an administrator does who comes from another manager: the server runs on h1, and then pgproxy is started
-// everywhere. Its state is in memory, or in /state, which survives a power cut: a leader whose disk takes too long ends, and these disks
-// are slow.
+// startCluster starts PostgreSQL on h1 by hand and then starts pgproxy on all hosts, like an operator who
+// migrates from another cluster manager. The directory state is either in memory or /state, which survives a
+// power cut. Memory is preferable, because the virtual disks are slow and a leader exits if a write takes too
+// long.
 func startCluster(t *testing.T, state string) *cluster {
 	t.Helper()
 	c := startServer(t, state)
@@ -75,7 +77,7 @@ func startCluster(t *testing.T, state string) *cluster {
 
 const startPostgres = `su postgres -c "pg_ctl -D /data/pg -l /run/postgresql/log -w -t 120 start"`
 
-// startServer is the first half of startCluster: the server runs on h1, and no pgproxy does.
+// startServer boots the virtual machines and starts PostgreSQL on h1. It does not start pgproxy.
 func startServer(t *testing.T, state string) *cluster {
 	t.Helper()
 	built, err := installation.Build(t.Context(), t.TempDir())
@@ -94,7 +96,8 @@ func startServer(t *testing.T, state string) *cluster {
 			t.Fatal(err)
 		}
 		to := filepath.Join(c.build, "root/bin", filepath.Base(path))
-		if err := errors.Join(os.RemoveAll(to), os.WriteFile(to, program, 0o755)); err != nil { // a machine may have the old one open
+		// removed first, because a machine may have the old binary open
+		if err := errors.Join(os.RemoveAll(to), os.WriteFile(to, program, 0o755)); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -130,7 +133,8 @@ func (c *cluster) startMembers() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// It is started again as systemd would: on a busy machine a leader ends that cannot write its log in time.
+	// The loop restarts the witness as systemd would. On a busy machine, a leader exits if it cannot write
+	// its Raft log in time.
 	witness := exec.Command("ip", "netns", "exec", "dk-witness", "sh", "-c", `while :; do "$0" run -c "$1"; sleep 0.5; done`,
 		built.Proxy, filepath.Join(c.dir, "pgproxy.yaml"))
 	witness.Stdout, witness.Stderr, witness.SysProcAttr = log, log, &syscall.SysProcAttr{Setpgid: true}
@@ -151,7 +155,8 @@ func (c *cluster) startMembers() {
 	})
 }
 
-// install writes the files of pgproxy, which are in the machine's memory.
+// install writes pgproxy's configuration files on a machine. They are kept in memory, so a power cut removes
+// them.
 func (c *cluster) install(host string) {
 	const hba = "local all all trust\\nhost all all all trust\\n"
 	file := fmt.Sprintf(memberFile, host, "/etc/pgproxy", "10.88.0."+host[1:], "/run/postgresql") + hostSections
@@ -159,7 +164,7 @@ func (c *cluster) install(host string) {
 		c.state, file, c.secret, hba))
 }
 
-// startMember starts pgproxy with its root's part.
+// startMember installs the configuration on a machine, and starts pgproxy and its root helper, pgproxy disk.
 func (c *cluster) startMember(host string) {
 	c.install(host)
 	c.must(host, `(pgproxy disk -c /etc/pgproxy/pgproxy.yaml >>/run/disk.log 2>&1 &)
@@ -167,14 +172,15 @@ func (c *cluster) startMember(host string) {
 		sleep 0.1`)
 }
 
-// powerOn starts a machine again, and pgproxy on it.
+// powerOn boots a machine again and starts pgproxy on it.
 func (c *cluster) powerOn(host string) {
 	c.t.Helper()
 	c.lab("start", host)
 	c.startMember(host)
 }
 
-// holder waits until one of the machines has the primary, and both have the disk.
+// holder waits until one machine runs the primary and both disks are up to date. It returns that machine and
+// the other one.
 func (c *cluster) holder() (holder, other string) {
 	c.t.Helper()
 	primary := regexp.MustCompile(`(?m)^(h[12]) .* up +primary`)
@@ -188,12 +194,13 @@ func (c *cluster) holder() (holder, other string) {
 	return holder, other
 }
 
-// same reports whether both disks have everything.
+// disksInSync reports whether pgproxy shows both disks as up to date.
 func (c *cluster) same() bool {
 	return strings.Contains(c.ask("nodes"), "up to date") && !strings.Contains(c.ask("status"), "its disk lacks")
 }
 
-// holds waits until a machine has the primary, and the other one the disk as well, if both is asked for.
+// awaitPrimary waits until host runs the primary. If both is true, it also waits until both disks are up to
+// date.
 func (c *cluster) holds(host string, both bool) {
 	c.t.Helper()
 	primary := regexp.MustCompile(`(?m)^` + host + ` .* up +primary`)
@@ -203,7 +210,8 @@ func (c *cluster) holds(host string, both bool) {
 	}
 }
 
-// awaits waits for what an operator would see.
+// await waits up to three minutes for a condition. On timeout it fails the test and prints the output of
+// status.
 func (c *cluster) awaits(what string, is func() bool) {
 	c.t.Helper()
 	for late := time.Now().Add(3 * time.Minute); !is(); time.Sleep(500 * time.Millisecond) {
@@ -213,14 +221,15 @@ func (c *cluster) awaits(what string, is func() bool) {
 	}
 }
 
-// cutDisks cuts DRBD's link, and waits until the cluster knows that the disk of a host is behind.
+// cutDisks cuts DRBD's link and waits until status reports that the disk of the given host is out of date.
 func (c *cluster) cutDisks(behind string) {
 	c.t.Helper()
 	c.lab("disks")
 	c.awaits("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.ask("status"), behind+": its disk lacks") })
 }
 
-// lacks waits until the cluster says that a host lacks commits, and sees that it has no server.
+// awaitMissingCommits waits until status reports that the host's disk is missing commits, and checks that
+// PostgreSQL is not running on that host.
 func (c *cluster) lacks(host string) {
 	c.t.Helper()
 	c.awaits(host+" lacks commits", func() bool { return strings.Contains(c.ask("status"), "the disk of "+host+" lacks commits") })
@@ -229,14 +238,15 @@ func (c *cluster) lacks(host string) {
 	}
 }
 
-// ask asks the witness, which has a processor of its own, as an operator does.
+// pcp runs a pgproxy-pcp command and returns its output. It connects to the witness, which is not slowed down
+// by a virtual machine.
 func (c *cluster) ask(command ...string) string {
 	c.t.Helper()
 	out, _ := exec.Command(c.built.PCP, append(command, "--socket", filepath.Join(c.dir, "pcp.sock"))...).CombinedOutput()
 	return string(out)
 }
 
-// connect connects through the virtual address, from the namespace of the clients.
+// connect connects to the virtual IP from the clients' network namespace.
 func connect(ctx context.Context) (*pgconn.PgConn, error) {
 	cfg, err := pgconn.ParseConfig("host=10.88.0.100 port=9999 user=postgres dbname=postgres sslmode=disable connect_timeout=60")
 	if err != nil {
@@ -244,7 +254,7 @@ func connect(ctx context.Context) (*pgconn.PgConn, error) {
 	}
 	cfg.DialFunc = func(ctx context.Context, network, address string) (conn net.Conn, err error) {
 		done := make(chan struct{})
-		go func() { // its thread ends with it, and so does its namespace
+		go func() { // the locked thread exits with the goroutine, so its namespace does not leak
 			defer close(done)
 			runtime.LockOSThread()
 			var ns netns.NsHandle

@@ -1,6 +1,7 @@
-// Package storage tests the disk that two hosts have on a real pair: two User-mode Linux machines with DRBD 8.4. Directory pair has what
-// they consist of. It needs root and no /dev/kvm.
+// Package storage tests pgproxy with a PostgreSQL server on a DRBD disk. The TestReal tests use two User-mode
+// Linux virtual machines with DRBD 8.4, which the scripts in the directory pair build and run. The other
+// tests use the DRBD model in internal/testing/drbdpair. The tests need root, but not /dev/kvm.
 //
-// A script in testdata is run on the model of internal/testing/drbdpair, too, which the quick tests use. So the model is as
-// unkind as DRBD.
+// The script testdata/pair runs against both real DRBD and the model, to verify that the model behaves like
+// DRBD.
 package storage

@@ -17,7 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// kept is a real pair whose machines have a Keeper each. The record is in this process, and who is cut off does not reach it.
+// keeperPair runs a drbd.Keeper for each of the two virtual machines. The disk record, which is normally in
+// the cluster state, is kept in the test process. A host in mu.away cannot change the record.
 type kept struct {
 	*machines
 	mu struct {
@@ -45,7 +46,7 @@ func startKept(t *testing.T) *kept {
 	return k
 }
 
-// keep starts the Keeper of a machine.
+// startKeeper starts the Keeper of a machine.
 func (k *kept) keep(host string) {
 	peer := map[string]string{"h1": "h2", "h2": "h1"}[host]
 	device := drbd.NewDevice(drbd.Config{Kind: "drbd", Resource: "r0", Mount: "/data", Filesystem: "ext4"},
@@ -83,7 +84,8 @@ func (k *kept) keep(host string) {
 	k.t.Cleanup(k.stop[host])
 }
 
-// change changes the record by order of a host, or of a majority: "".
+// change applies f to the disk record on behalf of the host named by, or of the cluster if by is "". It fails
+// if that host is cut off.
 func (k *kept) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk, error)) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -99,7 +101,8 @@ func (k *kept) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk,
 	return err
 }
 
-// give has a host hold the disk, and waits until it does.
+// assignDisk makes host the disk owner. It waits until the disk is usable there and the record lists the
+// given hosts as current.
 func (k *kept) give(host string, current ...string) {
 	k.t.Helper()
 	began := time.Now()
@@ -111,7 +114,7 @@ func (k *kept) give(host string, current ...string) {
 	k.current(current...)
 }
 
-// current waits until the record says that those disks have everything.
+// awaitCurrent waits until the record lists exactly the given hosts as having all writes.
 func (k *kept) current(hosts ...string) {
 	k.t.Helper()
 	k.await(fmt.Sprint(hosts), "have everything", func() bool {
@@ -130,7 +133,7 @@ func (k *kept) await(who, what string, is func() bool) {
 	}
 }
 
-// line writes a line that is on the disk when it returns.
+// appendLine appends a line to a file on the DRBD disk and syncs the file.
 func (k *kept) line(host, text string) {
 	k.must(host, "echo "+text+" >>/data/lines && sync /data/lines")
 }
@@ -142,7 +145,7 @@ func (k *kept) lines(host, want string) {
 	}
 }
 
-// A real disk goes from host to host, and no line that was written is lost.
+// TestRealDiskMoves moves a real DRBD disk between the hosts and checks that no synced write is lost.
 func TestRealDiskMoves(t *testing.T) {
 	pgtest.Long(t)
 	k := startKept(t)

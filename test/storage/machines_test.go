@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// machines are h1 and h2, with DRBD between them.
+// machines controls the virtual machines h1 and h2, which share a DRBD disk.
 type machines struct {
 	t     *testing.T
 	build string
 }
 
-// startMachines boots both and makes them a pair whose disks are the same.
+// startMachines builds and boots both virtual machines, and connects their disks in a synchronized state.
 func startMachines(t *testing.T) *machines {
 	t.Helper()
 	build, err := filepath.Abs("../../bin/storage")
@@ -36,11 +36,12 @@ func startMachines(t *testing.T) *machines {
 		m.must(h, "drbdadm create-md --force r0 >/dev/null 2>&1 && drbdadm up r0")
 	}
 	m.until("h1", "drbdadm cstate r0 | grep -q Connected")
-	m.must("h1", "drbdadm -- --clear-bitmap new-current-uuid r0") // both are empty: no first synchronization
+	// both disks are empty, so skip the initial synchronization
+	m.must("h1", "drbdadm -- --clear-bitmap new-current-uuid r0")
 	return m
 }
 
-// lab changes what is around the machines: see pair/run.sh.
+// lab runs pair/run.sh, which controls the machines' power and network. It fails the test on an error.
 func (m *machines) lab(args ...string) {
 	m.t.Helper()
 	if out, err := m.script(args...); err != nil {
@@ -53,7 +54,7 @@ func (m *machines) script(args ...string) (string, error) {
 	cmd.Env = append(os.Environ(), "BUILD="+m.build)
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	cmd.WaitDelay = time.Second // what it has started goes on, and has its output
+	cmd.WaitDelay = time.Second // background processes of the script keep its output open
 	err := cmd.Run()
 	if errors.Is(err, exec.ErrWaitDelay) {
 		err = nil
@@ -61,7 +62,7 @@ func (m *machines) script(args ...string) (string, error) {
 	return out.String(), err
 }
 
-// run runs a shell command in a machine. Code 125 is of one that does not answer.
+// run runs a shell command on a machine. The exit code is 125 if the machine does not respond.
 func (m *machines) run(host, command string) (output string, code int) {
 	m.t.Helper()
 	out, err := m.script(host, command)
@@ -83,7 +84,7 @@ func (m *machines) must(host, command string) string {
 	return out
 }
 
-// until waits for a condition in a machine, at most a minute.
+// until waits about a minute at most for a shell condition to become true on a machine.
 func (m *machines) until(host, condition string) {
 	m.t.Helper()
 	m.must(host, fmt.Sprintf(`i=0; until %s; do i=$((i+1)); [ $i -lt 300 ] || { drbdadm status r0; exit 1; }; sleep 0.2; done`, condition))

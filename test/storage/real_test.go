@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestRealTakeover is what continuous integration has of the real pair.
+// TestRealTakeover cuts the power of the disk owner and checks that the other host takes over without losing
+// rows. It is the only test with real DRBD that continuous integration runs.
 func TestRealTakeover(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")
@@ -22,8 +23,9 @@ func TestRealTakeover(t *testing.T) {
 	w.check(t)
 }
 
-// fromPacemaker carries out the steps of docs/drbd.md up to the ninth. The machines have no Pacemaker and no systemd: what is left of
-// those is a server that runs, and DRBD's configuration.
+// fromPacemaker follows steps 1 to 9 of the manual's migration of a DRBD cluster from Pacemaker. The machines
+// have neither Pacemaker nor systemd, so the starting point is a running server and a DRBD configuration as
+// Pacemaker would use it.
 func fromPacemaker(t *testing.T) *cluster {
 	c := startServer(t, "/run/state")
 	const check = `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`
@@ -32,7 +34,7 @@ func fromPacemaker(t *testing.T) *cluster {
 		c.must(h, `cp /etc/drbd.conf /run/drbd.conf &&
 			sed -i -e 's/resource-and-stonith/resource-only/' -e 's,/bin/pgproxy \(.*-peer\),/usr/lib/drbd/crm-\1.sh,' \
 				-e '/^global/a common { net { after-sb-0pri discard-zero-changes; } }' /etc/drbd.conf && drbdadm adjust r0`)
-		c.install(h) // 1
+		c.install(h) // step 1
 	}
 	out, code := c.run("h1", check)
 	for _, line := range []string{
@@ -42,32 +44,33 @@ func fromPacemaker(t *testing.T) *cluster {
 			t.Errorf("check ends with %d, and is to ask for %s\n%s", code, line, out)
 		}
 	}
-	c.until("h1", `[ "$(drbdadm status r0 | grep -c disk:UpToDate)" = 2 ]`) // 2
-	c.must("h1", `su postgres -c "pg_ctl -D /data/pg stop -m fast"`)        // 4
+	c.until("h1", `[ "$(drbdadm status r0 | grep -c disk:UpToDate)" = 2 ]`) // step 2
+	c.must("h1", `su postgres -c "pg_ctl -D /data/pg stop -m fast"`)        // step 4
 	c.until("h1", "umount /data")
 	c.must("h1", "drbdadm secondary r0")
 	for _, h := range hosts {
-		c.must(h, "cp /run/drbd.conf /etc/drbd.conf && drbdadm adjust r0") // 5
+		c.must(h, "cp /run/drbd.conf /etc/drbd.conf && drbdadm adjust r0") // step 5
 	}
-	c.must("h1", "drbdadm primary r0 && mount /dev/drbd0 /data && "+startPostgres) // 6
+	c.must("h1", "drbdadm primary r0 && mount /dev/drbd0 /data && "+startPostgres) // step 6
 	for _, h := range hosts {
-		if out, code := c.run(h, check); code != 0 { // 7
+		if out, code := c.run(h, check); code != 0 { // step 7
 			t.Errorf("check ends with %d on %s:\n%s", code, h, out)
 		}
 	}
-	c.startMembers()    // 8
-	c.holds("h1", true) // 9
+	c.startMembers()    // step 8
+	c.holds("h1", true) // step 9
 	return c
 }
 
-// What TestOneServerOnTwoHosts has with a model, and what only a real disk shows: whether the rows are on it. With -v it prints what
-// docs/reliability.md has: each time without writes, and the events and the steps of the disk that it consists of.
+// TestRealDisk runs failures like those of TestOneServerOnTwoHosts on real DRBD, which also shows whether the
+// acknowledged rows are really on the disk. With -v it prints each time without writes, and the events and
+// disk steps during that time.
 func TestRealDisk(t *testing.T) {
 	pgtest.Long(t)
 	c := fromPacemaker(t)
 	w := write(t, connect)
 	w.goesOn(t)
-	// strike has a fault happen, and waits until writes go on, on that host.
+	// strike injects a fault and waits until writes resume with the primary on host.
 	strike := func(what, host string, fault func()) {
 		t.Helper()
 		steps := func() string { return c.must(host, "cat /run/disk.log") }
@@ -92,7 +95,8 @@ func TestRealDisk(t *testing.T) {
 	})
 	c.lab("join", "h2")
 	c.holds("h1", true)
-	c.until("h1", "grep -q 'DRBD reports that both disks are up to date' /run/disk.log") // by unfence-peer
+	// logged when DRBD calls unfence-peer
+	c.until("h1", "grep -q 'DRBD reports that both disks are up to date' /run/disk.log")
 	t.Log(c.must("h1", "grep 'DRBD reports' /run/disk.log; grep 'disk: rejoin' /run/pgproxy.log"))
 	c.until("h2", "[ -s /run/direct ]")
 	if c.must("h2", "cat /run/direct") == "0\n" {
@@ -136,7 +140,8 @@ func TestRealDisk(t *testing.T) {
 	w.check(t)
 }
 
-// The power of both hosts fails, and they come back one after the other.
+// TestRealPowerCut cuts the power of both hosts and turns them on one after the other. It checks that a host
+// with an outdated disk waits, unless an operator accepts the loss.
 func TestRealPowerCut(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/state")
@@ -162,7 +167,7 @@ func TestRealPowerCut(t *testing.T) {
 	c.powerOn("h1")
 	c.lacks("h1")
 	c.powerOn("h2")
-	holder, other := c.holder() // a slow start may look like a failure, and the server be moved again
+	holder, other := c.holder() // a slow start can look like a failure and move the server again
 	w.goesOn(t)
 	w.check(t)
 

@@ -12,17 +12,18 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// disks are two hosts with DRBD: a model, or real ones.
+// disks is a pair of hosts with DRBD, either simulated or real.
 type disks interface {
 	run(host, command string) (output string, code int)
-	allow(host string, alone bool) // what the fence-peer handler says
+	allow(host string, alone bool) // sets whether the fence-peer handler lets the host continue alone
 	write(host string) (ended bool)
-	cut()    // and wait until the hosts have noticed it
-	join()   // and wait until they are connected again, or do not try any more
-	settle() // wait until what the hosts do by themselves is done
+	cut()    // cuts the link and waits until both hosts have noticed
+	join()   // restores the link
+	settle() // waits until reconnection and resynchronization have finished
 }
 
-// play runs the script of testdata/pair, a line at a time, and says how each ends and how the disks stand afterwards.
+// play runs the script testdata/pair. It compares the result of each line, and the state of the disks after
+// each block, with the expected output.
 func play(t *testing.T, d disks) {
 	datadriven.RunTest(t, "testdata/pair", func(t *testing.T, c *datadriven.TestData) string {
 		var b strings.Builder
@@ -60,7 +61,7 @@ func play(t *testing.T, d disks) {
 	})
 }
 
-// brief keeps what both kinds of disks say in the same words.
+// brief reduces the output of drbdsetup status to the fields that the model and real DRBD print identically.
 func brief(status string) string {
 	var words []string
 	for word := range strings.FieldsSeq(status) {
@@ -97,7 +98,7 @@ func (r real) allow(host string, alone bool) {
 }
 
 func (r real) write(host string) bool {
-	// One that is frozen cannot be killed: it is left behind.
+	// A write to a suspended disk cannot be killed, so it is left running in the background.
 	_, code := r.run(host, `rm -f /run/written; (cd /; echo x >>/data/w && sync /data/w && touch /run/written) </dev/null >/dev/null 2>&1 &
 		i=0; until [ -e /run/written ]; do i=$((i+1)); [ $i -lt 15 ] || exit 1; sleep 0.1; done`)
 	return code == 0
@@ -112,7 +113,7 @@ func (r real) cut() {
 
 func (r real) join() { r.lab("join", "h1") }
 
-// settle waits until two looks are the same, and nothing is synchronized.
+// settle waits until DRBD's status is the same twice in a row and no resynchronization is running.
 func (r real) settle() {
 	for _, h := range []string{"h1", "h2"} {
 		r.must(h, `was=; i=0; until now=$(drbdadm status r0 2>&1 | grep -v done:); [ "$now" = "$was" ] && ! drbdadm status r0 | grep -q Inconsistent; do
@@ -120,7 +121,7 @@ func (r real) settle() {
 	}
 }
 
-// DRBD itself says what the model says.
+// TestRealPair checks that real DRBD produces the same results for the script as the model does.
 func TestRealPair(t *testing.T) {
 	pgtest.Long(t)
 	m := startMachines(t)

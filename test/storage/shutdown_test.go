@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// stop stops pgproxy on a host, as systemd does for a restart of the service or for a shutdown of the host.
+// stop stops pgproxy on host n as systemd would. If shutdown is true, the whole host appears to be shutting
+// down.
 func (s *standin) stop(n int, shutdown bool) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) { p.Host(n).ShuttingDown = shutdown })
@@ -21,7 +22,7 @@ func (s *standin) stop(n int, shutdown bool) {
 	s.must(s.Hosts[n].StopMember(ctx))
 }
 
-// stays checks that a host still has the disk and the server.
+// checkStillOwner checks that host n still has the disk mounted and runs the server.
 func (s *standin) stays(n int) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) {
@@ -31,7 +32,9 @@ func (s *standin) stays(n int) {
 	})
 }
 
-// With DRBD 9 the shutdown of a primary marks the other disk Outdated, so the server must have moved by then.
+// TestHolderShutsDown checks that the server moves when the disk owner's host shuts down, but not when only
+// pgproxy restarts. With DRBD 9, shutting down the DRBD primary marks the other disk Outdated, so the server
+// must move before that.
 func TestHolderShutsDown(t *testing.T) {
 	s := startStandin(t, false)
 	s.with(func(p *drbdpair.Pair) { p.Nine = true })
@@ -59,7 +62,8 @@ func TestHolderShutsDown(t *testing.T) {
 	w.check(t)
 }
 
-// A shutdown goes on without delay when the server cannot or may not move.
+// TestHolderShutsDownAlone checks that pgproxy stops without moving the server if a move is impossible or not
+// allowed during a host shutdown.
 func TestHolderShutsDownAlone(t *testing.T) {
 	pgtest.Long(t)
 	s := startStandin(t, false)
@@ -70,7 +74,8 @@ func TestHolderShutsDownAlone(t *testing.T) {
 		{[]string{"detach", "h2"}, []string{"attach", "h2"}},
 	} {
 		t.Log(c.before)
-		_, err := s.Hosts[0].PCP(t.Context(), c.before...) // on h1, so that h1 has applied it
+		// run on h1, so that h1 has applied the command before it stops
+		_, err := s.Hosts[0].PCP(t.Context(), c.before...)
 		s.must(err)
 		s.stop(0, true)
 		s.stays(0)
@@ -85,7 +90,8 @@ func TestHolderShutsDownAlone(t *testing.T) {
 	s.stays(0)
 }
 
-// What an operator does on a real pair: suspend-io, a change of options, a restart of pgproxy, and a shutdown.
+// TestRealMaintenance checks maintenance on real DRBD: suspend-io, a changed fencing option, a detached disk,
+// and a shutdown of the disk owner's host.
 func TestRealMaintenance(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")

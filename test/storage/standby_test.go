@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// until waits for a condition, at most a minute.
+// until calls ask until it returns nil, and fails the test after a minute.
 func (s *standin) until(what string, ask func(context.Context) error) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -24,7 +24,8 @@ func (s *standin) until(what string, ask func(context.Context) error) {
 	s.must(rig.Poll(ctx, what, ask))
 }
 
-// follows makes a table on the primary, and waits until the standby h3 has it and is used.
+// awaitStandbyFollows creates a table on the primary, and waits until the standby h3 has the table and is
+// reported as up.
 func (s *standin) follows(primary, table string) {
 	s.t.Helper()
 	s.await(primary)
@@ -42,7 +43,8 @@ func (s *standin) follows(primary, table string) {
 	})
 }
 
-// reconfigure changes the files of all members, restarts those of the two hosts, and reloads the third.
+// reconfigure rewrites the configuration files of all members, with or without the DRBD settings. It reloads
+// the third member and restarts the two members that have the disk.
 func (s *standin) reconfigure(storage bool) {
 	s.t.Helper()
 	for _, h := range s.Hosts {
@@ -66,7 +68,9 @@ func (s *standin) reconfigure(storage bool) {
 	})
 }
 
-// A streaming standby follows the server from host to host, and takes its place by order. The way back is that of docs/drbd.md.
+// TestStandbyTakesOverByOrder checks that a streaming standby follows the server when it moves between the
+// DRBD hosts, and is promoted only by an operator's command. It then returns to the DRBD disk by the
+// procedure in docs/drbd.md.
 func TestStandbyTakesOverByOrder(t *testing.T) {
 	pgtest.Long(t)
 	s := startStandin(t, true)

@@ -28,20 +28,22 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// standin is an installation whose hosts have one disk by the model of DRBD. PostgreSQL and pgproxy are real. What the model has mounted is a
-// directory of this machine, and who would be frozen is stopped by a signal: that shows who may write and when, and not what
-// a disk lacks, which the model knows itself.
+// modelCluster is a cluster with real PostgreSQL and pgproxy processes on a simulated DRBD disk. Mounting the
+// disk bind-mounts one shared directory, and a server whose disk would block is suspended with a signal. This
+// shows which host may write at which time. The directory cannot show missing writes, so the DRBD model
+// tracks those.
 type standin struct {
 	*rig.Cluster
 	t  *testing.T
-	mu sync.Mutex // of pair
-	// pair is the model; host n of it is h1 or h2.
+	mu sync.Mutex // guards pair
+	// pair is the DRBD model. Its hosts 0 and 1 are h1 and h2.
 	pair  *drbdpair.Pair
-	disk  string            // what both mount
-	files map[string]string // pgproxy.yaml as the rig has written it, by host
+	disk  string            // the directory that both hosts mount
+	files map[string]string // the original pgproxy.yaml from package rig, by host
 }
 
-// startStandin starts the two hosts, and a third one with a witness or a streaming standby.
+// startModelCluster starts the two DRBD hosts and a third host. The third host runs a streaming standby if
+// standby is true, and a witness otherwise.
 func startStandin(t *testing.T, standby bool) *standin {
 	t.Helper()
 	ctx := t.Context()
@@ -123,10 +125,11 @@ func (s *standin) must(errs ...error) {
 	}
 }
 
-// hosts returns the two that have the disk.
+// hosts returns the two hosts that share the DRBD disk.
 func (s *standin) hosts() []*rig.Host { return s.Hosts[:2] }
 
-// configure writes the file of a member: with what docs/drbd.md asks for, or with h1 and h2 as ordinary backends.
+// configure writes a member's configuration file. If storage is true, the file has the settings from
+// docs/drbd.md. Otherwise h1 and h2 are ordinary backends.
 func (s *standin) configure(h *rig.Host, storage bool) {
 	file := s.files[h.Name]
 	if storage {
@@ -150,7 +153,7 @@ func (s *standin) configure(h *rig.Host, storage bool) {
 func mountOf(h *rig.Host) string  { return filepath.Dir(h.DataDir) }
 func socketOf(h *rig.Host) string { return filepath.Join(filepath.Dir(mountOf(h)), "disk.sock") }
 
-// mount promotes and mounts the disk as an operator does.
+// mount makes host n the DRBD primary and mounts the disk there, as an operator would.
 func (s *standin) mount(n int) {
 	s.t.Helper()
 	for _, command := range []string{"drbdadm primary r0", "mount -t ext4 /dev/drbd0 " + mountOf(s.Hosts[n])} {
@@ -160,7 +163,8 @@ func (s *standin) mount(n int) {
 	}
 }
 
-// serve is pgproxy disk of a host, and DRBD.
+// serve runs the equivalent of pgproxy disk for a host, and installs the host's fence-peer handler in the
+// DRBD model.
 func (s *standin) serve(n int, h *rig.Host) {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		return s.run(n, h, program, args...)
@@ -178,7 +182,7 @@ func (s *standin) serve(n int, h *rig.Host) {
 	s.t.Cleanup(func() { cancel(); <-done })
 }
 
-// run has the model answer, and does to this machine what follows.
+// run executes a program in the DRBD model and applies its effects, such as a mount, to the test machine.
 func (s *standin) run(n int, h *rig.Host, program string, args ...string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -203,7 +207,8 @@ func (s *standin) run(n int, h *rig.Host, program string, args ...string) (strin
 	return output, nil
 }
 
-// follow stops and kills what the disks would. Each host that can write does so on its disk of the model.
+// applyDiskState suspends, resumes or kills each server according to the state of its simulated disk. It also
+// performs one write in the model on each host that can write.
 func (s *standin) follow() {
 	for n, h := range s.hosts() {
 		switch host := s.pair.Host(n); {
@@ -213,14 +218,15 @@ func (s *standin) follow() {
 				_ = h.ThawServer()
 			}
 		case strings.Contains(host.String(), "Diskless"):
-			_ = pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL) // it cannot write its log
+			// PostgreSQL would crash, because it cannot write WAL
+			_ = pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL)
 		default:
 			_ = h.FreezeServer()
 		}
 	}
 }
 
-// with changes the pair, and what follows from that on this machine.
+// with lets f modify the DRBD model, and then applies the effects to the servers.
 func (s *standin) with(f func(*drbdpair.Pair)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -228,7 +234,7 @@ func (s *standin) with(f func(*drbdpair.Pair)) {
 	s.follow()
 }
 
-// await waits until a host has the primary, and clients can write through the address.
+// await waits until pgproxy reports the server on host as the primary and as up.
 func (s *standin) await(host string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 90*time.Second)
@@ -247,7 +253,7 @@ func (s *standin) await(host string) {
 	}))
 }
 
-// order gives an order on the third host.
+// pcp runs a pgproxy-pcp command on the third host, and fails the test on an error.
 func (s *standin) order(args ...string) {
 	s.t.Helper()
 	if out, err := s.Hosts[2].PCP(s.t.Context(), args...); err != nil {
@@ -255,7 +261,7 @@ func (s *standin) order(args ...string) {
 	}
 }
 
-// connect connects through the virtual address.
+// connect connects through the virtual IP.
 func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	conn, err := pgx.ConnectConfig(ctx, s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second))
 	if err != nil {
@@ -264,7 +270,7 @@ func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	return conn.PgConn(), nil
 }
 
-// lose has a host lose its power.
+// powerOff simulates a power failure on host n.
 func (s *standin) lose(n int) {
 	s.t.Helper()
 	h := s.Servers()[n]
@@ -277,7 +283,8 @@ func (s *standin) lose(n int) {
 	s.follow()
 }
 
-// both waits until the cluster knows that both disks have everything.
+// awaitDisksInSync resynchronizes the simulated disks and waits until an event reports that both are up to
+// date.
 func (s *standin) both() {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -292,7 +299,7 @@ func (s *standin) both() {
 	}))
 }
 
-// tells waits until status and the metrics have a problem of a host.
+// awaitProblem waits until status contains text and the metrics report a problem of the given kind for host.
 func (s *standin) tells(kind, host, text string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -310,7 +317,8 @@ func (s *standin) tells(kind, host, text string) {
 	}))
 }
 
-// The life of a server on two hosts. Each step begins with what the one before has left.
+// TestOneServerOnTwoHosts takes a server on a simulated DRBD disk through a switchover, a crash, the loss of
+// a host, and the loss of the only up-to-date disk. Each step starts from the result of the previous one.
 func TestOneServerOnTwoHosts(t *testing.T) {
 	s := startStandin(t, false)
 	s.await("h1")
@@ -351,7 +359,8 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	w.check(t)
 }
 
-// Two crashes within a minute move the server, and further crashes do not move it back.
+// TestCrashesMoveTheServerOnce checks that two crashes within a minute move the server to the other host, and
+// that further crashes do not move it back.
 func TestCrashesMoveTheServerOnce(t *testing.T) {
 	pgtest.Long(t)
 	s := startStandin(t, false)

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// writer inserts numbers in a table t(i), one after the other, on one connection for as long as that lasts.
+// writer inserts consecutive numbers into the table t. It reconnects after an error.
 type writer struct {
 	connect func(context.Context) (*pgconn.PgConn, error)
 	stop    context.CancelFunc
@@ -20,7 +20,7 @@ type writer struct {
 		sync.Mutex
 		acknowledged []string
 		last         time.Time
-		pause        time.Duration // the longest without an acknowledged write
+		pause        time.Duration // longest time without an acknowledged write
 		errs         []string
 	}
 }
@@ -45,7 +45,7 @@ func write(t *testing.T, connect func(context.Context) (*pgconn.PgConn, error)) 
 				_ = conn.Close(context.Background())
 				conn = nil
 			}
-			pause := 100 * time.Millisecond // a few writes each second, and fewer attempts to connect: the machines are slow
+			pause := 100 * time.Millisecond // keep the rate low, because the virtual machines are slow
 			if err != nil {
 				pause = time.Second
 			}
@@ -71,7 +71,8 @@ func (w *writer) note(i int, err error) {
 	w.mu.last = time.Now()
 }
 
-// goesOn waits until a write is acknowledged that was sent after the call.
+// awaitWrite waits until a write is acknowledged more than a second after the call. It fails the test after
+// two minutes.
 func (w *writer) goesOn(t *testing.T) {
 	t.Helper()
 	began, late := time.Now(), time.Now().Add(2*time.Minute)
@@ -89,14 +90,14 @@ func (w *writer) goesOn(t *testing.T) {
 	}
 }
 
-// rows returns how many were acknowledged.
+// rows returns the number of acknowledged rows.
 func (w *writer) rows() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.mu.acknowledged)
 }
 
-// paused returns the longest pause since the last call.
+// longestPause returns the longest time without an acknowledged write since the previous call.
 func (w *writer) paused() (pause time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -104,7 +105,7 @@ func (w *writer) paused() (pause time.Duration) {
 	return pause.Round(100 * time.Millisecond)
 }
 
-// check ends the writer and compares what was acknowledged with what is there.
+// check stops the writer and fails the test if any acknowledged row is missing.
 func (w *writer) check(t *testing.T) {
 	t.Helper()
 	w.stop()

@@ -20,7 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// partialFlags select the partial failures and say how to run them.
+// partialFlags holds the command-line flags that select partial failures and control how they run.
 type partialFlags struct {
 	singles, pairs, parallel int
 	names, logs              string
@@ -47,7 +47,8 @@ func (f *partialFlags) register() {
 	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of rounds that fail")
 }
 
-// selected returns the selected cases. The synchronous ones come first, so that an installation serves many in a row.
+// selected returns the cases that the flags select. The synchronous cases come first, so that a cluster can
+// be reused for consecutive cases.
 func (f *partialFlags) selected(seed uint64) ([]partial.Case, error) {
 	if f.singles < 0 || f.pairs < 0 || f.parallel < 1 {
 		return nil, errors.New("-singles and -pairs must not be negative, and -parallel must be at least 1")
@@ -66,7 +67,7 @@ func (f *partialFlags) selected(seed uint64) ([]partial.Case, error) {
 	return slices.Concat(inMode(true), inMode(false)), nil
 }
 
-// describe returns what check 2 demands of a case.
+// describe formats the time limit within which writes must resume, and the reason for an unusual limit.
 func describe(d partial.Demand) string {
 	switch {
 	case d.Within == 0:
@@ -90,7 +91,7 @@ type partialRun struct {
 	}
 }
 
-// run runs the cases and prints a line for each, and a summary.
+// run runs the cases, and prints one line for each case and a summary.
 func (p *partialRun) run(ctx context.Context) error {
 	began := time.Now()
 	p.logs = filepath.Join(p.logs, began.Format("20060102-150405"))
@@ -113,7 +114,7 @@ func (p *partialRun) run(ctx context.Context) error {
 	return errors.Join(append(errs, ctx.Err())...)
 }
 
-// next returns the next case and its number, or 0 if the run is over.
+// next returns the next case and its number. The number is 0 if the run is over.
 func (p *partialRun) next(ctx context.Context) (partial.Case, int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -124,7 +125,8 @@ func (p *partialRun) next(ctx context.Context) (partial.Case, int) {
 	return p.cases[p.mu.started-1], p.mu.started
 }
 
-// work runs cases on one installation, which it replaces after a failed round and when the mode changes.
+// work runs cases until none is left. It reuses its cluster, but starts a new one after a failed round, after
+// a failover, when the replication mode changes, or if -fresh is set.
 func (p *partialRun) work(ctx context.Context) error {
 	var in *installation.Installation
 	var synchronous, reusable bool
@@ -149,7 +151,8 @@ func (p *partialRun) work(ctx context.Context) error {
 		} else {
 			res = scenario.RunPartial(ctx, in.Cluster, c, p.quiet, log.printf)
 		}
-		// After a failover pgproxy would take the same failure of the next primary for a cause that has followed it.
+		// A cluster is not reused after a failover. If the new primary failed in the same way, pgproxy would
+		// assume that the cause follows the primary role.
 		synchronous, reusable = c.Synchronous, res.Err == nil && !p.fresh && !res.Replaced
 		if ctx.Err() != nil {
 			continue
@@ -162,7 +165,7 @@ func (p *partialRun) work(ctx context.Context) error {
 	}
 }
 
-// report prints the line of a round, followed by the first line of each failed check.
+// report prints the result of a round, followed by the first line of each failed check.
 func (p *partialRun) report(c partial.Case, number int, res scenario.PartialResult, took time.Duration) {
 	verdict, primary, details := "ok  ", "kept", ""
 	if res.Replaced {
@@ -198,7 +201,7 @@ func (p *partialRun) report(c partial.Case, number int, res scenario.PartialResu
 // checkName matches the start of an error that names a check or a phase of the round.
 var checkName = regexp.MustCompile(`^(check \d|rule \d|setup|repair|recovery|pgproxy of \w+)`)
 
-// roundLog is the timeline of one round.
+// roundLog collects the timestamped progress messages of one round.
 type roundLog struct {
 	mu struct {
 		sync.Mutex
@@ -212,8 +215,8 @@ func (l *roundLog) printf(format string, args ...any) {
 	l.mu.text = fmt.Appendf(l.mu.text, "%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
 }
 
-// save writes the timeline and the logs of all members and servers to a directory. The installation is nil if it
-// did not start.
+// save writes the progress messages and the logs of all members and servers to dir. The installation is nil
+// if it failed to start.
 func (l *roundLog) save(ctx context.Context, dir string, in *installation.Installation) error {
 	errs := []error{os.MkdirAll(dir, 0o755), os.WriteFile(filepath.Join(dir, "round.txt"), l.mu.text, 0o644)}
 	if in == nil {
@@ -235,7 +238,7 @@ func (l *roundLog) save(ctx context.Context, dir string, in *installation.Instal
 		others[h.Name+".server.log"] = h.ServerLog()
 	}
 	for name, path := range others {
-		if content, err := os.ReadFile(path); !errors.Is(err, os.ErrNotExist) { // only a day of work has them
+		if content, err := os.ReadFile(path); !errors.Is(err, os.ErrNotExist) { // these logs exist only with -day
 			errs = append(errs, err, os.WriteFile(filepath.Join(dir, name), content, 0o644))
 		}
 	}

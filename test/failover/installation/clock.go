@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// What BuildSteppable adds to the sources: package time adds a number of seconds to the time of day, and the
-// program reads that from a file. Nothing but the process itself has its clock changed.
+// These are the source changes that BuildSteppable applies. Package time adds an offset in seconds to the
+// wall clock, and pgproxy reads that offset from a file. The clock of other processes is not affected.
 const (
 	nowReads   = "sec, nsec, mono := runtimeNow()"
 	nowSteps   = nowReads + "\n\tsec += Step"
@@ -43,7 +43,8 @@ func init() {
 `
 )
 
-// BuildSteppable builds a pgproxy whose time of day can be changed alone (rig.Host.StepClock).
+// BuildSteppable builds a pgproxy binary whose wall clock can be changed without changing the machine's clock
+// (see rig.Host.StepClock). It returns the binary's path.
 func BuildSteppable(ctx context.Context, dir string) (string, error) {
 	places, err := exec.CommandContext(ctx, "go", "list", "-f", "{{.Dir}}", "time", "github.com/pgproxy/pgproxy/cmd/pgproxy").Output()
 	if err != nil {

@@ -9,7 +9,8 @@ import (
 	"syscall"
 )
 
-// Main runs a command, until it ends or somebody ends it, and says what has failed.
+// Main calls run with a context that SIGINT and SIGTERM cancel. If run returns an error, Main prints it and
+// exits with status 1.
 func Main(name string, run func(context.Context) error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx)
@@ -20,7 +21,7 @@ func Main(name string, run func(context.Context) error) {
 	}
 }
 
-// In returns the programs that were built into a directory.
+// In returns the paths of the binaries in dir, which must already be built.
 func In(dir string) Programs {
 	return Programs{Proxy: filepath.Join(dir, "pgproxy"), PCP: filepath.Join(dir, "pgproxy-pcp")}
 }

@@ -1,5 +1,5 @@
-// Package installation builds the programs and starts a cluster of package rig in a
-// directory of its own, for the tests and for the measuring.
+// Package installation builds the pgproxy binaries and starts a test cluster (package rig) in a temporary
+// directory. Tests and benchmarks both use it.
 package installation
 
 import (
@@ -15,13 +15,14 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// reportLines is how much of each log an installation shows that does not start.
+// reportLines is the number of lines reported from each log if a cluster fails to start.
 const reportLines = 40
 
-// Programs are the paths of the built ones.
+// Programs holds the paths of the pgproxy and pgproxy-pcp binaries.
 type Programs struct{ Proxy, PCP string }
 
-// Build builds them into a directory, as they are released, unless make has built both: then it returns those.
+// Build builds both binaries into dir, without cgo as in a release. If make has already built them, Build
+// returns those instead.
 func Build(ctx context.Context, dir string) (Programs, error) {
 	if path := os.Getenv(proxytest.BinaryVariable); path != "" {
 		built := Programs{Proxy: path, PCP: filepath.Join(filepath.Dir(path), "pgproxy-pcp")}
@@ -38,18 +39,18 @@ func Build(ctx context.Context, dir string) (Programs, error) {
 	return Programs{Proxy: filepath.Join(dir, "pgproxy"), PCP: filepath.Join(dir, "pgproxy-pcp")}, nil
 }
 
-// Installation is a cluster with its directories.
+// Installation is a test cluster together with its temporary directories.
 type Installation struct {
 	*rig.Cluster
 	dir, data string
 }
 
-// Start starts a cluster and waits until it is ready. The caller must Close it. Where o.Data is set the
-// members keep their data below it.
+// Start starts a cluster and waits until it is ready. The caller must call Close. If o.Data is set, the
+// members store their data in a subdirectory of it.
 func Start(ctx context.Context, p Programs, o rig.Options) (*Installation, error) {
 	in := &Installation{}
 	var err error
-	if in.dir, err = os.MkdirTemp("", "pgproxy-rig-"); err != nil { // short: sockets lie in it
+	if in.dir, err = os.MkdirTemp("", "pgproxy-rig-"); err != nil { // the path must be short enough for Unix sockets
 		return nil, fmt.Errorf("make directory: %w", err)
 	}
 	if o.Data != "" {
@@ -71,7 +72,7 @@ func Start(ctx context.Context, p Programs, o rig.Options) (*Installation, error
 	return in, nil
 }
 
-// Close ends and removes everything.
+// Close stops the cluster and removes its directories.
 func (in *Installation) Close() error { return errors.Join(in.Cluster.Close(), in.remove()) }
 
 func (in *Installation) remove() error {

@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// Released are the commits that count as released, the last one first. What they stored opens in every later release, and
-// their members work beside newer ones.
+// Released lists the commits that count as releases, newest first. Every later release must be able to read
+// their stored state and to run in one cluster with their members.
 var Released = []string{"ef1248a9", "3a60d9f2", "fc834ec"}
 
-// BuildReleased builds the pgproxy of such a commit, from the repository's history.
+// BuildReleased builds pgproxy from the given commit of this repository and returns the binary's path.
 func BuildReleased(ctx context.Context, dir, commit string) (string, error) {
 	top, err := exec.CommandContext(ctx, "git", "rev-parse", "--show-toplevel").Output()
 	if err != nil {

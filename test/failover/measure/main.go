@@ -1,6 +1,5 @@
-// Command measure runs the scenarios of test/failover many times and prints for each
-// the median and the worst of the longest time without an acknowledged write, and
-// what was lost. It needs root.
+// Command measure runs the failover scenarios repeatedly. For each scenario it prints the median and the
+// maximum time without an acknowledged write, and the numbers of lost rows and sessions. It needs root.
 //
 //	go run ./test/failover/measure -n 10 -scenario kill-primary,cut-host -witness
 package main
@@ -20,10 +19,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// startTimeout bounds the start of an installation.
+// startTimeout limits the time to start a test cluster.
 const startTimeout = 2 * time.Minute
 
-// errFailed stands for what has been printed.
+// errFailed indicates a failed run whose details have already been printed.
 var errFailed = errors.New("a scenario has failed")
 
 func main() { installation.Main("measure", run) }
@@ -101,7 +100,8 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-// choose returns the scenarios that are named and that the installation can run.
+// choose returns the scenarios named by -scenario. Without that flag, it returns all scenarios for which the
+// cluster has enough servers.
 func choose(o options) ([]scenario.Scenario, error) {
 	all := scenario.All()
 	if o.synchronous {

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// markdown returns one table of all scenarios.
+// markdown formats the results of all scenarios as one Markdown table.
 func markdown(tables []*table) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\nMeasured on %s, Linux, %d processors.\n\n", time.Now().Format(time.DateOnly), runtime.NumCPU())

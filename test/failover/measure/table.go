@@ -12,17 +12,18 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// reportLines is how much of each log is shown.
+// reportLines is the number of lines printed from each log.
 const reportLines = 80
 
-// table collects the runs of one scenario.
+// table collects the results of all runs of one scenario.
 type table struct {
 	scenario scenario.Scenario
 	results  []scenario.Result
 	failed   int
 }
 
-// run runs the scenario on one installation, or on a new one after each failure.
+// run repeats the scenario on one cluster. With -keep-going, it continues on a new cluster after a failed
+// run.
 func (t *table) run(ctx context.Context, p installation.Programs, o options) error {
 	if t.scenario.Rig != nil {
 		t.scenario.Rig(&o.rig)
@@ -30,7 +31,7 @@ func (t *table) run(ctx context.Context, p installation.Programs, o options) err
 	var in *installation.Installation
 	defer func() {
 		if in != nil {
-			_ = in.Close() // what was measured stands
+			_ = in.Close() // a cleanup error does not invalidate the measurements
 		}
 	}()
 	for i := range o.runs {
@@ -78,7 +79,7 @@ func (t *table) run(ctx context.Context, p installation.Programs, o options) err
 	return nil
 }
 
-// String is a line for the gap and one for each mark.
+// String formats the statistics of the time without writes, of each mark, and of the failed and lost rows.
 func (t *table) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s: %s: %d runs, %d failed\n", t.scenario.Name, t.scenario.What, len(t.results)+t.failed, t.failed)

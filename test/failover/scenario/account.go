@@ -7,22 +7,22 @@ import (
 	"time"
 )
 
-// Account compares what a client was told with what is there.
+// Account compares the responses that a writer received with the rows in the database.
 type Account struct {
-	Rows     []Row // those of the time that is accounted for
+	Rows     []Row // rows sent after the failure, and earlier rows that were not acknowledged
 	Acked    int
 	Failed   []Row
 	Unknown  []Row
-	Lost     []Row         // acknowledged, and not there
-	Ghosts   []Row         // refused, and there
-	Gap      time.Duration // the longest time between two acknowledgements
+	Lost     []Row         // rows that were acknowledged but are missing
+	Ghosts   []Row         // rows that exist although their insert was reported as failed
+	Gap      time.Duration // longest time between two acknowledgments
 	GapFrom  time.Time
-	Sessions int // that were lost: each reconnection counts
+	Sessions int // number of lost sessions; each reconnection counts as one
 	Refused  []string
 }
 
-// newAccount accounts for the rows sent after an instant. The gap is looked for from
-// the last acknowledgement before it.
+// newAccount builds the Account for the rows sent after since. The search for the longest gap starts at the
+// last acknowledged row that was sent before since.
 func newAccount(rows []Row, since time.Time, present map[int64]bool) Account {
 	var a Account
 	var last time.Time
@@ -34,7 +34,7 @@ func newAccount(rows []Row, since time.Time, present map[int64]bool) Account {
 			}
 			last = r.Done
 		}
-		// Also of earlier rows: a late loss is a loss.
+		// Rows sent before since are checked too, because a failover can lose them.
 		switch {
 		case r.Outcome == Acked && !present[r.ID]:
 			a.Lost = append(a.Lost, r)
@@ -57,7 +57,7 @@ func newAccount(rows []Row, since time.Time, present map[int64]bool) Account {
 	return a
 }
 
-// String is one line.
+// String returns a summary line, followed by examples of failed rows, refused connections and lost rows.
 func (a *Account) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d acknowledged, %d failed, %d unknown, %d lost, %d ghosts, %d sessions lost, longest gap %.2f s",

@@ -10,10 +10,10 @@ import (
 	"time"
 )
 
-// segmentSize is the size of the rig's WAL segments, PostgreSQL's default.
+// segmentSize is the size of the test cluster's WAL segments, which is PostgreSQL's default.
 const segmentSize = 16 << 20
 
-// segment is a WAL segment of a timeline. Its number counts from the start of WAL.
+// segment identifies a WAL segment by its timeline and its number, counted from the start of the WAL.
 type segment struct {
 	timeline uint32
 	number   uint64
@@ -28,7 +28,7 @@ func (s segment) String() string {
 
 var segmentName = regexp.MustCompile(`^[0-9A-F]{24}$`)
 
-// parseSegment reads the file name of a complete segment.
+// parseSegment parses the file name of a complete WAL segment.
 func parseSegment(name string) (s segment, err error) {
 	var high, low uint64
 	if _, err := fmt.Sscanf(name, "%8X%8X%8X", &s.timeline, &high, &low); err != nil || !segmentName.MatchString(name) {
@@ -38,19 +38,21 @@ func parseSegment(name string) (s segment, err error) {
 	return s, nil
 }
 
-// fork is a line of a timeline history file: the cluster has left the timeline at the WAL position.
+// fork is one line of a timeline history file. It records the WAL position at which the cluster left a
+// timeline.
 type fork struct {
 	timeline uint32
 	at       uint64
 }
 
-// walPath is the WAL that leads from a base backup to the final state of the cluster.
+// walPath describes the WAL that a restore must replay to get from a base backup to the final state of the
+// cluster.
 type walPath struct {
 	first, last segment
-	forks       []fork // of the history of last.timeline, oldest first
+	forks       []fork // history of last.timeline, oldest entry first
 }
 
-// parseForks reads a timeline history file.
+// parseForks parses the contents of a timeline history file.
 func parseForks(history string) ([]fork, error) {
 	var all []fork
 	for line := range strings.Lines(history) {
@@ -68,10 +70,11 @@ func parseForks(history string) ([]fork, error) {
 	return all, nil
 }
 
-// reachesPast reports whether a segment has WAL at or after the fork.
+// reachesPast reports whether the segment with the given number contains WAL at or after the fork.
 func (f fork) reachesPast(number uint64) bool { return (number+1)*segmentSize > f.at }
 
-// segments returns the segments that a restore reads. The segment with a fork is that of the newer timeline.
+// segments returns the WAL segments that a restore reads. If a segment contains a timeline switch, the
+// restore reads the file of the newer timeline.
 func (p walPath) segments() []segment {
 	var all []segment
 	for number := p.first.number; number <= p.last.number; number++ {
@@ -84,7 +87,8 @@ func (p walPath) segments() []segment {
 	return all
 }
 
-// holes returns an error that names the segments and history files of the path that the archive lacks.
+// holes returns an error that lists the segments and history files of the path that are missing from the
+// archive, or nil if none is missing.
 func (p walPath) holes(archive fs.FS) error {
 	var needed []string
 	for _, f := range append(slices.Clip(p.forks), fork{timeline: p.last.timeline}) {
@@ -105,8 +109,10 @@ func (p walPath) holes(archive fs.FS) error {
 	return nil
 }
 
-// discarded returns an error for each segment that reaches past the fork of its timeline, and that was archived after a newer
-// timeline had acknowledged one of the rows. A primary archives such segments as long as it runs, which nothing can prevent.
+// discarded checks that the archive received no discarded WAL after a failover. It returns an error for each
+// segment that extends past the end of its timeline and was archived after a newer timeline had acknowledged
+// one of the rows. Segments that were archived earlier are allowed, because nothing can keep a running
+// primary from archiving them.
 func (p walPath) discarded(archive fs.FS, rows []Row) error {
 	entries, err := fs.ReadDir(archive, ".")
 	if err != nil {
@@ -129,7 +135,8 @@ func (p walPath) discarded(archive fs.FS, rows []Row) error {
 	return errors.Join(errs...)
 }
 
-// hadNewerTimeline reports whether a row was acknowledged on a newer timeline before an instant.
+// hadNewerTimeline reports whether any row was acknowledged on a timeline newer than the given one before the
+// time at.
 func hadNewerTimeline(rows []Row, timeline uint32, at time.Time) bool {
 	old := fmt.Sprintf("%08X", timeline)
 	return slices.ContainsFunc(rows, func(r Row) bool { return r.Outcome == Acked && r.timeline() > old && r.Done.Before(at) })

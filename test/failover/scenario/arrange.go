@@ -10,7 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// What was arranged, and may be so no more: nobody orders who leads.
+// The following methods are values for Scenario.Arranged. They report whether the roles are still on the
+// hosts where Arrange put them. The leader cannot be chosen, and it can change at any time.
 
 func (r *Run) leaderAndHolder() bool { return r.Leader == r.Holder }
 func (r *Run) holderFollows() bool   { return r.Leader != r.Holder }
@@ -18,7 +19,7 @@ func (r *Run) together() bool        { return r.Leader == r.Holder && r.Leader =
 func (r *Run) primaryAlone() bool    { return r.Leader == r.Holder && r.Leader != r.Primary }
 func (r *Run) leaderAlone() bool     { return r.Leader != r.Holder && r.Leader != r.Primary }
 
-// leaderHolds gives the address to the leader.
+// placeVIPOnLeader moves the virtual IP to the leader.
 func leaderHolds(ctx context.Context, r *Run) error {
 	leader, err := r.leaderWithServer(ctx)
 	if err != nil {
@@ -27,7 +28,7 @@ func leaderHolds(ctx context.Context, r *Run) error {
 	return r.moveAddress(ctx, leader)
 }
 
-// leaderHoldsNot gives the address to a member that does not lead.
+// placeVIPOnFollower moves the virtual IP to a member that is not the leader.
 func leaderHoldsNot(ctx context.Context, r *Run) error {
 	leader, err := r.awaitLeader(ctx)
 	if err != nil {
@@ -40,7 +41,7 @@ func leaderHoldsNot(ctx context.Context, r *Run) error {
 	return r.moveAddress(ctx, r.other(leader))
 }
 
-// allOnOne gives the address and the primary to the leader's host.
+// allOnOne moves the virtual IP and the primary to the leader's host.
 func allOnOne(ctx context.Context, r *Run) error {
 	leader, err := r.leaderWithServer(ctx)
 	if err != nil {
@@ -59,7 +60,7 @@ func allOnOne(ctx context.Context, r *Run) error {
 	return r.moveAddress(ctx, leader)
 }
 
-// leaderApart takes the address and the primary from the leader's host.
+// leaderApart moves the virtual IP and the primary away from the leader's host.
 func leaderApart(ctx context.Context, r *Run) error {
 	if err := primaryApart(ctx, r); err != nil {
 		return err
@@ -67,7 +68,7 @@ func leaderApart(ctx context.Context, r *Run) error {
 	return leaderHoldsNot(ctx, r)
 }
 
-// holderApart gives the address to the leader's host, and takes the primary from it.
+// holderApart moves the virtual IP to the leader's host, and moves the primary away from that host.
 func holderApart(ctx context.Context, r *Run) error {
 	if err := primaryApart(ctx, r); err != nil {
 		return err
@@ -81,7 +82,7 @@ func primaryApart(ctx context.Context, r *Run) error {
 		return err
 	}
 	if p := r.Primaries(ctx); len(p) == 1 && p[0] == leader {
-		if err := r.settle(ctx); err != nil { // what does not stream yet is not promoted
+		if err := r.settle(ctx); err != nil { // only a standby that is streaming can be promoted
 			return err
 		}
 		r.At = time.Now()
@@ -94,7 +95,8 @@ func primaryApart(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// awaitLeader returns who leads. Between two of them nobody does.
+// awaitLeader waits until a member is the leader, and returns its host. There is no leader during an
+// election.
 func (r *Run) awaitLeader(ctx context.Context) (leader *rig.Host, err error) {
 	err = eventually(ctx, "a member leads", func(ctx context.Context) error {
 		if leader = r.Cluster.Leader(ctx); leader == nil {
@@ -105,8 +107,8 @@ func (r *Run) awaitLeader(ctx context.Context) (leader *rig.Host, err error) {
 	return leader, err
 }
 
-// leaderWithServer returns the leader when its host has a server. A witness that
-// leads is restarted until another does: nobody orders who leads.
+// leaderWithServer returns the leader, after making sure that its host runs a PostgreSQL server. No command
+// selects the leader, so if the witness leads, it is restarted until another member is elected.
 func (r *Run) leaderWithServer(ctx context.Context) (*rig.Host, error) {
 	for range 10 {
 		leader, err := r.awaitLeader(ctx)
@@ -137,8 +139,9 @@ func (r *Run) leaderWithServer(ctx context.Context) (*rig.Host, error) {
 	return nil, errors.New("the witness leads again and again")
 }
 
-// moveAddress orders a move of the address until it is there: a member that has just come back reads the log first, and an order
-// whose answer was late has been taken all the same.
+// moveAddress repeats the command "vip move" until the given host holds the virtual IP. The command's result
+// is not reliable: a member that has just restarted must first catch up with the Raft log, and a command that
+// timed out may still have taken effect.
 func (r *Run) moveAddress(ctx context.Context, to *rig.Host) error {
 	return eventually(ctx, to.Name+" holds the address", func(ctx context.Context) error {
 		holders, err := r.Holders()

@@ -15,12 +15,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// busyPatience is for how long a client waits on busy hosts before something has failed.
+// busyStatementTimeout is how long the writer waits for a statement while the hosts are overloaded.
 const busyPatience = time.Minute
 
-// BusyHosts returns the scenario in which every host has that many busy processes for each processor, for that
-// long, while clients go on: nothing fails over, no lease runs out, no address moves and no session ends. With
-// frozen, all processes of the primary are stopped meanwhile, and it is replaced once.
+// BusyHosts returns a scenario that runs the given number of busy processes per CPU on every host, for the
+// duration lasts, while clients write. The load must not cause a failover, expire a lease, move the virtual
+// IP or end a session. If frozen is true, all processes of the primary are also suspended, which must cause
+// exactly one failover.
 func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
 	s := Scenario{Name: "busy-hosts", What: fmt.Sprintf("%d busy processes for each processor on every host, %v", busy, lasts), GiveUp: busyPatience}
 	if !frozen {
@@ -48,14 +49,15 @@ func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
 	return s
 }
 
-// whileBusy keeps all hosts busy for that long, has f do its part meanwhile, and waits for the end.
+// whileBusy starts busy processes on all hosts, calls f, and then waits until the duration lasts has passed
+// since the start.
 func (r *Run) whileBusy(ctx context.Context, lasts time.Duration, busy int, f func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, lasts+2*patience)
 	defer cancel()
 	var all []*exec.Cmd
 	defer func() {
 		for _, cmd := range all {
-			_ = cmd.Process.Kill() // it may have ended by itself
+			_ = cmd.Process.Kill() // the process may already have exited
 			_ = cmd.Wait()
 		}
 	}()
@@ -82,15 +84,17 @@ func (r *Run) whileBusy(ctx context.Context, lasts time.Duration, busy int, f fu
 	return nil
 }
 
-// startBusy starts a process that does nothing but use a processor, and ends by itself. It leads a session: the
-// kernel would count all of ours as one (sched(7), autogroup).
+// startBusy starts a process that spins on a CPU and exits after the duration lasts. The process gets its own
+// Unix session, because the scheduler treats all processes of a session as one group (see autogroup in
+// sched(7)).
 func startBusy(h *rig.Host, lasts time.Duration) (*exec.Cmd, error) {
 	cmd := exec.Command("bash", "-c", fmt.Sprintf("while ((SECONDS < %d)); do :; done", int(lasts.Seconds())))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	return cmd, h.Net.Start(cmd)
 }
 
-// watchLogs returns a function that fails when a member has lost a lease or the address since.
+// watchLogs records the current size of each pgproxy log. The returned function returns an error if a member
+// has since logged an expired lease or a move of the virtual IP.
 func (r *Run) watchLogs() (quiet func() error, err error) {
 	sizes := map[*rig.Host]int64{}
 	for _, h := range r.Hosts {
@@ -109,7 +113,8 @@ func (r *Run) watchLogs() (quiet func() error, err error) {
 	}, nil
 }
 
-// quietLog fails when a member says that it lost a lease or the address after its log had that size.
+// quietLog returns an error if the host's pgproxy log reports an expired lease or a move of the virtual IP
+// after the byte offset from.
 func quietLog(h *rig.Host, from int64) error {
 	text, err := os.ReadFile(h.MemberLog)
 	if err != nil {

@@ -18,53 +18,62 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Chaos breaks things in an order that its seed decides, while clients write on every host, and looks
-// after each round whether a rule was broken:
-//  1. No row is lost that was acknowledged, and none is there whose client was told that it is not.
-//  2. Each timeline has one server that acknowledges, and none does on an older one when a newer one has.
-//  3. No server is replaced without a reason (docs/failover.md, S4), by what was done to it and not by what
-//     pgproxy says.
-//  4. Left alone, all is up and streaming again, within a minute.
-//  5. What clients append to a list on the primary, and read there, has one order that explains all answers.
-//  6. A session reads what it has written, and never goes back in time, whichever server answers.
-//  7. A statement has an answer, or its connection is closed, within hold.timeout.
-//  8. No pgproxy panics, or keeps memory, descriptors or goroutines of clients that have gone.
+// Chaos injects faults in an order determined by a seed, while clients write on every host. After each round
+// it checks these rules:
+//  1. No acknowledged row is lost, and no row exists whose insert was reported as failed.
+//  2. Only one server acknowledges commits on each timeline, and no commit is acknowledged on an older
+//     timeline after a newer one has acknowledged any.
+//  3. No failover happens without a reason (docs/failover.md, S4). The reason must be an injected fault;
+//     pgproxy's own explanation does not count.
+//  4. Within a minute after the faults end, all servers are up and the standbys are streaming.
+//  5. The clients' appends to a list on the primary, and their reads of it, are linearizable.
+//  6. A session reads its own writes and never reads older data than before, whichever server responds.
+//  7. Within hold.timeout, every statement gets a response or its connection is closed.
+//  8. No pgproxy process panics or leaks memory, file descriptors or goroutines of disconnected clients.
 //
-// A day of work has three more rules:
-//  9. A stranger with a backend's name confirms no commit, and status reports whatever weakens the guarantee.
-//  10. The WAL archive has no hole, and no WAL that was archived after a failover had discarded it, and status has no problem with it.
-//  11. The base backup from the start, restored to a point in time, has the rows that the cluster had then and has kept.
+// If Day is set, three more rules apply:
+//  9. An outside WAL receiver that uses a backend's name confirms no commit, and status reports everything
+//     that weakens synchronous replication.
+//  10. The WAL archive has no gap and no WAL that was archived after a failover had discarded it, and status
+//     reports no archive problem.
+//  11. A point-in-time restore of the initial base backup contains the rows that the cluster had at that time
+//     and did not lose later.
 type Chaos struct {
 	Log func(format string, args ...any)
-	// Asynchronous has commits wait for no standby. Then a failover may lose rows: only those of the primary that was
-	// replaced, and none from before it was broken (lostWithReason). Rules 5 and 6 hold for rounds without a failover.
+	// Asynchronous selects asynchronous replication. A failover may then lose rows, but only rows that the
+	// old primary acknowledged after the fault or just before it (see lostWithReason). Rules 5 and 6 are
+	// checked only in rounds without a failover.
 	Asynchronous bool
-	// Synchronous has pgproxy itself keep synchronous_standby_names (failover.synchronous). Otherwise an operator has set it.
+	// Synchronous is true if pgproxy manages synchronous_standby_names (failover.synchronous). If neither
+	// Synchronous nor Asynchronous is set, Prepare sets the parameter as an operator would.
 	Synchronous bool
-	// Day combines each fault with ordinary work on the servers, which have DaySettings.
+	// Day simulates a working day: each fault is combined with routine work on the servers, such as a report,
+	// a migration or a backup. The servers must use DaySettings.
 	Day bool
-	// DropSegment removes one segment from the archive at the end of a day, to show that rules 10 and 11 notice it.
+	// DropSegment removes one WAL segment from the archive at the end of a Day run, to prove that the checks
+	// of rules 10 and 11 detect the gap.
 	DropSegment bool
 
 	source  *rand.PCG
-	random  *rand.Rand // of source
+	random  *rand.Rand // draws its numbers from source
 	faults  []fault
-	idle    map[int]usage              // of each pgproxy when it was seen first without clients, by its process
-	writers []*Writer                  // of all rounds
-	lost    map[*Writer]map[int64]bool // rows that asynchronous replication has lost
+	idle    map[int]usage              // resource usage of each pgproxy process when first seen without clients, by process ID
+	writers []*Writer                  // the writers of all rounds so far
+	lost    map[*Writer]map[int64]bool // IDs of the rows lost in asynchronous failovers
 
-	outsiders outsiders // of a day
+	outsiders outsiders // hosts outside the cluster; used only if Day is set
 	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
 }
 
-// NewChaos returns the chaos of a seed. It draws from the faults of these names, or from all.
+// NewChaos returns a Chaos for the given seed. It draws from the faults named in only, or from all faults if
+// only is empty.
 func NewChaos(seed uint64, only []string, log func(format string, args ...any)) (*Chaos, error) {
 	source := rand.NewPCG(seed, 0)
 	c := &Chaos{Log: log, source: source, random: rand.New(source), idle: map[int]usage{}, lost: map[*Writer]map[int64]bool{}}
 	var all []string
 	for _, f := range faults {
 		if all = append(all, f.name); len(only) == 0 || slices.Contains(only, f.name) {
-			c.faults = append(c.faults, f) // a slice of its own: Omit changes it
+			c.faults = append(c.faults, f) // copied, because Omit modifies the slice
 		}
 	}
 	if len(only) > len(c.faults) || len(c.faults) == 0 {
@@ -73,12 +82,12 @@ func NewChaos(seed uint64, only []string, log func(format string, args ...any)) 
 	return c, nil
 }
 
-// Draws tells whether a fault may be drawn.
+// Draws reports whether the named fault can be drawn.
 func (c *Chaos) Draws(name string) bool {
 	return slices.ContainsFunc(c.faults, func(f fault) bool { return f.name == name })
 }
 
-// Omit draws a fault no more.
+// Omit excludes the named fault from future draws. It returns an error if no fault remains.
 func (c *Chaos) Omit(name string) error {
 	c.faults = slices.DeleteFunc(c.faults, func(f fault) bool { return f.name == name })
 	if len(c.faults) == 0 {
@@ -95,7 +104,8 @@ func (c *Chaos) Prepare(ctx context.Context, cluster *rig.Cluster) error {
 	return c.prepareDay(ctx, &Run{Cluster: cluster, Log: c.Log})
 }
 
-// prepareReplication has commits wait for a standby, and waits until pgproxy knows that.
+// prepareReplication enables synchronous replication, unless c.Asynchronous is set, and waits until pgproxy
+// has recorded the synchronous standbys.
 func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) error {
 	if c.Asynchronous {
 		return nil
@@ -120,8 +130,9 @@ func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) er
 	})
 }
 
-// Round strikes once or twice and returns the rules that were broken. Where only a bound was missed it does the same
-// again, and returns what that was, too.
+// Round injects one or two faults and returns the rule violations in err. If the round fails only by
+// exceeding a time limit, Round repeats it with the same faults. It then returns the first attempt's error in
+// missed and the second attempt's in err.
 func (c *Chaos) Round(ctx context.Context, cluster *rig.Cluster, number int) (missed, err error) {
 	source := *c.source
 	if err = c.round(ctx, cluster, number); !late.Only(err) {
@@ -172,7 +183,8 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 			return err
 		}
 		missed = errors.Join(missed, err)
-		if err := c.recovers(ctx, r); err != nil { // to see whether it has broken another rule
+		// Wait once more, so that the other rules can still be checked.
+		if err := c.recovers(ctx, r); err != nil {
 			return fmt.Errorf("rule 4: not in twice the time either: %w", late.Wrong(err))
 		}
 	}
@@ -193,14 +205,13 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	return errors.Join(append(errs, answered(history, mended), c.leaksNothing(ctx, r))...)
 }
 
-// looking bounds one look at whether all is up. A machine that is busy with other things needs seconds for each
-// question.
+// checkTimeout limits one check of the cluster's health. On a busy machine, each query can take seconds.
 const looking = 30 * time.Second
 
-// settleTime is what a cluster has for that after everything was mended.
+// settleTime is how long the cluster may take to become healthy after all faults have ended.
 const settleTime = time.Minute
 
-// recovers is rule 4.
+// recovers checks rule 4: the cluster becomes healthy again and writes succeed.
 func (c *Chaos) recovers(ctx context.Context, r *Run) error {
 	err := c.settle(ctx, r)
 	if err == nil {
@@ -212,7 +223,8 @@ func (c *Chaos) recovers(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// settle waits until all is as it should be. A pgproxy that has ended is started again, as systemd does.
+// settle waits until the cluster is healthy and all members vote. It restarts any pgproxy that has exited, as
+// systemd would.
 func (c *Chaos) settle(ctx context.Context, r *Run) error {
 	look := func(ctx context.Context) error {
 		if err := restartMembers(ctx, r); err != nil {
@@ -228,8 +240,8 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 	return late.Within(ctx, settleTime, func(ctx context.Context) error { return rig.Poll(ctx, "the cluster has settled", look) })
 }
 
-// membersVote tells whether a member is missing, or has not been taken in again after it had forgotten all:
-// a second one that forgets would leave no majority.
+// membersVote returns an error unless every member is the leader or a follower. A member that lost its
+// data_dir must be a voter again before the next round, because a second such loss would leave no majority.
 func (r *Run) membersVote(ctx context.Context) error {
 	text, err := r.Hosts[0].PCP(ctx, "-o", "json", "watchdog")
 	if err != nil {
@@ -249,7 +261,8 @@ func (r *Run) membersVote(ctx context.Context) error {
 	return nil
 }
 
-// End checks that the rows of all rounds are there, and after a day of work that the backup restores.
+// End checks that the rows of all rounds still exist. If c.Day is set, it also checks that the base backup
+// can be restored.
 func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
 	r := &Run{Cluster: cluster, Log: c.Log, At: time.Now()}
 	if err := c.keepsRows(ctx, r, c.writers); err != nil || !c.Day {
@@ -258,7 +271,8 @@ func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
 	return c.checkBackup(ctx, r)
 }
 
-// everywhere returns how clients connect to the address, and on each host with a server to the pgproxy there.
+// everywhere returns functions that create client configurations. The key "" connects to the virtual IP. Each
+// other key is the name of a host with a server, and connects from that host to its own pgproxy.
 func (r *Run) everywhere() map[string]func() *pgx.ConnConfig {
 	all := map[string]func() *pgx.ConnConfig{"": func() *pgx.ConnConfig {
 		return r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout)
@@ -273,7 +287,8 @@ func (r *Run) everywhere() map[string]func() *pgx.ConnConfig {
 	return all
 }
 
-// writeEverywhere starts writers. The first one uses the address.
+// writeEverywhere starts one writer for each entry of everywhere and returns them. The writer that uses the
+// virtual IP becomes r.Writer.
 func (r *Run) writeEverywhere(ctx context.Context, number int) []*Writer {
 	name := fmt.Sprintf("chaos-%d-%d", time.Now().UnixNano(), number)
 	var all []*Writer
@@ -291,9 +306,11 @@ func (r *Run) writeEverywhere(ctx context.Context, number int) []*Writer {
 	return all
 }
 
-// useRegister starts clients of one register.
+// useRegister creates a new register (a row that holds a list of words) and starts one client of it for each
+// entry of everywhere.
 func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([]*registerClient, error) {
-	name := fmt.Sprintf("round %d, %s", number, time.Now().Format(stamp)) // it may be the second try
+	// the time keeps the name unique if the round is repeated
+	name := fmt.Sprintf("round %d, %s", number, time.Now().Format(stamp))
 	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, patience))
 	if err != nil {
 		return nil, fmt.Errorf("make a register: %w", err)
@@ -317,7 +334,8 @@ func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([
 	return all, nil
 }
 
-// keepsRows is rule 1.
+// keepsRows checks rule 1: no acknowledged row is lost, and no failed row exists. It also checks that the
+// standbys have the same rows as the primary.
 func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error {
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 {
@@ -347,15 +365,15 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error 
 	return errors.Join(append(errs, r.sameEverywhere(ctx, primaries[0]))...)
 }
 
-// lostWithReason reports whether an asynchronous failover explains lost rows: they were acknowledged after something
-// was broken, or just before, on a timeline that was left.
+// lostWithReason reports whether an asynchronous failover explains all of the lost rows. Each row must have
+// been acknowledged on an earlier timeline than the last, and no more than a second before the fault.
 func lostWithReason(lost []Row, broken time.Time, timelines []string) bool {
 	return !slices.ContainsFunc(lost, func(row Row) bool {
 		return row.Done.Before(broken.Add(-time.Second)) || row.timeline() == timelines[len(timelines)-1]
 	})
 }
 
-// timelines are those on which rows were acknowledged, in order.
+// timelines returns the timelines on which rows were acknowledged, in ascending order.
 func timelines(writers []*Writer) []string {
 	var all []string
 	for _, w := range writers {
@@ -366,19 +384,20 @@ func timelines(writers []*Writer) []string {
 			}
 		}
 	}
-	slices.Sort(all) // eight hexadecimal digits each
+	slices.Sort(all) // timelines have eight hexadecimal digits, so they sort as strings
 	return slices.Compact(all)
 }
 
-// oneServerEach is rule 2.
+// oneServerEach checks rule 2: only one server acknowledged rows on each timeline, and no older timeline
+// acknowledged a row that was sent after the first acknowledgment on a newer one.
 func oneServerEach(writers []*Writer) error {
 	var rows []Row
 	for _, w := range writers {
 		all, _, _ := w.Rows()
 		rows = append(rows, slices.DeleteFunc(all, func(r Row) bool { return r.Outcome != Acked })...)
 	}
-	server := map[string]string{}   // of a timeline
-	first := map[string]time.Time{} // acknowledgement on it
+	server := map[string]string{}   // the acknowledging server, by timeline
+	first := map[string]time.Time{} // time of the first acknowledgment, by timeline
 	for _, row := range rows {
 		host, timeline, _ := strings.Cut(row.Server, "/")
 		if before, known := server[timeline]; known && before != host {
@@ -392,7 +411,7 @@ func oneServerEach(writers []*Writer) error {
 	for _, row := range rows {
 		_, timeline, _ := strings.Cut(row.Server, "/")
 		for next, at := range first {
-			if next > timeline && row.Sent.After(at) { // eight hexadecimal digits each
+			if next > timeline && row.Sent.After(at) { // fixed-width hexadecimal numbers compare correctly as strings
 				return fmt.Errorf("rule 2: %s has acknowledged a row that was sent at %s; timeline %s had one since %s",
 					row.Server, row.Sent.Format(stamp), next, at.Format(stamp))
 			}
@@ -401,7 +420,8 @@ func oneServerEach(writers []*Writer) error {
 	return nil
 }
 
-// replacedWithReason is rule 3.
+// replacedWithReason checks rule 3: an injected fault justifies every failover since the last event in
+// before.
 func (r *Run) replacedWithReason(ctx context.Context, before []event, strikes []strike) error {
 	events, err := r.events(ctx)
 	if err != nil {
@@ -410,14 +430,14 @@ func (r *Run) replacedWithReason(ctx context.Context, before []event, strikes []
 	return haveReasons(events, before[len(before)-1].Epoch, strikes)
 }
 
-// event is one that pgproxy-pcp tells.
+// event is an entry in the JSON output of the command "events".
 type event struct {
-	At            time.Time // by the clock of who led, which may have been wrong
+	At            time.Time // taken from the leader's clock, which a fault may have changed
 	Epoch         uint64
 	Backend, Text string
 }
 
-// events are the last ones, by who holds the address.
+// events returns the recent events, as reported by the member that holds the virtual IP.
 func (r *Run) events(ctx context.Context) ([]event, error) {
 	holders, err := r.Holders()
 	if err != nil || len(holders) != 1 {
@@ -437,7 +457,8 @@ func (r *Run) events(ctx context.Context) ([]event, error) {
 	return events, nil
 }
 
-// haveReasons looks for a strike for each server that was replaced since an epoch.
+// failoversJustified returns an error if a failover began after the epoch since and none of the injections
+// justifies replacing that server.
 func haveReasons(events []event, since uint64, strikes []strike) error {
 	for _, e := range events {
 		if e.Epoch <= since || !strings.HasPrefix(e.Text, "failover begins") {

@@ -13,7 +13,7 @@ func fakeTarget(lasts time.Duration) target {
 	return target{Run: &Run{}, host: &rig.Host{Name: "h1"}, other: &rig.Host{Name: "h2"}, lasts: lasts}
 }
 
-// brokenRule tells whether an error names the rule; "" wants none.
+// brokenRule fails the test unless err mentions rule. If rule is empty, err must be nil.
 func brokenRule(t *testing.T, what string, err error, rule string) {
 	t.Helper()
 	if (err == nil) != (rule == "") || err != nil && !strings.HasPrefix(err.Error(), rule) {
@@ -75,7 +75,8 @@ func TestUsageExceeds(t *testing.T) {
 	}
 }
 
-// Two strikes break different parts, and each fault can be drawn beside another one unless it leaves nothing.
+// TestDraw checks that NewChaos rejects an unknown fault name, and that clashes detects the faults that
+// cannot be combined.
 func TestDraw(t *testing.T) {
 	if _, err := NewChaos(1, []string{"nothing"}, t.Logf); err == nil || !strings.Contains(err.Error(), "server-killed") {
 		t.Errorf("the error of a wrong name is %v", err)
@@ -103,7 +104,8 @@ func TestDraw(t *testing.T) {
 	}
 }
 
-// TestLostWithReason: an asynchronous failover loses what was acknowledged last, and nothing else.
+// TestLostWithReason checks that an asynchronous failover excuses only the loss of the most recently
+// acknowledged rows.
 func TestLostWithReason(t *testing.T) {
 	broken := time.Now()
 	row := func(after time.Duration, server string) []Row {

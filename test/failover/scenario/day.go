@@ -14,25 +14,27 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// DaySettings are the servers' settings for a day of work: WAL replay never cancels a report, and logical decoding and prepared
-// transactions are possible. The day also needs rig.Options.Archive.
+// DaySettings are the PostgreSQL settings that Chaos.Day requires. They enable logical decoding and prepared
+// transactions, and keep WAL replay from canceling queries on a standby. Chaos.Day also requires
+// rig.Options.Archive.
 var DaySettings = map[string]string{
 	"wal_level":                   "logical",
 	"max_prepared_transactions":   "10",
 	"max_standby_streaming_delay": "-1",
 }
 
-// Changes are the faults, and the orders of an operator, that a day of work is combined with.
+// Changes names the faults and operator commands that are combined with routine work by default if Chaos.Day
+// is set.
 var Changes = []string{"server-killed", "promote", "recover", "server-restarted"}
 
-// outsiders are the hosts of a day that are not part of the cluster.
+// outsiders are the hosts outside the cluster that Chaos.Day uses.
 type outsiders struct {
 	partner *rig.Host // runs a server that publishes to the cluster, or subscribes to it
-	backup  *rig.Host // keeps the base backup from the start
-	scratch *rig.Host // runs pg_receivewal, the copy of a standby, or the restored backup
+	backup  *rig.Host // stores the base backup taken before the first round
+	scratch *rig.Host // runs pg_receivewal, a clone of a standby, or the restored backup
 }
 
-// OnlyWorks limits a day to the kinds of work with these names.
+// OnlyWorks limits a Day run to the named kinds of routine work.
 func (c *Chaos) OnlyWorks(only []string) error {
 	all := c.works()
 	for _, name := range only {
@@ -49,7 +51,7 @@ func (c *Chaos) OnlyWorks(only []string) error {
 	return nil
 }
 
-// works returns the kinds of work in the order of their turns.
+// works returns the kinds of routine work in the order in which the rounds use them.
 func (c *Chaos) works() []fault {
 	switch {
 	case len(c.onlyWorks) > 0:
@@ -60,7 +62,7 @@ func (c *Chaos) works() []fault {
 	return works
 }
 
-// prepareDay makes the tables and the outsiders, and takes the base backup.
+// prepareDay creates the tables and the hosts outside the cluster, and takes the base backup.
 func (c *Chaos) prepareDay(ctx context.Context, r *Run) (err error) {
 	first := r.Hosts[0]
 	if err := first.Exec(ctx, "CREATE TABLE work AS SELECT generate_series(1, 1000) AS n; CREATE PUBLICATION nothing"); err != nil {
@@ -87,7 +89,8 @@ func (c *Chaos) prepareDay(ctx context.Context, r *Run) (err error) {
 	if err := c.outsiders.partner.Exec(ctx, feedTable+"; CREATE PUBLICATION feed FOR TABLE feed"); err != nil {
 		return err
 	}
-	// The backup is taken after two switchovers, so that it has the settings that an agent leaves in a former standby.
+	// The backup is taken after two switchovers, so that it contains the settings that the agent leaves on a
+	// former standby.
 	for _, h := range []*rig.Host{r.Hosts[1], first} {
 		if _, err := h.PCP(ctx, "promote", h.Name); err != nil {
 			return err
@@ -99,7 +102,8 @@ func (c *Chaos) prepareDay(ctx context.Context, r *Run) (err error) {
 	return c.outsiders.backup.CopyServer(ctx, first)
 }
 
-// drawDay returns the strikes of a round: the work whose turn it is, in every other round a trouble of the archive, and a fault.
+// drawDay returns the injections for one round of a Day run: the next kind of routine work, an archive
+// failure in half of the rounds, and a fault. Some kinds of work specify their own faults.
 func (c *Chaos) drawDay(r *Run, number int) []strike {
 	works := c.works()
 	turn := (number - 1) % len(works)
@@ -113,7 +117,7 @@ func (c *Chaos) drawDay(r *Run, number int) []strike {
 	return append(all, c.drawOne(r, c.faults))
 }
 
-// archiveTrouble makes the archive lag or fail, for the primary or for all servers.
+// archiveTrouble makes WAL archiving slow or makes it fail, either on the primary or on all servers.
 func archiveTrouble(t target) strike {
 	state := []rig.ArchiveState{rig.ArchiveLags, rig.ArchiveFails}[t.random.IntN(2)]
 	if t.random.IntN(2) == 0 {
@@ -122,7 +126,8 @@ func archiveTrouble(t target) strike {
 	return t.troubleArchive(state, t.Primary)
 }
 
-// troubleArchive puts the archive into a state for some hosts, and has the primary complete two segments.
+// troubleArchive returns an injection that sets the state of WAL archiving on the given hosts and then makes
+// the primary complete two WAL segments.
 func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) strike {
 	set := func(state rig.ArchiveState) (err error) {
 		for _, h := range hosts {
@@ -134,7 +139,8 @@ func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) strik
 		if err := set(state); err != nil {
 			return err
 		}
-		return eventually(ctx, "two segments are complete", func(ctx context.Context) error { // other work may end the session
+		// retried, because other work may terminate the session
+		return eventually(ctx, "two segments are complete", func(ctx context.Context) error {
 			return errors.Join(switchWAL(ctx, t.Primary), switchWAL(ctx, t.Primary))
 		})
 	}, func(context.Context) error { return set(rig.ArchiveWorks) })
@@ -142,17 +148,19 @@ func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) strik
 	return s
 }
 
-// switchWAL completes the current segment of a primary. It writes a record first, because PostgreSQL does not switch from an empty
-// segment. It waits for no lock and no standby.
+// switchWAL completes the primary's current WAL segment. It writes a record first, because PostgreSQL does
+// not switch away from an empty segment. It does not wait for a lock or a standby.
 func switchWAL(ctx context.Context, primary *rig.Host) error {
 	return primary.Exec(ctx, "SELECT pg_create_restore_point('day'); SELECT pg_switch_wal()")
 }
 
-// aheadFor is how long a primary works on while its standbys receive nothing. It is too short for the cluster to react.
+// aheadFor is how long the primary keeps running while its standbys receive no WAL. The time is too short for
+// the cluster to react.
 const aheadFor = 500 * time.Millisecond
 
-// killAhead kills the primary when it has WAL that no standby has received, including a complete segment. A failover then loses
-// every commit that was acknowledged without a real standby.
+// killAhead returns an injection that kills the primary while it has WAL that no standby has received,
+// including a complete segment. The failover then loses every commit that was acknowledged without
+// confirmation from a real standby.
 func (t target) killAhead() strike {
 	var blocks []*netlab.Block
 	return strike{
@@ -183,13 +191,15 @@ func (t target) killAhead() strike {
 	}
 }
 
-// loseUnarchived destroys the primary's data directory while segments wait for the archive, so that only the standbys have them.
+// loseUnarchived destroys the primary's data directory while WAL segments are waiting to be archived, so that
+// only the standbys have those segments.
 func loseUnarchived(t target) strike {
 	lost := t.Primary
 	s := t.work("WAL waits for the archive on "+lost.Name, func(context.Context) error { return nil }, nil)
 	s.then = []strike{t.troubleArchive(rig.ArchiveFails, lost), {
 		what: "the server of " + lost.Name + " is killed, and its data directory is lost", part: "server of " + lost.Name, excuses: lost.Name,
-		begin: func(context.Context) error { // a frozen agent neither saves files nor adds any while they are removed
+		// The agent is suspended so that it cannot save or create files while the directory is being removed.
+		begin: func(context.Context) error {
 			return errors.Join(lost.FreezeMember(), lost.DeleteData(), lost.ThawMember())
 		},
 		operate: func(ctx context.Context) error {
@@ -205,31 +215,31 @@ func loseUnarchived(t target) strike {
 	return s
 }
 
-// statusLine is a problem or a note in the JSON of pgproxy status.
+// statusLine is a problem or a note in the JSON output of pgproxy status.
 type statusLine struct{ Kind, Reason string }
 
 func (l statusLine) ofArchive() bool { return strings.HasPrefix(l.Kind, "archive_") }
 
-// status is the part of pgproxy status that a day checks.
+// status is the part of the JSON output of pgproxy status that a Day run checks.
 type status struct{ Trouble, Notes []statusLine }
 
-// readStatus asks the member of a host.
+// readStatus runs pgproxy status on a host and parses the output.
 func readStatus(ctx context.Context, h *rig.Host) (s status, err error) {
-	text, err := h.PCP(ctx, "-o", "json", "status") // exits with 1 if there is a problem
+	text, err := h.PCP(ctx, "-o", "json", "status") // status exits with 1 if there is a problem
 	if decodeErr := json.NewDecoder(strings.NewReader(text)).Decode(&s); decodeErr != nil {
 		return s, errors.Join(err, decodeErr)
 	}
 	return s, nil
 }
 
-// mentions reports whether one of the lines has all of the words.
+// mentions reports whether any one of the lines contains all of the words.
 func mentions(lines []statusLine, words ...string) bool {
 	return slices.ContainsFunc(lines, func(l statusLine) bool {
 		return !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(l.Reason, word) })
 	})
 }
 
-// awaitStatus is rule 9: it waits until pgproxy status on a standby's host fulfils a condition.
+// awaitStatus checks rule 9: it waits until the output of pgproxy status on a standby's host satisfies ok.
 func (t target) awaitStatus(ctx context.Context, what string, ok func(status) bool) error {
 	began := time.Now()
 	err := eventually(ctx, "status "+what, func(ctx context.Context) error {

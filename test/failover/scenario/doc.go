@@ -1,13 +1,16 @@
-// Package scenario breaks an installation of package rig in every way that pgproxy
-// promises to survive, while a client writes through the virtual address, and
-// compares afterwards what the client was told with what is there.
+// Package scenario injects failures into a test cluster (package rig) while a client writes through the
+// virtual IP. Afterwards it compares the responses that the client received with the rows in the database.
 //
-// Scenarios are run once each by the tests of test/failover, which assert on what
-// must be, and many times by test/failover/measure, which reports how long it took.
-// Both check the same: that the service comes back; that there is one primary and
-// one holder of the address; that who was broken comes back as a standby by itself;
-// that nothing which the new primary has acknowledged is lost, and nothing is there
-// that a client was told had failed.
+// The tests in test/failover run each scenario once. The command test/failover/measure runs each one many
+// times and reports how long writes were interrupted. Both check that:
+//   - writes resume;
+//   - there is exactly one primary and one holder of the virtual IP;
+//   - a failed primary rejoins as a standby without an operator;
+//   - no row that the new primary acknowledged is lost;
+//   - no row exists whose client received a definite error.
 //
-// Goroutines: the writers of a run, which end with it.
+// Chaos injects random faults, and RunPartial injects the failures of package partial. The command
+// test/failover/chaos runs both.
+//
+// The writers and readers of a run are goroutines that end with the run.
 package scenario

@@ -15,15 +15,16 @@ import (
 )
 
 const (
-	// grace is for how long a new primary is given more time (docs/failover.md, S4).
+	// grace is the period after a promotion during which pgproxy waits longer before it replaces the new
+	// primary (docs/failover.md, S4).
 	grace = time.Minute
-	// overloaded is for how long a server has too much to do.
+	// overloadDuration is how long the overload scenario keeps the primary busy.
 	overloaded = 45 * time.Second
-	// crowding is how many busy processes there are for each processor.
+	// busyPerCPU is the number of busy sessions per CPU on an overloaded server.
 	crowding = 4
 )
 
-// graceOver waits until the primary is no new one any more.
+// graceOver waits until the primary has held its role for longer than the grace period.
 func graceOver(ctx context.Context, r *Run) error {
 	holders, err := r.Holders()
 	if err != nil || len(holders) != 1 {
@@ -50,8 +51,8 @@ func graceOver(ctx context.Context, r *Run) error {
 	})
 }
 
-// overload gives the primary's server several times more to do than its host can, while clients go on.
-// It must stay the primary.
+// overload runs several times more busy sessions on the primary than its host has CPUs, while clients keep
+// writing. It returns an error if this causes a failover.
 func overload(ctx context.Context, r *Run) error {
 	var busy sync.WaitGroup
 	defer busy.Wait()
@@ -65,7 +66,8 @@ func overload(ctx context.Context, r *Run) error {
 		})
 	}
 	for range cap(ended) {
-		if err := <-ended; err == nil || !strings.Contains(err.Error(), "57014") { // it has not ended by its timeout
+		// 57014 is the expected statement timeout
+		if err := <-ended; err == nil || !strings.Contains(err.Error(), "57014") {
 			return fmt.Errorf("a busy session of %s has ended early: %w", r.Primary.Name, err)
 		}
 	}
@@ -73,7 +75,8 @@ func overload(ctx context.Context, r *Run) error {
 	return r.replaced(ctx, 0)
 }
 
-// oneFailover looks that the frozen primary was replaced, and the next one was not.
+// oneFailover waits until the cluster is healthy and checks that exactly one failover happened: the frozen
+// primary was replaced, and its successor was not.
 func oneFailover(ctx context.Context, r *Run) error {
 	if err := r.settle(ctx); err != nil {
 		return err
@@ -81,7 +84,7 @@ func oneFailover(ctx context.Context, r *Run) error {
 	return r.replaced(ctx, 1)
 }
 
-// replaced compares how often another server was promoted since the beginning.
+// expectFailovers returns an error unless exactly the given number of failovers began after r.At.
 func (r *Run) replaced(ctx context.Context, times int) error {
 	return eventually(ctx, "the events are there", func(ctx context.Context) error {
 		var last error
@@ -99,7 +102,8 @@ func (r *Run) replaced(ctx context.Context, times int) error {
 	})
 }
 
-// failovers counts those that a member knows of since an instant.
+// failovers returns the number of failovers that began after since, according to the events of the member on
+// h.
 func failovers(ctx context.Context, h *rig.Host, since time.Time) (int, error) {
 	text, err := h.PCP(ctx, "-o", "json", "events")
 	if err != nil {

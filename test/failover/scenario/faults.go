@@ -14,8 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// From when on the rows of the decision table are met that wait (docs/failover.md, S4): half of the time that
-// they have, since the fault may last for longer than it was to, on a busy machine.
+// These constants are the shortest fault durations that justify a failover. Each is half of the time for
+// which pgproxy tolerates the condition (docs/failover.md, S4), because on a busy machine a fault can last
+// longer than planned.
 const (
 	hungAfter  = 1500 * time.Millisecond
 	cutAfter   = 500 * time.Millisecond
@@ -23,19 +24,20 @@ const (
 	haltAfter  = 2500 * time.Millisecond
 )
 
-// slowLink is what a throttled host has, in kilobits a second.
+// slowLink is the bandwidth of a throttled host, in kilobits per second.
 const slowLink = 2000
 
-// target is what a fault is drawn for.
+// target holds the randomly drawn parameters of a fault: the affected host, a second host and the duration.
 type target struct {
 	*Run
 	random      *rand.Rand
 	host, other *rig.Host
 	lasts       time.Duration
-	outsiders   outsiders // only in a day of work
+	outsiders   outsiders // set only if Chaos.Day is set
 }
 
-// after returns the server's name if it is broken for so long that it may be replaced.
+// replaceableAfter returns the name of the target host if the fault lasts at least the given time, which
+// justifies a failover. Otherwise it returns "".
 func (t target) after(least time.Duration) string {
 	if t.lasts >= least {
 		return t.host.Name
@@ -43,13 +45,13 @@ func (t target) after(least time.Duration) string {
 	return ""
 }
 
-// fault is a kind of strike.
+// fault is a named kind of failure. Its function on creates the injection for a target.
 type fault struct {
 	name string
 	on   func(target) strike
 }
 
-// faults are all kinds, each as probable as the others.
+// faults lists all kinds of random faults. Each is drawn with the same probability.
 var faults = []fault{
 	{"server-killed", func(t target) strike {
 		return strike{
@@ -167,7 +169,8 @@ var faults = []fault{
 				}
 				asking, cancel := context.WithTimeout(ctx, time.Second)
 				defer cancel()
-				_ = t.host.Exec(asking, "SELECT pg_switch_wal()") // the next segment needs room; a standby refuses
+				// makes the primary need space for a new segment; fails on a standby
+				_ = t.host.Exec(asking, "SELECT pg_switch_wal()")
 				return nil
 			},
 			end: func(context.Context) error { return t.host.Disks.Data.Free() },
@@ -214,16 +217,19 @@ var faults = []fault{
 	}},
 }
 
-// ClockSteps is the fault that needs installation.BuildSteppable.
+// ClockSteps is the name of the fault that changes a member's clock. It requires a binary from
+// installation.BuildSteppable.
 const ClockSteps = "clock-steps"
 
-// clockSteps are in seconds.
+// clockSteps are the possible clock offsets, in seconds.
 var clockSteps = []int{-86400, -60, -1, 1, 60, 86400}
 
-// longestLoad bounds what others of this machine notice.
+// longestLoad limits the duration of the overload fault, because the load also slows down everything else on
+// the test machine.
 const longestLoad = 10 * time.Second
 
-// order is one that may be refused while something else is broken.
+// operatorCommand returns an injection that runs a pgproxy command. An error from the command is only logged,
+// because pgproxy may refuse it while another fault is active.
 func (t target) order(what string, args ...string) strike {
 	done := make(chan struct{})
 	return strike{
@@ -242,7 +248,8 @@ func (t target) order(what string, args ...string) strike {
 	}
 }
 
-// rollingRestart is what an operator does for a new version: Cluster.Install may have brought one.
+// rollingRestart restarts the members one after another, as an operator does for an upgrade. If
+// Cluster.Install has installed a new binary, the members start with it.
 func rollingRestart(t target) strike {
 	ended := make(chan error, 1)
 	return strike{
@@ -251,7 +258,8 @@ func rollingRestart(t target) strike {
 			t.wait.Go(func() {
 				var err error
 				for _, h := range t.Hosts {
-					if len(h.MemberProcesses()) > 0 { // it may have ended by itself: a leader whose disk is full
+					// The member may have exited already. A leader does so when its disk is full.
+					if len(h.MemberProcesses()) > 0 {
 						err = errors.Join(err, h.StopMember(ctx))
 					}
 					err = errors.Join(err, restart(h))
@@ -264,9 +272,10 @@ func rollingRestart(t target) strike {
 	}
 }
 
-// promoteByHand promotes a standby past pgproxy, which must not use it; an operator then has it copied anew. No
-// server is broken beside it, nor ends on a full disk: when the primary crashes and comes back, only a person can say which
-// of the two is meant.
+// promoteByHand promotes a standby with pg_promote, bypassing pgproxy. pgproxy must not use that server, and
+// the test later rebuilds it as an operator would. This fault is never combined with a server or disk fault:
+// if the real primary crashed and came back, only an operator could decide which of the two primaries to
+// keep.
 func promoteByHand(t target) strike {
 	standby := t.host
 	if standby == t.Primary {
@@ -281,7 +290,7 @@ func promoteByHand(t target) strike {
 			t.Log("  promoted by hand: %t", err == nil)
 			return nil
 		},
-		end: func(context.Context) error { return nil }, // until then two servers take writes
+		end: func(context.Context) error { return nil }, // both servers accept writes for the duration of the fault
 		operate: func(ctx context.Context) error {
 			return eventually(ctx, standby.Name+" is a standby again", func(ctx context.Context) error {
 				recovers, err := standby.Query(ctx, "SELECT pg_is_in_recovery()")
@@ -292,7 +301,7 @@ func promoteByHand(t target) strike {
 				if err == nil && slices.ContainsFunc(nodes, func(n rig.Node) bool {
 					return n.Role == "primary" && n.Status == "up" && strings.HasPrefix(n.Address, standby.IP+":")
 				}) {
-					return nil // an earlier or later failover has chosen it
+					return nil // a failover has made this server the real primary
 				}
 				_, err = t.other.PCP(ctx, "recover", standby.Name)
 				return errors.Join(errors.New("it is a primary"), err)

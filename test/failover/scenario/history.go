@@ -11,26 +11,26 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
-// opKind is what a client does with a register, which is a list of words.
+// opKind is the kind of operation that a client performs on a register, which is a list of words.
 type opKind uint8
 
 const (
 	opUnset      opKind = iota
-	opAppend            // a word to the list, and see what it is then
-	opRead              // the list, on the primary
-	opReadAnyone        // the list, where pgproxy likes
+	opAppend            // append a word and return the resulting list
+	opRead              // read the list on the primary
+	opReadAnyone        // read the list on the server that pgproxy chooses
 )
 
-// op is one statement of a client. Its instants are of this process' monotonic clock.
+// op records one statement of a register client. Its times come from the monotonic clock of the test process.
 type op struct {
 	client  string
-	session int // of the client: counts its connections
+	session int // number of the client's connection, counted from 1
 	kind    opKind
-	word    string // that is appended; it ends with a space
+	word    string // the appended word, with a trailing space
 	sent    time.Time
 	done    time.Time
 	outcome Outcome
-	list    string // that was answered
+	list    string // the list that the server returned
 	err     error
 }
 
@@ -43,8 +43,8 @@ func (o *op) String() string {
 	return fmt.Sprintf("%s/%d, %s to %s: %s: %s", o.client, o.session, o.sent.Format(stamp), o.done.Format(stamp), what, answer)
 }
 
-// register is the model of the list: everybody sees it as it is at one instant between the question and
-// the answer. Who was told nothing may have appended at any time since, or never.
+// register is the model for the linearizability check. Each operation takes effect at one instant between its
+// request and its response. An append with an unknown outcome may take effect at any later time, or never.
 var register = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, _ any) (bool, any) {
@@ -56,11 +56,12 @@ var register = porcupine.Model{
 	},
 }
 
-// checkTime bounds the search for an order. It takes milliseconds unless there is none.
+// checkTime limits the search for a linearization. The search takes milliseconds if one exists.
 const checkTime = 20 * time.Second
 
-// linearizable is rule 5. It finds rows that are lost, that are there twice or although their client was told
-// that they are not, and answers of a server that was no longer the primary.
+// linearizable checks rule 5: the appends and the reads on the primary are linearizable. This detects lost
+// and duplicated appends, appends that took effect despite an error, and responses from a server that was no
+// longer the primary.
 func linearizable(history []op) error {
 	if len(history) == 0 {
 		return nil
@@ -89,7 +90,8 @@ func linearizable(history []op) error {
 	}
 }
 
-// firstOutOfOrder shows the statements around the first one that the longest possible order lacks.
+// firstOutOfOrder formats the statements around the first one that is missing from the longest partial
+// linearization.
 func firstOutOfOrder(all []porcupine.Operation, info porcupine.LinearizationInfo) string {
 	longest := map[int]bool{}
 	for _, partition := range info.PartialLinearizations() {
@@ -123,15 +125,15 @@ func firstOutOfOrder(all []porcupine.Operation, info porcupine.LinearizationInfo
 	return b.String()
 }
 
-// readsOwnWrites is rule 6, for each session: what it reads, wherever that is, begins with what it has read
-// before, and has what it was told that it has appended.
+// readsOwnWrites checks rule 6: every list that a session receives, from any server, begins with the previous
+// list that it received. That includes the results of its own appends.
 func readsOwnWrites(history []op) error {
 	type session struct {
 		client string
 		number int
 	}
 	seen := map[session]*op{}
-	for i := range history { // each client's in order
+	for i := range history { // each client's operations are in chronological order
 		o := &history[i]
 		if o.outcome != Acked {
 			continue
@@ -145,7 +147,8 @@ func readsOwnWrites(history []op) error {
 	return nil
 }
 
-// answered is rule 7: nobody waits for longer than hold.timeout, once nothing is broken any more.
+// answered checks rule 7: after the faults have ended, no statement waits longer than hold.timeout, plus the
+// time that a client needs to detect a dead connection.
 func answered(history []op, mended time.Time) error {
 	for i := range history {
 		o := &history[i]
@@ -161,9 +164,9 @@ func answered(history []op, mended time.Time) error {
 }
 
 const (
-	// holdTimeout is hold.timeout.
+	// holdTimeout is the value of the setting hold.timeout in the test cluster.
 	holdTimeout = 30 * time.Second
-	// detectTime is how long a client's kernel needs to find out that who had its connection is gone: Go asks
-	// after 15 s of silence.
+	// detectTime is how long a client's kernel needs to detect that the other end of a connection has
+	// disappeared. Go sends the first TCP keepalive after 15 s of silence.
 	detectTime = 20 * time.Second
 )

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// Each rule fails for a history with one mistake in it.
+// TestHistoryRules checks that each rule rejects a history that contains one violation of it.
 func TestHistoryRules(t *testing.T) {
 	start := time.Now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
@@ -23,11 +23,11 @@ func TestHistoryRules(t *testing.T) {
 	}
 	good := []op{
 		did("a", opAppend, 0, 2, Acked, "a1 ", "a1 "),
-		did("b", opAppend, 1, 3, Unknown, "b1 ", ""), // seen by b in the end
+		did("b", opAppend, 1, 3, Unknown, "b1 ", ""), // a later read by b shows that this append took effect
 		did("a", opReadAnyone, 3, 4, Acked, "", "a1 "),
 		did("b", opRead, 4, 5, Acked, "", "a1 "),
 		did("a", opAppend, 5, 6, Failed, "a2 ", ""),
-		did("c", opReadAnyone, 6, 7, Acked, "", ""), // a late standby, for who has seen nothing yet
+		did("c", opReadAnyone, 6, 7, Acked, "", ""), // a session that has read nothing yet may use a lagging standby
 		did("b", opRead, 7, 60, Acked, "", "a1 b1 "),
 	}
 	if err := check(good); err != nil {

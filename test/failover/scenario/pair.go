@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
-// cutPair cuts two hosts from each other. The third one reaches both: the address goes to who reaches
-// the primary, which stays one.
+// cutPair cuts the link between the leader's host and the primary's host. The third host still reaches both.
+// The virtual IP must move to a host that reaches the primary, the third member must become the leader, and
+// there must be no failover.
 func cutPair(ctx context.Context, r *Run) error {
 	if err := r.Leader.Net.CutFrom(r.Primary.Net, netlab.Both); err != nil {
 		return err

@@ -18,22 +18,26 @@ import (
 )
 
 const (
-	// lightPace is the time between two rows of a round's writer.
+	// lightPace is the interval between inserts of the main writer in a round with partial failures.
 	lightPace = 250 * time.Millisecond
-	// sessionRows is the number of rows in one session of a writer, so that failing logins are an outage, too.
+	// sessionRows is the number of rows after which a writer reconnects, so that failing logins also count as
+	// an outage.
 	sessionRows = 8
-	// statusTimeout is when a status command counts as hung.
+	// statusTimeout is the time after which a status command is considered hung.
 	statusTimeout = 5 * time.Second
-	// unboundedHold is how long an outage is observed if writes need not resume. That is enough for check 1.
+	// unboundedHold is how long an outage is observed if writes are not required to resume. It is long enough
+	// to check that status reports the outage (check 1).
 	unboundedHold = partial.ReportAfter + 8*time.Second
-	// historyTimeout is how long history may take to show an outage after the cluster has recovered.
+	// historyTimeout is how long the command "history" may take to show an outage after the cluster has
+	// recovered.
 	historyTimeout = 10 * time.Second
 )
 
-// paddedTable is the writers' table with four rows to a page, so that a light writer needs disk space every second.
+// paddedTable creates the writers' table with only four rows per page, so that even a slow writer needs new
+// disk space every second.
 const paddedTable = table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
 
-// PartialOptions returns the installation that partial failures need.
+// PartialOptions returns the cluster options that RunPartial requires.
 func PartialOptions(synchronous bool) rig.Options {
 	o := rig.Options{Servers: 3, Disk: 1 << 30, SplitDisks: true, Gateway: true, Settings: map[string]string{
 		"wal_recycle":     "off",                    // a recycled segment would hide a full disk
@@ -47,22 +51,22 @@ func PartialOptions(synchronous bool) rig.Options {
 
 // PartialResult is the outcome of a round with partial failures.
 type PartialResult struct {
-	Outage   time.Duration // the longest one before the repair
+	Outage   time.Duration // the longest outage before the faults were repaired
 	Replaced bool          // another server became the primary
-	Recovery time.Duration // from the repair until the cluster was healthy
-	Healthy  bool          // the installation can be used for another round
-	Err      error         // the checks that failed, or why the round could not be run
+	Recovery time.Duration // time from the repair until the cluster was healthy
+	Healthy  bool          // the cluster recovered after the repair
+	Err      error         // the failed checks, or the reason why the round could not run
 }
 
-// partialRound is one execution of a case.
+// partialRound is one execution of a partial.Case.
 type partialRound struct {
 	*Run
 	c     partial.Case
 	quiet time.Duration
 
 	hosts    map[partial.Role]*rig.Host
-	outcasts []*rig.Host // members with a wrong secret
-	writers  []*Writer   // Run.Writer, and one for each host after the primary has changed
+	outcasts []*rig.Host // members that were given a wrong secret
+	writers  []*Writer   // Run.Writer, plus one writer per host after a failover
 
 	mu struct {
 		sync.Mutex
@@ -70,9 +74,9 @@ type partialRound struct {
 	}
 }
 
-// RunPartial runs a case on a cluster with PartialOptions. The faults stay until writes have worked without a gap
-// for the time quiet, or have failed for longer than they may. The log gets a timeline of the round; several
-// goroutines call it.
+// RunPartial runs a case on a cluster that was started with PartialOptions. The faults stay in place until
+// writes have succeeded without a gap for the duration quiet, or until the outage exceeds its limit. The
+// function log receives the progress of the round and must be safe for concurrent use.
 func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet time.Duration, log func(format string, args ...any)) PartialResult {
 	r := &partialRound{Run: &Run{Cluster: cluster, Log: log}, c: c, quiet: quiet}
 	writing, stop := context.WithCancel(ctx)
@@ -108,7 +112,7 @@ func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet
 	return res
 }
 
-// prepare arranges the cluster, and starts the writer and the goroutines that run status.
+// prepare assigns the roles that the case requires, and starts the writer and the goroutines that run status.
 func (r *partialRound) prepare(ctx, writing context.Context) error {
 	if err := r.place(ctx); err != nil {
 		return err
@@ -130,7 +134,8 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 	r.Writer = r.startWriter(writing, "vip", lightPace, func() *pgx.ConnConfig {
 		return r.ClientConfig(r.VIP, rig.ProxyPort, partial.WriterTimeout)
 	})
-	// In the time of these rows the other members connect to the virtual IP on its new holder for the first time.
+	// While these rows are written, the other members make their first connection to the virtual IP on its
+	// new holder.
 	if err := r.awaitAcked(ctx, time.Now(), sessionRows); err != nil {
 		return err
 	}
@@ -149,7 +154,8 @@ func (r *partialRound) startWriter(ctx context.Context, name string, every time.
 	return w
 }
 
-// injectAll injects the faults of the case, and returns their repairs even after an error.
+// injectAll injects the faults of the case. It returns the functions that repair them, even if it also
+// returns an error.
 func (r *partialRound) injectAll(ctx context.Context) ([]repair, error) {
 	r.At = time.Now()
 	var repairs []repair
@@ -181,7 +187,8 @@ func (r *partialRound) repairAll(ctx context.Context, repairs []repair) error {
 	return errors.Join(errs...)
 }
 
-// hold waits until check 2 is decided, and returns the longest outage and the result of the check.
+// hold leaves the faults in place until it is clear whether writes resume in time (check 2). It returns the
+// longest outage and the result of that check.
 func (r *partialRound) hold(ctx, writing context.Context) (time.Duration, error) {
 	demand, began := r.c.Demand(), time.Now()
 	longest := max(demand.Within, unboundedHold)
@@ -207,9 +214,9 @@ func (r *partialRound) hold(ctx, writing context.Context) (time.Duration, error)
 	}
 }
 
-// writeOnAllHostsAfterFailover starts a writer on each host once the timeline has changed, to find an old primary that
-// still commits. Until then only the holder of the virtual IP has a client, so that the other members must learn of
-// an outage without one.
+// writeOnAllHostsAfterFailover starts a writer on each host after the timeline has changed, to detect an old
+// primary that still commits. Before that, only the holder of the virtual IP has a client, so the other
+// members must detect an outage without one.
 func (r *partialRound) writeOnAllHostsAfterFailover(ctx context.Context) {
 	if len(r.writers) > 1 || len(timelines(r.writers)) == 1 {
 		return
@@ -221,7 +228,7 @@ func (r *partialRound) writeOnAllHostsAfterFailover(ctx context.Context) {
 	}
 }
 
-// commits returns when the writer's rows were acknowledged.
+// commits returns the times at which the writer's rows were acknowledged.
 func (r *partialRound) commits() []time.Time {
 	rows, _, _ := r.Writer.Rows()
 	var all []time.Time
@@ -235,7 +242,8 @@ func (r *partialRound) commits() []time.Time {
 
 func (r *partialRound) gaps(until time.Time) []partial.Gap { return partial.Gaps(r.commits(), until) }
 
-// watchStatus runs status on a member once a second while the writer has failed for partial.ReportAfter.
+// watchStatus runs status on a member once a second whenever the writer has committed nothing for at least
+// partial.ReportAfter.
 func (r *partialRound) watchStatus(ctx context.Context, h *rig.Host) {
 	for ctx.Err() == nil {
 		commits := r.commits()
@@ -271,7 +279,7 @@ func runStatus(ctx context.Context, h *rig.Host) partial.Status {
 	return s
 }
 
-// checkHistory waits until the history of every member has the writer's outages.
+// checkHistory waits until the command "history" shows the writer's outages on every member.
 func (r *partialRound) checkHistory(ctx context.Context, gaps []partial.Gap) error {
 	deadline := time.Now().Add(historyTimeout)
 	for _, h := range r.Hosts {

@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
 )
 
-// pollSlowly is rig.Poll for expensive questions: several installations share the processors.
+// pollSlowly is like rig.Poll, but pauses after each failed attempt. It is used for expensive checks, because
+// several test clusters share the CPUs.
 func pollSlowly(ctx context.Context, what string, ask func(context.Context) error) error {
 	return rig.Poll(ctx, what, func(ctx context.Context) error {
 		asking, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -25,7 +26,7 @@ func pollSlowly(ctx context.Context, what string, ask func(context.Context) erro
 	})
 }
 
-// sleep waits for that long, or until ctx ends.
+// sleep waits for d, or until ctx is canceled.
 func sleep(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -47,8 +48,9 @@ func (r *partialRound) restartEnded() error {
 	return nil
 }
 
-// awaitHealthy waits until all servers stream, the synchronous standby is in effect, and status exits with 0 on all
-// members. Without the last condition, a status that always fails would pass check 1.
+// awaitHealthy waits until all standbys are streaming, the synchronous standby is in effect, and status exits
+// with 0 on all members. Without the last condition, a status command that always fails would pass the check
+// that outages are reported (check 1).
 func (r *partialRound) awaitHealthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
@@ -71,7 +73,7 @@ func (r *partialRound) awaitHealthy(ctx context.Context) error {
 	})
 }
 
-// findRoles finds the host of each role.
+// findRoles determines which host has each partial.Role, and stores the result in r.hosts.
 func (r *partialRound) findRoles(ctx context.Context) error {
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 {
@@ -95,7 +97,8 @@ func (r *partialRound) findRoles(ctx context.Context) error {
 	return nil
 }
 
-// guaranteedBy returns an error unless the cluster has recorded that a standby confirms all commits.
+// guaranteedBy returns an error unless the cluster state records the given standby as the synchronous
+// standby.
 func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) error {
 	text, err := r.Primary.PCP(ctx, "-o", "json", "nodes")
 	if err != nil {
@@ -117,7 +120,7 @@ func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) erro
 	return fmt.Errorf("%s is not yet recorded as the synchronous standby", standby.Name)
 }
 
-// place gives the leadership and the virtual IP to the hosts that the case names.
+// place moves the leadership and the virtual IP to the hosts that the case specifies.
 func (r *partialRound) place(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*patience)
 	defer cancel()
@@ -142,8 +145,8 @@ func (r *partialRound) place(ctx context.Context) error {
 	}
 }
 
-// elect causes elections until a host wins one. There is no command for this, so each other leader is stopped
-// until it has a successor.
+// elect forces elections until the member on want is the leader. No command selects the leader, so elect
+// suspends every other leader until a successor has been elected.
 func (r *partialRound) elect(ctx context.Context, want *rig.Host) error {
 	for {
 		leader, err := r.awaitLeader(ctx)
@@ -167,11 +170,11 @@ func (r *partialRound) elect(ctx context.Context, want *rig.Host) error {
 		if err := errors.Join(err, leader.ThawMember()); err != nil {
 			return err
 		}
-		sleep(ctx, restartAfter) // the old leader steps down and catches up
+		sleep(ctx, restartAfter) // let the old leader step down and catch up
 	}
 }
 
-// hasMajority reports whether a member says that it is part of a majority.
+// hasMajority reports whether the member's metrics show that it is part of a majority.
 func hasMajority(ctx context.Context, h *rig.Host) bool {
 	in, err := h.Metric(ctx, "pgproxy_watchdog_quorum")
 	return err == nil && in == 1

@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	// injectTimeout bounds the injection of one fault, with its verification.
+	// injectTimeout limits the time to inject one fault and verify its effect.
 	injectTimeout = 20 * time.Second
-	// raftEntries is enough entries to make the file of the Raft log grow.
+	// raftEntries is a number of entries that is large enough to make the Raft log file grow.
 	raftEntries = 60
-	// longestStall is when a disk thaws by itself. It exceeds the longest round.
+	// longestStall is the time after which a stalled disk resumes automatically. It is longer than any round.
 	longestStall = 5 * time.Minute
 )
 
@@ -52,7 +52,8 @@ func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, err
 	panic("BUG: a fault has no kind")
 }
 
-// title returns the pattern for the titles of the processes that a fault stops.
+// title returns a regular expression that matches the titles of the PostgreSQL processes that the fault
+// suspends.
 func (r *partialRound) title(f partial.Fault) *regexp.Regexp {
 	pattern := f.Part
 	switch f.Part {
@@ -66,7 +67,8 @@ func (r *partialRound) title(f partial.Fault) *regexp.Regexp {
 	return regexp.MustCompile("^" + pattern)
 }
 
-// blockLink drops one direction of a link, and verifies that a connection attempt is lost to that rule.
+// blockLink drops the packets in one direction of a link, and verifies that the filter rule blocks a
+// connection attempt.
 func (r *partialRound) blockLink(ctx context.Context, f partial.Fault) (repair, error) {
 	to := r.hosts[f.Peer]
 	if f.Part == partial.AllPorts {
@@ -104,7 +106,8 @@ func (r *partialRound) blockLink(ctx context.Context, f partial.Fault) (repair, 
 	return undo, nil
 }
 
-// dropPackets drops the requests to a port of a host, or its replies. Port 0 stands for all traffic.
+// dropPackets drops either the packets to a port of a host or the replies from that port. Port 0 means all
+// traffic.
 func dropPackets(ctx context.Context, from *netlab.Host, to *rig.Host, port int, how string) (repair, error) {
 	dialed := cmp.Or(port, rig.ProxyPort)
 	drop := from.BlockRequests
@@ -129,7 +132,7 @@ func dropPackets(ctx context.Context, from *netlab.Host, to *rig.Host, port int,
 	})
 }
 
-// breakDisk makes the disk of a directory full, read-only or stalled.
+// breakDisk makes the disk that holds the fault's directory full, read-only or stalled.
 func (r *partialRound) breakDisk(ctx context.Context, h *rig.Host, f partial.Fault) (repair, error) {
 	disk := map[string]*rig.Disk{partial.DataDir: h.Disks.Member, partial.PGData: h.Disks.Data, partial.WAL: h.Disks.WAL}[f.Part]
 	var undo repair
@@ -152,22 +155,24 @@ func (r *partialRound) breakDisk(ctx context.Context, h *rig.Host, f partial.Fau
 	return undo, err
 }
 
-// useDisk causes the write that would sooner or later hit a broken disk. The writer's rows already extend a table
-// every second. Errors are ignored, because either fault of the round may prevent these commands.
+// useDisk triggers a write to the broken disk, which would otherwise happen only at some later time. The data
+// directory needs no trigger, because the writer extends a table every second. Errors are ignored, because
+// either fault of the round may make these commands fail.
 func (r *partialRound) useDisk(ctx context.Context, f partial.Fault) {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
 	switch {
-	case f.Part == partial.WAL && f.How == partial.Full: // the next segment needs space
+	case f.Part == partial.WAL && f.How == partial.Full: // the next WAL segment needs disk space
 		_ = r.Primary.Exec(ctx, "SELECT pg_switch_wal()")
-	case f.Part == partial.DataDir: // this command changes nothing, but appends to the Raft log
+	case f.Part == partial.DataDir: // "failover on" changes nothing, but appends to the Raft log
 		for i := 0; i < raftEntries && ctx.Err() == nil; i++ {
 			_, _ = r.Leader.PCP(ctx, "failover", "on")
 		}
 	}
 }
 
-// spoilSecret restarts a member with a secret that the others do not have, and verifies that it finds no majority.
+// setWrongSecret restarts a member with a secret that differs from that of the other members. stayedOut
+// verifies the effect later.
 func (r *partialRound) spoilSecret(ctx context.Context, h *rig.Host) (repair, error) {
 	restart := func(ctx context.Context) error {
 		if err := pgserver.Signal(h.MemberProcesses(), syscall.SIGTERM); err != nil {
@@ -190,7 +195,8 @@ func (r *partialRound) spoilSecret(ctx context.Context, h *rig.Host) (repair, er
 	return undo, nil
 }
 
-// stayedOut verifies the effect of spoilSecret. A member needs time to join, so this is called before the repair.
+// stayedOut returns an error if a member with a wrong secret is part of the majority. A member needs time to
+// join, so stayedOut is called just before the repair.
 func (r *partialRound) stayedOut(ctx context.Context) error {
 	for _, h := range r.outcasts {
 		if hasMajority(ctx, h) {
@@ -200,8 +206,8 @@ func (r *partialRound) stayedOut(ctx context.Context) error {
 	return nil
 }
 
-// spoilPassword reloads a wrong password on a host, and ends the sessions that the host has opened with the right one.
-// It verifies that a server rejects the next login.
+// setWrongPassword makes a member reload its configuration with a wrong password, and terminates the sessions
+// that its host opened with the correct one. It verifies that a server rejects the next login.
 func (r *partialRound) spoilPassword(ctx context.Context, h *rig.Host, which rig.Credential) (repair, error) {
 	undo := func(context.Context) error { return errors.Join(h.RestoreCredential(which), h.ReloadMember()) }
 	user := pgserver.MonitorUser
@@ -231,13 +237,13 @@ func (r *partialRound) spoilPassword(ctx context.Context, h *rig.Host, which rig
 	})
 }
 
-// rejectedLogins counts the logins of a user from a host that the server logs show as rejected.
+// rejectedLogins returns the number of failed logins of a user from a host, according to the server logs.
 func (r *partialRound) rejectedLogins(from *rig.Host, user string) int {
 	line := regexp.MustCompile(regexp.QuoteMeta(" "+from.IP+" ") + `.*password authentication failed for user "` + user + `"`)
 	n := 0
 	for _, h := range r.Servers() {
 		for _, path := range h.Logs()[1:] {
-			content, _ := os.ReadFile(path) // a missing log has no such line
+			content, _ := os.ReadFile(path) // a missing file counts as empty
 			n += len(line.FindAllIndex(content, -1))
 		}
 	}

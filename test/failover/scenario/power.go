@@ -11,8 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// cutPower has the primary acknowledge something that nobody else gets, and then ends everything. It is
-// waited for when the others are back: no row is lost.
+// cutPower makes the primary acknowledge a commit that no standby receives, and then cuts the power of all
+// hosts. The other hosts restart first. They must wait for the primary instead of failing over, so that no
+// row is lost.
 func cutPower(ctx context.Context, r *Run) error {
 	var others []*rig.Host
 	for _, h := range r.Hosts {
@@ -20,7 +21,8 @@ func cutPower(ctx context.Context, r *Run) error {
 			others = append(others, h)
 		}
 	}
-	// Past pgproxy, which lets nobody write when its lease has run out.
+	// This writer connects directly to PostgreSQL, because pgproxy stops forwarding writes when its lease
+	// expires.
 	direct := NewWriter(r.Writer.name+"-direct", pace, func() *pgx.ConnConfig {
 		return r.ClientConfig(r.Primary.IP, rig.ServerPort, connectTimeout)
 	})

@@ -11,15 +11,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Reader reads on one connection as long as it lasts, as often as a Writer writes,
-// and notes what fails.
+// Reader runs a query at the same rate as the main Writer and records the errors. It reconnects only if its
+// connection is closed.
 type Reader struct {
-	errs  []error // the first ones
+	errs  []error // the first maxErrors errors
 	count int
 	reads int
 }
 
-// maxErrors is how many errors a reader keeps.
+// maxErrors is the number of errors that a Reader stores.
 const maxErrors = 5
 
 // read starts a reader that runs until the run's writers are stopped.
@@ -67,7 +67,7 @@ func (d *Reader) run(ctx context.Context, c *rig.Cluster, writer string) {
 	}
 }
 
-// judge says what a reader must not have met where clients notice nothing.
+// judge returns an error if any read or connection attempt failed.
 func (d *Reader) judge() error {
 	if d.count == 0 {
 		return nil

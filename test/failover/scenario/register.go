@@ -9,28 +9,28 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// registers are lists of words, one for each round.
+// registers creates the table of registers. A register is a list of words, and each round uses a new one.
 const registers = "CREATE TABLE IF NOT EXISTS registers (id text PRIMARY KEY, list text NOT NULL)"
 
-// The statements of a registerClient. A backend's number is not the same on all servers, so who asks for it is
-// answered by the primary.
+// statements are the statements of a registerClient. The query for opRead calls pg_backend_pid, whose result
+// differs between servers, so pgproxy sends it to the primary.
 var statements = map[opKind]string{
 	opAppend:     "UPDATE registers SET list = list || $2 WHERE id = $1 RETURNING list",
 	opRead:       "SELECT list FROM registers WHERE id = $1 AND pg_backend_pid() <> length($2)",
 	opReadAnyone: "SELECT list FROM registers WHERE id = $1 AND length($2) = 0",
 }
 
-// registerClient appends to a register and reads it, and gives no statement up: a cancelled commit would be
-// seen by others before a standby has it.
+// registerClient appends to a register and reads it. It uses a very long timeout, because a canceled commit
+// would become visible to other sessions before a standby has received it.
 type registerClient struct {
 	name, register string
 	config         func() *pgx.ConnConfig
 	random         *rand.Rand
 
-	history []op // after run has returned
+	history []op // may be read only after run has returned
 }
 
-// run works until ctx ends. A statement that is under way then is finished.
+// run sends random operations until ctx is canceled. It lets a running statement finish.
 func (c *registerClient) run(ctx context.Context) {
 	tick := time.NewTicker(4 * pace)
 	defer tick.Stop()

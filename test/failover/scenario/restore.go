@@ -14,10 +14,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// restoreTime bounds one restore.
+// restoreTime limits the duration of one restore.
 const restoreTime = 10 * time.Minute
 
-// checkBackup checks rules 10 and 11 at the end of a day, when no client writes any more.
+// checkBackup checks the WAL archive (rule 10) and restores of the base backup (rule 11). It runs at the end
+// of a Day run, after all writers have stopped.
 func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 	primary, err := r.currentPrimary(ctx)
 	if err != nil {
@@ -41,7 +42,8 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 		return err
 	}
 	archive := os.DirFS(r.ArchiveDir())
-	// The wait only gives the archiver time. Its result is that of the check below.
+	// This wait only gives the archiver time. Its error is ignored, because the archive is checked again
+	// below.
 	_ = eventually(ctx, "the archive is complete", func(context.Context) error { return path.holes(archive) })
 	segments := path.segments()
 	c.Log("the restore needs %d segments of timelines %d to %d", len(segments), path.first.timeline, path.last.timeline)
@@ -68,7 +70,8 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 	return errors.Join(errs...)
 }
 
-// archiveProblemsEnd waits until status has no problem with an archive that is complete.
+// archiveProblemsEnd waits until status reports no archive problem. It is called when the archive is
+// complete.
 func archiveProblemsEnd(ctx context.Context, h *rig.Host) error {
 	err := eventually(ctx, "status has no problem with the complete archive", func(ctx context.Context) error {
 		s, err := readStatus(ctx, h)
@@ -85,8 +88,9 @@ func archiveProblemsEnd(ctx context.Context, h *rig.Host) error {
 
 var backupStart = regexp.MustCompile(`START WAL LOCATION: .* \(file (\w+)\)`)
 
-// closeWAL commits a last transaction, at which a restore to the end can stop, and completes its segment. It returns the path from
-// the base backup to that segment, by the primary's own timeline history.
+// closeWAL commits a final transaction, which gives a restore to the latest time a place to stop, and
+// completes the WAL segment. It returns the path from the base backup to that segment, according to the
+// primary's timeline history.
 func (c *Chaos) closeWAL(ctx context.Context, primary *rig.Host) (p walPath, err error) {
 	label, err := os.ReadFile(filepath.Join(c.outsiders.backup.DataDir, "backup_label"))
 	start := backupStart.FindSubmatch(label)
@@ -120,7 +124,7 @@ type rowKey struct {
 	id     int64
 }
 
-// readRows returns the rows of all writers that a server has.
+// readRows returns the keys of all rows that the writers' table contains on h.
 func readRows(ctx context.Context, h *rig.Host) (map[rowKey]bool, error) {
 	text, err := h.QueryApp(ctx, "SELECT string_agg(writer || ' ' || id, chr(10)) FROM rows")
 	if err != nil {
@@ -137,11 +141,11 @@ func readRows(ctx context.Context, h *rig.Host) (map[rowKey]bool, error) {
 	return all, nil
 }
 
-// restoreTo restores the base backup to a point in time and compares its rows.
+// restoreTo restores the base backup to a point in time and checks the restored rows with compareRestore.
 func (c *Chaos) restoreTo(ctx context.Context, point time.Time, final map[rowKey]bool) error {
 	ctx, cancel := context.WithTimeout(ctx, restoreTime)
 	defer cancel()
-	point = point.Truncate(time.Microsecond) // PostgreSQL's precision
+	point = point.Truncate(time.Microsecond) // PostgreSQL timestamps have microsecond precision
 	if err := c.outsiders.scratch.Restore(ctx, c.outsiders.backup, point.UTC().Format("2006-01-02 15:04:05.000000+00")); err != nil {
 		return err
 	}
@@ -153,8 +157,9 @@ func (c *Chaos) restoreTo(ctx context.Context, point time.Time, final map[rowKey
 	return c.compareRestore(point, restored, final)
 }
 
-// compareRestore compares the rows of a restore with what the writers had been told by its point in time, and with the rows that
-// the cluster has at the end. A row that was under way at that point may be there or not.
+// compareRestore compares the restored rows with the acknowledgments that the writers had received by the
+// recovery target, and with the cluster's final rows. A row whose insert was in progress at the recovery
+// target may be present or absent.
 func (c *Chaos) compareRestore(point time.Time, restored, final map[rowKey]bool) error {
 	var missing, early, discarded []string
 	for _, w := range c.writers {

@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// testPath leaves timeline 1 within segment FE, timeline 2 within the same segment, and timeline 4 at the start of segment 101.
+// testPath returns a WAL path and its archive. Timelines 1 and 2 both end within segment FE, and timeline 4
+// ends at the start of segment 101.
 func testPath(t *testing.T) (walPath, fstest.MapFS) {
 	t.Helper()
 	forks, err := parseForks("1\t0/FE0000A0\tno recovery target specified\n\n2\t0/FE100000\tno recovery target specified\n\n4\t1/1000000\tno recovery target specified\n")
@@ -32,7 +33,8 @@ func TestArchiveHoles(t *testing.T) {
 		holed := maps.Clone(archive)
 		delete(holed, name)
 		holed[name+".partial"] = &fstest.MapFile{}
-		holed["0000000100000000000000FE"] = &fstest.MapFile{} // does not replace the segment of the newer timeline
+		// a file of an older timeline cannot replace the missing segment
+		holed["0000000100000000000000FE"] = &fstest.MapFile{}
 		brokenRule(t, "without "+name, path.holes(holed), "the archive lacks "+name)
 	}
 }
@@ -60,7 +62,8 @@ func TestArchiveHasDiscardedWAL(t *testing.T) {
 
 func TestCompareRestore(t *testing.T) {
 	point := time.Now()
-	const before, during, after = -3 * time.Second, -time.Second, time.Second // when a row is sent that takes two seconds
+	// start times of inserts that take two seconds each
+	const before, during, after = -3 * time.Second, -time.Second, time.Second
 	for _, c := range []struct {
 		what                  string
 		sent                  time.Duration

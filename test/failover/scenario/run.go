@@ -16,38 +16,39 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// patience bounds everything that is waited for. It is no bar: those are of the
-// measuring.
+// waitTimeout is the general limit for every wait in a scenario. It is generous on purpose: the targets for
+// failover times are in Scenario.Bar.
 const patience = 90 * time.Second
 
-// Scenario is one thing that happens to a cluster.
+// Scenario describes one failure or operation, and how to run it on a cluster.
 type Scenario struct {
 	Name string
 	What string
-	Rare bool // it takes long, or happens seldom: left to make test-all
+	Rare bool // the scenario is slow or the failure is rare, so short test runs skip it
 
-	// Arrange brings the cluster into the state that is to be broken; nil: any will do.
+	// Arrange puts the cluster into the state that the scenario starts from. It is nil if any healthy state
+	// will do.
 	Arrange func(ctx context.Context, r *Run) error
-	// Arranged tells whether it is in that state when it is to be broken; nil: it is. Else it is
-	// arranged again.
+	// Arranged reports whether the cluster is still in the state that Arrange set up. If it is not, Arrange
+	// is called again. Arranged may be nil.
 	Arranged func(r *Run) bool
-	// Break breaks it, checks what must happen, and returns when the service is there
-	// again for the writer.
+	// Break injects the failure, checks the required reaction, and returns when the writer can write again.
 	Break func(ctx context.Context, r *Run) error
-	// Mend ends what does not mend itself; nil: nothing is left to do.
+	// Mend repairs what pgproxy cannot repair itself, such as a cut link. It may be nil.
 	Mend func(ctx context.Context, r *Run) error
 
-	Seamless bool          // no statement fails and no session is lost
-	Lossless bool          // also what the old primary has acknowledged is there
-	Bar      time.Duration // for the median of the longest gap; 0: none
-	// GiveUp is when the writer gives a statement up; 0: after statementTimeout, or patience
-	// where Seamless.
+	Seamless bool          // no statement may fail and no session may be lost
+	Lossless bool          // no acknowledged row may be lost, even on the old primary
+	Bar      time.Duration // target for the median time without writes; zero if there is none
+	// GiveUp is the writer's statement timeout. Zero means statementTimeout. It is ignored if Seamless is
+	// set; the timeout is then waitTimeout.
 	GiveUp time.Duration
-	// Rig changes the installation that the scenario needs, for itself alone; nil: any.
+	// Rig adjusts the cluster options for a scenario that needs a cluster of its own. It is nil if the
+	// scenario can share a cluster.
 	Rig func(*rig.Options)
-	// Servers is the least number that it needs; 0: two.
+	// Servers is the minimum number of servers that the scenario needs. Zero means two.
 	Servers int
-	// Clients is how many others write, a row a second each.
+	// Clients is the number of additional writers. Each inserts one row per second.
 	Clients int
 }
 
@@ -57,35 +58,36 @@ type Run struct {
 	Writer *Writer
 	Log    func(format string, args ...any)
 
-	Primary *rig.Host // before it was broken
-	lost    *rig.Host // another one that was broken before it; nil: none was
-	Holder  *rig.Host // likewise
+	Primary *rig.Host // the primary before the failure
+	lost    *rig.Host // an earlier primary that this run has already killed, or nil
+	Holder  *rig.Host // the holder of the virtual IP before the failure
 	Leader  *rig.Host
-	At      time.Time // when it was broken; set by Broken
+	At      time.Time // time of the failure; see Broken
 
-	quiet    time.Time // from when on the writer must notice nothing: who comes back disturbs nobody
-	sessions int       // of the writer until then
+	quiet    time.Time // start of the repair phase, in which the writer must see no error
+	sessions int       // number of sessions that the writer had opened by the time quiet
 
 	marks   []Mark
 	readers []*Reader
 	extra   []*Writer
 	wait    sync.WaitGroup
-	start   func(*Writer) // starts another one, that ends with the run
+	start   func(*Writer) // starts an additional writer, which stops when the run ends
 }
 
-// Mark is something that a scenario measures beside the gap.
+// Mark is a milestone of a run, such as the election of a new leader, whose time is reported in addition to
+// the time without writes.
 type Mark struct {
 	What  string
-	After time.Duration // since it was broken
+	After time.Duration // time since the failure
 }
 
-// Result is what a run has shown.
+// Result holds the measurements of one run.
 type Result struct {
 	Account Account
 	Marks   []Mark
 }
 
-// String is a line for the account and one for the marks.
+// String formats the account, followed by one line with the marks.
 func (r *Result) String() string {
 	var b strings.Builder
 	b.WriteString(r.Account.String())
@@ -99,8 +101,8 @@ func (r *Result) String() string {
 	return b.String()
 }
 
-// Execute runs the scenario on a cluster that is settled, and leaves it so. The
-// number names the rows.
+// Execute runs the scenario on a healthy cluster. If it succeeds, the cluster is healthy again afterwards.
+// The number becomes part of the writer's name, which distinguishes the rows of different runs.
 func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log func(format string, args ...any)) (_ Result, err error) {
 	r := &Run{Cluster: c, Log: log}
 	if err := r.settle(ctx); err != nil {
@@ -112,7 +114,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	if err := r.prepareTable(ctx); err != nil {
 		return Result{}, err
 	}
-	defer func() { // when the writers have ended
+	defer func() { // runs after the writers have stopped
 		if late.Only(err) {
 			err = errors.Join(err, r.broken(ctx, s))
 		}
@@ -128,7 +130,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 		return c.ClientConfig(c.VIP, rig.ProxyPort, connectTimeout)
 	})
 	r.Writer.giveUp.Store(int64(cmp.Or(s.GiveUp, statementTimeout)))
-	if s.Seamless { // what takes long on a busy machine has not failed
+	if s.Seamless { // a slow statement on a busy machine must not count as a failure
 		r.Writer.giveUp.Store(int64(patience))
 	}
 	r.wait.Go(func() { r.Writer.Run(writing) })
@@ -145,7 +147,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	if err := s.Break(ctx, r); err != nil {
 		return Result{}, err
 	}
-	r.Writer.giveUp.Store(int64(patience)) // likewise
+	r.Writer.giveUp.Store(int64(patience)) // from here on, a slow statement must not count as a failure
 	if err := r.awaitAcked(ctx, time.Now(), 20); err != nil {
 		return Result{}, fmt.Errorf("afterwards: %w", err)
 	}
@@ -168,7 +170,8 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	return r.result(ctx, s)
 }
 
-// arrange brings the cluster into the state that is to be broken, and finds out who is who.
+// arrange puts the cluster into the scenario's starting state and records the hosts of the primary, the
+// virtual IP and the leader.
 func (r *Run) arrange(ctx context.Context, s *Scenario) error {
 	for range 10 {
 		if s.Arrange != nil {
@@ -189,18 +192,20 @@ func (r *Run) arrange(ctx context.Context, s *Scenario) error {
 	return errors.New("another member leads each time")
 }
 
-// Broken notes the instant of the breaking, where it is later than the start of Break.
+// Broken records the current time as the time of the failure. A scenario calls it if the failure occurs later
+// than the start of Break.
 func (r *Run) Broken() { r.At = time.Now() }
 
-// mark notes that something has come about.
+// mark records a milestone and the time that has passed since the failure.
 func (r *Run) mark(what string) { r.marks = append(r.marks, Mark{what, time.Since(r.At)}) }
 
-// look finds out who is who.
+// locateRoles sets r.Primary, r.Holder and r.Leader from the running cluster.
 func (r *Run) look(ctx context.Context) error {
 	primaries := r.Primaries(ctx)
 	holders, err := r.Holders()
 	r.Leader = r.Cluster.Leader(ctx)
-	for deadline := time.Now().Add(patience); r.Leader == nil && time.Now().Before(deadline); { // between two
+	// an election is in progress
+	for deadline := time.Now().Add(patience); r.Leader == nil && time.Now().Before(deadline); {
 		r.Leader = r.Cluster.Leader(ctx)
 	}
 	if err != nil || len(primaries) != 1 || len(holders) != 1 || r.Leader == nil {
@@ -211,7 +216,7 @@ func (r *Run) look(ctx context.Context) error {
 	return nil
 }
 
-// prepareTable makes the table, as a client.
+// prepareTable creates the writers' table through the virtual IP.
 func (r *Run) prepareTable(ctx context.Context) error {
 	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout))
 	if err != nil {
@@ -228,7 +233,7 @@ func (r *Run) awaitAcked(ctx context.Context, after time.Time, count int) error 
 	return late.Within(ctx, patience, func(ctx context.Context) error { return r.Writer.AwaitAcked(ctx, after, count) })
 }
 
-// back waits until the writer is served again after the breaking.
+// awaitFirstWrite waits until a row that was sent after the failure is acknowledged.
 func (r *Run) back(ctx context.Context) error {
 	if err := r.awaitAcked(ctx, r.At, 1); err != nil {
 		return err
@@ -237,13 +242,12 @@ func (r *Run) back(ctx context.Context) error {
 	return nil
 }
 
-// eventually repeats a question until it is answered without an error, for patience at
-// most.
+// eventually calls ask repeatedly until it returns nil, for at most waitTimeout.
 func eventually(ctx context.Context, what string, ask func(context.Context) error) error {
 	return late.Within(ctx, patience, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
 }
 
-// settle waits until everything is as it should be.
+// settle waits until the cluster is healthy, as defined by settled.
 func (r *Run) settle(ctx context.Context) error {
 	return eventually(ctx, "the cluster has settled", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -252,8 +256,9 @@ func (r *Run) settle(ctx context.Context) error {
 	})
 }
 
-// settled tells what is missing: one primary from which all others stream, one
-// holder of the address, a leader whom all members follow, and nodes that the holder calls up.
+// settled returns nil if the cluster is healthy: there is one primary and all other servers stream from it,
+// one host holds the virtual IP, there is a leader, every member is part of the majority, and the holder
+// reports all servers as up. Otherwise the error describes the first unmet condition.
 func (r *Run) settled(ctx context.Context) error {
 	for _, h := range r.Hosts {
 		if len(h.MemberProcesses()) != 1 {
@@ -292,7 +297,7 @@ func (r *Run) settled(ctx context.Context) error {
 	if r.Cluster.Leader(ctx) == nil {
 		return errors.New("no member leads")
 	}
-	for _, h := range r.Hosts { // one that has lost its data_dir has no vote for some seconds
+	for _, h := range r.Hosts { // a member that lost its data_dir cannot vote for a few seconds
 		if in, err := h.Metric(ctx, "pgproxy_watchdog_quorum"); err != nil || in != 1 {
 			return errors.Join(fmt.Errorf("%s is not part of the majority", h.Name), err)
 		}
@@ -322,7 +327,8 @@ func names(hosts []*rig.Host) string {
 	return strings.Join(all, ", ")
 }
 
-// result accounts for the rows on the primary, and compares the standbys with it.
+// result checks the writers' rows against the primary and compares the standbys with the primary. It also
+// checks the errors that the writer and the readers saw.
 func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 {
@@ -353,7 +359,8 @@ func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 	return res, errors.Join(errs...)
 }
 
-// broken looks after a run that broke off for what no lack of time explains.
+// checkAfterTimeout is called if a run has exceeded a time limit. It checks for violations that a slow
+// machine cannot explain, such as lost rows or two servers that acknowledged commits.
 func (r *Run) broken(ctx context.Context, s *Scenario) error {
 	if r.Writer == nil {
 		return nil
@@ -365,7 +372,7 @@ func (r *Run) broken(ctx context.Context, s *Scenario) error {
 	ctx, cancel := context.WithTimeout(ctx, looking)
 	defer cancel()
 	primaries := r.Primaries(ctx)
-	if len(primaries) != 1 { // none is left to be asked, or one is still cut off
+	if len(primaries) != 1 { // there is no primary to query, or the old one is still cut off
 		return nil
 	}
 	first := r.firstOfNext(writers)
@@ -378,7 +385,7 @@ func (r *Run) broken(ctx context.Context, s *Scenario) error {
 	return errors.Join(errs...)
 }
 
-// judge says what a writer's account must not have.
+// judge returns an error if a writer's account violates the scenario's requirements.
 func (r *Run) judge(s *Scenario, w *Writer, a *Account, first time.Time) error {
 	err := r.judgeRows(s, w, a, first)
 	if s.Seamless && w == r.Writer && len(a.Failed)+len(a.Unknown)+a.Sessions > 0 {
@@ -387,15 +394,15 @@ func (r *Run) judge(s *Scenario, w *Writer, a *Account, first time.Time) error {
 	return err
 }
 
-// judgeRows says which rows must not be lost, or there. What the old primary has
-// acknowledged may be lost, as replication is asynchronous: but only until the first
-// acknowledgement of another one, for from then on it must not have acknowledged
-// anything.
+// judgeRows returns an error for rows that were wrongly lost, and for rows that exist although their insert
+// failed. With asynchronous replication, rows that the old primary acknowledged may be lost, unless the
+// scenario is Lossless. That applies only to rows sent before first, the time of the new primary's first
+// acknowledgment. After that time, the old primary must not acknowledge anything.
 func (r *Run) judgeRows(s *Scenario, w *Writer, a *Account, first time.Time) error {
 	var errs []error
 	for _, row := range a.Lost {
 		old := strings.HasPrefix(row.Server, r.Primary.IP+"/") || r.lost != nil && strings.HasPrefix(row.Server, r.lost.IP+"/") && row.Done.Before(r.At)
-		if s.Lossless || !old || row.Sent.After(first) { // when it was done is known late on a busy machine
+		if s.Lossless || !old || row.Sent.After(first) { // uses Sent, because a busy machine can delay Done
 			errs = append(errs, fmt.Errorf("row %d of %s is lost, that %s acknowledged at %s; the next primary did so from %s on",
 				row.ID, w.name, row.Server, row.Done.Format(stamp), first.Format(stamp)))
 		}
@@ -406,8 +413,8 @@ func (r *Run) judgeRows(s *Scenario, w *Writer, a *Account, first time.Time) err
 	return errors.Join(errs[:min(len(errs), 10)]...)
 }
 
-// disturbed tells what the writer has noticed of the mending: nothing is broken then,
-// and what comes back takes nothing from those who have taken over.
+// checkUndisturbed returns an error if the writer saw an error or lost a session during the repair phase. A
+// host that rejoins must not disturb the hosts that took over.
 func (r *Run) disturbed() error {
 	rows, sessions, refused := r.Writer.Rows()
 	for _, row := range rows {
@@ -421,11 +428,11 @@ func (r *Run) disturbed() error {
 	return nil
 }
 
-// stamp is the form of instants in messages, that of the logs.
+// stamp is the time format for messages. It matches the format in the logs.
 const stamp = "15:04:05.000"
 
-// firstOfNext returns when the first row was acknowledged by another server than the
-// old primary, after it was broken; far in the future where none was.
+// firstOfNext returns the time of the first acknowledgment after the failure that came from a server other
+// than the old primary. If there was none, it returns a time in the future.
 func (r *Run) firstOfNext(writers []*Writer) time.Time {
 	first := time.Now().Add(time.Hour)
 	for _, w := range writers {
@@ -439,7 +446,7 @@ func (r *Run) firstOfNext(writers []*Writer) time.Time {
 	return first
 }
 
-// account compares a writer's rows with those that are there.
+// account compares a writer's rows with the rows on the primary.
 func (r *Run) account(ctx context.Context, w *Writer, primary *rig.Host) (Account, error) {
 	present := map[int64]bool{}
 	text, err := primary.QueryApp(ctx, fmt.Sprintf("SELECT string_agg(id::text, ' ') FROM rows WHERE writer = '%s'", w.name))
@@ -459,7 +466,7 @@ func (r *Run) account(ctx context.Context, w *Writer, primary *rig.Host) (Accoun
 	return a, nil
 }
 
-// sameEverywhere compares the number and the sum of all rows on all servers.
+// sameEverywhere waits until every standby has the same row count and checksum as the primary.
 func (r *Run) sameEverywhere(ctx context.Context, primary *rig.Host) error {
 	for _, h := range r.Servers() {
 		if h == primary {
@@ -472,8 +479,9 @@ func (r *Run) sameEverywhere(ctx context.Context, primary *rig.Host) error {
 	return nil
 }
 
-// sameRows waits until a standby has what its primary has. Both are asked each time: what a client has given up
-// behind a cut link comes to the primary when the link is whole again and the kernel sends it once more.
+// sameRows waits until a standby has the same rows as its primary. Each attempt queries both servers, because
+// the primary can still change: an insert that a client abandoned while a link was cut can arrive when the
+// kernel retransmits it.
 func sameRows(ctx context.Context, what string, primary, standby func(context.Context, string) (string, error)) error {
 	const q = "SELECT count(*) || ' ' || coalesce(sum(hashtext(writer || id)), 0) FROM rows"
 	return eventually(ctx, what, func(ctx context.Context) error {

@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-// A write that comes late is no difference between the servers, and one that stays on the primary is.
+// TestSameRows checks that sameRows tolerates a write that reaches the primary late, and fails if a write
+// never reaches the standby.
 func TestSameRows(t *testing.T) {
 	for what, c := range map[string]struct {
-		primary, standby []string // what they answer, the last one again and again
+		primary, standby []string // successive query results; the last one repeats
 		same             bool
 	}{
 		"at once":       {[]string{"1"}, []string{"1"}, true},

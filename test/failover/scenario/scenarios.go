@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// All returns the scenarios in the order in which they are best run.
+// All returns the scenarios for asynchronous replication, in the recommended order.
 func All() []Scenario {
 	return []Scenario{
 		{
@@ -27,8 +27,8 @@ func All() []Scenario {
 		{
 			Name: "freeze-leader", Rare: true, What: "SIGSTOP of the pgproxy that leads and holds the address",
 			Arrange: leaderHolds, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: 3 * time.Second,
-			// The kernel of the frozen holder has acknowledged what the client sent: nothing
-			// but its own deadline tells it to look elsewhere.
+			// The frozen member's kernel still acknowledges the client's packets, so only the client's own
+			// timeout makes it reconnect.
 			GiveUp: 2 * time.Second,
 		},
 		{
@@ -106,7 +106,7 @@ func All() []Scenario {
 	}
 }
 
-// Find returns the scenario of that name.
+// Find returns the scenario with the given name.
 func Find(all []Scenario, name string) (Scenario, error) {
 	var names []string
 	for _, s := range all {
@@ -125,7 +125,7 @@ func killPrimary(ctx context.Context, r *Run) error {
 	return r.failedOver(ctx)
 }
 
-// failedOver waits until a server that was not the primary serves the writer.
+// failedOver waits until the writer can write again and another server is the primary.
 func (r *Run) failedOver(ctx context.Context) error {
 	if err := r.back(ctx); err != nil {
 		return err
@@ -146,14 +146,14 @@ func freezePrimary(ctx context.Context, r *Run) error {
 	if err := r.Primary.FreezeServer(); err != nil {
 		return err
 	}
-	return r.failedOver(ctx) // its agent ends the frozen processes by itself
+	return r.failedOver(ctx) // the agent kills the frozen processes, so no thaw is needed
 }
 
 func freezePostmaster(ctx context.Context, r *Run) error {
 	if err := r.Primary.FreezePostmaster(); err != nil {
 		return err
 	}
-	// The writer's session lives on until the probes have failed.
+	// The writer's existing session keeps working until the probes have failed.
 	return eventually(ctx, "another server is the primary", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
@@ -183,8 +183,8 @@ func freezeLeader(ctx context.Context, r *Run) error {
 
 func thawLeader(_ context.Context, r *Run) error { return r.Leader.ThawMember() }
 
-// addressGone waits until the writer is served again, and the kernel of the old
-// holder's host has lost the address, whatever its pgproxy does.
+// awaitVIPMoved waits until the writer can write again and the virtual IP has disappeared from the old
+// holder's kernel. That must happen even if the old holder's pgproxy is dead or suspended.
 func (r *Run) addressGone(ctx context.Context) error {
 	gone := make(chan error, 1)
 	var after time.Duration
@@ -206,7 +206,7 @@ func (r *Run) addressGone(ctx context.Context) error {
 	return nil
 }
 
-// restartMembers starts the members that do not run.
+// restartMembers starts every member that is not running.
 func restartMembers(_ context.Context, r *Run) error {
 	for _, h := range r.Hosts {
 		if err := startEnded(h); err != nil {
@@ -216,8 +216,9 @@ func restartMembers(_ context.Context, r *Run) error {
 	return nil
 }
 
-// cutHost cuts the host off, while a client on it writes to the pgproxy there: what that one still acknowledges
-// when another server does is a row that it must not have acknowledged, and that is lost.
+// cutHost cuts the primary's host off from the network while a local client writes through that host's
+// pgproxy. If that pgproxy still acknowledges rows after the new primary has begun to, those rows are lost
+// and the run fails.
 func cutHost(ctx context.Context, r *Run) error {
 	if err := r.island().AwaitAcked(ctx, time.Time{}, 1); err != nil {
 		return err
@@ -229,7 +230,7 @@ func cutHost(ctx context.Context, r *Run) error {
 	return r.addressGone(ctx)
 }
 
-// island starts a writer on the primary's host, to the pgproxy there.
+// startLocalWriter starts a writer that runs on the primary's host and connects to the pgproxy there.
 func (r *Run) island() *Writer {
 	host := r.Primary
 	w := NewWriter(r.Writer.name+"-island", pace, func() *pgx.ConnConfig {
@@ -241,10 +242,11 @@ func (r *Run) island() *Writer {
 	return w
 }
 
-// healHost lets the cut-off server have written something of its own before.
+// healHost inserts a row directly on the isolated old primary, reconnects its host, and checks that no server
+// has that row after the cluster has recovered.
 func healHost(ctx context.Context, r *Run) error {
 	if r.Primary.ServerRuns() {
-		// It may be fenced by now: then it refuses.
+		// The insert fails if the server has already been fenced.
 		const own = `INSERT INTO rows (writer, id) SELECT 'nobody''s', 1 WHERE NOT pg_is_in_recovery()`
 		asking, cancel := context.WithTimeout(ctx, 5*time.Second)
 		_, err := r.Primary.QueryApp(asking, own)
@@ -265,7 +267,8 @@ func healHost(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// fence waits until the cut-off server is a standby.
+// fence cuts off the primary's host, waits for the failover, and then waits until the agent has restarted the
+// old primary as a standby.
 func fence(ctx context.Context, r *Run) error {
 	if err := r.Primary.Net.Cut(); err != nil {
 		return err
@@ -294,7 +297,7 @@ func killStandby(ctx context.Context, r *Run) error {
 	if err := r.back(ctx); err != nil {
 		return err
 	}
-	// Its agent starts it again.
+	// The agent restarts the standby.
 	return eventually(ctx, standby.Name+" runs again", func(context.Context) error {
 		if !standby.ServerRuns() {
 			return errors.New("it does not")
@@ -303,7 +306,7 @@ func killStandby(ctx context.Context, r *Run) error {
 	})
 }
 
-// standby returns the last one.
+// standby returns the last host in the list of servers that is not r.Primary.
 func (r *Run) standby() *rig.Host {
 	var last *rig.Host
 	for _, h := range r.Servers() {
@@ -328,14 +331,15 @@ func changeLeader(ctx context.Context, r *Run) error {
 	if err != nil {
 		return err
 	}
-	return r.awaitAcked(ctx, time.Now(), 40) // two seconds under the new one
+	return r.awaitAcked(ctx, time.Now(), 40) // two seconds of writes under the new leader
 }
 
 func switchover(ctx context.Context, r *Run) error {
 	return r.promote(ctx, r.standby(), r.Holder)
 }
 
-// promote makes a host's server the primary by an operator's order to a member.
+// promote runs the command "promote" on the member at, and checks that the server on to is then the only
+// primary.
 func (r *Run) promote(ctx context.Context, to, at *rig.Host) error {
 	if err := late.Within(ctx, patience, func(ctx context.Context) error {
 		_, err := at.PCP(ctx, "promote", to.Name)
@@ -363,8 +367,8 @@ func killTwice(ctx context.Context, r *Run) error {
 	if next == nil {
 		return errors.New("no new primary")
 	}
-	// A row that the second one acknowledges and cannot send is lost as one of the
-	// first would be.
+	// Wait for a standby to stream from the second primary. Otherwise the rows that it acknowledges would be
+	// lost when it is killed.
 	if err := eventually(ctx, "another server streams from "+next.Name, func(ctx context.Context) error {
 		n, err := next.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")
 		if err == nil && n == "0" {
@@ -383,7 +387,7 @@ func restartCleanly(ctx context.Context, r *Run) error {
 	if err := r.Primary.StopServer(ctx, "fast"); err != nil {
 		return err
 	}
-	// Its agent may be faster; what counts is that it serves again.
+	// The start can fail if the agent has started the server first. It only matters that writes resume.
 	if err := r.Primary.StartServer(ctx); err != nil {
 		r.Log("start by the operator: %v", err)
 	}
@@ -393,7 +397,7 @@ func restartCleanly(ctx context.Context, r *Run) error {
 	return r.replaced(ctx, 0)
 }
 
-// load starts writers to the leader, at a high rate.
+// load starts four fast writers that connect to the leader's pgproxy.
 func (r *Run) load(ctx context.Context) error {
 	for i := range 4 {
 		w := NewWriter(fmt.Sprintf("%s-load%d", r.Writer.name, i), 2*time.Millisecond, func() *pgx.ConnConfig {
@@ -407,11 +411,11 @@ func (r *Run) load(ctx context.Context) error {
 	return nil
 }
 
-// pause is how long a process is stopped.
+// pause is how long pauseLeader and pauseHost keep processes suspended.
 const pause = 5 * time.Second
 
-// pauseLeader stops the leader, has the primary switched meanwhile, and continues
-// it: nothing it then forwards may be of the time before.
+// pauseLeader suspends the leader, performs a switchover in the meantime, and resumes the leader. The old
+// leader must not forward anything based on its outdated view of the primary.
 func pauseLeader(ctx context.Context, r *Run) error {
 	if err := r.load(ctx); err != nil {
 		return err
@@ -447,8 +451,8 @@ func pauseLeader(ctx context.Context, r *Run) error {
 	return errors.Join(err, r.Leader.ThawMember(), r.awaitAcked(ctx, time.Now(), 40))
 }
 
-// pauseHost stops the leader and the primary on its host: what the primary answers
-// when both are continued, the old leader must not forward.
+// pauseHost suspends the leader and the primary, which share a host, and resumes both after the failover. The
+// old leader must not forward the responses that the old primary then sends.
 func pauseHost(ctx context.Context, r *Run) error {
 	if err := r.load(ctx); err != nil {
 		return err
@@ -467,7 +471,8 @@ func pauseHost(ctx context.Context, r *Run) error {
 	return errors.Join(err, r.Primary.ThawServer(), r.Leader.ThawMember(), r.awaitAcked(ctx, time.Now(), 40))
 }
 
-// metricUnlessFrozen tells whether the member leads; the frozen one is not asked.
+// metricUnlessFrozen returns the member's metric pgproxy_watchdog_leader. For the suspended leader it returns
+// 0 without a request.
 func (r *Run) metricUnlessFrozen(ctx context.Context, h *rig.Host) (float64, error) {
 	if h == r.Leader {
 		return 0, nil
@@ -475,7 +480,7 @@ func (r *Run) metricUnlessFrozen(ctx context.Context, h *rig.Host) (float64, err
 	return h.Metric(ctx, "pgproxy_watchdog_leader")
 }
 
-// other returns a host with a server that is not the one.
+// other returns a host that has a server and differs from the given host.
 func (r *Run) other(than *rig.Host) *rig.Host {
 	for _, h := range r.Servers() {
 		if h != than {
@@ -499,8 +504,9 @@ func recoverDeleted(ctx context.Context, r *Run) error {
 	return err
 }
 
-// recoverTablespace deletes what a standby has in a tablespace too, on an installation
-// whose servers have their configuration elsewhere, as Debian's.
+// recoverTablespace is recoverDeleted for a cluster that has a tablespace and keeps its PostgreSQL
+// configuration outside the data directory, as Debian does. It also checks that the rebuild restores the
+// tablespace in the standby's own location.
 func recoverTablespace(ctx context.Context, r *Run) error {
 	if err := recoverDeleted(ctx, r); err != nil {
 		return err
@@ -515,10 +521,10 @@ func recoverTablespace(ctx context.Context, r *Run) error {
 	})
 }
 
-// recoverInterrupted kills the member of the server that is being recovered when the
-// new data directory has come to be, and starts it again.
+// recoverInterrupted starts a rebuild of a standby, kills that standby's pgproxy as soon as the new data
+// directory appears, and starts the pgproxy again.
 func recoverInterrupted(ctx context.Context, r *Run) error {
-	// Enough to be in the middle of: some 100 MB.
+	// About 100 MB of data makes the rebuild slow enough to interrupt.
 	const bulk = `CREATE TABLE IF NOT EXISTS bulk AS SELECT i, repeat('x', 1000) AS pad FROM generate_series(1, 100000) i`
 	if _, err := r.Primary.QueryApp(ctx, bulk); err != nil {
 		return err
@@ -546,7 +552,7 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 			err = fmt.Errorf("there are %v", now)
 		}
 		select {
-		case <-recovering: // it was done before anybody has looked
+		case <-recovering: // the rebuild ended before the new directory was seen, so repeat it
 			go recover()
 		default:
 		}
@@ -565,8 +571,8 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 	return nil
 }
 
-// forgetfulMember deletes what a member that does not lead knows, lets it join again,
-// and then has a failover.
+// forgetfulMember deletes the data_dir of a member that is not the leader, waits for the member to rejoin,
+// and then kills the primary.
 func forgetfulMember(ctx context.Context, r *Run) error {
 	var member *rig.Host
 	for _, h := range r.Hosts {

@@ -12,37 +12,43 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// shortest and longest are for how long something is broken.
+// shortest and longest are the limits for the duration of a random fault.
 const (
 	shortest = 100 * time.Millisecond
 	longest  = 30 * time.Second
 )
 
-// strike is one thing that is broken.
+// injection is one occurrence of a fault, or of routine work, on specific hosts.
 type strike struct {
-	what    string
-	part    string // that is broken: another strike breaks another part; "" all
+	what string
+	// part names the affected component. Two random faults in one round must affect different components. The
+	// empty string means all components.
+	part    string
 	lasts   time.Duration
 	begin   func(context.Context) error
-	end     func(context.Context) error // nil: pgproxy mends it
-	operate func(context.Context) error // what an operator does when nothing else is broken; nil: nothing
-	excuses string                      // the server that may be replaced for it; "" none
-	forgets bool                        // a member loses its data_dir: of two, no majority would be left
-	needs   string                      // a part that must not be broken beside it, without being its own
+	end     func(context.Context) error // ends the fault; nil if pgproxy repairs it
+	operate func(context.Context) error // the operator's action after all faults have ended; may be nil
+	excuses string                      // name of the server whose failover this fault justifies, or ""
+	// wipesDataDir is true if a member loses its data_dir. Two such faults in one round would leave no
+	// majority.
+	forgets bool
+	needs   string // another component, which must stay intact during this fault
 
-	// then are the strikes that a kind of work needs in place of a drawn fault.
+	// then lists the injections that follow this routine work in place of a random fault.
 	then []strike
-	// afterwards runs when the cluster has recovered from all strikes of the round. It may be nil.
+	// afterwards runs after the cluster has recovered from all injections of the round. It may be nil.
 	afterwards func(context.Context) error
 }
 
-// clashes tells whether two strikes break the same part, or one of them a part of what the other one breaks or needs.
+// clashes reports whether two injections cannot be combined, because they affect overlapping components, one
+// affects a component that the other needs, or both delete a data_dir.
 func (s strike) clashes(other strike) bool {
 	return s.forgets && other.forgets || strings.HasPrefix(s.part, other.part) || strings.HasPrefix(other.part, s.part) ||
 		s.needs != "" && strings.HasPrefix(other.part, s.needs) || other.needs != "" && strings.HasPrefix(s.part, other.needs)
 }
 
-// draw returns one strike, or two at the same time. In a day of work each kind of work has its turn.
+// draw returns the injections for a round: one random fault, or two simultaneous ones in a third of the
+// rounds. If c.Day is set, it uses drawDay instead.
 func (c *Chaos) draw(r *Run, number int) []strike {
 	if c.Day {
 		return c.drawDay(r, number)
@@ -51,7 +57,7 @@ func (c *Chaos) draw(r *Run, number int) []strike {
 	if c.random.IntN(3) > 0 {
 		return []strike{one}
 	}
-	for range 10 { // there may be no other
+	for range 10 { // limited, because a compatible second fault may not exist
 		if other := c.drawOne(r, c.faults); !other.clashes(one) {
 			return []strike{one, other}
 		}
@@ -66,13 +72,14 @@ func (c *Chaos) drawOne(r *Run, from []fault) strike {
 		i = slices.Index(servers, r.Primary)
 	}
 	d := target{Run: r, random: c.random, outsiders: c.outsiders, host: servers[i], other: servers[(i+1)%len(servers)]}
-	// As many short ones as long ones: from 0.1 to 1 s, to 10 s, and so on.
+	// The duration is log-uniform: 0.1 to 1 s is as likely as 1 to 10 s.
 	d.lasts = time.Duration(float64(shortest) * math.Pow(float64(longest/shortest), c.random.Float64()))
-	if c.Day { // it goes on while the primary changes
+	if c.Day { // the work must still be running when the primary changes
 		d.lasts = max(d.lasts, 3*time.Second)
 	}
 	f := from[c.random.IntN(len(from))]
-	if c.Day && d.host == r.Primary && (f.name == "promote" || f.name == "recover") { // pgproxy refuses both for the primary
+	// pgproxy refuses both commands for the primary
+	if c.Day && d.host == r.Primary && (f.name == "promote" || f.name == "recover") {
 		d.host, d.other = d.other, d.host
 	}
 	s := f.on(d)
@@ -80,13 +87,13 @@ func (c *Chaos) drawOne(r *Run, from []fault) strike {
 	return s
 }
 
-// restart does what systemd does.
+// restart waits until the member has exited and starts it again, as systemd would.
 func restart(h *rig.Host) error {
 	<-h.MemberEnded()
 	return h.StartMember()
 }
 
-// startEnded starts a member that does not run, as systemd would.
+// startEnded starts the member if it is not running, as systemd would.
 func startEnded(h *rig.Host) error {
 	if len(h.MemberProcesses()) > 0 {
 		return nil
@@ -94,11 +101,11 @@ func startEnded(h *rig.Host) error {
 	return h.StartMember()
 }
 
-// restartAfter is the unit's RestartSec.
+// restartAfter is the value of RestartSec in pgproxy's systemd unit.
 const restartAfter = 500 * time.Millisecond
 
-// asSystemd waits until then, and starts the members again that have ended by themselves, as one that leads and cannot
-// write to its disk. Those that a strike is about are left to it.
+// superviseUntil acts as systemd until the given time: it restarts members that have exited, such as a leader
+// that cannot write to its disk. It skips members that one of the injections affects.
 func (r *Run) asSystemd(ctx context.Context, until time.Time, strikes []strike) error {
 	for time.Now().Before(until) {
 		select {
@@ -118,7 +125,7 @@ func (r *Run) asSystemd(ctx context.Context, until time.Time, strikes []strike) 
 	return nil
 }
 
-// strike begins all strikes and ends each when its time is over.
+// inject starts all injections, ends each one after its duration, and then runs their operator actions.
 func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 	began := time.Now()
 	for _, s := range all {
@@ -130,7 +137,7 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 		if err := s.begin(ctx); err != nil {
 			return fmt.Errorf("%s: %w", s.what, err)
 		}
-		if s.part == workPart { // work may take long to begin, which must not shorten the fault
+		if s.part == workPart { // starting the work can be slow, which must not shorten the fault
 			began = time.Now()
 		}
 	}
@@ -156,7 +163,7 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 	return nil
 }
 
-// afterwards ends the strikes that need a cluster that has recovered.
+// afterwards runs the final step of each injection that has one. The cluster must have recovered.
 func afterwards(ctx context.Context, all []strike) error {
 	for _, s := range all {
 		if s.afterwards == nil {

@@ -11,7 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Synchronous returns the scenarios of an installation with failover.synchronous, in which no acknowledged row may be lost.
+// Synchronous returns the scenarios for a cluster with failover.synchronous enabled. None of them may lose an
+// acknowledged row.
 func Synchronous() []Scenario {
 	all := []Scenario{
 		{Name: "lost-in-turn", What: "kill -9 of the synchronous standby, and then of the primary", Break: killInTurn, Servers: 3},
@@ -47,7 +48,7 @@ func (r *Run) synchronousStandby(ctx context.Context, primary *rig.Host) (*rig.H
 	return nil, fmt.Errorf("the synchronous standby of %s is at %q", primary.Name, address)
 }
 
-// AwaitGuarantee waits until the cluster has recorded that another standby than one that is lost confirms the primary's commits.
+// awaitGuarantee waits until the cluster has recorded a synchronous standby other than lost.
 func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
 	return eventually(ctx, "another standby confirms commits", func(ctx context.Context) error {
 		leader := r.Cluster.Leader(ctx)
@@ -66,13 +67,15 @@ func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
 	})
 }
 
-// killInTurn has the last standby take over with all that the first one has confirmed.
+// killInTurn kills the synchronous standby, waits until the other standby has become synchronous, and then
+// kills the primary. The remaining standby must be promoted with all acknowledged rows.
 func killInTurn(ctx context.Context, r *Run) error {
 	standby, err := r.synchronousStandby(ctx, r.Primary)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(standby.FreezeMember(), standby.KillServer()); err != nil { // which does not start it again
+	// a suspended agent cannot restart the server
+	if err := errors.Join(standby.FreezeMember(), standby.KillServer()); err != nil {
 		return err
 	}
 	if err := r.awaitGuarantee(ctx, standby); err != nil {

@@ -7,14 +7,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
-// usage is what a process has.
+// usage is the resource usage of a pgproxy process.
 type usage struct{ goroutines, descriptors, memory float64 }
 
-// mayGrow is by how much a pgproxy without clients may have more than when it was first seen so: its pools keep
-// connections, and Go keeps memory. What a client or a failover leaves behind passes it in a long run.
+// mayGrow is the growth in resource usage that is allowed between the first and any later measurement of an
+// idle pgproxy. Some growth is normal, because pools keep connections and Go keeps memory. A leak per client
+// or per failover exceeds the allowance in a long run.
 var mayGrow = usage{goroutines: 100, descriptors: 100, memory: 150 << 20}
 
-// exceeds tells what has grown too much.
+// exceeds returns an error if any resource has grown by more than mayGrow since first.
 func (u usage) exceeds(first usage) error {
 	for _, c := range []struct {
 		what            string
@@ -31,7 +32,8 @@ func (u usage) exceeds(first usage) error {
 	return nil
 }
 
-// leaksNothing is rule 8, when no clients are there.
+// leaksNothing checks rule 8: no pgproxy has panicked or leaked resources. All clients must have
+// disconnected.
 func (c *Chaos) leaksNothing(ctx context.Context, r *Run) error {
 	for _, h := range r.Hosts {
 		if err := h.Panicked(); err != nil {

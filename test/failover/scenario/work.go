@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// works are what people do on the servers while the primary changes.
+// works lists the kinds of routine work that users and operators do on the servers while the primary changes.
 var works = []fault{
 	{"unarchived-wal", loseUnarchived},
 	{"report", func(t target) strike {
@@ -109,19 +109,21 @@ var works = []fault{
 	}},
 }
 
-// workPart is the part of a strike that is work.
+// workPart is the value of injection.part for routine work.
 const workPart = "work"
 
-// work is a strike that breaks no part.
+// work returns an injection for routine work, which breaks no component. If end is not nil, it runs after all
+// faults have ended.
 func (t target) work(what string, begin, end func(context.Context) error) strike {
 	s := strike{what: what, part: workPart, begin: begin, end: func(context.Context) error { return nil }}
-	if end != nil { // when its server is there again
+	if end != nil { // end is retried until its server is available again
 		s.operate = func(ctx context.Context) error { return eventually(ctx, "the end of: "+what, end) }
 	}
 	return s
 }
 
-// startStopped starts a server that an operator has stopped. The cluster may do so at the same moment, and end this one before.
+// startStopped starts a server that an operator has stopped. It retries, because the agent may be starting
+// the server at the same time and may stop this instance first.
 func startStopped(ctx context.Context, h *rig.Host) error {
 	return eventually(ctx, "the server of "+h.Name+" runs again", func(ctx context.Context) error {
 		if h.ServerRuns() {
@@ -140,7 +142,8 @@ func (t target) standby() *rig.Host {
 
 func (t target) sleep() string { return fmt.Sprintf("SELECT pg_sleep(%g)", t.lasts.Seconds()) }
 
-// aside runs statements in a session of their own, which may end with its server, and returns when they have come to their pg_sleep.
+// runInBackground runs statements in a separate session and returns when a session on that server has reached
+// pg_sleep. Errors are ignored, because a fault may kill the server.
 func (t target) aside(ctx context.Context, on *rig.Host, sql string) error {
 	t.wait.Go(func() { _, _ = on.Query(ctx, sql) })
 	return eventually(ctx, "somebody works on "+on.Name, func(ctx context.Context) error {
@@ -152,7 +155,7 @@ func (t target) aside(ctx context.Context, on *rig.Host, sql string) error {
 	})
 }
 
-// onPrimary runs statements on the server that is the primary now.
+// onPrimary runs statements on the current primary.
 func (t target) onPrimary(ctx context.Context, sql string) error {
 	primary, err := t.currentPrimary(ctx)
 	if err != nil {
@@ -161,7 +164,7 @@ func (t target) onPrimary(ctx context.Context, sql string) error {
 	return primary.Exec(ctx, sql)
 }
 
-// currentPrimary returns the only server that is a primary now.
+// currentPrimary returns the current primary. It returns an error unless there is exactly one.
 func (r *Run) currentPrimary(ctx context.Context) (*rig.Host, error) {
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 {
@@ -170,7 +173,8 @@ func (r *Run) currentPrimary(ctx context.Context) (*rig.Host, error) {
 	return primaries[0], nil
 }
 
-// consume asks for the changes of a logical slot, and reads none of them while the work lasts.
+// consume starts streaming from a logical replication slot, and keeps the connection open for t.lasts without
+// reading from it.
 func (t target) consume(ctx context.Context, on *rig.Host, slot string) error {
 	conn, err := pgconn.Connect(ctx, fmt.Sprintf("host=%s port=%d dbname=postgres user=%s sslmode=disable replication=database",
 		on.SocketDir, rig.ServerPort, pgserver.Superuser))
@@ -191,7 +195,8 @@ func (t target) consume(ctx context.Context, on *rig.Host, slot string) error {
 	return nil
 }
 
-// set changes a setting of a server; "": as it was.
+// set returns a function that changes a server parameter with ALTER SYSTEM and reloads the configuration. An
+// empty value resets the parameter.
 func set(h *rig.Host, name, value string) func(context.Context) error {
 	change := "SET " + name + " = '" + value + "'"
 	if value == "" {

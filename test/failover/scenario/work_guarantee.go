@@ -13,7 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// guaranteeWorks are the kinds of work that can weaken the guarantee of failover.synchronous.
+// guaranteeWorks lists the kinds of routine work that can weaken the guarantee of failover.synchronous, which
+// is that no acknowledged commit is lost.
 var guaranteeWorks = []fault{
 	{"stranger-receiver", func(t target) strike {
 		return t.stranger("pg_receivewal", t.outsiders.scratch, t.random.IntN(2) == 0, t.startReceiver)
@@ -28,12 +29,14 @@ var guaranteeWorks = []fault{
 	}},
 }
 
-// startStranger connects a stranger to the primary under an application_name. It returns an idempotent function that removes it.
+// startStranger connects an outside WAL receiver to the primary with the given application_name. It returns
+// an idempotent function that removes the receiver.
 type startStranger func(ctx context.Context, name string) (stop func(context.Context) error, err error)
 
-// stranger has an outsider stream from the primary under the name of a standby, and then the primary fails ahead of its standbys.
-// With exact, the name is the standby's current application_name, and status must report the stranger. Otherwise it is the
-// backend's plain name, which must confirm no commit.
+// stranger returns an injection in which a host outside the cluster streams from the primary under a
+// standby's name. The primary is then killed while it is ahead of its standbys. If exact is true, the name is
+// the standby's current application_name, and status must report the outside receiver. Otherwise it is the
+// plain backend name, and the receiver must not confirm commits.
 func (t target) stranger(kind string, from *rig.Host, exact bool, start startStranger) strike {
 	standby := t.standby()
 	what := kind + " streams with the name of the backend " + standby.Name
@@ -64,7 +67,8 @@ func (t target) stranger(kind string, from *rig.Host, exact bool, start startStr
 	return s
 }
 
-// noSecondTry makes every error of begin final, because a second try would meet what the first one has left.
+// noSecondTry wraps begin so that its errors never cause the round to be repeated. A second attempt would
+// collide with the objects that the first one created.
 func noSecondTry(begin func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		if err := begin(ctx); err != nil {
@@ -74,7 +78,8 @@ func noSecondTry(begin func(context.Context) error) func(context.Context) error 
 	}
 }
 
-// awaitProtected waits until the guarantee is in force with both standbys, and status has forgotten earlier strangers.
+// awaitProtected waits until both standbys can confirm commits and status reports no problem other than
+// archive problems. Outside receivers of earlier rounds must therefore have disappeared from status.
 func (t target) awaitProtected(ctx context.Context) error {
 	return eventually(ctx, "the guarantee is in force", func(ctx context.Context) error {
 		s, err := readStatus(ctx, t.standby())
@@ -82,7 +87,7 @@ func (t target) awaitProtected(ctx context.Context) error {
 			return err
 		}
 		for _, line := range s.Trouble {
-			if !line.ofArchive() { // those are checked at the end, by rule 10
+			if !line.ofArchive() { // archive problems are checked at the end (rule 10)
 				return errors.New(line.Reason)
 			}
 		}
@@ -94,7 +99,7 @@ func (t target) awaitProtected(ctx context.Context) error {
 	})
 }
 
-// confirmsNothing waits until an outsider streams, and checks that commits do not wait for it.
+// confirmsNothing waits until the outside host is streaming, and checks that it cannot confirm commits.
 func (t target) confirmsNothing(ctx context.Context, from *rig.Host) error {
 	var confirms string
 	err := eventually(ctx, from.Name+" streams", func(ctx context.Context) (err error) {
@@ -110,10 +115,11 @@ func (t target) confirmsNothing(ctx context.Context, from *rig.Host) error {
 	return err
 }
 
-// streamsTo returns the condition for the rows of pg_stat_replication that stream to a host.
+// streamsTo returns an SQL condition that selects the rows of pg_stat_replication that stream to h.
 func streamsTo(h *rig.Host) string { return "state = 'streaming' AND client_addr = '" + h.IP + "'" }
 
-// isStandby returns the condition for the row of pg_stat_replication of a backend, whose application_name begins with its name.
+// isStandby returns an SQL condition that selects the row of pg_stat_replication for the standby on h. A
+// standby's application_name begins with its backend name.
 func isStandby(h *rig.Host) string {
 	return streamsTo(h) + " AND starts_with(application_name, '" + h.Name + "')"
 }
@@ -123,8 +129,9 @@ func (t target) startReceiver(ctx context.Context, name string) (func(context.Co
 	return func(context.Context) error { return stop() }, err
 }
 
-// startCopy starts a base backup of the standby, and ends the standby's WAL sender until the copy has taken its replication slot.
-// The copy has the standby's application_name in its own files.
+// startCopy starts a clone of the standby from a base backup, and terminates the standby's WAL sender until
+// the clone has taken over its replication slot. The clone inherits the standby's application_name from the
+// copied files.
 func (t target) startCopy(ctx context.Context, _ string) (func(context.Context) error, error) {
 	standby, scratch := t.standby(), t.outsiders.scratch
 	if err := scratch.CopyServer(ctx, standby); err != nil {
@@ -146,7 +153,8 @@ func (t target) startCopy(ctx context.Context, _ string) (func(context.Context) 
 	return func(context.Context) error { return scratch.DeleteData() }, err
 }
 
-// startSubscriber subscribes the partner to an empty publication. A subscriber confirms all WAL that it has been told to skip.
+// startSubscriber subscribes the outside partner server to an empty publication. A subscriber confirms WAL
+// positions even if it has received no changes for them.
 func (t target) startSubscriber(ctx context.Context, name string) (func(context.Context) error, error) {
 	partner, publisher := t.outsiders.partner, t.Primary
 	err := partner.Exec(ctx, fmt.Sprintf("CREATE SUBSCRIPTION stranger CONNECTION '%s dbname=postgres application_name=%s' PUBLICATION nothing",
@@ -163,8 +171,9 @@ func (t target) startSubscriber(ctx context.Context, name string) (func(context.
 	}, err
 }
 
-// localCommits has a role with synchronous_commit = local write rows, and then the primary fails ahead of its standbys. The archive
-// fails for the primary, so that it comes back with an unarchived segment that has discarded rows.
+// localCommits returns an injection in which a role with synchronous_commit = local writes rows. The primary
+// is then killed while it is ahead of its standbys. Archiving fails on the primary, so it rejoins with an
+// unarchived segment that contains discarded rows.
 func localCommits(t target) strike {
 	role := fmt.Sprintf("batch_%d", t.random.Uint32())
 	begin := func(ctx context.Context) error {
@@ -176,7 +185,8 @@ func localCommits(t target) strike {
 		if err := t.awaitStatus(ctx, "has a note on the role", func(s status) bool { return mentions(s.Notes, role, "synchronous_commit") }); err != nil {
 			return err
 		}
-		// The writer connects to the server itself, so that its commits do not depend on the member that holds the virtual IP.
+		// The writer connects directly to the server, so that its commits do not depend on the member that
+		// holds the virtual IP.
 		w := NewWriter(t.Writer.name+"-local", pace, func() *pgx.ConnConfig {
 			cfg := t.ClientConfig(t.Primary.IP, rig.ServerPort, connectTimeout)
 			cfg.User = role
@@ -193,11 +203,12 @@ func localCommits(t target) strike {
 	return s
 }
 
-// feedTable is the table that the partner publishes to the cluster.
+// feedTable creates the table that the outside partner server publishes to the cluster.
 const feedTable = "CREATE TABLE feed (word text)"
 
-// subscription subscribes the cluster to the partner with PostgreSQL's default, which commits asynchronously. After the fault the
-// subscription must go on, and status must still have its note.
+// subscription subscribes the cluster to the outside partner server with PostgreSQL's default settings, under
+// which a subscription commits asynchronously. After the fault, the subscription must still work and status
+// must still show a note about it.
 func subscription(t target) strike {
 	name, partner := fmt.Sprintf("feed_%d", t.random.Uint32()), t.outsiders.partner
 	onPrimary := func(ctx context.Context, sql string) (string, error) {

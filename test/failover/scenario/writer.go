@@ -17,81 +17,83 @@ import (
 )
 
 const (
-	// pace is the time between two rows: 20 a second.
+	// pace is the interval between inserts of the main writer (20 per second).
 	pace = 50 * time.Millisecond
-	// connectTimeout is what docs/operations.md asks of clients.
+	// connectTimeout is the connection timeout that the manual recommends for clients.
 	connectTimeout = 2 * time.Second
-	// statementTimeout is when the client gives a statement up and connects anew. The
-	// kernel of a frozen host still accepts what is sent to it, so nothing else tells.
+	// statementTimeout is the time after which a writer abandons a statement and reconnects. The kernel of a
+	// frozen host still acknowledges packets, so only a timeout reveals the failure.
 	statementTimeout = 2 * time.Second
-	// reconnectPause keeps a refused connection from becoming a loop.
+	// reconnectPause is the delay after a failed connection attempt. It prevents a busy loop.
 	reconnectPause = 20 * time.Millisecond
 )
 
-// Outcome is what a client knows about a row.
+// Outcome is the result of an insert, as far as the client knows.
 type Outcome uint8
 
-// The outcomes.
+// These are the values of Outcome.
 const (
 	OutcomeUnset Outcome = iota
-	Acked                // the server has said that it is committed
-	Failed               // an error says that it is not
-	Unknown              // the answer was lost, or says that nobody knows (08007)
+	Acked                // the server reported a successful commit
+	Failed               // an error showed that the row was not committed
+	Unknown              // the response was lost, or reported an unknown outcome (such as 08007)
 )
 
-// Row is one that the writer has tried to write.
+// Row records one attempt of a Writer to insert a row.
 type Row struct {
 	ID      int64
 	Sent    time.Time
 	Done    time.Time
 	Outcome Outcome
-	Server  string // address/timeline of the one that acknowledged it
-	Err     error  // nil: acknowledged
+	Server  string // "address/timeline" of the server that acknowledged the row
+	Err     error  // nil if the row was acknowledged
 }
 
-// timeline is that on which it was acknowledged.
+// timeline returns the timeline on which the row was acknowledged.
 func (r *Row) timeline() string {
 	_, timeline, _ := strings.Cut(r.Server, "/")
 	return timeline
 }
 
-// Writer writes numbered rows, one after the other, as an application does: on one
-// connection as long as it lasts, and at once on a new one.
+// Writer inserts numbered rows one at a time. Like an application, it keeps its connection as long as
+// possible and reconnects immediately if the connection is lost.
 type Writer struct {
 	config func() *pgx.ConnConfig
 	name   string
 	every  time.Duration
-	giveUp atomic.Int64 // a Duration: of a statement
-	// sessionRows is the number of rows after which the writer logs in again, or 0 if it keeps its session.
+	giveUp atomic.Int64 // statement timeout, as a time.Duration
+	// sessionRows is the number of rows after which the writer reconnects, or 0 if it keeps its session.
 	sessionRows int64
-	// commitsLocally says that the writer's commits wait for no standby, so that a failover may lose its last rows.
+	// commitsLocally is true if the writer's commits do not wait for a standby. A failover may then lose its
+	// last rows.
 	commitsLocally bool
 
 	mu struct {
 		sync.Mutex
 		rows     []Row
-		sessions int // connections made, the first included
+		sessions int // number of successful connections, including the first
 		refused  []string
 	}
-	changed notify.Notifier // of the next row or connection
+	changed notify.Notifier // notified after each insert and each connection attempt
 }
 
-// table holds the rows of all writers.
+// table creates the table that holds the rows of all writers.
 const table = `CREATE TABLE IF NOT EXISTS rows (writer text, id bigint, at timestamptz DEFAULT clock_timestamp(), PRIMARY KEY (writer, id))`
 
-// insert returns the server that ran it and its timeline, so that an account can
-// tell who acknowledged a row that is missing.
+// insert adds a row and returns the server's address and timeline, so that a lost row can be traced to the
+// server that acknowledged it.
 const insert = `INSERT INTO rows (writer, id) VALUES ($1, $2)
 RETURNING host(inet_server_addr()) || '/' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)`
 
-// NewWriter returns a writer of rows under a name of its own.
+// NewWriter returns a Writer that inserts a row at the given interval. The name identifies its rows and must
+// be unique.
 func NewWriter(name string, every time.Duration, config func() *pgx.ConnConfig) *Writer {
 	w := &Writer{config: config, name: name, every: every}
 	w.giveUp.Store(int64(statementTimeout))
 	return w
 }
 
-// Run writes until ctx ends. A row that is under way then is finished.
+// Run inserts rows until ctx is canceled. It lets a running insert finish.
 func (w *Writer) Run(ctx context.Context) {
 	tick := time.NewTicker(w.every)
 	defer tick.Stop()
@@ -119,17 +121,17 @@ func (w *Writer) Run(ctx context.Context) {
 	}
 }
 
-// hangUp ends a session without waiting for who does not answer.
+// hangUp closes a connection, waiting at most a second. It does nothing if conn is nil.
 func hangUp(conn *pgx.Conn) {
 	if conn == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = conn.Close(ctx) // its rows have been accounted for
+	_ = conn.Close(ctx) // the outcome of every row is already recorded
 }
 
-// connect tries until it is connected or ctx ends.
+// connect retries until a connection succeeds. It returns nil if ctx is canceled.
 func (w *Writer) connect(ctx context.Context) *pgx.Conn {
 	for ctx.Err() == nil {
 		conn, err := pgx.ConnectConfig(ctx, w.config())
@@ -150,7 +152,7 @@ func (w *Writer) connect(ctx context.Context) *pgx.Conn {
 	return nil
 }
 
-// write writes one row and notes what came of it.
+// write inserts one row and records the outcome.
 func (w *Writer) write(conn *pgx.Conn, id int64) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(w.giveUp.Load()))
 	defer cancel()
@@ -161,16 +163,15 @@ func (w *Writer) write(conn *pgx.Conn, id int64) {
 	w.note(func() { w.mu.rows = append(w.mu.rows, row) })
 }
 
-// outcome sorts an answer: an error from the server says that the row is not
-// written, but for the ones that say that nobody knows. A connection that breaks says
-// nothing, unless nothing was sent.
+// outcome classifies the result of a statement. An error from the server means Failed, unless its SQLSTATE
+// indicates an unknown outcome. A broken connection means Unknown, unless the statement was never sent.
 func outcome(err error) Outcome {
 	if err == nil {
 		return Acked
 	}
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		switch e.Code {
-		case "08007", "40003", "08006", "08003": // outcome unknown, or a connection that was lost on the way
+		case "08007", "40003", "08006", "08003": // unknown outcome, or a lost connection
 			return Unknown
 		}
 		return Failed
@@ -188,7 +189,7 @@ func (w *Writer) note(change func()) {
 	w.changed.Notify()
 }
 
-// Await waits until the rows written so far fulfil a condition.
+// Await waits until the rows recorded so far satisfy ok.
 func (w *Writer) Await(ctx context.Context, what string, ok func([]Row) bool) error {
 	for {
 		w.mu.Lock()
@@ -205,7 +206,7 @@ func (w *Writer) Await(ctx context.Context, what string, ok func([]Row) bool) er
 	}
 }
 
-// AwaitAcked waits until that many rows sent after an instant are acknowledged.
+// AwaitAcked waits until count rows that were sent after the given time have been acknowledged.
 func (w *Writer) AwaitAcked(ctx context.Context, after time.Time, count int) error {
 	return w.Await(ctx, fmt.Sprintf("%d rows are acknowledged", count), func(rows []Row) bool {
 		n := 0
@@ -221,7 +222,7 @@ func (w *Writer) AwaitAcked(ctx context.Context, after time.Time, count int) err
 	})
 }
 
-// describe says where the writer is, for an error.
+// describe summarizes the writer's progress for an error message.
 func (w *Writer) describe() string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -237,7 +238,8 @@ func (w *Writer) describe() string {
 	return b.String()
 }
 
-// Rows returns what was tried so far, and how many sessions that took.
+// Rows returns all attempted inserts, the number of sessions opened, and the errors of failed connection
+// attempts.
 func (w *Writer) Rows() (rows []Row, sessions int, refused []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -16,8 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// The writer against PostgreSQL itself: killed in the middle of a load it loses
-// nothing that it has acknowledged, so the account must say so.
+// TestWriterAccountsForACrash runs a Writer directly against PostgreSQL and kills the server under load.
+// PostgreSQL loses no acknowledged row in a crash, so the account must show no loss.
 func TestWriterAccountsForACrash(t *testing.T) {
 	built, err := installation.Build(t.Context(), t.TempDir())
 	if err != nil {
@@ -87,7 +87,7 @@ func TestWriterAccountsForACrash(t *testing.T) {
 		t.Errorf("account of two crashes: %s", &a)
 	}
 
-	// What is deleted behind the client's back is lost.
+	// A row that another session deletes must be reported as lost.
 	if _, err := h1.QueryApp(ctx, "DELETE FROM rows WHERE id = 7"); err != nil {
 		t.Fatal(err)
 	}
@@ -106,9 +106,9 @@ func TestAccount(t *testing.T) {
 		return Row{ID: id, Sent: at(sent), Done: at(done), Outcome: o}
 	}
 	a := newAccount([]Row{
-		row(1, 0, 900, Acked), // a gap before the time that counts
+		row(1, 0, 900, Acked), // this gap precedes the measured period
 		row(2, 950, 960, Acked),
-		row(3, 1000, 1500, Unknown), // under way when it broke
+		row(3, 1000, 1500, Unknown), // in progress at the time of the failure
 		row(4, 1500, 1510, Failed),
 		row(5, 1550, 1560, Failed),
 		row(6, 1600, 1660, Acked),

@@ -10,7 +10,8 @@ import (
 	"strings"
 )
 
-// Case is one round: one or two faults, and the state of the cluster in which they occur.
+// Case describes one round: one or two faults, the replication mode, and the hosts of the virtual IP and the
+// leader.
 type Case struct {
 	Synchronous bool
 	Faults      []Fault // in the order of injection
@@ -37,8 +38,9 @@ func (c Case) unplaced() string {
 	return c.mode() + "/" + strings.Join(names, "+")
 }
 
-// placed draws the hosts of the virtual IP and of the leader. The draw depends only on the seed and the faults.
-// If a fault concerns a member, that member gets the virtual IP, because otherwise no client would use it.
+// placed returns c with randomly chosen hosts for the virtual IP and the leader. The choice depends only on
+// the seed, the mode and the faults. If a fault affects a member, that member gets the virtual IP, because
+// otherwise no client would use it.
 func (c Case) placed(seed uint64) Case {
 	hash := fnv.New64a()
 	hash.Write([]byte(c.unplaced()))
@@ -61,7 +63,8 @@ func (c Case) placed(seed uint64) Case {
 	return c
 }
 
-// product returns all cases with one fault, or with two, in both modes and without placement.
+// product returns all cases with the given number of faults (1 or 2), in both replication modes. VIP and
+// Leader are not set.
 func product(faults int) []Case {
 	var all []Case
 	singles := Faults()
@@ -81,7 +84,8 @@ func product(faults int) []Case {
 	return all
 }
 
-// Singles draws n different cases with one fault. It returns all of them if n is at least their number.
+// Singles draws n different cases with one fault each. If there are fewer than n such cases, it returns all
+// of them.
 func Singles(seed uint64, n int) []Case { return draw(product(1), seed, n) }
 
 // Pairs draws n different cases with two faults.
@@ -97,7 +101,8 @@ func draw(all []Case, seed uint64, n int) []Case {
 }
 
 // Parse returns the cases that match [MODE/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]. A FAULT may contain the
-// wildcards of path.Match. Without a mode both modes match, and the seed decides a missing placement.
+// wildcards of path.Match. If MODE is omitted, both modes match. If vip or leader is omitted, the seed
+// determines it.
 func Parse(name string, seed uint64) ([]Case, error) {
 	var mode string
 	var patterns []string

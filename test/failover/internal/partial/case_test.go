@@ -30,8 +30,8 @@ func TestFaultsAreTheWholeProduct(t *testing.T) {
 	}
 	want := map[Kind]int{
 		Credential: 3 * 3,
-		Process:    7 + 2 + 2*6,     // the primary's, its walsenders, the standbys'
-		Link:       (6*2 + 3*2) * 2, // ordered pairs of hosts by port, and the client's link and port; in both directions
+		Process:    7 + 2 + 2*6,     // the primary's processes, its walsenders, and the standbys' processes
+		Link:       (6*2 + 3*2) * 2, // two ports per ordered pair of hosts, two client links per host, two directions
 		Directory:  3 * 3 * 3,
 	}
 	if !reflect.DeepEqual(count, want) {

@@ -9,20 +9,21 @@ import (
 )
 
 const (
-	// WriterTimeout bounds each login and each commit of the writer. The writer can therefore notice the end of an
-	// outage this much too late.
+	// WriterTimeout limits each login and each commit of the writer. The writer can therefore notice the end
+	// of an outage up to this much later than it occurs.
 	WriterTimeout = time.Second
-	// ReportAfter is the length from which an outage must be reported.
+	// ReportAfter is the minimum length of an outage that pgproxy must report.
 	ReportAfter = 10 * time.Second
 	// ShortestGap is the shortest time between two commits that counts as a gap. A single timeout does not count.
 	ShortestGap = 2 * time.Second
-	// briefRecovery is how long writes must work between two gaps for these to be separate outages in check 2.
+	// briefRecovery is how long writes must succeed between two gaps for Longest to treat the gaps as
+	// separate outages.
 	briefRecovery = 5 * time.Second
 
 	stamp = "15:04:05.0"
 )
 
-// Gap is a time in which the writer committed nothing.
+// Gap is a period in which the writer committed nothing.
 type Gap struct{ From, To time.Time }
 
 // Length returns how long the gap lasted.
@@ -34,8 +35,8 @@ func (g Gap) String() string {
 
 func (g Gap) overlaps(other Gap) bool { return g.From.Before(other.To) && other.From.Before(g.To) }
 
-// Gaps returns the gaps up to an instant, given the ascending times of the commits. The last gap ends at that
-// instant if the writer is still failing then.
+// Gaps returns the gaps between commits up to the time until. The commit times must be in ascending order. If
+// the writer is still failing at until, the last gap ends there.
 func Gaps(commits []time.Time, until time.Time) []Gap {
 	var all []Gap
 	for i, from := range commits {
@@ -50,7 +51,7 @@ func Gaps(commits []time.Time, until time.Time) []Gap {
 	return all
 }
 
-// Longest returns the longest outage. Gaps with only a brief recovery between them are one outage.
+// Longest returns the longest outage. Gaps that are less than briefRecovery apart count as one outage.
 func Longest(gaps []Gap) Gap {
 	var longest, current Gap
 	for i, g := range gaps {
@@ -64,8 +65,8 @@ func Longest(gaps []Gap) Gap {
 	return longest
 }
 
-// Resumed is check 2. The gaps are those before the repair, and steady tells whether writes had then worked
-// without a gap for long enough.
+// Resumed checks that writes resumed within the time that d allows (check 2). The argument gaps holds the
+// gaps before the repair, and steady is true if writes had by then succeeded without a gap for long enough.
 func Resumed(d Demand, gaps []Gap, steady bool) error {
 	switch longest := Longest(gaps); {
 	case d.Within == 0:
@@ -78,16 +79,16 @@ func Resumed(d Demand, gaps []Gap, steady bool) error {
 	return nil
 }
 
-// Status is one run of pgproxy status.
+// Status records one run of the command pgproxy status.
 type Status struct {
 	Member       string
 	Began, Ended time.Time
-	Exit         int  // -1 if the command did not end in time
-	Majority     bool // the member was part of a majority; looked up only if Exit is not positive
+	Exit         int  // exit status, or -1 if the command timed out
+	Majority     bool // the member was part of a majority; determined only if Exit <= 0
 	Output       string
 }
 
-// Entry is an entry of pgproxy history -o json.
+// Entry is one entry in the output of pgproxy history -o json.
 type Entry struct {
 	At       time.Time `json:"at"` // the end of the outage
 	NoWrites float64   `json:"no_writes_seconds"`
@@ -97,13 +98,14 @@ func (e Entry) gap() Gap {
 	return Gap{From: e.At.Add(-time.Duration(e.NoWrites * float64(time.Second))), To: e.At}
 }
 
-// Reported is the first half of check 1: once a gap has lasted for ReportAfter, status exits non-zero on every
-// member that has a majority. It returns the first violation of each member.
+// Reported checks that status exits with a non-zero status on every member that has a majority, after a gap
+// has lasted for ReportAfter. This is the first half of check 1. It returns the first violation on each
+// member.
 func Reported(gaps []Gap, runs []Status) error {
 	var errs []error
 	wrong := map[string]bool{}
 	for _, g := range gaps {
-		// The outage has certainly not ended before the writer's last failed attempt began.
+		// The outage lasted at least until the writer's last failed attempt began.
 		from, to := g.From.Add(ReportAfter), g.To.Add(-ShortestGap)
 		if to.Sub(from) > ReportAfter && !slices.ContainsFunc(runs, func(s Status) bool { return g.overlaps(Gap{s.Began, s.Ended}) }) {
 			errs = append(errs, fmt.Errorf("check 1: status was not run during the outage of %s", g))
@@ -124,9 +126,9 @@ func Reported(gaps []Gap, runs []Status) error {
 	return errors.Join(errs...)
 }
 
-// Recorded is the second half of check 1: history has each gap of ReportAfter or more, within a fifth of its length.
-// The entries that overlap a gap are added up. They may also cover the writer's neighboring gaps, because pgproxy
-// need not have seen a few commits between them.
+// Recorded checks that history contains every gap of ReportAfter or longer, with a length that is accurate to
+// 20%. This is the second half of check 1. The entries that overlap a gap are added up. They may also cover
+// neighboring gaps, because pgproxy may have missed a few commits between them.
 func Recorded(gaps []Gap, history []Entry) error {
 	var errs []error
 	for _, g := range gaps {

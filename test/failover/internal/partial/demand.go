@@ -5,21 +5,22 @@ import (
 	"time"
 )
 
-// ResumeWithin is the bound of check 2 when no exception applies.
+// ResumeWithin is the time within which writes must resume if no exception applies.
 const ResumeWithin = 20 * time.Second
 
 // Exception is a situation in which a safety rule of docs/failover.md makes pgproxy wait.
 type Exception struct {
 	Name  string
 	Rule  string
-	Extra time.Duration // added to the bound; 0 means that pgproxy may wait until the repair
-	// When and Reason are the exception's row in docs/dev/testing.md.
+	Extra time.Duration // added to ResumeWithin; 0 means that pgproxy may wait until the repair
+	// When and Reason are the text of the exception's row in docs/dev/testing.md.
 	When, Reason string
 
 	applies func(Case) bool
 }
 
-// Exceptions are all exceptions to check 2. None applies to a single fault.
+// Exceptions lists all situations in which an outage may last longer than ResumeWithin. None of them applies
+// to a single fault.
 var Exceptions = []Exception{
 	{
 		Name: "synchronous-copy-lost", Rule: "S5",
@@ -47,10 +48,10 @@ var Exceptions = []Exception{
 	},
 }
 
-// Demand is what check 2 requires of a case.
+// Demand specifies how soon writes must resume in a case (check 2).
 type Demand struct {
-	Within time.Duration // the longest outage; 0 means that writes need not resume before the repair
-	Why    string        // why Within is not ResumeWithin
+	Within time.Duration // longest allowed outage; 0 if writes need not resume before the repair
+	Why    string        // the reason why Within differs from ResumeWithin
 }
 
 // Demand returns how soon writes must resume.
@@ -71,8 +72,9 @@ func (c Case) Demand() Demand {
 	return Demand{Within: ResumeWithin}
 }
 
-// survivable reports whether a majority of members and one up-to-date server that they reach are untouched.
-// A broken link touches only the groups that need it: either end may be part of the majority.
+// survivable reports whether the faults leave intact a majority of the members and one up-to-date server that
+// they can reach. A broken link rules out only the groups that need it, so the member at either end may still
+// be part of the majority.
 func (c Case) survivable() bool {
 	for i, a := range Roles {
 		for _, b := range Roles[i+1:] {
@@ -84,7 +86,8 @@ func (c Case) survivable() bool {
 	return false
 }
 
-// untouchedMajority reports whether two members are untouched and reach each other, and the writer reaches one.
+// untouchedMajority reports whether the members a and b are free of faults and can reach each other, and the
+// writer can reach at least one of them.
 func (c Case) untouchedMajority(a, b Role) bool {
 	return !c.has(Fault.touchesMember, a) && !c.has(Fault.touchesMember, b) &&
 		!c.blocked(a, b, MembersPort) && !c.blocked(b, a, MembersPort) &&
@@ -96,7 +99,8 @@ func (c Case) admits(r Role) bool {
 	return !c.blocked(Client, r, AllPorts) && !c.blocked(Client, r, ClientPort)
 }
 
-// usable reports whether a server is untouched and up to date, and both members reach it.
+// usable reports whether a server is free of faults, receives current WAL, and is reachable from the members
+// a and b.
 func (c Case) usable(server, a, b Role) bool {
 	return !c.has(Fault.touchesServer, server) && !c.has(Fault.stopsStream, server) &&
 		!c.blocked(a, server, ServerPort) && !c.blocked(b, server, ServerPort)

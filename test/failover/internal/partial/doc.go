@@ -1,9 +1,11 @@
-// Package partial generates the partial failures of an installation with three hosts, and judges what a writer and
-// an operator saw during one. Package scenario injects the failures.
+// Package partial generates partial failures for a cluster of three hosts, and checks what a writer and an
+// operator observed during such a failure. Package scenario injects the failures.
 //
-// The failures are a product of roles, parts and ways to fail (Faults). The two checks know nothing of causes:
-// Reported compares the writer's outages with status and history, and Resumed bounds their length. Which bound
-// applies follows from the untouched parts and from the table Exceptions (Case.Demand).
+// Faults returns every combination of a host's role, a component and a failure mode. There are two checks,
+// and neither depends on the cause of an outage:
+//   - Check 1 (Reported and Recorded): the commands status and history report the writer's outages.
+//   - Check 2 (Resumed): writes resume within a time limit. Case.Demand derives the limit from the components
+//     that are still intact and from the table Exceptions.
 //
 // The package does no I/O, reads no clock and starts no goroutines.
 package partial

@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Role is what a host is when a round begins.
+// Role is the role that a host has at the start of a round.
 type Role string
 
-// The roles.
+// These are the values of Role.
 const (
 	Primary Role = "primary"
 	Standby Role = "standby" // the synchronous standby; with asynchronous replication, the first one in backends
@@ -19,11 +19,11 @@ const (
 // Roles are the roles of the hosts that have a server and a member.
 var Roles = []Role{Primary, Standby, Other}
 
-// Kind is the kind of part that fails. The faults of a pair are injected in this order, because verifying an earlier
-// kind needs the parts of the later kinds.
+// Kind is the kind of component that fails. The faults of a pair are injected in ascending order of Kind,
+// because verifying a fault of an earlier kind needs the components of the later kinds.
 type Kind uint8
 
-// The kinds.
+// These are the values of Kind.
 const (
 	KindUnknown Kind = iota
 	Credential
@@ -32,7 +32,7 @@ const (
 	Directory
 )
 
-// Parts that the checks or the injection treat specially.
+// These are the values of Fault.Part that the checks or the injection code refer to.
 const (
 	Monitor     = "monitor"
 	Replication = "replication"
@@ -54,7 +54,7 @@ const (
 	WALReceiver = "walreceiver"
 )
 
-// The ways in which directories and links fail.
+// These are the values of Fault.How for directories and links.
 const (
 	Full     = "full"
 	ReadOnly = "readonly"
@@ -67,7 +67,7 @@ const (
 // Fault is one partial failure.
 type Fault struct {
 	Kind Kind
-	Host Role   // for a link, the host that connects
+	Host Role   // the affected host; for a link, the host that connects
 	Peer Role   // the host that a link connects to, or that a walsender serves
 	Part string // a credential, a process, a port or a directory
 	How  string
@@ -104,7 +104,8 @@ func Faults() []Fault {
 		add(Credential, r, "", []string{Monitor, Replication, Secret}, []string{"wrong"})
 		add(Process, r, "", processes(r), []string{"stopped"})
 		add(Directory, r, "", []string{DataDir, PGData, WAL}, []string{Full, ReadOnly, Stalled})
-		// A filter on the clients' port applies to every other host. No member could notice one for the client alone.
+		// A filter on the client port blocks all other hosts too. No member could detect a filter that
+		// blocked only the client.
 		add(Link, Client, r, []string{AllPorts, ClientPort}, []string{Requests, Replies})
 		for _, peer := range Roles {
 			if peer == r {
@@ -120,8 +121,9 @@ func Faults() []Fault {
 	return all
 }
 
-// rank orders faults for injection; repair runs in the reverse order. A wrong secret restarts a member, so it follows
-// the wrong passwords. A stall is last, because the other repairs write to disks.
+// rank returns the fault's position in the order of injection. Faults are repaired in reverse order. A wrong
+// secret restarts a member, so it comes after the wrong passwords. A stalled disk comes last, because the
+// other repairs write to disks.
 func (f Fault) rank() int {
 	if f.Part == Secret || f.How == Stalled {
 		return 2*int(f.Kind) + 1
@@ -137,12 +139,12 @@ func compatible(a, b Fault) bool {
 	return !samePart && !removes(a, b) && !removes(b, a)
 }
 
-// touchesMember reports whether the fault is in the pgproxy of a host.
+// touchesMember reports whether the fault affects the pgproxy process on the host with role r.
 func (f Fault) touchesMember(r Role) bool {
 	return f.Host == r && (f.Part == DataDir || f.Part == Monitor || f.Part == Secret)
 }
 
-// touchesServer reports whether the fault is in the PostgreSQL server of a host.
+// touchesServer reports whether the fault affects the PostgreSQL server on the host with role r.
 func (f Fault) touchesServer(r Role) bool {
 	return f.Host == r && f.Kind != Link && !f.touchesMember(r)
 }
@@ -163,13 +165,14 @@ func (f Fault) stopsStream(r Role) bool {
 // disablesServer reports whether the fault can keep a server from committing or from being promoted. Stopped
 // background processes of the primary do not, so they never excuse an outage.
 func (f Fault) disablesServer(r Role) bool {
-	if r != Primary && f.Host == r && f.Part == "checkpointer" { // a promotion waits for it
+	if r != Primary && f.Host == r && f.Part == "checkpointer" { // a promotion waits for the checkpointer
 		return true
 	}
 	return f.Host == r && slices.Contains([]string{PGData, WAL, Postmaster, Backends, Startup, WALReceiver}, f.Part)
 }
 
-// disablesAgent reports whether the fault keeps the agent of a host from reporting or from carrying out orders.
+// disablesAgent reports whether the fault keeps the agent on a host from reporting or from carrying out the
+// leader's decisions.
 func (f Fault) disablesAgent(r Role) bool {
 	return f.Host == r && (f.Part == DataDir || f.Part == Secret)
 }
