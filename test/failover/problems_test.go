@@ -19,7 +19,7 @@ import (
 )
 
 // currentProblems runs pgproxy status on a host and returns the problems and the exit status.
-func standing(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.Problem, code int) {
+func currentProblems(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.Problem, code int) {
 	t.Helper()
 	out, err := h.PCP(ctx, "status", "-o", "json")
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
@@ -40,7 +40,7 @@ func standing(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.Problem
 func testProblems(ctx context.Context, t *testing.T, in *installation.Installation) {
 	h1, h2, h3 := in.Host("h1"), in.Host("h2"), in.Host("h3")
 	until(t, "a healthy cluster has no problem", func() bool {
-		all, code := standing(ctx, t, h2)
+		all, code := currentProblems(ctx, t, h2)
 		return len(all) == 0 && code == 0
 	})
 
@@ -127,7 +127,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 	var all []pcp.Problem
 	until(t, strings.Join(want, ", "), func() bool {
 		var code int
-		all, code = standing(ctx, t, h)
+		all, code = currentProblems(ctx, t, h)
 		missing := slices.Clone(want)
 		for _, p := range all {
 			s := p.Kind + " " + p.Node + p.Member
@@ -145,7 +145,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		return len(missing) == 0 && (code == 1) == bad
 	})
 	until(t, "the page says all of it", func() bool { // the page can be a second out of date
-		all, _ = standing(ctx, t, h)
+		all, _ = currentProblems(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
 		return !slices.ContainsFunc(all, func(p pcp.Problem) bool {
 			text := html.EscapeString(strings.TrimPrefix(publicText(p), "its configuration file"))

@@ -75,7 +75,7 @@ func TestReadAddress(t *testing.T) {
 
 // maxStaleness is the maximum age of the data that a reporting query may read: balance.max_lag plus the time
 // to detect that a standby exceeds it.
-const oldest = 10*time.Second + 5*time.Second
+const maxStaleness = 10*time.Second + 5*time.Second
 
 var reportsFor = flag.Duration("reports", 0, "TestReports repeats its faults for this long; 0: each once")
 
@@ -178,7 +178,7 @@ func TestReports(t *testing.T) {
 			h := reader()
 			must(h.Exec(ctx, "SELECT pg_wal_replay_pause()"))
 			from := time.Now()
-			until(t, "it is too late", func() bool { return time.Since(from) > oldest+5*time.Second })
+			until(t, "it is too late", func() bool { return time.Since(from) > maxStaleness+5*time.Second })
 			must(h.Exec(ctx, "SELECT pg_wal_replay_resume()"))
 		}},
 		{"its pgproxy is killed", func() {
@@ -219,7 +219,7 @@ func TestReports(t *testing.T) {
 		until(t, "reports go on", func() bool { return reports.Load() > served+10 })
 		t.Logf("fault %d, %s: %s has the address; %d reports, %d connections closed, %d ms old at most",
 			i+1, fault.name, reader().Name, reports.Load(), closed.Load(), stalest.Load())
-		if missed := stalest.Load(); missed > oldest.Milliseconds() {
+		if missed := stalest.Load(); missed > maxStaleness.Milliseconds() {
 			t.Fatalf("a report misses the last %d ms", missed)
 		}
 	}

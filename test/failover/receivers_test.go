@@ -176,7 +176,7 @@ func TestReceiversOutside(t *testing.T) {
 	must(h.Net.Heal())
 	awaitProblems(ctx, t, after, true, "receiver_lost "+after.Name)
 	until(t, "the problem names all three", func() bool {
-		all, _ := standing(ctx, t, after)
+		all, _ := currentProblems(ctx, t, after)
 		return !slices.ContainsFunc([]string{"slot report", "slot archive", "bare at 10.77.0.60"}, func(name string) bool { return !strings.Contains(all[0].Text, name) })
 	})
 
@@ -193,7 +193,7 @@ func TestReceiversOutside(t *testing.T) {
 	o.startStandby(data, append(connect, "-S", "report", "-R")...)
 	follow(after)
 	until(t, "nothing is wrong any more", func() bool {
-		all, code := standing(ctx, t, after)
+		all, code := currentProblems(ctx, t, after)
 		return len(all) == 0 && code == 0
 	})
 	until(t, "the owner of a slot drops it", func() bool {

@@ -45,7 +45,7 @@ func TestSynchronousFailovers(t *testing.T) {
 // reports when no standby confirms commits.
 func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 	healthy := func() bool {
-		all, code := standing(ctx, t, h1)
+		all, code := currentProblems(ctx, t, h1)
 		return len(all) == 0 && code == 0
 	}
 	// status is also healthy before a synchronous standby is chosen

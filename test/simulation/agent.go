@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	lookEvery    = 250 * time.Millisecond
+	inspectEvery = 250 * time.Millisecond
 	stepTimeout  = 10 * time.Second
 	retryAfter   = time.Second
 	fenceAfter   = 10 * time.Second
@@ -26,13 +26,13 @@ type agent struct {
 	halted bool       // the server was shut down by an operator
 
 	// The remaining fields model the memory of the agent's process.
-	seen    real.Server
-	tried   map[real.Action]real.Attempt
-	task    *task
-	cold    bool
-	down    time.Time
-	idle    time.Time
-	looking bool
+	seen          real.Server
+	tried         map[real.Action]real.Attempt
+	task          *task
+	cold          bool
+	down          time.Time
+	idle          time.Time
+	inspectionDue bool
 
 	frozen    time.Time      // since when every inspection has found the server frozen
 	tested    real.TestWrite // the last test write for the synchronous configuration
@@ -56,10 +56,10 @@ func newAgent(m *member, v *server) *agent { return &agent{m: m, v: v} }
 
 func (a *agent) start() {
 	a.tried, a.task, a.cold = map[real.Action]real.Attempt{}, nil, true
-	a.down, a.idle, a.looking = time.Time{}, time.Time{}, false
+	a.down, a.idle, a.inspectionDue = time.Time{}, time.Time{}, false
 	a.frozen, a.asked, a.answered = time.Time{}, time.Time{}, time.Time{}
-	a.look()
-	a.m.every(lookEvery, a.look)
+	a.inspect()
+	a.m.every(inspectEvery, a.inspect)
 	if a.m.sim.shape.rule != nil {
 		a.tested = real.TestWrite{}
 		a.m.every(guaranteeEvery, a.guarantee)
@@ -70,19 +70,19 @@ func (a *agent) start() {
 func (a *agent) crash() { a.task = nil }
 
 // inspectSoon schedules an inspection because the cluster state has changed.
-func (a *agent) lookSoon() {
-	if !a.looking {
-		a.looking = true
+func (a *agent) inspectSoon() {
+	if !a.inspectionDue {
+		a.inspectionDue = true
 		a.m.in(time.Millisecond, func() {
-			a.looking = false
-			a.look()
+			a.inspectionDue = false
+			a.inspect()
 		})
 	}
 }
 
 // inspect records the server's current state. If no step is running, it schedules the choice of the next
 // step.
-func (a *agent) look() {
+func (a *agent) inspect() {
 	now := a.m.clock()
 	before := a.seen
 	a.seen = a.see()
@@ -288,7 +288,7 @@ func (a *agent) end(t *task, err string, final bool) {
 		now := a.m.clock()
 		a.tried[t.step.Action] = real.Attempt{For: t.step.For, Err: err, Count: 1, Final: final, Again: now.Add(retryAfter)}
 	}
-	a.look()
+	a.inspect()
 }
 
 // begin starts a step on the server. If the agent crashes, the rest of the step is lost, but the server
@@ -338,7 +338,7 @@ func (a *agent) begin(t *task) {
 	case real.ActionPromote:
 		v.newest = max(v.newest, a.m.state.Timeline) // the agent writes the timeline's history file
 		if o := a.m.state.Operation; o != nil && o.Chosen != nil {
-			v.setNames(a.spoiltNames(o.Chosen.Setting(a.m.state.Guarantee)))
+			v.setNames(a.mutateNames(o.Chosen.Setting(a.m.state.Guarantee)))
 		}
 		v.promote(a.m.name, done)
 	case real.ActionRewind:

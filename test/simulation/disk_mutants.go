@@ -41,7 +41,7 @@ const (
 
 // mutateState returns the cluster state on which the leader decides and to which a command is applied. For
 // giveToAnyDisk it marks both disks as up to date during an operation.
-func (m mutant) spoiltState(state *cluster.State) *cluster.State {
+func (m mutant) mutateState(state *cluster.State) *cluster.State {
 	if m != giveToAnyDisk || state.Disk == nil || state.Operation == nil {
 		return state
 	}
@@ -67,7 +67,7 @@ func (m mutant) apply(state *cluster.State, c cluster.Command) (cluster.State, e
 		}
 	}
 	if c.Kind == cluster.KindAdvance && c.Phase == cluster.PhasePromote {
-		state = m.spoiltState(state)
+		state = m.mutateState(state)
 	}
 	next, err := cluster.Apply(*state, c)
 	if m == termStays && diskOf(&next).Term > 1 {
@@ -78,7 +78,7 @@ func (m mutant) apply(state *cluster.State, c cluster.Command) (cluster.State, e
 }
 
 // mutateStep returns the action that drbd.Next chooses, altered by the mutant's bug if it concerns the steps.
-func (k *keeper) spoiltStep(v drbd.View) drbd.Action {
+func (k *keeper) mutateStep(v drbd.View) drbd.Action {
 	m := k.m.sim.mutant
 	v.Waited = v.Waited && m != waitUnbounded
 	step := drbd.Next(v)
@@ -100,7 +100,7 @@ func (k *keeper) spoiltStep(v drbd.View) drbd.Action {
 }
 
 // mutateArguments returns the arguments for drbdadm. Two mutants wrongly remove or add --force.
-func (k *keeper) spoiltArguments(args []string) []string {
+func (k *keeper) mutateArguments(args []string) []string {
 	switch m := k.m.sim.mutant; {
 	case m == cutWithoutForce && slices.Contains(args, "disconnect"):
 		return []string{"disconnect", drbdpair.Resource}
@@ -112,7 +112,7 @@ func (k *keeper) spoiltArguments(args []string) []string {
 
 // proceedsUnrecorded reports whether the mutant makes this host continue without its peer before the leader
 // has recorded that.
-func (k *keeper) goesOnUnrecorded(t *diskTask) bool {
+func (k *keeper) proceedsUnrecorded(t *diskTask) bool {
 	if t.look.Role == drbd.Primary {
 		return k.m.sim.mutant == resumeBeforeRecord
 	}

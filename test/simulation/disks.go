@@ -189,7 +189,7 @@ func (d *disks) assertChange(prev, next *cluster.State, c *cluster.Command) {
 }
 
 // unhealthyReason returns the reason why the disks are not healthy, or "" if they are.
-func (d *disks) unwell() string {
+func (d *disks) unhealthyReason() string {
 	d.endSplitBrain()
 	record := d.sim.latest().Disk
 	holder := d.sim.server(record.Holder).host

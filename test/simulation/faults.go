@@ -84,7 +84,7 @@ func (s *sim) fault() {
 		s.after(s.between(500*time.Millisecond, 8*time.Second), v.thaw)
 	case n < 32 && v != nil && s.shape.sync != firstOfTwo:
 		s.truth.count["burdened"]++
-		v.burden(s.between(500*time.Millisecond, 10*time.Second), s.between(2*time.Second, 15*time.Second))
+		v.overload(s.between(500*time.Millisecond, 10*time.Second), s.between(2*time.Second, 15*time.Second))
 	case n < 45:
 		s.trace("h%d: cut off", host+1)
 		s.isolate(host, true)

@@ -72,7 +72,7 @@ func (k *keeper) run(_ context.Context, program string, args ...string) (string,
 	if program == "umount" && k.m.agent.v.up {
 		return "", errors.New("target is busy")
 	}
-	output, code := k.host.Run(program, k.spoiltArguments(args)...)
+	output, code := k.host.Run(program, k.mutateArguments(args)...)
 	if code != 0 {
 		return output, &drbd.ExitError{Command: program, Code: code, Output: output}
 	}
@@ -90,7 +90,7 @@ func (k *keeper) delay() time.Duration {
 
 func (k *keeper) start() {
 	k.report, k.task = drbd.Report{}, nil
-	k.m.every(keepEvery, k.look)
+	k.m.every(keepEvery, k.inspect)
 }
 
 func (k *keeper) usable() bool { return k.report.Usable(diskOf(k.m.state), k.m.name) }
@@ -99,13 +99,13 @@ func (k *keeper) usable() bool { return k.report.Usable(diskOf(k.m.state), k.m.n
 func (k *keeper) unfenced() {
 	k.m.sim.truth.count["disk: unfence-peer"]++
 	if m := k.m; m.sim.mutant == unfenceIsBelieved {
-		k.order(&diskTask{epoch: m.state.Epoch}, cluster.DiskChange{Term: diskOf(m.state).Term, Seen: m.state.Epoch})
+		k.requestChange(&diskTask{epoch: m.state.Epoch}, cluster.DiskChange{Term: diskOf(m.state).Term, Seen: m.state.Epoch})
 	}
-	k.look()
+	k.inspect()
 }
 
 // inspect reads the state of the disk and starts the next step, if one is needed.
-func (k *keeper) look() {
+func (k *keeper) inspect() {
 	m, s := k.m, k.m.sim
 	record := diskOf(m.state)
 	look, err := k.device.Look(context.Background())
@@ -121,7 +121,7 @@ func (k *keeper) look() {
 	k.report = drbd.Report{Look: look, Term: record.Term}
 	v := drbd.ViewOf(record, m.name, look)
 	v.Split, v.Waited = splitBrain(m.state), m.clock().Sub(k.since) >= drbd.GiveUpWait
-	action := k.spoiltStep(v)
+	action := k.mutateStep(v)
 	if action == drbd.None || k.task != nil {
 		return
 	}
@@ -153,9 +153,9 @@ func (k *keeper) take(t *diskTask) {
 		Self: k.m.name, Do: k.do,
 		Rely: func(_ context.Context, term uint64, on string) error {
 			if !t.recorded {
-				k.order(t, cluster.DiskChange{Term: term, On: on})
+				k.requestChange(t, cluster.DiskChange{Term: term, On: on})
 			}
-			if t.recorded || k.goesOnUnrecorded(t) {
+			if t.recorded || k.proceedsUnrecorded(t) {
 				return nil
 			}
 			return errPending
@@ -164,7 +164,7 @@ func (k *keeper) take(t *diskTask) {
 			if t.recorded {
 				return nil
 			}
-			k.order(t, cluster.DiskChange{Term: term, Seen: seen})
+			k.requestChange(t, cluster.DiskChange{Term: term, Seen: seen})
 			return errPending
 		},
 	}.Take(ctx, t.look, t.action, t.record, t.epoch)
@@ -173,7 +173,7 @@ func (k *keeper) take(t *diskTask) {
 	}
 	k.end(t)
 	if err == nil && t.action != drbd.Adjust {
-		k.look()
+		k.inspect()
 	}
 }
 
@@ -200,7 +200,7 @@ func (k *keeper) do(ctx context.Context, action drbd.Action, alone bool) error {
 
 // requestChange asks the leader to record a change of the disks, and resumes the task after the change has
 // been committed.
-func (k *keeper) order(t *diskTask, change cluster.DiskChange) {
+func (k *keeper) requestChange(t *diskTask, change cluster.DiskChange) {
 	m, s := k.m, k.m.sim
 	answer := m.guard(func() {
 		t.recorded = true

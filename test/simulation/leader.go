@@ -23,22 +23,22 @@ const (
 
 // leading is the leader's in-memory state.
 type leading struct {
-	grantor *lease.Grantor // nil until the first entry of the leader's own term has been applied
-	hears   time.Time      // since when this leader has accepted reports
-	reports map[string]cluster.Reported
-	heard   map[string]heard // the latest lease request of each member
-	waiting []request        // requests that wait for the next confirmation round
-	round   *round
+	grantor      *lease.Grantor // nil until the first entry of the leader's own term has been applied
+	acceptsSince time.Time      // since when this leader has accepted reports
+	reports      map[string]cluster.Reported
+	heard        map[string]lastRequest // the latest lease request of each member
+	waiting      []request              // requests that wait for the next confirmation round
+	round        *round
 
-	asked      map[string]time.Time // when all members were last asked to probe each backend
-	proposing  bool
-	looked     time.Time
-	lookingFor bool
-	why        string // the last value of Decision.Waiting
+	asked        map[string]time.Time // when all members were last asked to probe each backend
+	proposing    bool
+	reconciledAt time.Time
+	reconcileDue bool
+	why          string // the last value of Decision.Waiting
 }
 
 // lastRequest identifies a member's latest lease request.
-type heard struct {
+type lastRequest struct {
 	run    int // start count of the member's process
 	number uint64
 }
@@ -60,8 +60,8 @@ type round struct {
 
 func (m *member) beginLeadership(term uint64) {
 	m.lease = leading{
-		grantor: lease.NewGrantor(length, term, m.raft.elected), hears: m.clock(),
-		reports: map[string]cluster.Reported{}, heard: map[string]heard{}, asked: map[string]time.Time{},
+		grantor: lease.NewGrantor(length, term, m.raft.elected), acceptsSince: m.clock(),
+		reports: map[string]cluster.Reported{}, heard: map[string]lastRequest{}, asked: map[string]time.Time{},
 	}
 	if m.sim.mutant == noWaitAfterElection {
 		m.lease.grantor = lease.NewGrantor(length, term, m.raft.elected.Add(-time.Hour))
@@ -96,12 +96,12 @@ func (m *member) request(from *member, run int, number uint64, report cluster.Re
 	if run < h.run || run == h.run && number <= h.number {
 		return // a later request has already arrived
 	}
-	l.heard[from.name] = heard{run, number}
+	l.heard[from.name] = lastRequest{run, number}
 	l.reports[from.name] = cluster.Reported{Report: report, At: m.clock()}
 	l.grantor.Acknowledge(from.name, report.BarrierAcknowledged)
-	m.lookSoon()
+	m.reconcileSoon()
 	m.serve(func(sent time.Time) {
-		if l.grantor == nil || l.heard[from.name] != (heard{run, number}) {
+		if l.grantor == nil || l.heard[from.name] != (lastRequest{run, number}) {
 			return
 		}
 		state, now, g := m.state, m.clock(), l.grantor
@@ -186,16 +186,16 @@ func (m *member) confirm(reply func(epoch uint64)) {
 
 // reconcileSoon schedules a reconciliation because something has changed. It does nothing on a member that is
 // not the leader.
-func (m *member) lookSoon() {
+func (m *member) reconcileSoon() {
 	l := &m.lease
-	if l.lookingFor || l.grantor == nil {
+	if l.reconcileDue || l.grantor == nil {
 		return
 	}
-	l.lookingFor = true
+	l.reconcileDue = true
 	g := l.grantor
-	m.in(max(0, reconcileGap-m.clock().Sub(l.looked)), func() {
+	m.in(max(0, reconcileGap-m.clock().Sub(l.reconciledAt)), func() {
 		if l.grantor == g {
-			l.lookingFor = false
+			l.reconcileDue = false
 			m.reconcile()
 		}
 	})
@@ -207,7 +207,7 @@ func (m *member) reconcile() {
 	if l.proposing || l.grantor == nil {
 		return
 	}
-	l.looked = m.clock()
+	l.reconciledAt = m.clock()
 	in := m.sim.mutant.input(m.input())
 	d := m.sim.mutant.decision(in, failover.Decide(in))
 	if l.why != d.Waiting && d.Waiting != "" {
@@ -217,7 +217,7 @@ func (m *member) reconcile() {
 	for _, b := range d.Probe {
 		if at, ok := l.asked[b]; !ok || m.clock().Sub(at) > askEvery {
 			l.asked[b] = m.clock()
-			m.ask(b)
+			m.requestProbes(b)
 		}
 	}
 	m.sim.assertDecision(m, d.Commands)
@@ -226,9 +226,9 @@ func (m *member) reconcile() {
 
 func (m *member) input() failover.Input {
 	l := &m.lease
-	m.known = m.known.Hear(m.state, l.reports, l.hears, m.clock())
+	m.known = m.known.Hear(m.state, l.reports, l.acceptsSince, m.clock())
 	in := failover.Input{
-		Now: m.clock(), Since: l.hears, Known: m.known, Self: m.name,
+		Now: m.clock(), Since: l.acceptsSince, Known: m.known, Self: m.name,
 		State: m.state, Reports: l.reports,
 		Backends: m.sim.specs(), Rule: m.sim.shape.rule,
 		Mode: failover.ModeManaged, Retries: healthRetries, Interval: healthInterval, Timeout: healthTimeout,
@@ -263,12 +263,12 @@ func (m *member) proposeAll(all []cluster.Command) {
 		if err == nil {
 			m.proposeAll(all[1:])
 		}
-		m.lookSoon()
+		m.reconcileSoon()
 	})
 }
 
 // requestProbes asks every member to probe a backend immediately.
-func (m *member) ask(backend string) {
+func (m *member) requestProbes(backend string) {
 	for _, to := range m.sim.members {
 		m.sim.send(m.host, to.host, func() {
 			to.guard(func() { to.probe(m.sim.server(backend), to.nudge) })()

@@ -187,9 +187,9 @@ func (m *member) applied(state *cluster.State) {
 		m.soon(func() { m.closeConnections(o.ID) })
 	}
 	m.keepAddress()
-	m.lookSoon()
+	m.reconcileSoon()
 	if m.agent != nil {
-		m.agent.lookSoon()
+		m.agent.inspectSoon()
 	}
 }
 
@@ -353,7 +353,7 @@ func (m *member) probe(v *server, then func()) {
 		}
 	}
 	m.sim.carry(m.host, v.host, func() {
-		v.look(func(o cluster.ProbeResult, standbys []cluster.SyncStandby) {
+		v.handleProbe(func(o cluster.ProbeResult, standbys []cluster.SyncStandby) {
 			m.sim.carry(v.host, m.host, func() {
 				m.guard(func() {
 					if m.run == run && o.Alive {

@@ -104,7 +104,7 @@ func (m mutant) input(in failover.Input) failover.Input {
 	case oneVoterIsEnough:
 		in.Voters = []string{in.Self}
 	case slowIsHung:
-		in.Reports = spoilt(in.Reports, func(r *cluster.Report) {
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
 			if r.Local != nil && r.Local.Processes != nil {
 				processes := *r.Local.Processes
 				processes.Idle = processes.Unanswered
@@ -113,7 +113,7 @@ func (m mutant) input(in failover.Input) failover.Input {
 			}
 		})
 	case silentIsLost:
-		in.Reports = spoilt(in.Reports, func(r *cluster.Report) {
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
 			r.Probes = slices.Clone(r.Probes)
 			for i := range r.Probes {
 				evidence := *r.Probes[i].Evidence
@@ -122,15 +122,15 @@ func (m mutant) input(in failover.Input) failover.Input {
 			}
 		})
 	case witnessIsFit:
-		in.Reports = spoilt(in.Reports, func(r *cluster.Report) { r.Witness = false })
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) { r.Witness = false })
 	case cutOffIsFit:
-		in.Reports = spoilt(in.Reports, func(r *cluster.Report) {
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
 			if a := in.State.Address(virtualAddress); a != nil && a.Holder == r.Member {
 				r.Probes = slices.DeleteFunc(slices.Clone(r.Probes), func(p cluster.ProbeResult) bool { return p.Backend == in.State.Primary })
 			}
 		})
 	case undetachedCounts:
-		in.Reports = spoilt(in.Reports, func(r *cluster.Report) {
+		in.Reports = mutateReports(in.Reports, func(r *cluster.Report) {
 			if o := in.State.Operation; o != nil && r.Local != nil {
 				local := *r.Local
 				r.Local, local.Detached, local.Operation = &local, true, o.ID
@@ -149,14 +149,14 @@ func (m mutant) input(in failover.Input) failover.Input {
 	case markForgotten:
 		in.State = unmarked(in.State)
 	case giveToAnyDisk:
-		in.State = m.spoiltState(in.State)
+		in.State = m.mutateState(in.State)
 	default:
 	}
 	return in
 }
 
 // mutateReports returns a copy of reports in which f has modified each report.
-func spoilt(reports map[string]cluster.Reported, f func(*cluster.Report)) map[string]cluster.Reported {
+func mutateReports(reports map[string]cluster.Reported, f func(*cluster.Report)) map[string]cluster.Reported {
 	next := make(map[string]cluster.Reported, len(reports))
 	for member, r := range reports {
 		f(&r.Report)

@@ -24,12 +24,12 @@ type truth struct {
 	acks map[uint64]ack
 	// left is the newest timeline whose primary has been replaced. No write on it may be acknowledged
 	// anymore.
-	left     uint32
-	orders   map[*server]order // promotions in progress, by server
-	promoted order             // the last completed promotion that belonged to an operation
-	meddled  bool              // an operator has promoted a server without using pgproxy
-	relisted []time.Duration   // times at which an operator changed synchronous_standby_names
-	count    map[string]int    // number of occurrences of each event, for the statistics
+	left       uint32
+	promotions map[*server]promotion // promotions in progress, by server
+	promoted   promotion             // the last completed promotion that belonged to an operation
+	meddled    bool                  // an operator has promoted a server without using pgproxy
+	relisted   []time.Duration       // times at which an operator changed synchronous_standby_names
+	count      map[string]int        // number of occurrences of each event, for the statistics
 }
 
 type ack struct {
@@ -40,14 +40,14 @@ type ack struct {
 }
 
 // promotion records the operation and the old primary for which an agent began to promote its server.
-type order struct {
+type promotion struct {
 	operation uint64
 	old       string
 	timeline  uint32 // timeline of the old primary
 }
 
 func newTruth() truth {
-	return truth{acks: map[uint64]ack{}, orders: map[*server]order{}, count: map[string]int{}}
+	return truth{acks: map[uint64]ack{}, promotions: map[*server]promotion{}, count: map[string]int{}}
 }
 
 // assertLeases checks that the members do not hold valid leases for two different servers (S1).
@@ -92,8 +92,8 @@ func (s *sim) acknowledged(m *member, id uint64, backend string, timeline uint32
 
 // assertPromoted checks that no member holds a lease for the old primary when v is promoted (S2).
 func (s *sim) assertPromoted(v *server) {
-	o, ok := s.truth.orders[v]
-	delete(s.truth.orders, v)
+	o, ok := s.truth.promotions[v]
+	delete(s.truth.promotions, v)
 	s.truth.count["promotions"]++
 	if !ok {
 		return
@@ -113,9 +113,9 @@ func (s *sim) assertPromoted(v *server) {
 func (s *sim) assertStep(a *agent, step real.Step) {
 	if step.Action == real.ActionPromote {
 		o := a.m.state.Operation
-		s.truth.orders[a.v] = order{o.ID, o.Old, a.m.state.Timeline}
+		s.truth.promotions[a.v] = promotion{o.ID, o.Old, a.m.state.Timeline}
 	}
-	if step.Action.Irreversible() && step.Operation != 0 && !s.wasSo(func(state *cluster.State) bool {
+	if step.Action.Irreversible() && step.Operation != 0 && !s.heldRecently(func(state *cluster.State) bool {
 		o, mine := state.Operation, a.m.state.Operation
 		return o != nil && o.ID == step.Operation && (step.Action != real.ActionPromote || o.Phase == mine.Phase && o.Candidate == a.v.name)
 	}) {
@@ -149,7 +149,7 @@ func (s *sim) assertTouched(a *agent, step real.Step) {
 
 // heldRecently reports whether any cluster state that was current within the last confirmBound satisfies the
 // predicate.
-func (s *sim) wasSo(is func(*cluster.State) bool) bool {
+func (s *sim) heldRecently(is func(*cluster.State) bool) bool {
 	for i := len(s.states) - 1; i >= 0; i-- {
 		if is(s.states[i]) {
 			return true
@@ -175,7 +175,7 @@ func (s *sim) assertChange(prev, next *cluster.State, c *cluster.Command) {
 	case cluster.KindAdoptPrimary:
 		s.assertAdopted(prev, next, c)
 	case cluster.KindAbandon: // the abandoned candidate may still finish its promotion, but is never used
-		delete(s.truth.orders, s.server(c.Backend))
+		delete(s.truth.promotions, s.server(c.Backend))
 	case cluster.KindClearPrimary:
 		if v := s.server(prev.Primary); v.writable() && v.timeline == prev.Timeline && s.now-v.since > reachBound {
 			s.fail("S4: %s is no longer the primary, and was one all the time: %s", prev.Primary, c)
@@ -344,7 +344,7 @@ func (s *sim) assertFollows(v, from *server) {
 }
 
 // unhealthyReason returns the reason why the cluster has not recovered from the faults, or "" if it has.
-func (s *sim) unwell() string {
+func (s *sim) unhealthyReason() string {
 	m := s.leader()
 	if m == nil {
 		return "nobody leads"
@@ -387,7 +387,7 @@ func (s *sim) unwell() string {
 		}
 	}
 	if s.disks != nil {
-		return s.disks.unwell()
+		return s.disks.unhealthyReason()
 	}
 	return ""
 }

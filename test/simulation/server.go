@@ -158,7 +158,7 @@ func (v *server) unmounted() bool {
 
 // handleProbe responds to a probe, after a delay if the server is overloaded. There is no response if the
 // server is frozen or its host has no power.
-func (v *server) look(answer func(cluster.ProbeResult, []cluster.SyncStandby)) {
+func (v *server) handleProbe(answer func(cluster.ProbeResult, []cluster.SyncStandby)) {
 	if v.up && v.delay > 0 {
 		v.in(v.delay, func() { v.answer(answer) })
 		return
@@ -331,7 +331,7 @@ func (v *server) freeze() {
 }
 
 // overload delays the server's responses to probes for the duration d. Writes are not affected.
-func (v *server) burden(delay, d time.Duration) {
+func (v *server) overload(delay, d time.Duration) {
 	v.sim.trace("server %s: answers after %v for %v", v.name, delay, d)
 	v.delay = delay
 	v.sim.after(d, func() { v.delay = 0 })

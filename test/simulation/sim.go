@@ -159,7 +159,7 @@ func (s *sim) run() error {
 		if s.now < next {
 			continue
 		}
-		why := s.unwell()
+		why := s.unhealthyReason()
 		if why == "" {
 			break
 		}

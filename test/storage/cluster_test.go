@@ -148,7 +148,7 @@ func (c *cluster) startMembers() {
 				t.Logf("%s:\n%s", h, out)
 			}
 		}
-		t.Logf("%s", c.ask("events"))
+		t.Logf("%s", c.pcp("events"))
 		_ = syscall.Kill(-witness.Process.Pid, syscall.SIGKILL)
 		_ = witness.Wait()
 		log.Close()
@@ -184,39 +184,39 @@ func (c *cluster) powerOn(host string) {
 func (c *cluster) holder() (holder, other string) {
 	c.t.Helper()
 	primary := regexp.MustCompile(`(?m)^(h[12]) .* up +primary`)
-	c.awaits("there is a primary, and both disks have everything", func() bool {
-		found := primary.FindStringSubmatch(c.ask("nodes"))
+	c.await("there is a primary, and both disks have everything", func() bool {
+		found := primary.FindStringSubmatch(c.pcp("nodes"))
 		if found != nil {
 			holder, other = found[1], map[string]string{"h1": "h2", "h2": "h1"}[found[1]]
 		}
-		return found != nil && c.same()
+		return found != nil && c.disksInSync()
 	})
 	return holder, other
 }
 
 // disksInSync reports whether pgproxy shows both disks as up to date.
-func (c *cluster) same() bool {
-	return strings.Contains(c.ask("nodes"), "up to date") && !strings.Contains(c.ask("status"), "its disk lacks")
+func (c *cluster) disksInSync() bool {
+	return strings.Contains(c.pcp("nodes"), "up to date") && !strings.Contains(c.pcp("status"), "its disk lacks")
 }
 
 // awaitPrimary waits until host runs the primary. If both is true, it also waits until both disks are up to
 // date.
-func (c *cluster) holds(host string, both bool) {
+func (c *cluster) awaitPrimary(host string, both bool) {
 	c.t.Helper()
 	primary := regexp.MustCompile(`(?m)^` + host + ` .* up +primary`)
-	c.awaits(host+" is the primary", func() bool { return primary.MatchString(c.ask("nodes")) })
+	c.await(host+" is the primary", func() bool { return primary.MatchString(c.pcp("nodes")) })
 	if both {
-		c.awaits("both disks have everything", c.same)
+		c.await("both disks have everything", c.disksInSync)
 	}
 }
 
 // await waits up to three minutes for a condition. On timeout it fails the test and prints the output of
 // status.
-func (c *cluster) awaits(what string, is func() bool) {
+func (c *cluster) await(what string, is func() bool) {
 	c.t.Helper()
 	for late := time.Now().Add(3 * time.Minute); !is(); time.Sleep(500 * time.Millisecond) {
 		if time.Now().After(late) {
-			c.t.Fatalf("not seen that %s:\n%s", what, c.ask("status"))
+			c.t.Fatalf("not seen that %s:\n%s", what, c.pcp("status"))
 		}
 	}
 }
@@ -225,14 +225,14 @@ func (c *cluster) awaits(what string, is func() bool) {
 func (c *cluster) cutDisks(behind string) {
 	c.t.Helper()
 	c.lab("disks")
-	c.awaits("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.ask("status"), behind+": its disk lacks") })
+	c.await("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.pcp("status"), behind+": its disk lacks") })
 }
 
 // awaitMissingCommits waits until status reports that the host's disk is missing commits, and checks that
 // PostgreSQL is not running on that host.
-func (c *cluster) lacks(host string) {
+func (c *cluster) awaitMissingCommits(host string) {
 	c.t.Helper()
-	c.awaits(host+" lacks commits", func() bool { return strings.Contains(c.ask("status"), "the disk of "+host+" lacks commits") })
+	c.await(host+" lacks commits", func() bool { return strings.Contains(c.pcp("status"), "the disk of "+host+" lacks commits") })
 	if out, code := c.run(host, "ps | grep -q '[p]ostgres -D'"); code == 0 {
 		c.t.Errorf("%s has started the server on a disk that lacks acknowledged commits: %s", host, out)
 	}
@@ -240,7 +240,7 @@ func (c *cluster) lacks(host string) {
 
 // pcp runs a pgproxy-pcp command and returns its output. It connects to the witness, which is not slowed down
 // by a virtual machine.
-func (c *cluster) ask(command ...string) string {
+func (c *cluster) pcp(command ...string) string {
 	c.t.Helper()
 	out, _ := exec.Command(c.built.PCP, append(command, "--socket", filepath.Join(c.dir, "pcp.sock"))...).CombinedOutput()
 	return string(out)

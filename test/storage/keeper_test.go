@@ -19,7 +19,7 @@ import (
 
 // keeperPair runs a drbd.Keeper for each of the two virtual machines. The disk record, which is normally in
 // the cluster state, is kept in the test process. A host in mu.away cannot change the record.
-type kept struct {
+type keeperPair struct {
 	*machines
 	mu struct {
 		sync.Mutex
@@ -32,8 +32,8 @@ type kept struct {
 	stop    map[string]func()
 }
 
-func startKept(t *testing.T) *kept {
-	k := &kept{machines: startMachines(t), keepers: make(map[string]*drbd.Keeper), stop: make(map[string]func())}
+func startKeeperPair(t *testing.T) *keeperPair {
+	k := &keeperPair{machines: startMachines(t), keepers: make(map[string]*drbd.Keeper), stop: make(map[string]func())}
 	k.mu.record.Hosts, k.mu.away = []string{"h1", "h2"}, make(map[string]bool)
 	for _, host := range k.mu.record.Hosts {
 		k.must(host, `printf '#!/bin/sh\nexit $(cat /run/fence)\n' >/etc/fence && chmod 755 /etc/fence && echo 1 >/run/fence &&
@@ -41,13 +41,13 @@ func startKept(t *testing.T) *kept {
 	}
 	k.must("h1", "drbdadm primary r0 && mkfs.ext4 -q /dev/drbd0 && drbdadm secondary r0")
 	for _, host := range k.mu.record.Hosts {
-		k.keep(host)
+		k.startKeeper(host)
 	}
 	return k
 }
 
 // startKeeper starts the Keeper of a machine.
-func (k *kept) keep(host string) {
+func (k *keeperPair) startKeeper(host string) {
 	peer := map[string]string{"h1": "h2", "h2": "h1"}[host]
 	device := drbd.NewDevice(drbd.Config{Kind: "drbd", Resource: "r0", Mount: "/data", Filesystem: "ext4"},
 		func(_ context.Context, program string, args ...string) (string, error) {
@@ -86,7 +86,7 @@ func (k *kept) keep(host string) {
 
 // change applies f to the disk record on behalf of the host named by, or of the cluster if by is "". It fails
 // if that host is cut off.
-func (k *kept) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk, error)) error {
+func (k *keeperPair) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk, error)) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.mu.away[by] {
@@ -103,7 +103,7 @@ func (k *kept) change(by string, f func(diskowner.Disk, uint64) (diskowner.Disk,
 
 // assignDisk makes host the disk owner. It waits until the disk is usable there and the record lists the
 // given hosts as current.
-func (k *kept) give(host string, current ...string) {
+func (k *keeperPair) assignDisk(host string, current ...string) {
 	k.t.Helper()
 	began := time.Now()
 	if err := k.change("", func(d diskowner.Disk, _ uint64) (diskowner.Disk, error) { return d.Give(host) }); err != nil {
@@ -111,11 +111,11 @@ func (k *kept) give(host string, current ...string) {
 	}
 	k.await(host, "holds the disk", k.keepers[host].Usable)
 	k.t.Logf("%s holds the disk after %v", host, time.Since(began).Round(100*time.Millisecond))
-	k.current(current...)
+	k.awaitCurrent(current...)
 }
 
 // awaitCurrent waits until the record lists exactly the given hosts as having all writes.
-func (k *kept) current(hosts ...string) {
+func (k *keeperPair) awaitCurrent(hosts ...string) {
 	k.t.Helper()
 	k.await(fmt.Sprint(hosts), "have everything", func() bool {
 		k.mu.Lock()
@@ -124,7 +124,7 @@ func (k *kept) current(hosts ...string) {
 	})
 }
 
-func (k *kept) await(who, what string, is func() bool) {
+func (k *keeperPair) await(who, what string, is func() bool) {
 	k.t.Helper()
 	for late := time.Now().Add(2 * time.Minute); !is(); time.Sleep(100 * time.Millisecond) {
 		if time.Now().After(late) {
@@ -134,11 +134,11 @@ func (k *kept) await(who, what string, is func() bool) {
 }
 
 // appendLine appends a line to a file on the DRBD disk and syncs the file.
-func (k *kept) line(host, text string) {
+func (k *keeperPair) appendLine(host, text string) {
 	k.must(host, "echo "+text+" >>/data/lines && sync /data/lines")
 }
 
-func (k *kept) lines(host, want string) {
+func (k *keeperPair) checkLines(host, want string) {
 	k.t.Helper()
 	if got := strings.Join(strings.Fields(k.must(host, "cat /data/lines")), " "); got != want {
 		k.t.Errorf("%s has the lines %q, want %q", host, got, want)
@@ -148,14 +148,14 @@ func (k *kept) lines(host, want string) {
 // TestRealDiskMoves moves a real DRBD disk between the hosts and checks that no synced write is lost.
 func TestRealDiskMoves(t *testing.T) {
 	pgtest.Long(t)
-	k := startKept(t)
-	k.give("h1", "h1", "h2")
-	k.line("h1", "one")
+	k := startKeeperPair(t)
+	k.assignDisk("h1", "h1", "h2")
+	k.appendLine("h1", "one")
 
 	t.Log("moved by order")
-	k.give("h2", "h1", "h2")
-	k.lines("h2", "one")
-	k.line("h2", "two")
+	k.assignDisk("h2", "h1", "h2")
+	k.checkLines("h2", "one")
+	k.appendLine("h2", "two")
 
 	t.Log("the holder is cut off from everybody, and comes back")
 	k.mu.Lock()
@@ -163,19 +163,19 @@ func TestRealDiskMoves(t *testing.T) {
 	k.mu.Unlock()
 	k.lab("cut", "h2")
 	k.until("h2", "grep -q ' s-----' /proc/drbd")
-	k.give("h1", "h1")
-	k.lines("h1", "one two")
-	k.line("h1", "three")
+	k.assignDisk("h1", "h1")
+	k.checkLines("h1", "one two")
+	k.appendLine("h1", "three")
 	k.mu.Lock()
 	k.mu.away["h2"] = false
 	k.mu.Unlock()
 	k.lab("join", "h2")
-	k.current("h1", "h2")
+	k.awaitCurrent("h1", "h2")
 
 	t.Log("nobody answers on the holder, and the disks are connected")
 	k.stop["h1"]()
-	k.give("h2", "h2")
-	k.lines("h2", "one two three")
-	k.keep("h1")
-	k.current("h1", "h2")
+	k.assignDisk("h2", "h2")
+	k.checkLines("h2", "one two three")
+	k.startKeeper("h1")
+	k.awaitCurrent("h1", "h2")
 }

@@ -14,12 +14,12 @@ import (
 func TestRealTakeover(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 	c.lab("kill", "h1")
-	c.holds("h2", false)
-	w.goesOn(t)
+	c.awaitPrimary("h2", false)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
@@ -57,8 +57,8 @@ func fromPacemaker(t *testing.T) *cluster {
 			t.Errorf("check ends with %d on %s:\n%s", code, h, out)
 		}
 	}
-	c.startMembers()    // step 8
-	c.holds("h1", true) // step 9
+	c.startMembers()           // step 8
+	c.awaitPrimary("h1", true) // step 9
 	return c
 }
 
@@ -69,22 +69,22 @@ func TestRealDisk(t *testing.T) {
 	pgtest.Long(t)
 	c := fromPacemaker(t)
 	w := write(t, connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 	// strike injects a fault and waits until writes resume with the primary on host.
 	strike := func(what, host string, fault func()) {
 		t.Helper()
 		steps := func() string { return c.must(host, "cat /run/disk.log") }
 		before := steps()
-		w.paused()
+		w.longestPause()
 		t.Logf("%s: %s", time.Now().UTC().Format("15:04:05.000"), what)
 		fault()
-		c.holds(host, false)
-		w.goesOn(t)
-		t.Logf("no writes for %v\n%s", w.paused(), strings.TrimPrefix(steps(), before))
+		c.awaitPrimary(host, false)
+		w.awaitWrite(t)
+		t.Logf("no writes for %v\n%s", w.longestPause(), strings.TrimPrefix(steps(), before))
 	}
 
-	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
-	c.holds("h2", true)
+	strike("moved by order", "h2", func() { t.Log(c.pcp("promote", "h2")) })
+	c.awaitPrimary("h2", true)
 
 	strike("PostgreSQL is killed", "h2", func() { c.must("h2", "kill -9 $(head -1 /data/pg/postmaster.pid)") })
 
@@ -94,7 +94,7 @@ func TestRealDisk(t *testing.T) {
 		c.must("h2", "(psql -U postgres -Xqc 'INSERT INTO t VALUES (-2)'; echo $? >/run/direct) >/dev/null 2>&1 &")
 	})
 	c.lab("join", "h2")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 	// logged when DRBD calls unfence-peer
 	c.until("h1", "grep -q 'DRBD reports that both disks are up to date' /run/disk.log")
 	t.Log(c.must("h1", "grep 'DRBD reports' /run/disk.log; grep 'disk: rejoin' /run/pgproxy.log"))
@@ -103,40 +103,40 @@ func TestRealDisk(t *testing.T) {
 		t.Error("both disks have completed writes: a client on the host that was cut off has committed")
 	}
 
-	t.Log(c.ask("vip", "move", "10.88.0.100/24", "h1"))
-	c.awaits("h1 has the address", func() bool { return strings.Contains(c.ask("status"), "10.88.0.100/24 on h1") })
-	w.goesOn(t)
-	changes := c.ask("history")
+	t.Log(c.pcp("vip", "move", "10.88.0.100/24", "h1"))
+	c.await("h1 has the address", func() bool { return strings.Contains(c.pcp("status"), "10.88.0.100/24 on h1") })
+	w.awaitWrite(t)
+	changes := c.pcp("history")
 	strike("pgproxy is killed on the holder: only the address moves", "h1", func() {
 		c.must("h1", "kill $(cat /run/systemd); killall -9 pgproxy")
 	})
-	if now := c.ask("history"); strings.Count(now, "failover") != strings.Count(changes, "failover") {
+	if now := c.pcp("history"); strings.Count(now, "failover") != strings.Count(changes, "failover") {
 		t.Errorf("the server was moved:\n%s", now)
 	}
 	strike("then PostgreSQL is killed, and the disks are still connected", "h2", func() {
 		c.must("h1", "kill -9 $(head -1 /data/pg/postmaster.pid)")
 	})
 	c.startMember("h1")
-	c.holds("h2", true)
+	c.awaitPrimary("h2", true)
 
 	strike("the holder loses its power", "h1", func() { c.lab("kill", "h2") })
 	c.powerOn("h2")
-	c.holds("h1", true)
-	strike("moved by order", "h2", func() { t.Log(c.ask("promote", "h2")) })
-	c.holds("h2", true)
+	c.awaitPrimary("h1", true)
+	strike("moved by order", "h2", func() { t.Log(c.pcp("promote", "h2")) })
+	c.awaitPrimary("h2", true)
 
 	strike("only the link between the disks is cut", "h2", func() { c.cutDisks("h1") })
 	rows := w.rows()
 	for began := time.Now(); time.Since(began) < time.Minute; {
-		w.goesOn(t)
+		w.awaitWrite(t)
 	}
 	t.Logf("the holder is lost a minute later: only it has %d acknowledged rows", w.rows()-rows)
 	c.lab("kill", "h2")
-	c.lacks("h1")
+	c.awaitMissingCommits("h1")
 	c.lab("whole")
 	c.powerOn("h2")
-	c.holds("h2", true)
-	w.goesOn(t)
+	c.awaitPrimary("h2", true)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
@@ -145,30 +145,30 @@ func TestRealDisk(t *testing.T) {
 func TestRealPowerCut(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/state")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("the holder is back late: the other host has everything, and takes its place")
 	c.lab("kill", "h1")
 	c.lab("kill", "h2")
 	c.powerOn("h2")
-	c.holds("h2", false)
-	w.goesOn(t)
+	c.awaitPrimary("h2", false)
+	w.awaitWrite(t)
 	c.powerOn("h1")
-	c.holds("h2", true)
+	c.awaitPrimary("h2", true)
 
 	t.Log("the link is cut, and then the power: the host that is back first lacks commits, and waits for the other one")
 	c.cutDisks("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 	c.lab("kill", "h2")
 	c.lab("kill", "h1")
 	c.lab("whole")
 	c.powerOn("h1")
-	c.lacks("h1")
+	c.awaitMissingCommits("h1")
 	c.powerOn("h2")
 	holder, other := c.holder() // a slow start can look like a failure and move the server again
-	w.goesOn(t)
+	w.awaitWrite(t)
 	w.check(t)
 
 	t.Log("the holder is lost for good when only it has the last commits, and an operator gives them up")
@@ -176,17 +176,17 @@ func TestRealPowerCut(t *testing.T) {
 	c.must(holder, "psql -U postgres -Xqc 'CREATE TABLE lost (i int)'")
 	c.lab("kill", holder)
 	c.lab("whole")
-	c.lacks(other)
-	t.Log(c.ask("promote", other, "--accept-loss"))
-	c.holds(other, false)
+	c.awaitMissingCommits(other)
+	t.Log(c.pcp("promote", other, "--accept-loss"))
+	c.awaitPrimary(other, false)
 	c.must(other, "psql -U postgres -Xqc 'CREATE TABLE found (i int)'")
 
 	t.Log("it comes back after all: nothing is thrown away until somebody has typed what status says")
 	c.powerOn(holder)
 	command := regexp.MustCompile("split brain: .* To throw away what " + holder + " wrote, run there: (.*)")
-	c.awaits("both have written without each other", func() bool { return command.MatchString(c.ask("status")) })
-	t.Log(c.ask("status"))
-	c.must(holder, command.FindStringSubmatch(c.ask("status"))[1])
-	c.holds(other, true)
+	c.await("both have written without each other", func() bool { return command.MatchString(c.pcp("status")) })
+	t.Log(c.pcp("status"))
+	c.must(holder, command.FindStringSubmatch(c.pcp("status"))[1])
+	c.awaitPrimary(other, true)
 	c.must(other, "psql -U postgres -Xqc 'TABLE found'")
 }

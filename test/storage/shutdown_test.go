@@ -14,7 +14,7 @@ import (
 
 // stop stops pgproxy on host n as systemd would. If shutdown is true, the whole host appears to be shutting
 // down.
-func (s *standin) stop(n int, shutdown bool) {
+func (s *modelCluster) stop(n int, shutdown bool) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) { p.Host(n).ShuttingDown = shutdown })
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -23,7 +23,7 @@ func (s *standin) stop(n int, shutdown bool) {
 }
 
 // checkStillOwner checks that host n still has the disk mounted and runs the server.
-func (s *standin) stays(n int) {
+func (s *modelCluster) checkStillOwner(n int) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) {
 		if !p.Host(n).Mounted() || !s.Hosts[n].ServerRuns() {
@@ -36,18 +36,18 @@ func (s *standin) stays(n int) {
 // pgproxy restarts. With DRBD 9, shutting down the DRBD primary marks the other disk Outdated, so the server
 // must move before that.
 func TestHolderShutsDown(t *testing.T) {
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.with(func(p *drbdpair.Pair) { p.Nine = true })
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("a restart of pgproxy moves nothing")
 	s.stop(0, false)
-	s.stays(0)
+	s.checkStillOwner(0)
 	s.must(s.Hosts[0].StartMember())
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("a shutdown moves the server")
 	s.stop(0, true)
@@ -58,7 +58,7 @@ func TestHolderShutsDown(t *testing.T) {
 		p.Host(0).Shutdown()
 	})
 	s.await("h2")
-	w.goesOn(t)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
@@ -66,9 +66,9 @@ func TestHolderShutsDown(t *testing.T) {
 // allowed during a host shutdown.
 func TestHolderShutsDownAlone(t *testing.T) {
 	pgtest.Long(t)
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
-	s.both()
+	s.awaitDisksInSync()
 	for _, c := range []struct{ before, after []string }{
 		{[]string{"failover", "off"}, []string{"failover", "on"}},
 		{[]string{"detach", "h2"}, []string{"attach", "h2"}},
@@ -78,16 +78,16 @@ func TestHolderShutsDownAlone(t *testing.T) {
 		_, err := s.Hosts[0].PCP(t.Context(), c.before...)
 		s.must(err)
 		s.stop(0, true)
-		s.stays(0)
+		s.checkStillOwner(0)
 		s.must(s.Hosts[0].StartMember())
 		s.await("h1")
-		s.order(c.after...)
+		s.pcp(c.after...)
 	}
 
 	t.Log("the other members are gone")
 	s.must(pgserver.Signal(append(s.Hosts[1].MemberProcesses(), s.Hosts[2].MemberProcesses()...), syscall.SIGKILL))
 	s.stop(0, true)
-	s.stays(0)
+	s.checkStillOwner(0)
 }
 
 // TestRealMaintenance checks maintenance on real DRBD: suspend-io, a changed fencing option, a detached disk,
@@ -95,47 +95,47 @@ func TestHolderShutsDownAlone(t *testing.T) {
 func TestRealMaintenance(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("writes stay suspended for longer than the timeouts of the health checks")
 	c.must("h1", "drbdadm suspend-io r0")
 	for began := time.Now(); time.Since(began) < 45*time.Second; {
 		c.must("h1", "drbdsetup status r0 | grep -q suspended:user && sleep 1")
 	}
-	t.Log(c.ask("status"))
-	if !c.same() || !strings.Contains(c.ask("health"), "drbdadm resume-io r0") {
-		t.Errorf("want two disks that count, and the command that ends the suspension:\n%s", c.ask("health"))
+	t.Log(c.pcp("status"))
+	if !c.disksInSync() || !strings.Contains(c.pcp("health"), "drbdadm resume-io r0") {
+		t.Errorf("want two disks that count, and the command that ends the suspension:\n%s", c.pcp("health"))
 	}
 	c.must("h1", "drbdadm resume-io r0")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("the kernel loses its fencing, and the files keep it")
 	c.must("h1", "drbdsetup disk-options 0 --fencing=dont-care")
-	c.awaits("the disk of h2 does not count", func() bool { return strings.Contains(c.ask("status"), "h2: its disk lacks") })
-	if events := c.ask("events"); !strings.Contains(events, "fencing dont-care") {
+	c.await("the disk of h2 does not count", func() bool { return strings.Contains(c.pcp("status"), "h2: its disk lacks") })
+	if events := c.pcp("events"); !strings.Contains(events, "fencing dont-care") {
 		t.Errorf("no event names the option:\n%s", events)
 	}
 	if out, code := c.run("h1", `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`); code == 0 || !strings.Contains(out, "fencing dont-care") {
 		t.Errorf("check ends with %d:\n%s", code, out)
 	}
 	c.must("h1", "drbdadm adjust r0")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 
 	t.Log("the disk of the waiting host fails, and is attached again")
 	c.must("h2", "drbdadm detach --force r0")
 	c.until("h2", "grep -q action=renew /run/disk.log && drbdadm dstate r0 | grep -q UpToDate/UpToDate")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 
 	t.Log("h1 shuts down; the machines have no systemd, so a script answers in its place")
 	c.must("h1", `mount -t tmpfs none /usr/sbin && printf '#!/bin/sh\necho stopping; exit 1\n' >/usr/sbin/systemctl && chmod 755 /usr/sbin/systemctl`)
-	w.paused()
+	w.longestPause()
 	c.must("h1", `kill $(cat /run/systemd) $(ps | awk '/[p]gproxy run/ && !/vmexec|sh -c/ {print $1}')`)
 	c.until("h1", "! ps | grep -v 'sh -c' | grep -q '[p]gproxy run'")
 	c.must("h1", "drbdadm role r0 | grep -q ^Secondary && drbdadm down r0")
 	c.lab("kill", "h1")
-	c.holds("h2", false)
-	w.goesOn(t)
+	c.awaitPrimary("h2", false)
+	w.awaitWrite(t)
 	w.check(t)
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // until calls ask until it returns nil, and fails the test after a minute.
-func (s *standin) until(what string, ask func(context.Context) error) {
+func (s *modelCluster) until(what string, ask func(context.Context) error) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -26,7 +26,7 @@ func (s *standin) until(what string, ask func(context.Context) error) {
 
 // awaitStandbyFollows creates a table on the primary, and waits until the standby h3 has the table and is
 // reported as up.
-func (s *standin) follows(primary, table string) {
+func (s *modelCluster) awaitStandbyFollows(primary, table string) {
 	s.t.Helper()
 	s.await(primary)
 	_, err := s.Host(primary).QueryApp(s.t.Context(), "CREATE TABLE "+table+" AS SELECT 1")
@@ -45,12 +45,12 @@ func (s *standin) follows(primary, table string) {
 
 // reconfigure rewrites the configuration files of all members, with or without the DRBD settings. It reloads
 // the third member and restarts the two members that have the disk.
-func (s *standin) reconfigure(storage bool) {
+func (s *modelCluster) reconfigure(storage bool) {
 	s.t.Helper()
 	for _, h := range s.Hosts {
 		s.configure(h, storage)
 	}
-	s.order("reload")
+	s.pcp("reload")
 	for _, h := range s.hosts() {
 		s.must(h.StopMember(s.t.Context()))
 		s.must(h.StartMember())
@@ -73,41 +73,41 @@ func (s *standin) reconfigure(storage bool) {
 // procedure in docs/drbd.md.
 func TestStandbyTakesOverByOrder(t *testing.T) {
 	pgtest.Long(t)
-	s := startStandin(t, true)
-	s.follows("h1", "first")
-	s.both()
+	s := startModelCluster(t, true)
+	s.awaitStandbyFollows("h1", "first")
+	s.awaitDisksInSync()
 
 	t.Log("the server moves, and the standby follows")
-	s.order("promote", "h2")
-	s.follows("h2", "moved")
+	s.pcp("promote", "h2")
+	s.awaitStandbyFollows("h2", "moved")
 	if out, err := s.Hosts[2].PCP(t.Context(), "promote", "h3"); err == nil || !strings.Contains(out, "--accept-loss") {
 		t.Errorf("promote h3 ends with %v and says %q, want a refusal", err, out)
 	}
 
 	t.Log("the host is lost while the other disk is behind: only an order has the standby take over")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-	s.tells("disk_behind", "h1", "h1: its disk lacks what was written")
+	s.awaitProblem("disk_behind", "h1", "h1: its disk lacks what was written")
 	s.until("h2 writes again", func(context.Context) error {
 		if s.Host("h2").ServerFrozen() {
 			return errors.New("it is frozen")
 		}
 		return nil
 	})
-	s.follows("h2", "alone")
-	s.lose(1)
-	s.tells("not_replaced", "h2", "pgproxy promote h3 --accept-loss")
+	s.awaitStandbyFollows("h2", "alone")
+	s.powerOff(1)
+	s.awaitProblem("not_replaced", "h2", "pgproxy promote h3 --accept-loss")
 	control := filepath.Join(s.disk, "pg/global/pg_control")
 	before, err := os.ReadFile(control)
 	s.must(err)
-	s.order("promote", "h3", "--accept-loss")
+	s.pcp("promote", "h3", "--accept-loss")
 	s.await("h3")
 	w := write(t, s.connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("the host is back: the disks become the same, and nobody mounts them")
 	s.with((*drbdpair.Pair).Join)
 	s.must(s.Host("h2").StartMember())
-	s.tells("disk_aside", "h2", "h2: a standby has taken its place")
+	s.awaitProblem("disk_aside", "h2", "h2: a standby has taken its place")
 	s.until("both disks are up to date", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
 		nodes, err := s.Hosts[2].PCP(ctx, "nodes")
@@ -123,22 +123,22 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	})
 
 	t.Log("the way back")
-	s.order("detach", "h1")
-	s.order("detach", "h2")
+	s.pcp("detach", "h1")
+	s.pcp("detach", "h2")
 	s.reconfigure(false)
 	s.mount(0)
-	w.goesOn(t)
+	w.awaitWrite(t)
 	if after, err := os.ReadFile(control); err != nil || !bytes.Equal(before, after) {
 		t.Errorf("the server on the disk was started or changed before an operator has given it up: %v", err)
 	}
-	s.order("recover", "h1")
-	s.order("promote", "h1")
+	s.pcp("recover", "h1")
+	s.pcp("promote", "h1")
 	s.reconfigure(true)
-	s.order("attach", "h2")
-	s.follows("h1", "back")
-	s.both()
-	s.order("promote", "h2")
-	s.follows("h2", "again")
-	w.goesOn(t)
+	s.pcp("attach", "h2")
+	s.awaitStandbyFollows("h1", "back")
+	s.awaitDisksInSync()
+	s.pcp("promote", "h2")
+	s.awaitStandbyFollows("h2", "again")
+	w.awaitWrite(t)
 	w.check(t)
 }

@@ -73,7 +73,7 @@ func (w *writer) note(i int, err error) {
 
 // awaitWrite waits until a write is acknowledged more than a second after the call. It fails the test after
 // two minutes.
-func (w *writer) goesOn(t *testing.T) {
+func (w *writer) awaitWrite(t *testing.T) {
 	t.Helper()
 	began, late := time.Now(), time.Now().Add(2*time.Minute)
 	for {
@@ -98,7 +98,7 @@ func (w *writer) rows() int {
 }
 
 // longestPause returns the longest time without an acknowledged write since the previous call.
-func (w *writer) paused() (pause time.Duration) {
+func (w *writer) longestPause() (pause time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	pause, w.mu.pause = w.mu.pause, 0
@@ -127,5 +127,5 @@ func (w *writer) check(t *testing.T) {
 	if len(lost) > 0 {
 		t.Errorf("%d of %d acknowledged rows are lost: %v", len(lost), len(w.mu.acknowledged), lost)
 	}
-	t.Logf("%d rows acknowledged, longest pause %v, errors %q", len(w.mu.acknowledged), w.paused(), slices.Compact(w.mu.errs))
+	t.Logf("%d rows acknowledged, longest pause %v, errors %q", len(w.mu.acknowledged), w.longestPause(), slices.Compact(w.mu.errs))
 }

@@ -20,7 +20,7 @@ func (r *Run) primaryAlone() bool    { return r.Leader == r.Holder && r.Leader !
 func (r *Run) leaderAlone() bool     { return r.Leader != r.Holder && r.Leader != r.Primary }
 
 // placeVIPOnLeader moves the virtual IP to the leader.
-func leaderHolds(ctx context.Context, r *Run) error {
+func placeVIPOnLeader(ctx context.Context, r *Run) error {
 	leader, err := r.leaderWithServer(ctx)
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func leaderHolds(ctx context.Context, r *Run) error {
 }
 
 // placeVIPOnFollower moves the virtual IP to a member that is not the leader.
-func leaderHoldsNot(ctx context.Context, r *Run) error {
+func placeVIPOnFollower(ctx context.Context, r *Run) error {
 	leader, err := r.awaitLeader(ctx)
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func leaderApart(ctx context.Context, r *Run) error {
 	if err := primaryApart(ctx, r); err != nil {
 		return err
 	}
-	return leaderHoldsNot(ctx, r)
+	return placeVIPOnFollower(ctx, r)
 }
 
 // holderApart moves the virtual IP to the leader's host, and moves the primary away from that host.
@@ -73,7 +73,7 @@ func holderApart(ctx context.Context, r *Run) error {
 	if err := primaryApart(ctx, r); err != nil {
 		return err
 	}
-	return leaderHolds(ctx, r)
+	return placeVIPOnLeader(ctx, r)
 }
 
 func primaryApart(ctx context.Context, r *Run) error {

@@ -16,14 +16,14 @@ import (
 )
 
 // busyStatementTimeout is how long the writer waits for a statement while the hosts are overloaded.
-const busyPatience = time.Minute
+const busyStatementTimeout = time.Minute
 
 // BusyHosts returns a scenario that runs the given number of busy processes per CPU on every host, for the
 // duration lasts, while clients write. The load must not cause a failover, expire a lease, move the virtual
 // IP or end a session. If frozen is true, all processes of the primary are also suspended, which must cause
 // exactly one failover.
 func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
-	s := Scenario{Name: "busy-hosts", What: fmt.Sprintf("%d busy processes for each processor on every host, %v", busy, lasts), GiveUp: busyPatience}
+	s := Scenario{Name: "busy-hosts", What: fmt.Sprintf("%d busy processes for each processor on every host, %v", busy, lasts), GiveUp: busyStatementTimeout}
 	if !frozen {
 		s.Seamless, s.Lossless = true, true
 		s.Break = func(ctx context.Context, r *Run) error {
@@ -32,7 +32,7 @@ func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
 				return err
 			}
 			err = r.whileBusy(ctx, lasts, busy, func(context.Context) error { return nil })
-			return errors.Join(err, r.replaced(ctx, 0), quiet())
+			return errors.Join(err, r.expectFailovers(ctx, 0), quiet())
 		}
 		return s
 	}
@@ -52,7 +52,7 @@ func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
 // whileBusy starts busy processes on all hosts, calls f, and then waits until the duration lasts has passed
 // since the start.
 func (r *Run) whileBusy(ctx context.Context, lasts time.Duration, busy int, f func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, lasts+2*patience)
+	ctx, cancel := context.WithTimeout(ctx, lasts+2*waitTimeout)
 	defer cancel()
 	var all []*exec.Cmd
 	defer func() {

@@ -148,7 +148,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	if err := c.settle(ctx, r); err != nil {
 		return fmt.Errorf("before: %w", err)
 	}
-	if err := errors.Join(r.look(ctx), r.prepareTable(ctx)); err != nil {
+	if err := errors.Join(r.locateRoles(ctx), r.prepareTable(ctx)); err != nil {
 		return err
 	}
 	writing, stop := context.WithCancel(ctx)
@@ -172,8 +172,8 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		return fmt.Errorf("before: %w", err)
 	}
 	r.At = time.Now()
-	strikes := c.draw(r, number)
-	missed := c.strike(ctx, r, strikes)
+	injections := c.draw(r, number)
+	missed := c.inject(ctx, r, injections)
 	if missed != nil && !late.Only(missed) {
 		return missed
 	}
@@ -189,12 +189,12 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		}
 	}
 	c.Log("  all is up after %.1f s", time.Since(mended).Seconds())
-	if err := afterwards(ctx, strikes); err != nil {
+	if err := afterwards(ctx, injections); err != nil {
 		return err
 	}
 	stop()
 	r.wait.Wait()
-	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(c.writers), r.replacedWithReason(ctx, before, strikes)}
+	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(c.writers), r.replacedWithReason(ctx, before, injections)}
 	var history []op
 	for _, client := range clients {
 		history = append(history, client.history...)
@@ -206,7 +206,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 }
 
 // checkTimeout limits one check of the cluster's health. On a busy machine, each query can take seconds.
-const looking = 30 * time.Second
+const checkTimeout = 30 * time.Second
 
 // settleTime is how long the cluster may take to become healthy after all faults have ended.
 const settleTime = time.Minute
@@ -230,7 +230,7 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 		if err := restartMembers(ctx, r); err != nil {
 			return err
 		}
-		ctx, cancel := context.WithTimeout(ctx, looking)
+		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		defer cancel()
 		if err := r.settled(ctx); err != nil {
 			return err
@@ -311,7 +311,7 @@ func (r *Run) writeEverywhere(ctx context.Context, number int) []*Writer {
 func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([]*registerClient, error) {
 	// the time keeps the name unique if the round is repeated
 	name := fmt.Sprintf("round %d, %s", number, time.Now().Format(stamp))
-	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, patience))
+	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, waitTimeout))
 	if err != nil {
 		return nil, fmt.Errorf("make a register: %w", err)
 	}
@@ -422,12 +422,12 @@ func oneServerEach(writers []*Writer) error {
 
 // replacedWithReason checks rule 3: an injected fault justifies every failover since the last event in
 // before.
-func (r *Run) replacedWithReason(ctx context.Context, before []event, strikes []strike) error {
+func (r *Run) replacedWithReason(ctx context.Context, before []event, injections []injection) error {
 	events, err := r.events(ctx)
 	if err != nil {
 		return err
 	}
-	return haveReasons(events, before[len(before)-1].Epoch, strikes)
+	return failoversJustified(events, before[len(before)-1].Epoch, injections)
 }
 
 // event is an entry in the JSON output of the command "events".
@@ -459,12 +459,12 @@ func (r *Run) events(ctx context.Context) ([]event, error) {
 
 // failoversJustified returns an error if a failover began after the epoch since and none of the injections
 // justifies replacing that server.
-func haveReasons(events []event, since uint64, strikes []strike) error {
+func failoversJustified(events []event, since uint64, injections []injection) error {
 	for _, e := range events {
 		if e.Epoch <= since || !strings.HasPrefix(e.Text, "failover begins") {
 			continue
 		}
-		if !slices.ContainsFunc(strikes, func(s strike) bool { return s.excuses == e.Backend }) {
+		if !slices.ContainsFunc(injections, func(s injection) bool { return s.mayReplace == e.Backend }) {
 			return fmt.Errorf("rule 3: %s was replaced at %s: %s", e.Backend, e.At.Format(stamp), e.Text)
 		}
 	}

@@ -56,10 +56,10 @@ func TestReplacedWithReason(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		strikes := []strike{chaos.faults[0].on(fakeTarget(c.lasts))}
-		brokenRule(t, what, haveReasons(replaced, 7, strikes), c.rule)
-		strikes[0].excuses = strings.ReplaceAll(strikes[0].excuses, "h1", "h3")
-		brokenRule(t, what+", but another one", haveReasons(replaced, 7, strikes), "rule 3")
+		injections := []injection{chaos.faults[0].on(fakeTarget(c.lasts))}
+		brokenRule(t, what, failoversJustified(replaced, 7, injections), c.rule)
+		injections[0].mayReplace = strings.ReplaceAll(injections[0].mayReplace, "h1", "h3")
+		brokenRule(t, what+", but another one", failoversJustified(replaced, 7, injections), "rule 3")
 	}
 }
 
@@ -70,7 +70,7 @@ func TestUsageExceeds(t *testing.T) {
 	brokenRule(t, "descriptors", usage{50, 200, 60 << 20}.exceeds(first), "200 descriptors")
 	leak := usage{50, 40, 300 << 20}.exceeds(first)
 	brokenRule(t, "memory", leak, "314572800 bytes")
-	if late.Only(&late.Error{Bound: patience, Err: leak}) {
+	if late.Only(&late.Error{Bound: waitTimeout, Err: leak}) {
 		t.Error("a leak counts as lateness")
 	}
 }
@@ -92,14 +92,14 @@ func TestDraw(t *testing.T) {
 		{"", "network", true},
 		{"network", "operator", false},
 	} {
-		if got := (strike{part: c.a}).clashes(strike{part: c.b}); got != c.clashes {
+		if got := (injection{part: c.a}).clashes(injection{part: c.b}); got != c.clashes {
 			t.Errorf("%q and %q clash: %t", c.a, c.b, got)
 		}
 	}
-	if a, b := (strike{part: "pgproxy of h1", forgets: true}), (strike{part: "pgproxy of h2", forgets: true}); !a.clashes(b) {
+	if a, b := (injection{part: "pgproxy of h1", wipesDataDir: true}), (injection{part: "pgproxy of h2", wipesDataDir: true}); !a.clashes(b) {
 		t.Error("two of three members may forget all at once")
 	}
-	if a, b := (strike{part: "server of ", needs: "disk of "}), (strike{part: "disk of h1"}); !a.clashes(b) || !b.clashes(a) {
+	if a, b := (injection{part: "server of ", needs: "disk of "}), (injection{part: "disk of h1"}); !a.clashes(b) || !b.clashes(a) {
 		t.Error("a part that one needs is broken beside it")
 	}
 }

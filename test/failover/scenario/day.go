@@ -104,10 +104,10 @@ func (c *Chaos) prepareDay(ctx context.Context, r *Run) (err error) {
 
 // drawDay returns the injections for one round of a Day run: the next kind of routine work, an archive
 // failure in half of the rounds, and a fault. Some kinds of work specify their own faults.
-func (c *Chaos) drawDay(r *Run, number int) []strike {
+func (c *Chaos) drawDay(r *Run, number int) []injection {
 	works := c.works()
 	turn := (number - 1) % len(works)
-	all := []strike{c.drawOne(r, works[turn:turn+1])}
+	all := []injection{c.drawOne(r, works[turn:turn+1])}
 	if c.random.IntN(2) == 0 {
 		all = append(all, c.drawOne(r, []fault{{on: archiveTrouble}}))
 	}
@@ -118,7 +118,7 @@ func (c *Chaos) drawDay(r *Run, number int) []strike {
 }
 
 // archiveTrouble makes WAL archiving slow or makes it fail, either on the primary or on all servers.
-func archiveTrouble(t target) strike {
+func archiveTrouble(t target) injection {
 	state := []rig.ArchiveState{rig.ArchiveLags, rig.ArchiveFails}[t.random.IntN(2)]
 	if t.random.IntN(2) == 0 {
 		return t.troubleArchive(state, t.Servers()...)
@@ -128,7 +128,7 @@ func archiveTrouble(t target) strike {
 
 // troubleArchive returns an injection that sets the state of WAL archiving on the given hosts and then makes
 // the primary complete two WAL segments.
-func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) strike {
+func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) injection {
 	set := func(state rig.ArchiveState) (err error) {
 		for _, h := range hosts {
 			err = errors.Join(err, h.SetArchive(state))
@@ -161,10 +161,10 @@ const aheadFor = 500 * time.Millisecond
 // killAhead returns an injection that kills the primary while it has WAL that no standby has received,
 // including a complete segment. The failover then loses every commit that was acknowledged without
 // confirmation from a real standby.
-func (t target) killAhead() strike {
+func (t target) killAhead() injection {
 	var blocks []*netlab.Block
-	return strike{
-		what: "the standbys receive nothing from " + t.Primary.Name + ", and then its server is killed", part: "network", excuses: t.Primary.Name, lasts: t.lasts,
+	return injection{
+		what: "the standbys receive nothing from " + t.Primary.Name + ", and then its server is killed", part: "network", mayReplace: t.Primary.Name, lasts: t.lasts,
 		begin: func(ctx context.Context) error {
 			for _, h := range t.Servers() {
 				if h == t.Primary {
@@ -193,11 +193,11 @@ func (t target) killAhead() strike {
 
 // loseUnarchived destroys the primary's data directory while WAL segments are waiting to be archived, so that
 // only the standbys have those segments.
-func loseUnarchived(t target) strike {
+func loseUnarchived(t target) injection {
 	lost := t.Primary
 	s := t.work("WAL waits for the archive on "+lost.Name, func(context.Context) error { return nil }, nil)
-	s.then = []strike{t.troubleArchive(rig.ArchiveFails, lost), {
-		what: "the server of " + lost.Name + " is killed, and its data directory is lost", part: "server of " + lost.Name, excuses: lost.Name,
+	s.then = []injection{t.troubleArchive(rig.ArchiveFails, lost), {
+		what: "the server of " + lost.Name + " is killed, and its data directory is lost", part: "server of " + lost.Name, mayReplace: lost.Name,
 		// The agent is suspended so that it cannot save or create files while the directory is being removed.
 		begin: func(context.Context) error {
 			return errors.Join(lost.FreezeMember(), lost.DeleteData(), lost.ThawMember())

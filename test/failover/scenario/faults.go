@@ -38,7 +38,7 @@ type target struct {
 
 // replaceableAfter returns the name of the target host if the fault lasts at least the given time, which
 // justifies a failover. Otherwise it returns "".
-func (t target) after(least time.Duration) string {
+func (t target) replaceableAfter(least time.Duration) string {
 	if t.lasts >= least {
 		return t.host.Name
 	}
@@ -48,55 +48,55 @@ func (t target) after(least time.Duration) string {
 // fault is a named kind of failure. Its function on creates the injection for a target.
 type fault struct {
 	name string
-	on   func(target) strike
+	on   func(target) injection
 }
 
 // faults lists all kinds of random faults. Each is drawn with the same probability.
 var faults = []fault{
-	{"server-killed", func(t target) strike {
-		return strike{
-			what: "the server of " + t.host.Name + " is killed", part: "server of " + t.host.Name, excuses: t.host.Name,
+	{"server-killed", func(t target) injection {
+		return injection{
+			what: "the server of " + t.host.Name + " is killed", part: "server of " + t.host.Name, mayReplace: t.host.Name,
 			begin: func(context.Context) error { return t.host.KillServer() },
 		}
 	}},
-	{"server-restarted", func(t target) strike {
-		return strike{
-			what: "an operator stops the server of " + t.host.Name + ", and starts it again", part: "server of " + t.host.Name, excuses: t.after(haltAfter),
+	{"server-restarted", func(t target) injection {
+		return injection{
+			what: "an operator stops the server of " + t.host.Name + ", and starts it again", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(haltAfter),
 			begin: func(ctx context.Context) error { return t.host.StopServer(ctx, "fast") },
 			end:   func(ctx context.Context) error { return startStopped(ctx, t.host) },
 		}
 	}},
-	{"server-frozen", func(t target) strike {
-		return strike{
-			what: "the server of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, excuses: t.after(hungAfter),
+	{"server-frozen", func(t target) injection {
+		return injection{
+			what: "the server of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return t.host.FreezeServer() },
 			end:   func(context.Context) error { return t.host.ThawServer() },
 		}
 	}},
-	{"postmaster-frozen", func(t target) strike {
-		return strike{
-			what: "the postmaster of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, excuses: t.after(hungAfter),
+	{"postmaster-frozen", func(t target) injection {
+		return injection{
+			what: "the postmaster of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return t.host.FreezePostmaster() },
 			end:   func(context.Context) error { return t.host.ThawServer() },
 		}
 	}},
-	{"pgproxy-killed", func(t target) strike {
-		return strike{
+	{"pgproxy-killed", func(t target) injection {
+		return injection{
 			what: "the pgproxy of " + t.host.Name + " is killed", part: "pgproxy of " + t.host.Name,
 			begin: func(context.Context) error { return t.host.KillMember() },
 			end:   func(context.Context) error { return restart(t.host) },
 		}
 	}},
-	{"pgproxy-frozen", func(t target) strike {
-		return strike{
+	{"pgproxy-frozen", func(t target) injection {
+		return injection{
 			what: "the pgproxy of " + t.host.Name + " is frozen", part: "pgproxy of " + t.host.Name,
 			begin: func(context.Context) error { return t.host.FreezeMember() },
 			end:   func(context.Context) error { return t.host.ThawMember() },
 		}
 	}},
-	{"pgproxy-forgets", func(t target) strike {
-		return strike{
-			what: "the pgproxy of " + t.host.Name + " is killed, and its data_dir is empty", part: "pgproxy of " + t.host.Name, forgets: true,
+	{"pgproxy-forgets", func(t target) injection {
+		return injection{
+			what: "the pgproxy of " + t.host.Name + " is killed, and its data_dir is empty", part: "pgproxy of " + t.host.Name, wipesDataDir: true,
 			begin: func(context.Context) error { return t.host.KillMember() },
 			end: func(context.Context) error {
 				<-t.host.MemberEnded()
@@ -105,50 +105,50 @@ var faults = []fault{
 		}
 	}},
 	{"pgproxies-restarted", rollingRestart},
-	{"host-frozen", func(t target) strike {
-		return strike{
-			what: "all processes of " + t.host.Name + " are frozen", excuses: t.after(hungAfter),
+	{"host-frozen", func(t target) injection {
+		return injection{
+			what: "all processes of " + t.host.Name + " are frozen", mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return errors.Join(t.host.FreezeServer(), t.host.FreezeMember()) },
 			end:   func(context.Context) error { return errors.Join(t.host.ThawServer(), t.host.ThawMember()) },
 		}
 	}},
-	{"host-cut", func(t target) strike {
-		return strike{
-			what: t.host.Name + " is cut off", part: "network", excuses: t.after(cutAfter),
+	{"host-cut", func(t target) injection {
+		return injection{
+			what: t.host.Name + " is cut off", part: "network", mayReplace: t.replaceableAfter(cutAfter),
 			begin: func(context.Context) error { return t.host.Net.Cut() },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"pair-cut", func(t target) strike {
-		return strike{
+	{"pair-cut", func(t target) injection {
+		return injection{
 			what: t.host.Name + " and " + t.other.Name + " are cut from each other", part: "network",
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Both) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"one-way", func(t target) strike {
-		return strike{
+	{"one-way", func(t target) injection {
+		return injection{
 			what: "what " + t.host.Name + " sends to " + t.other.Name + " is lost", part: "network",
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Out) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"slow-link", func(t target) strike {
-		return strike{
+	{"slow-link", func(t target) injection {
+		return injection{
 			what: t.host.Name + " has a slow link", part: "network",
 			begin: func(context.Context) error { return t.host.Net.Throttle(slowLink) },
 			end:   func(context.Context) error { return t.host.Net.Throttle(0) },
 		}
 	}},
-	{"address-claimed", func(t target) strike {
-		return strike{
+	{"address-claimed", func(t target) injection {
+		return injection{
 			what: "a foreign host claims the address", part: "address",
 			begin: func(context.Context) error { return t.ClaimAddress() },
 			end:   func(context.Context) error { return t.YieldAddress() },
 		}
 	}},
-	{"power-cut", func(t target) strike {
-		return strike{
+	{"power-cut", func(t target) injection {
+		return injection{
 			what:  "no host has power",
 			begin: func(context.Context) error { return t.CutPower() },
 			end: func(context.Context) error {
@@ -160,9 +160,9 @@ var faults = []fault{
 			},
 		}
 	}},
-	{"disk-full", func(t target) strike {
-		return strike{
-			what: "the disk of " + t.host.Name + " is full", part: "disk of " + t.host.Name, excuses: t.host.Name,
+	{"disk-full", func(t target) injection {
+		return injection{
+			what: "the disk of " + t.host.Name + " is full", part: "disk of " + t.host.Name, mayReplace: t.host.Name,
 			begin: func(ctx context.Context) error {
 				if err := t.host.Disks.Data.Fill(); err != nil {
 					return err
@@ -176,10 +176,10 @@ var faults = []fault{
 			end: func(context.Context) error { return t.host.Disks.Data.Free() },
 		}
 	}},
-	{"disk-stalled", func(t target) strike {
+	{"disk-stalled", func(t target) injection {
 		var thaw func() error
-		return strike{
-			what: "the disk of " + t.host.Name + " is stalled", part: "disk of " + t.host.Name, excuses: t.after(stallAfter),
+		return injection{
+			what: "the disk of " + t.host.Name + " is stalled", part: "disk of " + t.host.Name, mayReplace: t.replaceableAfter(stallAfter),
 			begin: func(context.Context) (err error) {
 				thaw, err = t.host.Disks.Data.Stall(t.lasts)
 				return err
@@ -187,11 +187,11 @@ var faults = []fault{
 			end: func(context.Context) error { return thaw() },
 		}
 	}},
-	{"overload", func(t target) strike {
-		return strike{
+	{"overload", func(t target) injection {
+		return injection{
 			what: "the server of " + t.host.Name + " has too much to do", part: "load",
 			begin: func(ctx context.Context) error {
-				for range crowding * runtime.NumCPU() {
+				for range busyPerCPU * runtime.NumCPU() {
 					t.wait.Go(func() {
 						_, _ = t.host.Query(ctx, fmt.Sprintf("SET statement_timeout = %d; DO 'BEGIN LOOP END LOOP; END'", min(t.lasts, longestLoad).Milliseconds()))
 					})
@@ -200,16 +200,16 @@ var faults = []fault{
 			},
 		}
 	}},
-	{"promote", func(t target) strike {
-		return t.order("an operator promotes "+t.host.Name, "promote", t.host.Name)
+	{"promote", func(t target) injection {
+		return t.operatorCommand("an operator promotes "+t.host.Name, "promote", t.host.Name)
 	}},
-	{"recover", func(t target) strike {
-		return t.order("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
+	{"recover", func(t target) injection {
+		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
 	}},
 	{"promoted-by-hand", promoteByHand},
-	{ClockSteps, func(t target) strike {
+	{ClockSteps, func(t target) injection {
 		step := clockSteps[t.random.IntN(len(clockSteps))]
-		return strike{
+		return injection{
 			what: fmt.Sprintf("the clock of %s is wrong by %d s", t.host.Name, step), part: "clock",
 			begin: func(context.Context) error { return t.host.StepClock(step) },
 			end:   func(context.Context) error { return t.host.StepClock(0) },
@@ -230,14 +230,14 @@ const longestLoad = 10 * time.Second
 
 // operatorCommand returns an injection that runs a pgproxy command. An error from the command is only logged,
 // because pgproxy may refuse it while another fault is active.
-func (t target) order(what string, args ...string) strike {
+func (t target) operatorCommand(what string, args ...string) injection {
 	done := make(chan struct{})
-	return strike{
+	return injection{
 		what: what, part: "operator",
 		begin: func(ctx context.Context) error {
 			t.wait.Go(func() {
 				defer close(done)
-				ctx, cancel := context.WithTimeout(ctx, patience)
+				ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 				defer cancel()
 				_, err := t.other.PCP(ctx, args...)
 				t.Log("  %s: done %t", strings.Join(args, " "), err == nil)
@@ -250,9 +250,9 @@ func (t target) order(what string, args ...string) strike {
 
 // rollingRestart restarts the members one after another, as an operator does for an upgrade. If
 // Cluster.Install has installed a new binary, the members start with it.
-func rollingRestart(t target) strike {
+func rollingRestart(t target) injection {
 	ended := make(chan error, 1)
-	return strike{
+	return injection{
 		what: "the pgproxies are restarted one after the other", part: "pgproxy of ",
 		begin: func(ctx context.Context) error {
 			t.wait.Go(func() {
@@ -276,12 +276,12 @@ func rollingRestart(t target) strike {
 // the test later rebuilds it as an operator would. This fault is never combined with a server or disk fault:
 // if the real primary crashed and came back, only an operator could decide which of the two primaries to
 // keep.
-func promoteByHand(t target) strike {
+func promoteByHand(t target) injection {
 	standby := t.host
 	if standby == t.Primary {
 		standby = t.other
 	}
-	return strike{
+	return injection{
 		what: standby.Name + " is promoted by hand", part: "server of ", needs: "disk of ",
 		begin: func(ctx context.Context) error {
 			asking, cancel := context.WithTimeout(ctx, 10*time.Second)

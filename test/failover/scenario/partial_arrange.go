@@ -52,7 +52,7 @@ func (r *partialRound) restartEnded() error {
 // with 0 on all members. Without the last condition, a status command that always fails would pass the check
 // that outages are reported (check 1).
 func (r *partialRound) awaitHealthy(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	return pollSlowly(ctx, "the cluster is healthy", func(ctx context.Context) error {
 		if err := r.restartEnded(); err != nil {
@@ -122,7 +122,7 @@ func (r *partialRound) guaranteedBy(ctx context.Context, standby *rig.Host) erro
 
 // place moves the leadership and the virtual IP to the hosts that the case specifies.
 func (r *partialRound) place(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 2*patience)
+	ctx, cancel := context.WithTimeout(ctx, 2*waitTimeout)
 	defer cancel()
 	for {
 		if err := r.awaitHealthy(ctx); err != nil {

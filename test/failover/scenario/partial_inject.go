@@ -38,9 +38,9 @@ func (r *partialRound) inject(ctx context.Context, f partial.Fault) (repair, err
 	switch h := r.hosts[f.Host]; f.Kind {
 	case partial.Credential:
 		if f.Part == partial.Secret {
-			return r.spoilSecret(ctx, h)
+			return r.setWrongSecret(ctx, h)
 		}
-		return r.spoilPassword(ctx, h, rig.Credential(f.Part))
+		return r.setWrongPassword(ctx, h, rig.Credential(f.Part))
 	case partial.Process:
 		return func(context.Context) error { return h.ThawServer() }, h.StopProcesses(ctx, r.title(f))
 	case partial.Link:
@@ -173,7 +173,7 @@ func (r *partialRound) useDisk(ctx context.Context, f partial.Fault) {
 
 // setWrongSecret restarts a member with a secret that differs from that of the other members. stayedOut
 // verifies the effect later.
-func (r *partialRound) spoilSecret(ctx context.Context, h *rig.Host) (repair, error) {
+func (r *partialRound) setWrongSecret(ctx context.Context, h *rig.Host) (repair, error) {
 	restart := func(ctx context.Context) error {
 		if err := pgserver.Signal(h.MemberProcesses(), syscall.SIGTERM); err != nil {
 			return err
@@ -208,7 +208,7 @@ func (r *partialRound) stayedOut(ctx context.Context) error {
 
 // setWrongPassword makes a member reload its configuration with a wrong password, and terminates the sessions
 // that its host opened with the correct one. It verifies that a server rejects the next login.
-func (r *partialRound) spoilPassword(ctx context.Context, h *rig.Host, which rig.Credential) (repair, error) {
+func (r *partialRound) setWrongPassword(ctx context.Context, h *rig.Host, which rig.Credential) (repair, error) {
 	undo := func(context.Context) error { return errors.Join(h.RestoreCredential(which), h.ReloadMember()) }
 	user := pgserver.MonitorUser
 	if which == rig.ReplicationPassword {

@@ -66,8 +66,8 @@ func cutPower(ctx context.Context, r *Run) error {
 	if err := r.Primary.StartMember(); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
-	return r.replaced(ctx, 0)
+	return r.expectFailovers(ctx, 0)
 }

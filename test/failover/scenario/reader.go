@@ -48,7 +48,7 @@ func (d *Reader) run(ctx context.Context, c *rig.Cluster, writer string) {
 		}
 		if conn == nil || conn.IsClosed() {
 			var err error
-			if conn, err = pgx.ConnectConfig(ctx, c.ClientConfig(c.VIP, rig.ProxyPort, patience)); err != nil {
+			if conn, err = pgx.ConnectConfig(ctx, c.ClientConfig(c.VIP, rig.ProxyPort, waitTimeout)); err != nil {
 				if ctx.Err() == nil {
 					d.fail("connect", err)
 				}
@@ -56,7 +56,7 @@ func (d *Reader) run(ctx context.Context, c *rig.Cluster, writer string) {
 				continue
 			}
 		}
-		asking, cancel := context.WithTimeout(context.Background(), patience)
+		asking, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		var n int
 		err := conn.QueryRow(asking, "SELECT count(*) FROM rows WHERE writer = $1", writer).Scan(&n)
 		cancel()

@@ -59,7 +59,7 @@ func (c *registerClient) run(ctx context.Context) {
 }
 
 func (c *registerClient) ask(conn *pgx.Conn, o op) op {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	defer cancel()
 	o.sent = time.Now()
 	o.err = conn.QueryRow(ctx, statements[o.kind], c.register, o.word).Scan(&o.list)

@@ -18,7 +18,7 @@ import (
 
 // waitTimeout is the general limit for every wait in a scenario. It is generous on purpose: the targets for
 // failover times are in Scenario.Bar.
-const patience = 90 * time.Second
+const waitTimeout = 90 * time.Second
 
 // Scenario describes one failure or operation, and how to run it on a cluster.
 type Scenario struct {
@@ -116,7 +116,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	}
 	defer func() { // runs after the writers have stopped
 		if late.Only(err) {
-			err = errors.Join(err, r.broken(ctx, s))
+			err = errors.Join(err, r.checkAfterTimeout(ctx, s))
 		}
 	}()
 	writing, stop := context.WithCancel(ctx)
@@ -131,7 +131,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	})
 	r.Writer.giveUp.Store(int64(cmp.Or(s.GiveUp, statementTimeout)))
 	if s.Seamless { // a slow statement on a busy machine must not count as a failure
-		r.Writer.giveUp.Store(int64(patience))
+		r.Writer.giveUp.Store(int64(waitTimeout))
 	}
 	r.wait.Go(func() { r.Writer.Run(writing) })
 	if s.Seamless {
@@ -147,7 +147,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	if err := s.Break(ctx, r); err != nil {
 		return Result{}, err
 	}
-	r.Writer.giveUp.Store(int64(patience)) // from here on, a slow statement must not count as a failure
+	r.Writer.giveUp.Store(int64(waitTimeout)) // from here on, a slow statement must not count as a failure
 	if err := r.awaitAcked(ctx, time.Now(), 20); err != nil {
 		return Result{}, fmt.Errorf("afterwards: %w", err)
 	}
@@ -182,7 +182,7 @@ func (r *Run) arrange(ctx context.Context, s *Scenario) error {
 				return err
 			}
 		}
-		if err := r.look(ctx); err != nil {
+		if err := r.locateRoles(ctx); err != nil {
 			return err
 		}
 		if s.Arranged == nil || s.Arranged(r) {
@@ -200,12 +200,12 @@ func (r *Run) Broken() { r.At = time.Now() }
 func (r *Run) mark(what string) { r.marks = append(r.marks, Mark{what, time.Since(r.At)}) }
 
 // locateRoles sets r.Primary, r.Holder and r.Leader from the running cluster.
-func (r *Run) look(ctx context.Context) error {
+func (r *Run) locateRoles(ctx context.Context) error {
 	primaries := r.Primaries(ctx)
 	holders, err := r.Holders()
 	r.Leader = r.Cluster.Leader(ctx)
 	// an election is in progress
-	for deadline := time.Now().Add(patience); r.Leader == nil && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(waitTimeout); r.Leader == nil && time.Now().Before(deadline); {
 		r.Leader = r.Cluster.Leader(ctx)
 	}
 	if err != nil || len(primaries) != 1 || len(holders) != 1 || r.Leader == nil {
@@ -230,11 +230,11 @@ func (r *Run) prepareTable(ctx context.Context) error {
 }
 
 func (r *Run) awaitAcked(ctx context.Context, after time.Time, count int) error {
-	return late.Within(ctx, patience, func(ctx context.Context) error { return r.Writer.AwaitAcked(ctx, after, count) })
+	return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return r.Writer.AwaitAcked(ctx, after, count) })
 }
 
 // awaitFirstWrite waits until a row that was sent after the failure is acknowledged.
-func (r *Run) back(ctx context.Context) error {
+func (r *Run) awaitFirstWrite(ctx context.Context) error {
 	if err := r.awaitAcked(ctx, r.At, 1); err != nil {
 		return err
 	}
@@ -244,7 +244,7 @@ func (r *Run) back(ctx context.Context) error {
 
 // eventually calls ask repeatedly until it returns nil, for at most waitTimeout.
 func eventually(ctx context.Context, what string, ask func(context.Context) error) error {
-	return late.Within(ctx, patience, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
+	return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
 }
 
 // settle waits until the cluster is healthy, as defined by settled.
@@ -352,7 +352,7 @@ func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 	if err := r.sameEverywhere(ctx, primary); err != nil {
 		errs = append(errs, err)
 	}
-	errs = append(errs, r.disturbed())
+	errs = append(errs, r.checkUndisturbed())
 	for _, reader := range r.readers {
 		errs = append(errs, reader.judge())
 	}
@@ -361,7 +361,7 @@ func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 
 // checkAfterTimeout is called if a run has exceeded a time limit. It checks for violations that a slow
 // machine cannot explain, such as lost rows or two servers that acknowledged commits.
-func (r *Run) broken(ctx context.Context, s *Scenario) error {
+func (r *Run) checkAfterTimeout(ctx context.Context, s *Scenario) error {
 	if r.Writer == nil {
 		return nil
 	}
@@ -369,7 +369,7 @@ func (r *Run) broken(ctx context.Context, s *Scenario) error {
 	if err := oneServerEach(writers); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, looking)
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 { // there is no primary to query, or the old one is still cut off
@@ -415,7 +415,7 @@ func (r *Run) judgeRows(s *Scenario, w *Writer, a *Account, first time.Time) err
 
 // checkUndisturbed returns an error if the writer saw an error or lost a session during the repair phase. A
 // host that rejoins must not disturb the hosts that took over.
-func (r *Run) disturbed() error {
+func (r *Run) checkUndisturbed() error {
 	rows, sessions, refused := r.Writer.Rows()
 	for _, row := range rows {
 		if row.Sent.After(r.quiet) && row.Outcome != Acked {

@@ -22,11 +22,11 @@ func All() []Scenario {
 		},
 		{
 			Name: "kill-leader", What: "kill -9 of the pgproxy that leads and holds the address",
-			Arrange: leaderHolds, Arranged: (*Run).leaderAndHolder, Break: killLeader, Mend: restartMembers, Lossless: true, Bar: 1500 * time.Millisecond,
+			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: killLeader, Mend: restartMembers, Lossless: true, Bar: 1500 * time.Millisecond,
 		},
 		{
 			Name: "freeze-leader", Rare: true, What: "SIGSTOP of the pgproxy that leads and holds the address",
-			Arrange: leaderHolds, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: 3 * time.Second,
+			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: 3 * time.Second,
 			// The frozen member's kernel still acknowledges the client's packets, so only the client's own
 			// timeout makes it reconnect.
 			GiveUp: 2 * time.Second,
@@ -41,7 +41,7 @@ func All() []Scenario {
 		},
 		{
 			Name: "overload", Rare: true, What: "four busy sessions for each processor on the primary's server",
-			Break: overload, Lossless: true, GiveUp: patience,
+			Break: overload, Lossless: true, GiveUp: waitTimeout,
 		},
 		{
 			Name: "freeze-postmaster", Rare: true, What: "SIGSTOP of the primary's postmaster alone",
@@ -53,7 +53,7 @@ func All() []Scenario {
 		},
 		{
 			Name: "change-leader", What: "the leader, that does not hold the address, is killed",
-			Arrange: leaderHoldsNot, Arranged: (*Run).holderFollows, Break: changeLeader, Mend: restartMembers, Seamless: true, Lossless: true,
+			Arrange: placeVIPOnFollower, Arranged: (*Run).holderFollows, Break: changeLeader, Mend: restartMembers, Seamless: true, Lossless: true,
 		},
 		{
 			Name: "promote", What: "pgproxy promote of a standby",
@@ -127,7 +127,7 @@ func killPrimary(ctx context.Context, r *Run) error {
 
 // failedOver waits until the writer can write again and another server is the primary.
 func (r *Run) failedOver(ctx context.Context) error {
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	return eventually(ctx, "another server is the primary", func(ctx context.Context) error {
@@ -171,21 +171,21 @@ func killLeader(ctx context.Context, r *Run) error {
 	if err := r.Leader.KillMember(); err != nil {
 		return err
 	}
-	return r.addressGone(ctx)
+	return r.awaitVIPMoved(ctx)
 }
 
 func freezeLeader(ctx context.Context, r *Run) error {
 	if err := r.Leader.FreezeMember(); err != nil {
 		return err
 	}
-	return r.addressGone(ctx)
+	return r.awaitVIPMoved(ctx)
 }
 
 func thawLeader(_ context.Context, r *Run) error { return r.Leader.ThawMember() }
 
 // awaitVIPMoved waits until the writer can write again and the virtual IP has disappeared from the old
 // holder's kernel. That must happen even if the old holder's pgproxy is dead or suspended.
-func (r *Run) addressGone(ctx context.Context) error {
+func (r *Run) awaitVIPMoved(ctx context.Context) error {
 	gone := make(chan error, 1)
 	var after time.Duration
 	go func() {
@@ -198,7 +198,7 @@ func (r *Run) addressGone(ctx context.Context) error {
 			return err
 		})
 	}()
-	err := r.back(ctx)
+	err := r.awaitFirstWrite(ctx)
 	if err := errors.Join(err, <-gone); err != nil {
 		return err
 	}
@@ -220,18 +220,18 @@ func restartMembers(_ context.Context, r *Run) error {
 // pgproxy. If that pgproxy still acknowledges rows after the new primary has begun to, those rows are lost
 // and the run fails.
 func cutHost(ctx context.Context, r *Run) error {
-	if err := r.island().AwaitAcked(ctx, time.Time{}, 1); err != nil {
+	if err := r.startLocalWriter().AwaitAcked(ctx, time.Time{}, 1); err != nil {
 		return err
 	}
 	r.Broken()
 	if err := r.Primary.Net.Cut(); err != nil {
 		return err
 	}
-	return r.addressGone(ctx)
+	return r.awaitVIPMoved(ctx)
 }
 
 // startLocalWriter starts a writer that runs on the primary's host and connects to the pgproxy there.
-func (r *Run) island() *Writer {
+func (r *Run) startLocalWriter() *Writer {
 	host := r.Primary
 	w := NewWriter(r.Writer.name+"-island", pace, func() *pgx.ConnConfig {
 		cfg := r.ClientConfig(host.IP, rig.ProxyPort, connectTimeout)
@@ -294,7 +294,7 @@ func killStandby(ctx context.Context, r *Run) error {
 	if err := standby.KillServer(); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	// The agent restarts the standby.
@@ -341,7 +341,7 @@ func switchover(ctx context.Context, r *Run) error {
 // promote runs the command "promote" on the member at, and checks that the server on to is then the only
 // primary.
 func (r *Run) promote(ctx context.Context, to, at *rig.Host) error {
-	if err := late.Within(ctx, patience, func(ctx context.Context) error {
+	if err := late.Within(ctx, waitTimeout, func(ctx context.Context) error {
 		_, err := at.PCP(ctx, "promote", to.Name)
 		return err
 	}); err != nil {
@@ -391,10 +391,10 @@ func restartCleanly(ctx context.Context, r *Run) error {
 	if err := r.Primary.StartServer(ctx); err != nil {
 		r.Log("start by the operator: %v", err)
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
-	return r.replaced(ctx, 0)
+	return r.expectFailovers(ctx, 0)
 }
 
 // load starts four fast writers that connect to the leader's pgproxy.
@@ -495,7 +495,7 @@ func recoverDeleted(ctx context.Context, r *Run) error {
 	if err := standby.DeleteData(); err != nil {
 		return err
 	}
-	err := late.Within(ctx, patience, func(ctx context.Context) error {
+	err := late.Within(ctx, waitTimeout, func(ctx context.Context) error {
 		out, err := r.Holder.PCP(ctx, "recover", standby.Name)
 		r.Log("recover: %s", strings.TrimSpace(out))
 		return err
@@ -540,7 +540,7 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 	}
 	recovering := make(chan error, 1)
 	recover := func() {
-		asking, cancel := context.WithTimeout(ctx, patience)
+		asking, cancel := context.WithTimeout(ctx, waitTimeout)
 		defer cancel()
 		_, err := r.other(standby).PCP(asking, "recover", standby.Name)
 		recovering <- err

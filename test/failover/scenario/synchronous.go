@@ -89,7 +89,7 @@ func killInTurn(ctx context.Context, r *Run) error {
 	if err := r.Primary.KillServer(); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	return standby.ThawMember()
@@ -105,7 +105,7 @@ func cutPowerAtOnce(ctx context.Context, r *Run) error {
 			return err
 		}
 	}
-	return r.back(ctx)
+	return r.awaitFirstWrite(ctx)
 }
 
 func cutOneWay(ctx context.Context, r *Run) error {

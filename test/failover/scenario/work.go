@@ -18,20 +18,20 @@ import (
 // works lists the kinds of routine work that users and operators do on the servers while the primary changes.
 var works = []fault{
 	{"unarchived-wal", loseUnarchived},
-	{"report", func(t target) strike {
+	{"report", func(t target) injection {
 		standby := t.standby()
 		return t.work("a report runs on "+standby.Name+", and its table is emptied", func(ctx context.Context) error {
-			if err := t.aside(ctx, standby, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM work; "+t.sleep()); err != nil {
+			if err := t.runInBackground(ctx, standby, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM work; "+t.sleep()); err != nil {
 				return err
 			}
 			return t.Primary.Exec(ctx, "SET lock_timeout = '5s'; SET synchronous_commit = local; TRUNCATE work")
 		}, nil)
 	}},
-	{"delayed-standby", func(t target) strike {
+	{"delayed-standby", func(t target) injection {
 		standby := t.standby()
 		return t.work(standby.Name+" replays an hour late", set(standby, "recovery_min_apply_delay", "1h"), set(standby, "recovery_min_apply_delay", ""))
 	}},
-	{"replay-paused", func(t target) strike {
+	{"replay-paused", func(t target) injection {
 		standby := t.standby()
 		return t.work("the replay of "+standby.Name+" is paused", func(ctx context.Context) error {
 			return standby.Exec(ctx, "SELECT CASE WHEN pg_is_in_recovery() THEN pg_wal_replay_pause()::text END")
@@ -39,17 +39,17 @@ var works = []fault{
 			return standby.Exec(ctx, "SELECT CASE WHEN pg_is_in_recovery() THEN pg_wal_replay_resume()::text END")
 		})
 	}},
-	{"migration", func(t target) strike {
+	{"migration", func(t target) injection {
 		return t.work("a migration holds a lock on "+t.Primary.Name, func(ctx context.Context) error {
-			return t.aside(ctx, t.Primary, "BEGIN; ALTER TABLE work ADD COLUMN IF NOT EXISTS more int; "+t.sleep())
+			return t.runInBackground(ctx, t.Primary, "BEGIN; ALTER TABLE work ADD COLUMN IF NOT EXISTS more int; "+t.sleep())
 		}, nil)
 	}},
-	{"backup", func(t target) strike {
+	{"backup", func(t target) injection {
 		return t.work("a backup of "+t.Primary.Name+" is made", func(ctx context.Context) error {
-			return t.aside(ctx, t.Primary, "SELECT pg_backup_start('day', true); "+t.sleep())
+			return t.runInBackground(ctx, t.Primary, "SELECT pg_backup_start('day', true); "+t.sleep())
 		}, nil)
 	}},
-	{"standby-stopped", func(t target) strike {
+	{"standby-stopped", func(t target) injection {
 		standby := t.standby()
 		return t.work("an operator stops "+standby.Name+", and starts it again", func(ctx context.Context) error {
 			return standby.StopServer(ctx, "fast")
@@ -57,7 +57,7 @@ var works = []fault{
 			return startStopped(ctx, standby)
 		})
 	}},
-	{"sessions-ended", func(t target) strike {
+	{"sessions-ended", func(t target) injection {
 		return t.work("all sessions on "+t.Primary.Name+" and "+t.standby().Name+" are ended", func(ctx context.Context) error {
 			for _, h := range []*rig.Host{t.standby(), t.Primary} {
 				if err := h.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()"); err != nil {
@@ -67,14 +67,14 @@ var works = []fault{
 			return nil
 		}, nil)
 	}},
-	{"short-sessions", func(t target) strike {
+	{"short-sessions", func(t target) injection {
 		return t.work("the superuser's sessions and statements are short", func(ctx context.Context) error {
 			return t.Primary.Exec(ctx, "SET synchronous_commit = local; ALTER ROLE postgres SET idle_session_timeout = '2s'; ALTER ROLE postgres SET statement_timeout = '5s'")
 		}, func(ctx context.Context) error {
 			return t.onPrimary(ctx, "ALTER ROLE postgres RESET ALL")
 		})
 	}},
-	{"dump", func(t target) strike {
+	{"dump", func(t target) injection {
 		dump, on := fmt.Sprintf("dump-%d", t.random.Uint64()), t.Primary
 		return t.work("a dump lies in the data directory of "+on.Name, func(ctx context.Context) error {
 			return on.Exec(ctx, "COPY (SELECT 1) TO '"+filepath.Join(on.DataDir, dump)+"'")
@@ -83,7 +83,7 @@ var works = []fault{
 			return err
 		})
 	}},
-	{"prepared-transaction", func(t target) strike {
+	{"prepared-transaction", func(t target) injection {
 		name := fmt.Sprintf("day-%d", t.random.Uint64())
 		return t.work("a transaction is prepared on "+t.Primary.Name, func(ctx context.Context) error {
 			return t.Primary.Exec(ctx, "BEGIN; INSERT INTO work VALUES (0); PREPARE TRANSACTION '"+name+"'")
@@ -91,7 +91,7 @@ var works = []fault{
 			return t.onPrimary(ctx, "COMMIT PREPARED '"+name+"'")
 		})
 	}},
-	{"slow-consumer", func(t target) strike {
+	{"slow-consumer", func(t target) injection {
 		slot, on := fmt.Sprintf("day_%d", t.random.Uint64()), t.Primary
 		return t.work("a consumer of changes on "+on.Name+" reads nothing", func(ctx context.Context) error {
 			if err := on.Exec(ctx, "SELECT pg_create_logical_replication_slot('"+slot+"', 'test_decoding')"); err != nil {
@@ -102,7 +102,7 @@ var works = []fault{
 			return on.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '"+slot+"'")
 		})
 	}},
-	{"recovery-target", func(t target) strike {
+	{"recovery-target", func(t target) injection {
 		on := t.Primary
 		return t.work("a restore has left a recovery target on "+on.Name,
 			set(on, "recovery_target_time", "2020-01-01 00:00:00+00"), set(on, "recovery_target_time", ""))
@@ -114,8 +114,8 @@ const workPart = "work"
 
 // work returns an injection for routine work, which breaks no component. If end is not nil, it runs after all
 // faults have ended.
-func (t target) work(what string, begin, end func(context.Context) error) strike {
-	s := strike{what: what, part: workPart, begin: begin, end: func(context.Context) error { return nil }}
+func (t target) work(what string, begin, end func(context.Context) error) injection {
+	s := injection{what: what, part: workPart, begin: begin, end: func(context.Context) error { return nil }}
 	if end != nil { // end is retried until its server is available again
 		s.operate = func(ctx context.Context) error { return eventually(ctx, "the end of: "+what, end) }
 	}
@@ -144,7 +144,7 @@ func (t target) sleep() string { return fmt.Sprintf("SELECT pg_sleep(%g)", t.las
 
 // runInBackground runs statements in a separate session and returns when a session on that server has reached
 // pg_sleep. Errors are ignored, because a fault may kill the server.
-func (t target) aside(ctx context.Context, on *rig.Host, sql string) error {
+func (t target) runInBackground(ctx context.Context, on *rig.Host, sql string) error {
 	t.wait.Go(func() { _, _ = on.Query(ctx, sql) })
 	return eventually(ctx, "somebody works on "+on.Name, func(ctx context.Context) error {
 		n, err := on.Query(ctx, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")

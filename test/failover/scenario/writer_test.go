@@ -37,7 +37,7 @@ func TestWriterAccountsForACrash(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := c.StartServers(ctx); err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func TestWriterAccountsForACrash(t *testing.T) {
 	r.Writer = NewWriter("crash", time.Millisecond, func() *pgx.ConnConfig {
 		return c.ClientConfig(h1.IP, rig.ServerPort, connectTimeout)
 	})
-	r.Writer.giveUp.Store(int64(patience))
+	r.Writer.giveUp.Store(int64(waitTimeout))
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
 	ended := make(chan struct{})

@@ -159,7 +159,7 @@ func (a *agent) guarantee() {
 	case step.Set != nil && view.Primary:
 		a.m.confirmed(func() {
 			if now := a.m.state; now.Guarantee != nil && now.Guarantee.ID == g.ID && !now.Operation.BarrierBegun() && v.up {
-				v.guard(func() { v.setNames(a.spoiltNames(*step.Set)) })()
+				v.guard(func() { v.setNames(a.mutateNames(*step.Set)) })()
 			}
 		})
 	case step.Set != nil:
@@ -173,7 +173,7 @@ func (a *agent) guarantee() {
 
 // mutateNames records and returns the list for synchronous_standby_names. For the mutant spareNames it
 // appends the other standbys, so that PostgreSQL chooses among them.
-func (a *agent) spoiltNames(list string) string {
+func (a *agent) mutateNames(list string) string {
 	if a.ordered = list; a.m.sim.mutant != spareNames || list == "" {
 		return list
 	}

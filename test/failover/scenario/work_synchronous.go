@@ -16,15 +16,15 @@ import (
 // guaranteeWorks lists the kinds of routine work that can weaken the guarantee of failover.synchronous, which
 // is that no acknowledged commit is lost.
 var guaranteeWorks = []fault{
-	{"stranger-receiver", func(t target) strike {
+	{"stranger-receiver", func(t target) injection {
 		return t.stranger("pg_receivewal", t.outsiders.scratch, t.random.IntN(2) == 0, t.startReceiver)
 	}},
 	{"local-commits", localCommits},
-	{"stranger-copy", func(t target) strike {
+	{"stranger-copy", func(t target) injection {
 		return t.stranger("a copy of the standby", t.outsiders.scratch, true, t.startCopy)
 	}},
 	{"subscription", subscription},
-	{"stranger-subscriber", func(t target) strike {
+	{"stranger-subscriber", func(t target) injection {
 		return t.stranger("a subscriber", t.outsiders.partner, t.random.IntN(2) == 0, t.startSubscriber)
 	}},
 }
@@ -37,7 +37,7 @@ type startStranger func(ctx context.Context, name string) (stop func(context.Con
 // standby's name. The primary is then killed while it is ahead of its standbys. If exact is true, the name is
 // the standby's current application_name, and status must report the outside receiver. Otherwise it is the
 // plain backend name, and the receiver must not confirm commits.
-func (t target) stranger(kind string, from *rig.Host, exact bool, start startStranger) strike {
+func (t target) stranger(kind string, from *rig.Host, exact bool, start startStranger) injection {
 	standby := t.standby()
 	what := kind + " streams with the name of the backend " + standby.Name
 	if exact {
@@ -63,7 +63,7 @@ func (t target) stranger(kind string, from *rig.Host, exact bool, start startStr
 		return t.confirmsNothing(ctx, from)
 	}
 	s := t.work(what, noSecondTry(begin), func(ctx context.Context) error { return stop(ctx) })
-	s.then = []strike{t.killAhead()}
+	s.then = []injection{t.killAhead()}
 	return s
 }
 
@@ -174,7 +174,7 @@ func (t target) startSubscriber(ctx context.Context, name string) (func(context.
 // localCommits returns an injection in which a role with synchronous_commit = local writes rows. The primary
 // is then killed while it is ahead of its standbys. Archiving fails on the primary, so it rejoins with an
 // unarchived segment that contains discarded rows.
-func localCommits(t target) strike {
+func localCommits(t target) injection {
 	role := fmt.Sprintf("batch_%d", t.random.Uint32())
 	begin := func(ctx context.Context) error {
 		err := t.Primary.Exec(ctx, fmt.Sprintf("DROP ROLE IF EXISTS %[1]s; CREATE ROLE %[1]s LOGIN PASSWORD '%[2]s' IN ROLE %[3]s; ALTER ROLE %[1]s SET synchronous_commit = local",
@@ -194,12 +194,12 @@ func localCommits(t target) strike {
 		})
 		w.commitsLocally = true
 		t.start(w)
-		return late.Within(ctx, patience, func(ctx context.Context) error { return w.AwaitAcked(ctx, time.Time{}, 5) })
+		return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return w.AwaitAcked(ctx, time.Time{}, 5) })
 	}
 	s := t.work("the role "+role+" commits locally", noSecondTry(begin), func(ctx context.Context) error {
 		return t.onPrimary(ctx, "ALTER ROLE "+role+" RESET synchronous_commit")
 	})
-	s.then = []strike{t.troubleArchive(rig.ArchiveFails, t.Primary), t.killAhead()}
+	s.then = []injection{t.troubleArchive(rig.ArchiveFails, t.Primary), t.killAhead()}
 	return s
 }
 
@@ -209,7 +209,7 @@ const feedTable = "CREATE TABLE feed (word text)"
 // subscription subscribes the cluster to the outside partner server with PostgreSQL's default settings, under
 // which a subscription commits asynchronously. After the fault, the subscription must still work and status
 // must still show a note about it.
-func subscription(t target) strike {
+func subscription(t target) injection {
 	name, partner := fmt.Sprintf("feed_%d", t.random.Uint32()), t.outsiders.partner
 	onPrimary := func(ctx context.Context, sql string) (string, error) {
 		primary, err := t.currentPrimary(ctx)

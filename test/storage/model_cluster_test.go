@@ -32,7 +32,7 @@ import (
 // disk bind-mounts one shared directory, and a server whose disk would block is suspended with a signal. This
 // shows which host may write at which time. The directory cannot show missing writes, so the DRBD model
 // tracks those.
-type standin struct {
+type modelCluster struct {
 	*rig.Cluster
 	t  *testing.T
 	mu sync.Mutex // guards pair
@@ -44,7 +44,7 @@ type standin struct {
 
 // startModelCluster starts the two DRBD hosts and a third host. The third host runs a streaming standby if
 // standby is true, and a witness otherwise.
-func startStandin(t *testing.T, standby bool) *standin {
+func startModelCluster(t *testing.T, standby bool) *modelCluster {
 	t.Helper()
 	ctx := t.Context()
 	built, err := installation.Build(ctx, t.TempDir())
@@ -66,7 +66,7 @@ func startStandin(t *testing.T, standby bool) *standin {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &standin{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
+	s := &modelCluster{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%v\n%v\n%s", s.pair.Host(0), s.pair.Host(1), c.Report(context.WithoutCancel(ctx), 60))
@@ -118,7 +118,7 @@ func startStandin(t *testing.T, standby bool) *standin {
 	return s
 }
 
-func (s *standin) must(errs ...error) {
+func (s *modelCluster) must(errs ...error) {
 	s.t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		s.t.Fatal(err)
@@ -126,11 +126,11 @@ func (s *standin) must(errs ...error) {
 }
 
 // hosts returns the two hosts that share the DRBD disk.
-func (s *standin) hosts() []*rig.Host { return s.Hosts[:2] }
+func (s *modelCluster) hosts() []*rig.Host { return s.Hosts[:2] }
 
 // configure writes a member's configuration file. If storage is true, the file has the settings from
 // docs/drbd.md. Otherwise h1 and h2 are ordinary backends.
-func (s *standin) configure(h *rig.Host, storage bool) {
+func (s *modelCluster) configure(h *rig.Host, storage bool) {
 	file := s.files[h.Name]
 	if storage {
 		file = regexp.MustCompile(`\{name: h1, (address: \S+), .*\n.*\{name: h2, (address: \S+), .*`).ReplaceAllString(file,
@@ -154,7 +154,7 @@ func mountOf(h *rig.Host) string  { return filepath.Dir(h.DataDir) }
 func socketOf(h *rig.Host) string { return filepath.Join(filepath.Dir(mountOf(h)), "disk.sock") }
 
 // mount makes host n the DRBD primary and mounts the disk there, as an operator would.
-func (s *standin) mount(n int) {
+func (s *modelCluster) mount(n int) {
 	s.t.Helper()
 	for _, command := range []string{"drbdadm primary r0", "mount -t ext4 /dev/drbd0 " + mountOf(s.Hosts[n])} {
 		words := strings.Fields(command)
@@ -165,7 +165,7 @@ func (s *standin) mount(n int) {
 
 // serve runs the equivalent of pgproxy disk for a host, and installs the host's fence-peer handler in the
 // DRBD model.
-func (s *standin) serve(n int, h *rig.Host) {
+func (s *modelCluster) serve(n int, h *rig.Host) {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		return s.run(n, h, program, args...)
 	}
@@ -183,7 +183,7 @@ func (s *standin) serve(n int, h *rig.Host) {
 }
 
 // run executes a program in the DRBD model and applies its effects, such as a mount, to the test machine.
-func (s *standin) run(n int, h *rig.Host, program string, args ...string) (string, error) {
+func (s *modelCluster) run(n int, h *rig.Host, program string, args ...string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	host := s.pair.Host(n)
@@ -203,13 +203,13 @@ func (s *standin) run(n int, h *rig.Host, program string, args ...string) (strin
 	case "umount":
 		return "", syscall.Unmount(mountOf(h), 0)
 	}
-	s.follow()
+	s.applyDiskState()
 	return output, nil
 }
 
 // applyDiskState suspends, resumes or kills each server according to the state of its simulated disk. It also
 // performs one write in the model on each host that can write.
-func (s *standin) follow() {
+func (s *modelCluster) applyDiskState() {
 	for n, h := range s.hosts() {
 		switch host := s.pair.Host(n); {
 		case !host.Mounted():
@@ -227,15 +227,15 @@ func (s *standin) follow() {
 }
 
 // with lets f modify the DRBD model, and then applies the effects to the servers.
-func (s *standin) with(f func(*drbdpair.Pair)) {
+func (s *modelCluster) with(f func(*drbdpair.Pair)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(s.pair)
-	s.follow()
+	s.applyDiskState()
 }
 
 // await waits until pgproxy reports the server on host as the primary and as up.
-func (s *standin) await(host string) {
+func (s *modelCluster) await(host string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 90*time.Second)
 	defer cancel()
@@ -254,7 +254,7 @@ func (s *standin) await(host string) {
 }
 
 // pcp runs a pgproxy-pcp command on the third host, and fails the test on an error.
-func (s *standin) order(args ...string) {
+func (s *modelCluster) pcp(args ...string) {
 	s.t.Helper()
 	if out, err := s.Hosts[2].PCP(s.t.Context(), args...); err != nil {
 		s.t.Fatalf("%s: %v\n%s", args, err, out)
@@ -262,7 +262,7 @@ func (s *standin) order(args ...string) {
 }
 
 // connect connects through the virtual IP.
-func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
+func (s *modelCluster) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	conn, err := pgx.ConnectConfig(ctx, s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second))
 	if err != nil {
 		return nil, err
@@ -271,7 +271,7 @@ func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
 }
 
 // powerOff simulates a power failure on host n.
-func (s *standin) lose(n int) {
+func (s *modelCluster) powerOff(n int) {
 	s.t.Helper()
 	h := s.Servers()[n]
 	s.must(pgserver.Signal(append(h.MemberProcesses(), h.ServerProcesses()...), syscall.SIGKILL))
@@ -280,12 +280,12 @@ func (s *standin) lose(n int) {
 	s.pair.Host(n).PowerOff()
 	s.must(syscall.Unmount(mountOf(h), syscall.MNT_DETACH))
 	s.pair.Notice()
-	s.follow()
+	s.applyDiskState()
 }
 
 // awaitDisksInSync resynchronizes the simulated disks and waits until an event reports that both are up to
 // date.
-func (s *standin) both() {
+func (s *modelCluster) awaitDisksInSync() {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -300,7 +300,7 @@ func (s *standin) both() {
 }
 
 // awaitProblem waits until status contains text and the metrics report a problem of the given kind for host.
-func (s *standin) tells(kind, host, text string) {
+func (s *modelCluster) awaitProblem(kind, host, text string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -320,42 +320,42 @@ func (s *standin) tells(kind, host, text string) {
 // TestOneServerOnTwoHosts takes a server on a simulated DRBD disk through a switchover, a crash, the loss of
 // a host, and the loss of the only up-to-date disk. Each step starts from the result of the previous one.
 func TestOneServerOnTwoHosts(t *testing.T) {
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("moved by order")
-	s.order("promote", "h2")
+	s.pcp("promote", "h2")
 	s.await("h2")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("PostgreSQL is killed: it is started where it was")
 	s.must(s.Servers()[1].KillServer())
-	w.goesOn(t)
+	w.awaitWrite(t)
 	s.await("h2")
 
 	t.Log("the host is lost")
-	s.lose(1)
+	s.powerOff(1)
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("it is back, and gets what it lacks")
 	s.must(s.Servers()[1].StartMember())
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("the link between the disks is cut, and then the host is lost: nobody has all that was acknowledged")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-	w.goesOn(t)
-	s.tells("disk_behind", "h2", "h2: its disk lacks what was written")
-	s.lose(0)
-	s.tells("not_replaced", "h1", "the disk of h2 lacks commits")
+	w.awaitWrite(t)
+	s.awaitProblem("disk_behind", "h2", "h2: its disk lacks what was written")
+	s.powerOff(0)
+	s.awaitProblem("not_replaced", "h1", "the disk of h2 lacks commits")
 	if s.Servers()[1].ServerRuns() {
 		t.Error("h2 has started the server on a disk that lacks acknowledged commits")
 	}
 	s.must(s.Servers()[0].StartMember())
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
@@ -363,18 +363,18 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 // that further crashes do not move it back.
 func TestCrashesMoveTheServerOnce(t *testing.T) {
 	pgtest.Long(t)
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 	for _, c := range []struct {
 		killed int
 		then   string
 	}{{0, "h1"}, {0, "h2"}, {1, "h2"}, {1, "h2"}, {1, "h2"}} {
 		s.must(s.Servers()[c.killed].KillServer())
-		w.goesOn(t)
+		w.awaitWrite(t)
 		s.await(c.then)
-		s.both()
+		s.awaitDisksInSync()
 	}
 	w.check(t)
 }

@@ -19,53 +19,53 @@ const (
 )
 
 // injection is one occurrence of a fault, or of routine work, on specific hosts.
-type strike struct {
+type injection struct {
 	what string
 	// part names the affected component. Two random faults in one round must affect different components. The
 	// empty string means all components.
-	part    string
-	lasts   time.Duration
-	begin   func(context.Context) error
-	end     func(context.Context) error // ends the fault; nil if pgproxy repairs it
-	operate func(context.Context) error // the operator's action after all faults have ended; may be nil
-	excuses string                      // name of the server whose failover this fault justifies, or ""
+	part       string
+	lasts      time.Duration
+	begin      func(context.Context) error
+	end        func(context.Context) error // ends the fault; nil if pgproxy repairs it
+	operate    func(context.Context) error // the operator's action after all faults have ended; may be nil
+	mayReplace string                      // name of the server whose failover this fault justifies, or ""
 	// wipesDataDir is true if a member loses its data_dir. Two such faults in one round would leave no
 	// majority.
-	forgets bool
-	needs   string // another component, which must stay intact during this fault
+	wipesDataDir bool
+	needs        string // another component, which must stay intact during this fault
 
 	// then lists the injections that follow this routine work in place of a random fault.
-	then []strike
+	then []injection
 	// afterwards runs after the cluster has recovered from all injections of the round. It may be nil.
 	afterwards func(context.Context) error
 }
 
 // clashes reports whether two injections cannot be combined, because they affect overlapping components, one
 // affects a component that the other needs, or both delete a data_dir.
-func (s strike) clashes(other strike) bool {
-	return s.forgets && other.forgets || strings.HasPrefix(s.part, other.part) || strings.HasPrefix(other.part, s.part) ||
+func (s injection) clashes(other injection) bool {
+	return s.wipesDataDir && other.wipesDataDir || strings.HasPrefix(s.part, other.part) || strings.HasPrefix(other.part, s.part) ||
 		s.needs != "" && strings.HasPrefix(other.part, s.needs) || other.needs != "" && strings.HasPrefix(s.part, other.needs)
 }
 
 // draw returns the injections for a round: one random fault, or two simultaneous ones in a third of the
 // rounds. If c.Day is set, it uses drawDay instead.
-func (c *Chaos) draw(r *Run, number int) []strike {
+func (c *Chaos) draw(r *Run, number int) []injection {
 	if c.Day {
 		return c.drawDay(r, number)
 	}
 	one := c.drawOne(r, c.faults)
 	if c.random.IntN(3) > 0 {
-		return []strike{one}
+		return []injection{one}
 	}
 	for range 10 { // limited, because a compatible second fault may not exist
 		if other := c.drawOne(r, c.faults); !other.clashes(one) {
-			return []strike{one, other}
+			return []injection{one, other}
 		}
 	}
-	return []strike{one}
+	return []injection{one}
 }
 
-func (c *Chaos) drawOne(r *Run, from []fault) strike {
+func (c *Chaos) drawOne(r *Run, from []fault) injection {
 	servers := r.Servers()
 	i := c.random.IntN(len(servers))
 	if c.Day && c.random.IntN(2) == 0 {
@@ -106,7 +106,7 @@ const restartAfter = 500 * time.Millisecond
 
 // superviseUntil acts as systemd until the given time: it restarts members that have exited, such as a leader
 // that cannot write to its disk. It skips members that one of the injections affects.
-func (r *Run) asSystemd(ctx context.Context, until time.Time, strikes []strike) error {
+func (r *Run) superviseUntil(ctx context.Context, until time.Time, injections []injection) error {
 	for time.Now().Before(until) {
 		select {
 		case <-ctx.Done():
@@ -114,7 +114,7 @@ func (r *Run) asSystemd(ctx context.Context, until time.Time, strikes []strike) 
 		case <-time.After(min(restartAfter, time.Until(until))):
 		}
 		for _, h := range r.Hosts {
-			if slices.ContainsFunc(strikes, strike{part: "pgproxy of " + h.Name}.clashes) {
+			if slices.ContainsFunc(injections, injection{part: "pgproxy of " + h.Name}.clashes) {
 				continue
 			}
 			if err := startEnded(h); err != nil {
@@ -126,7 +126,7 @@ func (r *Run) asSystemd(ctx context.Context, until time.Time, strikes []strike) 
 }
 
 // inject starts all injections, ends each one after its duration, and then runs their operator actions.
-func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
+func (c *Chaos) inject(ctx context.Context, r *Run, all []injection) error {
 	began := time.Now()
 	for _, s := range all {
 		if s.end == nil {
@@ -141,11 +141,11 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 			began = time.Now()
 		}
 	}
-	for _, s := range slices.SortedFunc(slices.Values(all), func(a, b strike) int { return cmp.Compare(a.lasts, b.lasts) }) {
+	for _, s := range slices.SortedFunc(slices.Values(all), func(a, b injection) int { return cmp.Compare(a.lasts, b.lasts) }) {
 		if s.end == nil {
 			continue
 		}
-		if err := r.asSystemd(ctx, began.Add(s.lasts), all); err != nil {
+		if err := r.superviseUntil(ctx, began.Add(s.lasts), all); err != nil {
 			return err
 		}
 		if err := s.end(ctx); err != nil {
@@ -164,7 +164,7 @@ func (c *Chaos) strike(ctx context.Context, r *Run, all []strike) error {
 }
 
 // afterwards runs the final step of each injection that has one. The cluster must have recovered.
-func afterwards(ctx context.Context, all []strike) error {
+func afterwards(ctx context.Context, all []injection) error {
 	for _, s := range all {
 		if s.afterwards == nil {
 			continue

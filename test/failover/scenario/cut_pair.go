@@ -15,7 +15,7 @@ func cutPair(ctx context.Context, r *Run) error {
 	if err := r.Leader.Net.CutFrom(r.Primary.Net, netlab.Both); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	if err := eventually(ctx, "a member leads that hears all", func(ctx context.Context) error {
@@ -30,7 +30,7 @@ func cutPair(ctx context.Context, r *Run) error {
 	if p := r.Primaries(ctx); len(p) != 1 || p[0] != r.Primary {
 		return fmt.Errorf("the primary was %s, and the primaries are %s", r.Primary.Name, names(p))
 	}
-	return r.replaced(ctx, 0)
+	return r.expectFailovers(ctx, 0)
 }
 
 func healPair(_ context.Context, r *Run) error { return r.Leader.Net.Heal() }

@@ -19,9 +19,9 @@ const (
 	// primary (docs/failover.md, S4).
 	grace = time.Minute
 	// overloadDuration is how long the overload scenario keeps the primary busy.
-	overloaded = 45 * time.Second
+	overloadDuration = 45 * time.Second
 	// busyPerCPU is the number of busy sessions per CPU on an overloaded server.
-	crowding = 4
+	busyPerCPU = 4
 )
 
 // graceOver waits until the primary has held its role for longer than the grace period.
@@ -56,12 +56,12 @@ func graceOver(ctx context.Context, r *Run) error {
 func overload(ctx context.Context, r *Run) error {
 	var busy sync.WaitGroup
 	defer busy.Wait()
-	ctx, cancel := context.WithTimeout(ctx, overloaded+patience)
+	ctx, cancel := context.WithTimeout(ctx, overloadDuration+waitTimeout)
 	defer cancel()
-	ended := make(chan error, crowding*runtime.NumCPU())
+	ended := make(chan error, busyPerCPU*runtime.NumCPU())
 	for range cap(ended) {
 		busy.Go(func() {
-			_, err := r.Primary.Query(ctx, fmt.Sprintf("SET statement_timeout = '%ds'; DO 'BEGIN LOOP END LOOP; END'", int(overloaded.Seconds())))
+			_, err := r.Primary.Query(ctx, fmt.Sprintf("SET statement_timeout = '%ds'; DO 'BEGIN LOOP END LOOP; END'", int(overloadDuration.Seconds())))
 			ended <- err
 		})
 	}
@@ -72,7 +72,7 @@ func overload(ctx context.Context, r *Run) error {
 		}
 	}
 	r.mark("the load has ended")
-	return r.replaced(ctx, 0)
+	return r.expectFailovers(ctx, 0)
 }
 
 // oneFailover waits until the cluster is healthy and checks that exactly one failover happened: the frozen
@@ -81,11 +81,11 @@ func oneFailover(ctx context.Context, r *Run) error {
 	if err := r.settle(ctx); err != nil {
 		return err
 	}
-	return r.replaced(ctx, 1)
+	return r.expectFailovers(ctx, 1)
 }
 
 // expectFailovers returns an error unless exactly the given number of failovers began after r.At.
-func (r *Run) replaced(ctx context.Context, times int) error {
+func (r *Run) expectFailovers(ctx context.Context, times int) error {
 	return eventually(ctx, "the events are there", func(ctx context.Context) error {
 		var last error
 		for _, h := range r.Hosts {
