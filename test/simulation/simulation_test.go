@@ -16,10 +16,10 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 0, "schedules to play; 0: as many as show everything, or with -short a tenth of them")
-	first = flag.Uint64("first", 1, "seed of the first")
-	most  = flag.Int("most", 3, "violations after which to end")
-	only  = flag.Uint64("seed", 0, "the one schedule to play, with its trace")
+	seeds = flag.Int("seeds", 0, "number of runs to simulate; the default is enough to cover every kind of event, and -short uses a tenth of it")
+	first = flag.Uint64("first", 1, "seed of the first run")
+	most  = flag.Int("most", 3, "stop after this many violations")
+	only  = flag.Uint64("seed", 0, "simulate only the run with this seed, and print its trace")
 )
 
 // regressionSeeds are additional seeds beyond the default range. The first is one of the few runs in which a

@@ -30,21 +30,21 @@ type partialFlags struct {
 }
 
 func (f *partialFlags) register() {
-	flag.Func("singles", "how many single partial failures to draw, or all", func(value string) (err error) {
+	flag.Func("singles", "number of randomly chosen single partial failures to run, or \"all\"", func(value string) (err error) {
 		if f.singles = math.MaxInt; value != "all" {
 			f.singles, err = strconv.Atoi(value)
 		}
 		return err
 	})
-	flag.IntVar(&f.pairs, "pairs", 0, "how many pairs of partial failures to draw")
-	flag.StringVar(&f.names, "case", "", "partial failures by name, separated by commas: [sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
-	flag.IntVar(&f.parallel, "parallel", 6, "how many installations run partial failures at the same time")
-	flag.DurationVar(&f.quiet, "quiet", 15*time.Second, "how long writes must work without a gap before a partial failure is repaired")
-	flag.BoolVar(&f.keepGoing, "keep-going", false, "run the remaining partial failures after one has failed")
-	flag.BoolVar(&f.fresh, "fresh", false, "start a new installation for each partial failure")
-	flag.BoolVar(&f.dryRun, "n", false, "print the partial failures and their bounds, and run nothing")
-	flag.BoolVar(&f.allLogs, "all-logs", false, "also keep the logs of partial failures that pass")
-	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "the directory for the logs of rounds that fail")
+	flag.IntVar(&f.pairs, "pairs", 0, "number of randomly chosen pairs of partial failures to run")
+	flag.StringVar(&f.names, "case", "", "comma-separated partial failures to run, each in the form [sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
+	flag.IntVar(&f.parallel, "parallel", 6, "number of test clusters that run partial failures in parallel")
+	flag.DurationVar(&f.quiet, "quiet", 15*time.Second, "how long writes must succeed without interruption before a partial failure is repaired")
+	flag.BoolVar(&f.keepGoing, "keep-going", false, "continue with the remaining partial failures after a failed check")
+	flag.BoolVar(&f.fresh, "fresh", false, "start a new test cluster for each partial failure")
+	flag.BoolVar(&f.dryRun, "n", false, "list the selected partial failures and their time limits without running them")
+	flag.BoolVar(&f.allLogs, "all-logs", false, "also save the logs of partial failures whose checks pass")
+	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "directory for the logs of failed rounds")
 }
 
 // selected returns the cases that the flags select. The synchronous cases come first, so that a cluster can

@@ -43,19 +43,19 @@ type options struct {
 
 func run(ctx context.Context) error {
 	var o options
-	flag.IntVar(&o.runs, "n", 10, "runs of each scenario")
-	flag.StringVar(&o.names, "scenario", "", "which ones, by comma; empty: all")
-	flag.BoolVar(&o.keep, "keep-going", false, "go on after a failed run, on a new installation")
-	flag.BoolVar(&o.verbose, "v", false, "print every run")
-	flag.BoolVar(&o.report, "report", false, "print the logs of every run, not only of those that fail")
-	flag.StringVar(&o.doc, "markdown", "", "put the table into this document, too, between the lines that mark its place")
-	flag.StringVar(&o.bin, "bin", "", "a directory with the built programs; empty: build them")
-	flag.IntVar(&o.rig.Servers, "servers", 3, "hosts with a server")
-	flag.BoolVar(&o.rig.Witness, "witness", false, "and one that only votes")
-	flag.StringVar(&o.rig.LogLevel, "log", "info", "log.level of the members")
-	flag.StringVar(&o.rig.Sections, "config", "", "further content of pgproxy.yaml")
-	flag.BoolVar(&o.synchronous, "synchronous", false, "the scenarios in which no acknowledged row may be lost, with failover.synchronous")
-	flag.IntVar(&o.clients, "clients", 0, "others that write a row a second each")
+	flag.IntVar(&o.runs, "n", 10, "number of runs of each scenario")
+	flag.StringVar(&o.names, "scenario", "", "comma-separated names of the scenarios to run (default all)")
+	flag.BoolVar(&o.keep, "keep-going", false, "continue on a new test cluster after a failed run")
+	flag.BoolVar(&o.verbose, "v", false, "print the progress and the result of every run")
+	flag.BoolVar(&o.report, "report", false, "print the logs of successful runs too")
+	flag.StringVar(&o.doc, "markdown", "", "also write the table of results into this Markdown file, between its marker lines")
+	flag.StringVar(&o.bin, "bin", "", "directory that contains the pgproxy and pgproxy-pcp binaries; they are built if this is omitted")
+	flag.IntVar(&o.rig.Servers, "servers", 3, "number of hosts that run PostgreSQL")
+	flag.BoolVar(&o.rig.Witness, "witness", false, "add a witness, which is a member without PostgreSQL")
+	flag.StringVar(&o.rig.LogLevel, "log", "info", "value of log.level for the members")
+	flag.StringVar(&o.rig.Sections, "config", "", "additional YAML for each member's pgproxy.yaml")
+	flag.BoolVar(&o.synchronous, "synchronous", false, "enable failover.synchronous and run its scenarios, which must lose no acknowledged row")
+	flag.IntVar(&o.clients, "clients", 0, "number of additional clients that each write one row per second")
 	flag.Parse()
 	if o.synchronous {
 		o.rig.Sections += "failover: {synchronous: on}\n"

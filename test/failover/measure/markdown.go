@@ -11,8 +11,8 @@ import (
 // markdown formats the results of all scenarios as one Markdown table.
 func markdown(tables []*table) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\nMeasured on %s, Linux, %d processors.\n\n", time.Now().Format(time.DateOnly), runtime.NumCPU())
-	b.WriteString("| what breaks | runs | without a write: median | worst | lost rows | lost sessions |\n|---|--:|--:|--:|--:|--:|\n")
+	fmt.Fprintf(&b, "\nMeasured on Linux with %d CPUs.\n\n", runtime.NumCPU())
+	b.WriteString("| failure | runs | median time without writes | longest | lost rows | lost sessions |\n|---|--:|--:|--:|--:|--:|\n")
 	for _, t := range tables {
 		if len(t.results) == 0 {
 			fmt.Fprintf(&b, "| %s | %d failed | | | | |\n", t.scenario.What, t.failed)

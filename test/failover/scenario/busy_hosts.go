@@ -23,7 +23,7 @@ const busyStatementTimeout = time.Minute
 // IP or end a session. If frozen is true, all processes of the primary are also suspended, which must cause
 // exactly one failover.
 func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
-	s := Scenario{Name: "busy-hosts", What: fmt.Sprintf("%d busy processes for each processor on every host, %v", busy, lasts), GiveUp: busyStatementTimeout}
+	s := Scenario{Name: "busy-hosts", What: fmt.Sprintf("Every host runs %d busy processes per CPU for %v", busy, lasts), GiveUp: busyStatementTimeout}
 	if !frozen {
 		s.Seamless, s.Lossless = true, true
 		s.Break = func(ctx context.Context, r *Run) error {
@@ -36,7 +36,7 @@ func BusyHosts(lasts time.Duration, busy int, frozen bool) Scenario {
 		}
 		return s
 	}
-	s.Name, s.What = "busy-hosts-frozen", s.What+", and SIGSTOP of all processes of the primary"
+	s.Name, s.What = "busy-hosts-frozen", s.What+", and all PostgreSQL processes of the primary are frozen (SIGSTOP)"
 	s.Break = func(ctx context.Context, r *Run) error {
 		return r.whileBusy(ctx, lasts, busy, func(ctx context.Context) error {
 			if err := r.Primary.FreezeServer(); err != nil {

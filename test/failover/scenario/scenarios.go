@@ -17,90 +17,90 @@ import (
 func All() []Scenario {
 	return []Scenario{
 		{
-			Name: "kill-primary", What: "kill -9 of the primary's postmaster",
+			Name: "kill-primary", What: "The primary's postmaster is killed",
 			Break: killPrimary, Bar: time.Second,
 		},
 		{
-			Name: "kill-leader", What: "kill -9 of the pgproxy that leads and holds the address",
+			Name: "kill-leader", What: "The pgproxy that is the leader and holds the virtual IP is killed",
 			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: killLeader, Mend: restartMembers, Lossless: true, Bar: 1500 * time.Millisecond,
 		},
 		{
-			Name: "freeze-leader", Rare: true, What: "SIGSTOP of the pgproxy that leads and holds the address",
+			Name: "freeze-leader", Rare: true, What: "The pgproxy that is the leader and holds the virtual IP is frozen (SIGSTOP)",
 			Arrange: placeVIPOnLeader, Arranged: (*Run).leaderAndHolder, Break: freezeLeader, Mend: thawLeader, Lossless: true, Bar: 3 * time.Second,
 			// The frozen member's kernel still acknowledges the client's packets, so only the client's own
 			// timeout makes it reconnect.
 			GiveUp: 2 * time.Second,
 		},
 		{
-			Name: "cut-host", What: "the host of the primary and of the leading holder is cut off",
+			Name: "cut-host", What: "The host with the primary, the leader and the virtual IP loses its network",
 			Arrange: allOnOne, Arranged: (*Run).together, Break: cutHost, Mend: healHost, Bar: 2500 * time.Millisecond,
 		},
 		{
-			Name: "freeze-primary", Rare: true, What: "SIGSTOP of all processes of the primary",
+			Name: "freeze-primary", Rare: true, What: "All PostgreSQL processes of the primary are frozen (SIGSTOP)",
 			Arrange: graceOver, Break: freezePrimary, Mend: oneFailover, Bar: 4 * time.Second,
 		},
 		{
-			Name: "overload", Rare: true, What: "four busy sessions for each processor on the primary's server",
+			Name: "overload", Rare: true, What: "The primary is overloaded with four busy sessions per CPU",
 			Break: overload, Lossless: true, GiveUp: waitTimeout,
 		},
 		{
-			Name: "freeze-postmaster", Rare: true, What: "SIGSTOP of the primary's postmaster alone",
+			Name: "freeze-postmaster", Rare: true, What: "Only the primary's postmaster is frozen (SIGSTOP)",
 			Break: freezePostmaster,
 		},
 		{
-			Name: "kill-standby", What: "kill -9 of a standby's postmaster",
+			Name: "kill-standby", What: "A standby's postmaster is killed",
 			Break: killStandby, Seamless: true, Lossless: true,
 		},
 		{
-			Name: "change-leader", What: "the leader, that does not hold the address, is killed",
+			Name: "change-leader", What: "The leader is killed while another pgproxy holds the virtual IP",
 			Arrange: placeVIPOnFollower, Arranged: (*Run).holderFollows, Break: changeLeader, Mend: restartMembers, Seamless: true, Lossless: true,
 		},
 		{
-			Name: "promote", What: "pgproxy promote of a standby",
+			Name: "promote", What: "An operator performs a switchover with `pgproxy promote`",
 			Break: switchover, Seamless: true, Lossless: true, Bar: 2 * time.Second,
 		},
 		{
-			Name: "kill-twice", Rare: true, What: "kill -9 of the primary, and of the next one at its first acknowledged row",
+			Name: "kill-twice", Rare: true, What: "The primary is killed, and the new primary is killed just after the failover",
 			Break: killTwice, Servers: 3,
 		},
 		{
-			Name: "stop-cleanly", What: "the operator restarts the primary by pg_ctl",
+			Name: "stop-cleanly", What: "An operator restarts the primary with `pg_ctl`",
 			Break: restartCleanly, Lossless: true,
 		},
 		{
-			Name: "cut-pair", Rare: true, What: "the leading holder's host and the primary's are cut from each other only",
+			Name: "cut-pair", Rare: true, What: "The link fails between the primary's host and the host with the leader and the virtual IP",
 			Arrange: holderApart, Arranged: (*Run).primaryAlone, Break: cutPair, Mend: healPair, Lossless: true, Bar: 2 * time.Second,
 		},
 		{
-			Name: "cut-power", What: "no host has power, and the primary's gets it last",
+			Name: "cut-power", What: "All hosts lose power, and the primary's host restarts last",
 			Arrange: allOnOne, Break: cutPower, Lossless: true,
 		},
 		{
-			Name: "pause-leader", Rare: true, What: "the leader is stopped for 5 s under load, while another takes over and switches the primary",
+			Name: "pause-leader", Rare: true, What: "The leader is frozen for 5 s under load, and a new leader performs a switchover",
 			Arrange: leaderApart, Arranged: (*Run).leaderAlone, Break: pauseLeader, Lossless: true, Servers: 3,
 		},
 		{
-			Name: "pause-host", Rare: true, What: "the leader and the primary beside it are stopped for 5 s under load, while others take over",
+			Name: "pause-host", Rare: true, What: "The host with the leader and the primary is frozen for 5 s under load",
 			Arrange: allOnOne, Arranged: (*Run).together, Break: pauseHost,
 		},
 		{
-			Name: "recover-deleted", What: "a standby's data directory is deleted, pgproxy recover",
+			Name: "recover-deleted", What: "A standby's data directory is deleted and rebuilt with `pgproxy recover`",
 			Break: recoverDeleted, Seamless: true, Lossless: true,
 		},
 		{
-			Name: "recover-tablespace", Rare: true, What: "a standby's data directory and tablespace are deleted, pgproxy recover",
+			Name: "recover-tablespace", Rare: true, What: "A standby's data directory and tablespace are deleted and rebuilt with `pgproxy recover`",
 			Rig: func(o *rig.Options) { o.Space, o.Outside = true, true }, Break: recoverTablespace, Seamless: true, Lossless: true,
 		},
 		{
-			Name: "recover-interrupted", Rare: true, What: "recover, and kill -9 of the pgproxy that carries it out half-way",
+			Name: "recover-interrupted", Rare: true, What: "A standby's pgproxy is killed in the middle of rebuilding that standby",
 			Break: recoverInterrupted, Mend: restartMembers, Lossless: true,
 		},
 		{
-			Name: "forgetful-member", Rare: true, What: "a member's data_dir is deleted; it rejoins, then the primary is killed",
+			Name: "forgetful-member", Rare: true, What: "The primary is killed after a member has lost its `data_dir` and rejoined",
 			Break: forgetfulMember, Mend: restartMembers,
 		},
 		{
-			Name: "fence", Rare: true, What: "the primary's host is cut off until its agent fences it",
+			Name: "fence", Rare: true, What: "The primary's host loses its network for long enough that the primary is fenced",
 			Arrange: allOnOne, Break: fence, Mend: healHost,
 		},
 	}

@@ -15,10 +15,10 @@ import (
 // acknowledged row.
 func Synchronous() []Scenario {
 	all := []Scenario{
-		{Name: "lost-in-turn", What: "kill -9 of the synchronous standby, and then of the primary", Break: killInTurn, Servers: 3},
-		{Name: "cut-power-at-once", What: "no host has power any more, and all get it again", Break: cutPowerAtOnce},
+		{Name: "lost-in-turn", What: "The synchronous standby is killed, and then the primary", Break: killInTurn, Servers: 3},
+		{Name: "cut-power-at-once", What: "All hosts lose power and restart at the same time", Break: cutPowerAtOnce},
 		{
-			Name: "cut-one-way", What: "nothing gets from the host of the primary, of the leader and of the address to the others",
+			Name: "cut-one-way", What: "The host with the primary, the leader and the virtual IP cannot send packets to the other hosts",
 			Arrange: allOnOne, Arranged: (*Run).together, Break: cutOneWay, Mend: heal,
 		},
 	}
