@@ -1,25 +1,25 @@
 #!/bin/bash
-# Two test machines h1 and h2 with DRBD, and what is around them.
+# Controls two virtual test machines with DRBD, h1 and h2, and their network.
 #
-#   ./run.sh up               makes the network and both disks (empty) and starts both machines; waits for them
-#   ./run.sh h1 'COMMAND'     runs a shell command in a machine; its exit code is this one's (125: no answer)
+#   ./run.sh up               creates the network and two empty disks, starts both machines and waits for them
+#   ./run.sh h1 'COMMAND'     runs a shell command in a machine; returns its exit code (125 if there is no response)
 #   ./run.sh in client CMD    runs a program of this host in the namespace of the witness or the client
-#   ./run.sh cut h1           the machine's cable: the switch forwards nothing (control goes on); join h1 ends it
-#   ./run.sh carrier h1       pulls the cable instead, so that the machine notices; join h1 ends it
-#   ./run.sh disks            cuts only DRBD's link; whole ends it
-#   ./run.sh freeze h1        the whole machine stands still; thaw h1 ends it
-#   ./run.sh kill h1          power cut; start h1 switches it on again with the same disk
-#   ./run.sh down             ends and removes everything
+#   ./run.sh cut h1           drops the machine's packets at the switch, except for commands; join h1 undoes it
+#   ./run.sh carrier h1       takes the machine's link down, so that the machine notices; join h1 undoes it
+#   ./run.sh disks            cuts only DRBD's link; whole undoes it
+#   ./run.sh freeze h1        suspends the whole machine; thaw h1 undoes it
+#   ./run.sh kill h1          cuts the machine's power; start h1 boots it again with the same disk
+#   ./run.sh down             stops and removes everything
 #
-# The switch is a bridge in the namespace dk-switch. h1 and h2 are machines behind taps (10.88.0.1 and .2); witness
-# and client are ordinary namespaces behind veths (.3 and .4), so programs and tests on them are ordinary processes.
+# The switch is a bridge in the namespace dk-switch. h1 and h2 are attached through tap devices (10.88.0.1 and .2); witness
+# and client are network namespaces attached through veth devices (.3 and .4), so their programs are ordinary processes.
 # A second bridge (10.99.0.0/24) only carries the commands to the machines, and is never cut. BUILD is the directory of build.sh.
 set -euo pipefail
 b=$BUILD
 run=$b/run
-disk=${DISK:-128M}     # the replicated device
-store=${STORE:-/dev/shm} # where both disks lie: in memory an fsync costs nothing
-memory=${MEMORY:-384M} # of a machine
+disk=${DISK:-128M}     # size of the replicated device
+store=${STORE:-/dev/shm} # directory of both disks; in memory, fsync is free
+memory=${MEMORY:-384M} # memory of each machine
 groups=/sys/fs/cgroup/unified
 [ -e $groups/cgroup.procs ] || groups=/sys/fs/cgroup
 
@@ -36,7 +36,7 @@ network() {
 	sw ip addr add 10.99.0.254/24 dev control
 	for h in h1 h2; do
 		for n in cluster control; do
-			# The machine runs as nobody: the card must be his.
+			# The machine runs as the user nobody, who must own the tap device.
 			sw ip tuntap add dev $h-$n mode tap user nobody
 			sw ip link set $h-$n master $n up
 		done
@@ -57,14 +57,14 @@ start() { # MACHINE
 	local n
 	n=$(number "$1")
 	mkdir -p "$groups/dk-$1"
-	# A group of its own, so that the machine can be frozen and killed as a whole. That matters for User-mode
-	# Linux: its processes are traced ones of this host, and run on by themselves when only the kernel is killed.
-	# For the same reason it runs as nobody.
+	# Each machine has its own cgroup, so that it can be frozen and killed as a whole. The processes of a User-mode
+	# Linux machine are traced processes of this host, and they keep running if only its kernel is killed.
+	# For the same reason, the machine runs as the user nobody.
 	(
 		echo $BASHPID >"$groups/dk-$1/cgroup.procs"
 		cd "$run"
 		export TMPDIR=/dev/shm HOME=$run/$1
-		# ip netns exec gives it mounts of its own: there nobody may open /dev/net/tun.
+		# ip netns exec creates a private mount namespace, in which the user nobody is given access to /dev/net/tun.
 		exec ip netns exec dk-switch sh -c 'mount --bind "$0" /dev/net/tun && exec "$@"' "$run/tun" \
 			setpriv --reuid nobody --regid nogroup --clear-groups nice -n 0 \
 			"$b/uml/usr/bin/linux.uml" "mem=$memory" "umid=dk-$1" root=/dev/root rootfstype=hostfs \
@@ -75,7 +75,7 @@ start() { # MACHINE
 	disown
 }
 
-await() { # MACHINE: until it takes commands
+await() { # MACHINE: waits until the machine accepts commands
 	local i
 	for i in $(seq 300); do
 		sw timeout 3 "$b/vmexec" "10.99.0.$(number "$1"):2000" true 2>/dev/null && return
@@ -87,7 +87,7 @@ await() { # MACHINE: until it takes commands
 	exit 1
 }
 
-kill_machine() { # MACHINE: first all of it stands still, so that nothing of it runs on
+kill_machine() { # MACHINE: freezes all its processes first, so that none outlives the others
 	local g=$groups/dk-$1 i
 	[ -d "$g" ] || return 0
 	echo 1 >"$g/cgroup.freeze"
