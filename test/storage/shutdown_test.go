@@ -12,8 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// stop stops pgproxy on a host, as systemd does for a restart of the service or for a shutdown of the host.
-func (s *standin) stop(n int, shutdown bool) {
+// stop stops pgproxy on host n as systemd would. If shutdown is true, the whole host appears to be shutting
+// down.
+func (s *modelCluster) stop(n int, shutdown bool) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) { p.Host(n).ShuttingDown = shutdown })
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
@@ -21,8 +22,8 @@ func (s *standin) stop(n int, shutdown bool) {
 	s.must(s.Hosts[n].StopMember(ctx))
 }
 
-// stays checks that a host still has the disk and the server.
-func (s *standin) stays(n int) {
+// checkStillOwner checks that host n still has the disk mounted and runs the server.
+func (s *modelCluster) checkStillOwner(n int) {
 	s.t.Helper()
 	s.with(func(p *drbdpair.Pair) {
 		if !p.Host(n).Mounted() || !s.Hosts[n].ServerRuns() {
@@ -31,20 +32,22 @@ func (s *standin) stays(n int) {
 	})
 }
 
-// With DRBD 9 the shutdown of a primary marks the other disk Outdated, so the server must have moved by then.
+// TestHolderShutsDown checks that the server moves when the disk owner's host shuts down, but not when only
+// pgproxy restarts. With DRBD 9, shutting down the DRBD primary marks the other disk Outdated, so the server
+// must move before that.
 func TestHolderShutsDown(t *testing.T) {
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.with(func(p *drbdpair.Pair) { p.Nine = true })
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("a restart of pgproxy moves nothing")
 	s.stop(0, false)
-	s.stays(0)
+	s.checkStillOwner(0)
 	s.must(s.Hosts[0].StartMember())
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("a shutdown moves the server")
 	s.stop(0, true)
@@ -55,81 +58,84 @@ func TestHolderShutsDown(t *testing.T) {
 		p.Host(0).Shutdown()
 	})
 	s.await("h2")
-	w.goesOn(t)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
-// A shutdown goes on without delay when the server cannot or may not move.
+// TestHolderShutsDownAlone checks that pgproxy stops without moving the server if a move is impossible or not
+// allowed during a host shutdown.
 func TestHolderShutsDownAlone(t *testing.T) {
 	pgtest.Long(t)
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
-	s.both()
+	s.awaitDisksInSync()
 	for _, c := range []struct{ before, after []string }{
 		{[]string{"failover", "off"}, []string{"failover", "on"}},
 		{[]string{"detach", "h2"}, []string{"attach", "h2"}},
 	} {
 		t.Log(c.before)
-		_, err := s.Hosts[0].PCP(t.Context(), c.before...) // on h1, so that h1 has applied it
+		// run on h1, so that h1 has applied the command before it stops
+		_, err := s.Hosts[0].PCP(t.Context(), c.before...)
 		s.must(err)
 		s.stop(0, true)
-		s.stays(0)
+		s.checkStillOwner(0)
 		s.must(s.Hosts[0].StartMember())
 		s.await("h1")
-		s.order(c.after...)
+		s.pcp(c.after...)
 	}
 
 	t.Log("the other members are gone")
 	s.must(pgserver.Signal(append(s.Hosts[1].MemberProcesses(), s.Hosts[2].MemberProcesses()...), syscall.SIGKILL))
 	s.stop(0, true)
-	s.stays(0)
+	s.checkStillOwner(0)
 }
 
-// What an operator does on a real pair: suspend-io, a change of options, a restart of pgproxy, and a shutdown.
+// TestRealMaintenance checks maintenance on real DRBD: suspend-io, a changed fencing option, a detached disk,
+// and a shutdown of the disk owner's host.
 func TestRealMaintenance(t *testing.T) {
 	pgtest.Long(t)
 	c := startCluster(t, "/run/state")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("writes stay suspended for longer than the timeouts of the health checks")
 	c.must("h1", "drbdadm suspend-io r0")
 	for began := time.Now(); time.Since(began) < 45*time.Second; {
 		c.must("h1", "drbdsetup status r0 | grep -q suspended:user && sleep 1")
 	}
-	t.Log(c.ask("status"))
-	if !c.same() || !strings.Contains(c.ask("health"), "drbdadm resume-io r0") {
-		t.Errorf("want two disks that count, and the command that ends the suspension:\n%s", c.ask("health"))
+	t.Log(c.pcp("status"))
+	if !c.disksInSync() || !strings.Contains(c.pcp("health"), "drbdadm resume-io r0") {
+		t.Errorf("want two disks that count, and the command that ends the suspension:\n%s", c.pcp("health"))
 	}
 	c.must("h1", "drbdadm resume-io r0")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("the kernel loses its fencing, and the files keep it")
 	c.must("h1", "drbdsetup disk-options 0 --fencing=dont-care")
-	c.awaits("the disk of h2 does not count", func() bool { return strings.Contains(c.ask("status"), "h2: its disk lacks") })
-	if events := c.ask("events"); !strings.Contains(events, "fencing dont-care") {
+	c.await("the disk of h2 does not count", func() bool { return strings.Contains(c.pcp("status"), "h2: its disk lacks") })
+	if events := c.pcp("events"); !strings.Contains(events, "fencing dont-care") {
 		t.Errorf("no event names the option:\n%s", events)
 	}
 	if out, code := c.run("h1", `su postgres -c "GODEBUG=cpu.all=off pgproxy check -c /etc/pgproxy/pgproxy.yaml" 2>&1`); code == 0 || !strings.Contains(out, "fencing dont-care") {
 		t.Errorf("check ends with %d:\n%s", code, out)
 	}
 	c.must("h1", "drbdadm adjust r0")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 
 	t.Log("the disk of the waiting host fails, and is attached again")
 	c.must("h2", "drbdadm detach --force r0")
 	c.until("h2", "grep -q action=renew /run/disk.log && drbdadm dstate r0 | grep -q UpToDate/UpToDate")
-	c.holds("h1", true)
+	c.awaitPrimary("h1", true)
 
 	t.Log("h1 shuts down; the machines have no systemd, so a script answers in its place")
 	c.must("h1", `mount -t tmpfs none /usr/sbin && printf '#!/bin/sh\necho stopping; exit 1\n' >/usr/sbin/systemctl && chmod 755 /usr/sbin/systemctl`)
-	w.paused()
+	w.longestPause()
 	c.must("h1", `kill $(cat /run/systemd) $(ps | awk '/[p]gproxy run/ && !/vmexec|sh -c/ {print $1}')`)
 	c.until("h1", "! ps | grep -v 'sh -c' | grep -q '[p]gproxy run'")
 	c.must("h1", "drbdadm role r0 | grep -q ^Secondary && drbdadm down r0")
 	c.lab("kill", "h1")
-	c.holds("h2", false)
-	w.goesOn(t)
+	c.awaitPrimary("h2", false)
+	w.awaitWrite(t)
 	w.check(t)
 }

@@ -1,6 +1,5 @@
-// Command measure runs the scenarios of test/failover many times and prints for each
-// the median and the worst of the longest time without an acknowledged write, and
-// what was lost. It needs root.
+// Command measure runs the failover scenarios repeatedly. For each scenario it prints the median and the
+// maximum time without an acknowledged write, and the numbers of lost rows and sessions. It needs root.
 //
 //	go run ./test/failover/measure -n 10 -scenario kill-primary,cut-host -witness
 package main
@@ -20,10 +19,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-// startTimeout bounds the start of an installation.
+// startTimeout limits the time to start a test cluster.
 const startTimeout = 2 * time.Minute
 
-// errFailed stands for what has been printed.
+// errFailed indicates a failed run whose details have already been printed.
 var errFailed = errors.New("a scenario has failed")
 
 func main() { installation.Main("measure", run) }
@@ -44,19 +43,19 @@ type options struct {
 
 func run(ctx context.Context) error {
 	var o options
-	flag.IntVar(&o.runs, "n", 10, "runs of each scenario")
-	flag.StringVar(&o.names, "scenario", "", "which ones, by comma; empty: all")
-	flag.BoolVar(&o.keep, "keep-going", false, "go on after a failed run, on a new installation")
-	flag.BoolVar(&o.verbose, "v", false, "print every run")
-	flag.BoolVar(&o.report, "report", false, "print the logs of every run, not only of those that fail")
-	flag.StringVar(&o.doc, "markdown", "", "put the table into this document, too, between the lines that mark its place")
-	flag.StringVar(&o.bin, "bin", "", "a directory with the built programs; empty: build them")
-	flag.IntVar(&o.rig.Servers, "servers", 3, "hosts with a server")
-	flag.BoolVar(&o.rig.Witness, "witness", false, "and one that only votes")
-	flag.StringVar(&o.rig.LogLevel, "log", "info", "log.level of the members")
-	flag.StringVar(&o.rig.Sections, "config", "", "further content of pgproxy.yaml")
-	flag.BoolVar(&o.synchronous, "synchronous", false, "the scenarios in which no acknowledged row may be lost, with failover.synchronous")
-	flag.IntVar(&o.clients, "clients", 0, "others that write a row a second each")
+	flag.IntVar(&o.runs, "n", 10, "number of runs of each scenario")
+	flag.StringVar(&o.names, "scenario", "", "comma-separated names of the scenarios to run (default all)")
+	flag.BoolVar(&o.keep, "keep-going", false, "continue on a new test cluster after a failed run")
+	flag.BoolVar(&o.verbose, "v", false, "print the progress and the result of every run")
+	flag.BoolVar(&o.report, "report", false, "print the logs of successful runs too")
+	flag.StringVar(&o.doc, "markdown", "", "also write the table of results into this Markdown file, between its marker lines")
+	flag.StringVar(&o.bin, "bin", "", "directory that contains the pgproxy and pgproxy-pcp binaries; they are built if this is omitted")
+	flag.IntVar(&o.rig.Servers, "servers", 3, "number of hosts that run PostgreSQL")
+	flag.BoolVar(&o.rig.Witness, "witness", false, "add a witness, which is a member without PostgreSQL")
+	flag.StringVar(&o.rig.LogLevel, "log", "info", "value of log.level for the members")
+	flag.StringVar(&o.rig.Sections, "config", "", "additional YAML for each member's pgproxy.yaml")
+	flag.BoolVar(&o.synchronous, "synchronous", false, "enable failover.synchronous and run its scenarios, which must lose no acknowledged row")
+	flag.IntVar(&o.clients, "clients", 0, "number of additional clients that each write one row per second")
 	flag.Parse()
 	if o.synchronous {
 		o.rig.Sections += "failover: {synchronous: on}\n"
@@ -101,7 +100,8 @@ func run(ctx context.Context) error {
 	return nil
 }
 
-// choose returns the scenarios that are named and that the installation can run.
+// choose returns the scenarios named by -scenario. Without that flag, it returns all scenarios for which the
+// cluster has enough servers.
 func choose(o options) ([]scenario.Scenario, error) {
 	all := scenario.All()
 	if o.synchronous {

@@ -13,7 +13,7 @@ func fakeTarget(lasts time.Duration) target {
 	return target{Run: &Run{}, host: &rig.Host{Name: "h1"}, other: &rig.Host{Name: "h2"}, lasts: lasts}
 }
 
-// brokenRule tells whether an error names the rule; "" wants none.
+// brokenRule fails the test unless err mentions rule. If rule is empty, err must be nil.
 func brokenRule(t *testing.T, what string, err error, rule string) {
 	t.Helper()
 	if (err == nil) != (rule == "") || err != nil && !strings.HasPrefix(err.Error(), rule) {
@@ -56,10 +56,10 @@ func TestReplacedWithReason(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		strikes := []strike{chaos.faults[0].on(fakeTarget(c.lasts))}
-		brokenRule(t, what, haveReasons(replaced, 7, strikes), c.rule)
-		strikes[0].excuses = strings.ReplaceAll(strikes[0].excuses, "h1", "h3")
-		brokenRule(t, what+", but another one", haveReasons(replaced, 7, strikes), "rule 3")
+		injections := []injection{chaos.faults[0].on(fakeTarget(c.lasts))}
+		brokenRule(t, what, failoversJustified(replaced, 7, injections), c.rule)
+		injections[0].mayReplace = strings.ReplaceAll(injections[0].mayReplace, "h1", "h3")
+		brokenRule(t, what+", but another one", failoversJustified(replaced, 7, injections), "rule 3")
 	}
 }
 
@@ -70,12 +70,13 @@ func TestUsageExceeds(t *testing.T) {
 	brokenRule(t, "descriptors", usage{50, 200, 60 << 20}.exceeds(first), "200 descriptors")
 	leak := usage{50, 40, 300 << 20}.exceeds(first)
 	brokenRule(t, "memory", leak, "314572800 bytes")
-	if late.Only(&late.Error{Bound: patience, Err: leak}) {
+	if late.Only(&late.Error{Bound: waitTimeout, Err: leak}) {
 		t.Error("a leak counts as lateness")
 	}
 }
 
-// Two strikes break different parts, and each fault can be drawn beside another one unless it leaves nothing.
+// TestDraw checks that NewChaos rejects an unknown fault name, and that clashes detects the faults that
+// cannot be combined.
 func TestDraw(t *testing.T) {
 	if _, err := NewChaos(1, []string{"nothing"}, t.Logf); err == nil || !strings.Contains(err.Error(), "server-killed") {
 		t.Errorf("the error of a wrong name is %v", err)
@@ -91,19 +92,20 @@ func TestDraw(t *testing.T) {
 		{"", "network", true},
 		{"network", "operator", false},
 	} {
-		if got := (strike{part: c.a}).clashes(strike{part: c.b}); got != c.clashes {
+		if got := (injection{part: c.a}).clashes(injection{part: c.b}); got != c.clashes {
 			t.Errorf("%q and %q clash: %t", c.a, c.b, got)
 		}
 	}
-	if a, b := (strike{part: "pgproxy of h1", forgets: true}), (strike{part: "pgproxy of h2", forgets: true}); !a.clashes(b) {
+	if a, b := (injection{part: "pgproxy of h1", wipesDataDir: true}), (injection{part: "pgproxy of h2", wipesDataDir: true}); !a.clashes(b) {
 		t.Error("two of three members may forget all at once")
 	}
-	if a, b := (strike{part: "server of ", needs: "disk of "}), (strike{part: "disk of h1"}); !a.clashes(b) || !b.clashes(a) {
+	if a, b := (injection{part: "server of ", needs: "disk of "}), (injection{part: "disk of h1"}); !a.clashes(b) || !b.clashes(a) {
 		t.Error("a part that one needs is broken beside it")
 	}
 }
 
-// TestLostWithReason: an asynchronous failover loses what was acknowledged last, and nothing else.
+// TestLostWithReason checks that an asynchronous failover excuses only the loss of the most recently
+// acknowledged rows.
 func TestLostWithReason(t *testing.T) {
 	broken := time.Now()
 	row := func(after time.Duration, server string) []Row {

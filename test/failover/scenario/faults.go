@@ -14,8 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// From when on the rows of the decision table are met that wait (docs/failover.md, S4): half of the time that
-// they have, since the fault may last for longer than it was to, on a busy machine.
+// These constants are the shortest fault durations that justify a failover. Each is half of the time for
+// which pgproxy tolerates the condition (docs/failover.md, S4), because on a busy machine a fault can last
+// longer than planned.
 const (
 	hungAfter  = 1500 * time.Millisecond
 	cutAfter   = 500 * time.Millisecond
@@ -23,78 +24,79 @@ const (
 	haltAfter  = 2500 * time.Millisecond
 )
 
-// slowLink is what a throttled host has, in kilobits a second.
+// slowLink is the bandwidth of a throttled host, in kilobits per second.
 const slowLink = 2000
 
-// target is what a fault is drawn for.
+// target holds the randomly drawn parameters of a fault: the affected host, a second host and the duration.
 type target struct {
 	*Run
 	random      *rand.Rand
 	host, other *rig.Host
 	lasts       time.Duration
-	outsiders   outsiders // only in a day of work
+	outsiders   outsiders // set only if Chaos.Day is set
 }
 
-// after returns the server's name if it is broken for so long that it may be replaced.
-func (t target) after(least time.Duration) string {
+// replaceableAfter returns the name of the target host if the fault lasts at least the given time, which
+// justifies a failover. Otherwise it returns "".
+func (t target) replaceableAfter(least time.Duration) string {
 	if t.lasts >= least {
 		return t.host.Name
 	}
 	return ""
 }
 
-// fault is a kind of strike.
+// fault is a named kind of failure. Its function on creates the injection for a target.
 type fault struct {
 	name string
-	on   func(target) strike
+	on   func(target) injection
 }
 
-// faults are all kinds, each as probable as the others.
+// faults lists all kinds of random faults. Each is drawn with the same probability.
 var faults = []fault{
-	{"server-killed", func(t target) strike {
-		return strike{
-			what: "the server of " + t.host.Name + " is killed", part: "server of " + t.host.Name, excuses: t.host.Name,
+	{"server-killed", func(t target) injection {
+		return injection{
+			what: "the server of " + t.host.Name + " is killed", part: "server of " + t.host.Name, mayReplace: t.host.Name,
 			begin: func(context.Context) error { return t.host.KillServer() },
 		}
 	}},
-	{"server-restarted", func(t target) strike {
-		return strike{
-			what: "an operator stops the server of " + t.host.Name + ", and starts it again", part: "server of " + t.host.Name, excuses: t.after(haltAfter),
+	{"server-restarted", func(t target) injection {
+		return injection{
+			what: "an operator stops the server of " + t.host.Name + ", and starts it again", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(haltAfter),
 			begin: func(ctx context.Context) error { return t.host.StopServer(ctx, "fast") },
 			end:   func(ctx context.Context) error { return startStopped(ctx, t.host) },
 		}
 	}},
-	{"server-frozen", func(t target) strike {
-		return strike{
-			what: "the server of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, excuses: t.after(hungAfter),
+	{"server-frozen", func(t target) injection {
+		return injection{
+			what: "the server of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return t.host.FreezeServer() },
 			end:   func(context.Context) error { return t.host.ThawServer() },
 		}
 	}},
-	{"postmaster-frozen", func(t target) strike {
-		return strike{
-			what: "the postmaster of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, excuses: t.after(hungAfter),
+	{"postmaster-frozen", func(t target) injection {
+		return injection{
+			what: "the postmaster of " + t.host.Name + " is frozen", part: "server of " + t.host.Name, mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return t.host.FreezePostmaster() },
 			end:   func(context.Context) error { return t.host.ThawServer() },
 		}
 	}},
-	{"pgproxy-killed", func(t target) strike {
-		return strike{
+	{"pgproxy-killed", func(t target) injection {
+		return injection{
 			what: "the pgproxy of " + t.host.Name + " is killed", part: "pgproxy of " + t.host.Name,
 			begin: func(context.Context) error { return t.host.KillMember() },
 			end:   func(context.Context) error { return restart(t.host) },
 		}
 	}},
-	{"pgproxy-frozen", func(t target) strike {
-		return strike{
+	{"pgproxy-frozen", func(t target) injection {
+		return injection{
 			what: "the pgproxy of " + t.host.Name + " is frozen", part: "pgproxy of " + t.host.Name,
 			begin: func(context.Context) error { return t.host.FreezeMember() },
 			end:   func(context.Context) error { return t.host.ThawMember() },
 		}
 	}},
-	{"pgproxy-forgets", func(t target) strike {
-		return strike{
-			what: "the pgproxy of " + t.host.Name + " is killed, and its data_dir is empty", part: "pgproxy of " + t.host.Name, forgets: true,
+	{"pgproxy-forgets", func(t target) injection {
+		return injection{
+			what: "the pgproxy of " + t.host.Name + " is killed, and its data_dir is empty", part: "pgproxy of " + t.host.Name, wipesDataDir: true,
 			begin: func(context.Context) error { return t.host.KillMember() },
 			end: func(context.Context) error {
 				<-t.host.MemberEnded()
@@ -103,50 +105,50 @@ var faults = []fault{
 		}
 	}},
 	{"pgproxies-restarted", rollingRestart},
-	{"host-frozen", func(t target) strike {
-		return strike{
-			what: "all processes of " + t.host.Name + " are frozen", excuses: t.after(hungAfter),
+	{"host-frozen", func(t target) injection {
+		return injection{
+			what: "all processes of " + t.host.Name + " are frozen", mayReplace: t.replaceableAfter(hungAfter),
 			begin: func(context.Context) error { return errors.Join(t.host.FreezeServer(), t.host.FreezeMember()) },
 			end:   func(context.Context) error { return errors.Join(t.host.ThawServer(), t.host.ThawMember()) },
 		}
 	}},
-	{"host-cut", func(t target) strike {
-		return strike{
-			what: t.host.Name + " is cut off", part: "network", excuses: t.after(cutAfter),
+	{"host-cut", func(t target) injection {
+		return injection{
+			what: t.host.Name + " is cut off", part: "network", mayReplace: t.replaceableAfter(cutAfter),
 			begin: func(context.Context) error { return t.host.Net.Cut() },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"pair-cut", func(t target) strike {
-		return strike{
+	{"pair-cut", func(t target) injection {
+		return injection{
 			what: t.host.Name + " and " + t.other.Name + " are cut from each other", part: "network",
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Both) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"one-way", func(t target) strike {
-		return strike{
+	{"one-way", func(t target) injection {
+		return injection{
 			what: "what " + t.host.Name + " sends to " + t.other.Name + " is lost", part: "network",
 			begin: func(context.Context) error { return t.host.Net.CutFrom(t.other.Net, netlab.Out) },
 			end:   func(context.Context) error { return t.host.Net.Heal() },
 		}
 	}},
-	{"slow-link", func(t target) strike {
-		return strike{
+	{"slow-link", func(t target) injection {
+		return injection{
 			what: t.host.Name + " has a slow link", part: "network",
 			begin: func(context.Context) error { return t.host.Net.Throttle(slowLink) },
 			end:   func(context.Context) error { return t.host.Net.Throttle(0) },
 		}
 	}},
-	{"address-claimed", func(t target) strike {
-		return strike{
+	{"address-claimed", func(t target) injection {
+		return injection{
 			what: "a foreign host claims the address", part: "address",
 			begin: func(context.Context) error { return t.ClaimAddress() },
 			end:   func(context.Context) error { return t.YieldAddress() },
 		}
 	}},
-	{"power-cut", func(t target) strike {
-		return strike{
+	{"power-cut", func(t target) injection {
+		return injection{
 			what:  "no host has power",
 			begin: func(context.Context) error { return t.CutPower() },
 			end: func(context.Context) error {
@@ -158,25 +160,26 @@ var faults = []fault{
 			},
 		}
 	}},
-	{"disk-full", func(t target) strike {
-		return strike{
-			what: "the disk of " + t.host.Name + " is full", part: "disk of " + t.host.Name, excuses: t.host.Name,
+	{"disk-full", func(t target) injection {
+		return injection{
+			what: "the disk of " + t.host.Name + " is full", part: "disk of " + t.host.Name, mayReplace: t.host.Name,
 			begin: func(ctx context.Context) error {
 				if err := t.host.Disks.Data.Fill(); err != nil {
 					return err
 				}
 				asking, cancel := context.WithTimeout(ctx, time.Second)
 				defer cancel()
-				_ = t.host.Exec(asking, "SELECT pg_switch_wal()") // the next segment needs room; a standby refuses
+				// makes the primary need space for a new segment; fails on a standby
+				_ = t.host.Exec(asking, "SELECT pg_switch_wal()")
 				return nil
 			},
 			end: func(context.Context) error { return t.host.Disks.Data.Free() },
 		}
 	}},
-	{"disk-stalled", func(t target) strike {
+	{"disk-stalled", func(t target) injection {
 		var thaw func() error
-		return strike{
-			what: "the disk of " + t.host.Name + " is stalled", part: "disk of " + t.host.Name, excuses: t.after(stallAfter),
+		return injection{
+			what: "the disk of " + t.host.Name + " is stalled", part: "disk of " + t.host.Name, mayReplace: t.replaceableAfter(stallAfter),
 			begin: func(context.Context) (err error) {
 				thaw, err = t.host.Disks.Data.Stall(t.lasts)
 				return err
@@ -184,11 +187,11 @@ var faults = []fault{
 			end: func(context.Context) error { return thaw() },
 		}
 	}},
-	{"overload", func(t target) strike {
-		return strike{
+	{"overload", func(t target) injection {
+		return injection{
 			what: "the server of " + t.host.Name + " has too much to do", part: "load",
 			begin: func(ctx context.Context) error {
-				for range crowding * runtime.NumCPU() {
+				for range busyPerCPU * runtime.NumCPU() {
 					t.wait.Go(func() {
 						_, _ = t.host.Query(ctx, fmt.Sprintf("SET statement_timeout = %d; DO 'BEGIN LOOP END LOOP; END'", min(t.lasts, longestLoad).Milliseconds()))
 					})
@@ -197,16 +200,16 @@ var faults = []fault{
 			},
 		}
 	}},
-	{"promote", func(t target) strike {
-		return t.order("an operator promotes "+t.host.Name, "promote", t.host.Name)
+	{"promote", func(t target) injection {
+		return t.operatorCommand("an operator promotes "+t.host.Name, "promote", t.host.Name)
 	}},
-	{"recover", func(t target) strike {
-		return t.order("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
+	{"recover", func(t target) injection {
+		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
 	}},
 	{"promoted-by-hand", promoteByHand},
-	{ClockSteps, func(t target) strike {
+	{ClockSteps, func(t target) injection {
 		step := clockSteps[t.random.IntN(len(clockSteps))]
-		return strike{
+		return injection{
 			what: fmt.Sprintf("the clock of %s is wrong by %d s", t.host.Name, step), part: "clock",
 			begin: func(context.Context) error { return t.host.StepClock(step) },
 			end:   func(context.Context) error { return t.host.StepClock(0) },
@@ -214,24 +217,27 @@ var faults = []fault{
 	}},
 }
 
-// ClockSteps is the fault that needs installation.BuildSteppable.
+// ClockSteps is the name of the fault that changes a member's clock. It requires a binary from
+// installation.BuildSteppable.
 const ClockSteps = "clock-steps"
 
-// clockSteps are in seconds.
+// clockSteps are the possible clock offsets, in seconds.
 var clockSteps = []int{-86400, -60, -1, 1, 60, 86400}
 
-// longestLoad bounds what others of this machine notice.
+// longestLoad limits the duration of the overload fault, because the load also slows down everything else on
+// the test machine.
 const longestLoad = 10 * time.Second
 
-// order is one that may be refused while something else is broken.
-func (t target) order(what string, args ...string) strike {
+// operatorCommand returns an injection that runs a pgproxy command. An error from the command is only logged,
+// because pgproxy may refuse it while another fault is active.
+func (t target) operatorCommand(what string, args ...string) injection {
 	done := make(chan struct{})
-	return strike{
+	return injection{
 		what: what, part: "operator",
 		begin: func(ctx context.Context) error {
 			t.wait.Go(func() {
 				defer close(done)
-				ctx, cancel := context.WithTimeout(ctx, patience)
+				ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 				defer cancel()
 				_, err := t.other.PCP(ctx, args...)
 				t.Log("  %s: done %t", strings.Join(args, " "), err == nil)
@@ -242,16 +248,18 @@ func (t target) order(what string, args ...string) strike {
 	}
 }
 
-// rollingRestart is what an operator does for a new version: Cluster.Install may have brought one.
-func rollingRestart(t target) strike {
+// rollingRestart restarts the members one after another, as an operator does for an upgrade. If
+// Cluster.Install has installed a new binary, the members start with it.
+func rollingRestart(t target) injection {
 	ended := make(chan error, 1)
-	return strike{
+	return injection{
 		what: "the pgproxies are restarted one after the other", part: "pgproxy of ",
 		begin: func(ctx context.Context) error {
 			t.wait.Go(func() {
 				var err error
 				for _, h := range t.Hosts {
-					if len(h.MemberProcesses()) > 0 { // it may have ended by itself: a leader whose disk is full
+					// The member may have exited already. A leader does so when its disk is full.
+					if len(h.MemberProcesses()) > 0 {
 						err = errors.Join(err, h.StopMember(ctx))
 					}
 					err = errors.Join(err, restart(h))
@@ -264,15 +272,16 @@ func rollingRestart(t target) strike {
 	}
 }
 
-// promoteByHand promotes a standby past pgproxy, which must not use it; an operator then has it copied anew. No
-// server is broken beside it, nor ends on a full disk: when the primary crashes and comes back, only a person can say which
-// of the two is meant.
-func promoteByHand(t target) strike {
+// promoteByHand promotes a standby with pg_promote, bypassing pgproxy. pgproxy must not use that server, and
+// the test later rebuilds it as an operator would. This fault is never combined with a server or disk fault:
+// if the real primary crashed and came back, only an operator could decide which of the two primaries to
+// keep.
+func promoteByHand(t target) injection {
 	standby := t.host
 	if standby == t.Primary {
 		standby = t.other
 	}
-	return strike{
+	return injection{
 		what: standby.Name + " is promoted by hand", part: "server of ", needs: "disk of ",
 		begin: func(ctx context.Context) error {
 			asking, cancel := context.WithTimeout(ctx, 10*time.Second)
@@ -281,7 +290,7 @@ func promoteByHand(t target) strike {
 			t.Log("  promoted by hand: %t", err == nil)
 			return nil
 		},
-		end: func(context.Context) error { return nil }, // until then two servers take writes
+		end: func(context.Context) error { return nil }, // both servers accept writes for the duration of the fault
 		operate: func(ctx context.Context) error {
 			return eventually(ctx, standby.Name+" is a standby again", func(ctx context.Context) error {
 				recovers, err := standby.Query(ctx, "SELECT pg_is_in_recovery()")
@@ -292,7 +301,7 @@ func promoteByHand(t target) strike {
 				if err == nil && slices.ContainsFunc(nodes, func(n rig.Node) bool {
 					return n.Role == "primary" && n.Status == "up" && strings.HasPrefix(n.Address, standby.IP+":")
 				}) {
-					return nil // an earlier or later failover has chosen it
+					return nil // a failover has made this server the real primary
 				}
 				_, err = t.other.PCP(ctx, "recover", standby.Name)
 				return errors.Join(errors.New("it is a primary"), err)

@@ -11,13 +11,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Synchronous returns the scenarios of an installation with failover.synchronous, in which no acknowledged row may be lost.
+// Synchronous returns the scenarios for a cluster with failover.synchronous enabled. None of them may lose an
+// acknowledged row.
 func Synchronous() []Scenario {
 	all := []Scenario{
-		{Name: "lost-in-turn", What: "kill -9 of the synchronous standby, and then of the primary", Break: killInTurn, Servers: 3},
-		{Name: "cut-power-at-once", What: "no host has power any more, and all get it again", Break: cutPowerAtOnce},
+		{Name: "lost-in-turn", What: "The synchronous standby is killed, and then the primary", Break: killInTurn, Servers: 3},
+		{Name: "cut-power-at-once", What: "All hosts lose power and restart at the same time", Break: cutPowerAtOnce},
 		{
-			Name: "cut-one-way", What: "nothing gets from the host of the primary, of the leader and of the address to the others",
+			Name: "cut-one-way", What: "The host with the primary, the leader and the virtual IP cannot send packets to the other hosts",
 			Arrange: allOnOne, Arranged: (*Run).together, Break: cutOneWay, Mend: heal,
 		},
 	}
@@ -47,7 +48,7 @@ func (r *Run) synchronousStandby(ctx context.Context, primary *rig.Host) (*rig.H
 	return nil, fmt.Errorf("the synchronous standby of %s is at %q", primary.Name, address)
 }
 
-// AwaitGuarantee waits until the cluster has recorded that another standby than one that is lost confirms the primary's commits.
+// awaitGuarantee waits until the cluster has recorded a synchronous standby other than lost.
 func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
 	return eventually(ctx, "another standby confirms commits", func(ctx context.Context) error {
 		leader := r.Cluster.Leader(ctx)
@@ -66,13 +67,15 @@ func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
 	})
 }
 
-// killInTurn has the last standby take over with all that the first one has confirmed.
+// killInTurn kills the synchronous standby, waits until the other standby has become synchronous, and then
+// kills the primary. The remaining standby must be promoted with all acknowledged rows.
 func killInTurn(ctx context.Context, r *Run) error {
 	standby, err := r.synchronousStandby(ctx, r.Primary)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(standby.FreezeMember(), standby.KillServer()); err != nil { // which does not start it again
+	// a suspended agent cannot restart the server
+	if err := errors.Join(standby.FreezeMember(), standby.KillServer()); err != nil {
 		return err
 	}
 	if err := r.awaitGuarantee(ctx, standby); err != nil {
@@ -86,7 +89,7 @@ func killInTurn(ctx context.Context, r *Run) error {
 	if err := r.Primary.KillServer(); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	return standby.ThawMember()
@@ -102,7 +105,7 @@ func cutPowerAtOnce(ctx context.Context, r *Run) error {
 			return err
 		}
 	}
-	return r.back(ctx)
+	return r.awaitFirstWrite(ctx)
 }
 
 func cutOneWay(ctx context.Context, r *Run) error {

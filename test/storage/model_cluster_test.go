@@ -28,21 +28,23 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// standin is an installation whose hosts have one disk by the model of DRBD. PostgreSQL and pgproxy are real. What the model has mounted is a
-// directory of this machine, and who would be frozen is stopped by a signal: that shows who may write and when, and not what
-// a disk lacks, which the model knows itself.
-type standin struct {
+// modelCluster is a cluster with real PostgreSQL and pgproxy processes on a simulated DRBD disk. Mounting the
+// disk bind-mounts one shared directory, and a server whose disk would block is suspended with a signal. This
+// shows which host may write at which time. The directory cannot show missing writes, so the DRBD model
+// tracks those.
+type modelCluster struct {
 	*rig.Cluster
 	t  *testing.T
-	mu sync.Mutex // of pair
-	// pair is the model; host n of it is h1 or h2.
+	mu sync.Mutex // guards pair
+	// pair is the DRBD model. Its hosts 0 and 1 are h1 and h2.
 	pair  *drbdpair.Pair
-	disk  string            // what both mount
-	files map[string]string // pgproxy.yaml as the rig has written it, by host
+	disk  string            // the directory that both hosts mount
+	files map[string]string // the original pgproxy.yaml from package rig, by host
 }
 
-// startStandin starts the two hosts, and a third one with a witness or a streaming standby.
-func startStandin(t *testing.T, standby bool) *standin {
+// startModelCluster starts the two DRBD hosts and a third host. The third host runs a streaming standby if
+// standby is true, and a witness otherwise.
+func startModelCluster(t *testing.T, standby bool) *modelCluster {
 	t.Helper()
 	ctx := t.Context()
 	built, err := installation.Build(ctx, t.TempDir())
@@ -64,7 +66,7 @@ func startStandin(t *testing.T, standby bool) *standin {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &standin{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
+	s := &modelCluster{Cluster: c, t: t, pair: drbdpair.New(), disk: filepath.Join(dir, "disk"), files: make(map[string]string)}
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%v\n%v\n%s", s.pair.Host(0), s.pair.Host(1), c.Report(context.WithoutCancel(ctx), 60))
@@ -116,18 +118,19 @@ func startStandin(t *testing.T, standby bool) *standin {
 	return s
 }
 
-func (s *standin) must(errs ...error) {
+func (s *modelCluster) must(errs ...error) {
 	s.t.Helper()
 	if err := errors.Join(errs...); err != nil {
 		s.t.Fatal(err)
 	}
 }
 
-// hosts returns the two that have the disk.
-func (s *standin) hosts() []*rig.Host { return s.Hosts[:2] }
+// hosts returns the two hosts that share the DRBD disk.
+func (s *modelCluster) hosts() []*rig.Host { return s.Hosts[:2] }
 
-// configure writes the file of a member: with what docs/drbd.md asks for, or with h1 and h2 as ordinary backends.
-func (s *standin) configure(h *rig.Host, storage bool) {
+// configure writes a member's configuration file. If storage is true, the file has the settings from
+// docs/drbd.md. Otherwise h1 and h2 are ordinary backends.
+func (s *modelCluster) configure(h *rig.Host, storage bool) {
 	file := s.files[h.Name]
 	if storage {
 		file = regexp.MustCompile(`\{name: h1, (address: \S+), .*\n.*\{name: h2, (address: \S+), .*`).ReplaceAllString(file,
@@ -150,8 +153,8 @@ func (s *standin) configure(h *rig.Host, storage bool) {
 func mountOf(h *rig.Host) string  { return filepath.Dir(h.DataDir) }
 func socketOf(h *rig.Host) string { return filepath.Join(filepath.Dir(mountOf(h)), "disk.sock") }
 
-// mount promotes and mounts the disk as an operator does.
-func (s *standin) mount(n int) {
+// mount makes host n the DRBD primary and mounts the disk there, as an operator would.
+func (s *modelCluster) mount(n int) {
 	s.t.Helper()
 	for _, command := range []string{"drbdadm primary r0", "mount -t ext4 /dev/drbd0 " + mountOf(s.Hosts[n])} {
 		words := strings.Fields(command)
@@ -160,8 +163,9 @@ func (s *standin) mount(n int) {
 	}
 }
 
-// serve is pgproxy disk of a host, and DRBD.
-func (s *standin) serve(n int, h *rig.Host) {
+// serve runs the equivalent of pgproxy disk for a host, and installs the host's fence-peer handler in the
+// DRBD model.
+func (s *modelCluster) serve(n int, h *rig.Host) {
 	run := func(_ context.Context, program string, args ...string) (string, error) {
 		return s.run(n, h, program, args...)
 	}
@@ -178,8 +182,8 @@ func (s *standin) serve(n int, h *rig.Host) {
 	s.t.Cleanup(func() { cancel(); <-done })
 }
 
-// run has the model answer, and does to this machine what follows.
-func (s *standin) run(n int, h *rig.Host, program string, args ...string) (string, error) {
+// run executes a program in the DRBD model and applies its effects, such as a mount, to the test machine.
+func (s *modelCluster) run(n int, h *rig.Host, program string, args ...string) (string, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	host := s.pair.Host(n)
@@ -199,12 +203,13 @@ func (s *standin) run(n int, h *rig.Host, program string, args ...string) (strin
 	case "umount":
 		return "", syscall.Unmount(mountOf(h), 0)
 	}
-	s.follow()
+	s.applyDiskState()
 	return output, nil
 }
 
-// follow stops and kills what the disks would. Each host that can write does so on its disk of the model.
-func (s *standin) follow() {
+// applyDiskState suspends, resumes or kills each server according to the state of its simulated disk. It also
+// performs one write in the model on each host that can write.
+func (s *modelCluster) applyDiskState() {
 	for n, h := range s.hosts() {
 		switch host := s.pair.Host(n); {
 		case !host.Mounted():
@@ -213,23 +218,24 @@ func (s *standin) follow() {
 				_ = h.ThawServer()
 			}
 		case strings.Contains(host.String(), "Diskless"):
-			_ = pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL) // it cannot write its log
+			// PostgreSQL would crash, because it cannot write WAL
+			_ = pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL)
 		default:
 			_ = h.FreezeServer()
 		}
 	}
 }
 
-// with changes the pair, and what follows from that on this machine.
-func (s *standin) with(f func(*drbdpair.Pair)) {
+// with lets f modify the DRBD model, and then applies the effects to the servers.
+func (s *modelCluster) with(f func(*drbdpair.Pair)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f(s.pair)
-	s.follow()
+	s.applyDiskState()
 }
 
-// await waits until a host has the primary, and clients can write through the address.
-func (s *standin) await(host string) {
+// await waits until pgproxy reports the server on host as the primary and as up.
+func (s *modelCluster) await(host string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 90*time.Second)
 	defer cancel()
@@ -247,16 +253,16 @@ func (s *standin) await(host string) {
 	}))
 }
 
-// order gives an order on the third host.
-func (s *standin) order(args ...string) {
+// pcp runs a pgproxy-pcp command on the third host, and fails the test on an error.
+func (s *modelCluster) pcp(args ...string) {
 	s.t.Helper()
 	if out, err := s.Hosts[2].PCP(s.t.Context(), args...); err != nil {
 		s.t.Fatalf("%s: %v\n%s", args, err, out)
 	}
 }
 
-// connect connects through the virtual address.
-func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
+// connect connects through the virtual IP.
+func (s *modelCluster) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	conn, err := pgx.ConnectConfig(ctx, s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second))
 	if err != nil {
 		return nil, err
@@ -264,8 +270,8 @@ func (s *standin) connect(ctx context.Context) (*pgconn.PgConn, error) {
 	return conn.PgConn(), nil
 }
 
-// lose has a host lose its power.
-func (s *standin) lose(n int) {
+// powerOff simulates a power failure on host n.
+func (s *modelCluster) powerOff(n int) {
 	s.t.Helper()
 	h := s.Servers()[n]
 	s.must(pgserver.Signal(append(h.MemberProcesses(), h.ServerProcesses()...), syscall.SIGKILL))
@@ -274,11 +280,12 @@ func (s *standin) lose(n int) {
 	s.pair.Host(n).PowerOff()
 	s.must(syscall.Unmount(mountOf(h), syscall.MNT_DETACH))
 	s.pair.Notice()
-	s.follow()
+	s.applyDiskState()
 }
 
-// both waits until the cluster knows that both disks have everything.
-func (s *standin) both() {
+// awaitDisksInSync resynchronizes the simulated disks and waits until an event reports that both are up to
+// date.
+func (s *modelCluster) awaitDisksInSync() {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -292,8 +299,8 @@ func (s *standin) both() {
 	}))
 }
 
-// tells waits until status and the metrics have a problem of a host.
-func (s *standin) tells(kind, host, text string) {
+// awaitProblem waits until status contains text and the metrics report a problem of the given kind for host.
+func (s *modelCluster) awaitProblem(kind, host, text string) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 	defer cancel()
@@ -310,62 +317,64 @@ func (s *standin) tells(kind, host, text string) {
 	}))
 }
 
-// The life of a server on two hosts. Each step begins with what the one before has left.
+// TestOneServerOnTwoHosts takes a server on a simulated DRBD disk through a switchover, a crash, the loss of
+// a host, and the loss of the only up-to-date disk. Each step starts from the result of the previous one.
 func TestOneServerOnTwoHosts(t *testing.T) {
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("moved by order")
-	s.order("promote", "h2")
+	s.pcp("promote", "h2")
 	s.await("h2")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("PostgreSQL is killed: it is started where it was")
 	s.must(s.Servers()[1].KillServer())
-	w.goesOn(t)
+	w.awaitWrite(t)
 	s.await("h2")
 
 	t.Log("the host is lost")
-	s.lose(1)
+	s.powerOff(1)
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 
 	t.Log("it is back, and gets what it lacks")
 	s.must(s.Servers()[1].StartMember())
-	s.both()
+	s.awaitDisksInSync()
 
 	t.Log("the link between the disks is cut, and then the host is lost: nobody has all that was acknowledged")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-	w.goesOn(t)
-	s.tells("disk_behind", "h2", "h2: its disk lacks what was written")
-	s.lose(0)
-	s.tells("not_replaced", "h1", "the disk of h2 lacks commits")
+	w.awaitWrite(t)
+	s.awaitProblem("disk_behind", "h2", "h2: its disk lacks what was written")
+	s.powerOff(0)
+	s.awaitProblem("not_replaced", "h1", "the disk of h2 lacks commits")
 	if s.Servers()[1].ServerRuns() {
 		t.Error("h2 has started the server on a disk that lacks acknowledged commits")
 	}
 	s.must(s.Servers()[0].StartMember())
 	s.await("h1")
-	w.goesOn(t)
+	w.awaitWrite(t)
 	w.check(t)
 }
 
-// Two crashes within a minute move the server, and further crashes do not move it back.
+// TestCrashesMoveTheServerOnce checks that two crashes within a minute move the server to the other host, and
+// that further crashes do not move it back.
 func TestCrashesMoveTheServerOnce(t *testing.T) {
 	pgtest.Long(t)
-	s := startStandin(t, false)
+	s := startModelCluster(t, false)
 	s.await("h1")
 	w := write(t, s.connect)
-	s.both()
+	s.awaitDisksInSync()
 	for _, c := range []struct {
 		killed int
 		then   string
 	}{{0, "h1"}, {0, "h2"}, {1, "h2"}, {1, "h2"}, {1, "h2"}} {
 		s.must(s.Servers()[c.killed].KillServer())
-		w.goesOn(t)
+		w.awaitWrite(t)
 		s.await(c.then)
-		s.both()
+		s.awaitDisksInSync()
 	}
 	w.check(t)
 }

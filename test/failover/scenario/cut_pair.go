@@ -8,13 +8,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
-// cutPair cuts two hosts from each other. The third one reaches both: the address goes to who reaches
-// the primary, which stays one.
+// cutPair cuts the link between the leader's host and the primary's host. The third host still reaches both.
+// The virtual IP must move to a host that reaches the primary, the third member must become the leader, and
+// there must be no failover.
 func cutPair(ctx context.Context, r *Run) error {
 	if err := r.Leader.Net.CutFrom(r.Primary.Net, netlab.Both); err != nil {
 		return err
 	}
-	if err := r.back(ctx); err != nil {
+	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
 	if err := eventually(ctx, "a member leads that hears all", func(ctx context.Context) error {
@@ -29,7 +30,7 @@ func cutPair(ctx context.Context, r *Run) error {
 	if p := r.Primaries(ctx); len(p) != 1 || p[0] != r.Primary {
 		return fmt.Errorf("the primary was %s, and the primaries are %s", r.Primary.Name, names(p))
 	}
-	return r.replaced(ctx, 0)
+	return r.expectFailovers(ctx, 0)
 }
 
 func healPair(_ context.Context, r *Run) error { return r.Leader.Net.Heal() }
