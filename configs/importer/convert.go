@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// The functions below make what rule.take wants: each puts one value at a path.
+// duration returns a rule.convert function that stores the setting as a duration under the given key. number,
+// boolean and path do the same for other types.
 
 func duration(path string) func(*translation, setting) {
 	return func(t *translation, s setting) { t.doc.set(path, t.span(s), s, "") }
@@ -25,7 +26,8 @@ func path(key string) func(*translation, setting) {
 	return func(t *translation, s setting) { t.doc.set(key, t.absolute(s.value), s, "") }
 }
 
-// idleLimit ends sessions of all users that do nothing, whether in a transaction or not.
+// idleLimit converts client_idle_limit to an idle timeout for all users, both inside and outside
+// transactions.
 func idleLimit(t *translation, s setting) {
 	if d := t.span(s); d > 0 {
 		t.doc.set("limits[0].idle", d, s, "")
@@ -33,7 +35,8 @@ func idleLimit(t *translation, s setting) {
 	}
 }
 
-// keepalive has the system's own value for 0.
+// keepalive returns a rule.convert function for a key of listen.keepalive. It is not called for PgBouncer's
+// default of 0, which selects the operating system's value.
 func keepalive(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
 		if n := t.number(s); key == "count" {
@@ -44,7 +47,8 @@ func keepalive(key string) func(*translation, setting) {
 	}
 }
 
-// unixSocket takes the first of several directories.
+// unixSocket converts a list of socket directories. pgproxy has only one socket, so it uses the first
+// directory.
 func unixSocket(t *translation, s setting) {
 	first, rest, _ := strings.Cut(s.value, ",")
 	switch first = strings.TrimSpace(first); {
@@ -59,10 +63,12 @@ func unixSocket(t *translation, s setting) {
 	t.doc.set("listen.unix_socket_dir", t.absolute(first), s, "")
 }
 
-// functionName is what balance.read_functions takes; a schema is not part of it.
+// functionName matches a function name with an optional schema. It captures only the name, because
+// balance.read_functions and write_functions take no schemas.
 var functionName = regexp.MustCompile(`^(?:[A-Za-z_][\w$]*\.)?([A-Za-z_][\w$]*)$`)
 
-// functions takes a list of names; pgpool-II has regular expressions there.
+// functions returns a rule.convert function for a list of function names. pgpool-II also allows regular
+// expressions in the list; those are reported as unsupported.
 func functions(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
 		var names []string
@@ -80,7 +86,8 @@ func functions(key string) func(*translation, setting) {
 	}
 }
 
-// patterns takes regular expressions, which match the whole statement in either case.
+// primaryPatterns converts pgpool-II's semicolon-separated regular expressions. As in pgpool-II, each one
+// must match the whole statement, ignoring case.
 func patterns(t *translation, s setting) {
 	var all []string
 	for _, item := range strings.Split(strings.ReplaceAll(s.value, `\;`, "\x00"), ";") {
@@ -100,7 +107,7 @@ func balancing(t *translation, s setting) {
 	}
 }
 
-// clustering reports servers that are no streaming replicas of each other.
+// clustering warns if the servers use a replication mode other than PostgreSQL's streaming replication.
 func clustering(t *translation, s setting) {
 	if s.value == "raw" || s.name == "replication_mode" && !t.on(s.name) {
 		return
@@ -117,7 +124,8 @@ func logLevel(t *translation, s setting) {
 	}
 }
 
-// consoleUsers takes both lists of those who may look at PgBouncer's console. They give no orders there.
+// consoleUsers merges PgBouncer's admin_users and stats_users into auth.stats_users. In pgproxy's console,
+// these roles can run only SHOW commands.
 func consoleUsers(t *translation, s setting) {
 	var names []string
 	for _, name := range strings.Split(t.get("admin_users").value+","+t.get("stats_users").value, ",") {

@@ -12,18 +12,18 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// document is a pgproxy.yaml in the making.
+// document is a pgproxy.yaml under construction.
 type document struct{ entries []entry }
 
-// entry is a value with its path, such as backends[0].address.
+// entry is one value of pgproxy.yaml with its key path, such as backends[0].address.
 type entry struct {
 	path    string
 	value   any     // string, int, bool, time.Duration or []string
-	from    setting // where it comes from; without a name: pgproxy needs it
-	comment string  // what a reader should know; "": from says enough
+	from    setting // the original setting; zero if the value has no single source
+	comment string  // comment for the value; if empty, the comment quotes from
 }
 
-// set adds a value, or replaces it.
+// set stores a value under a key path, replacing any previous value.
 func (d *document) set(path string, value any, from setting, comment string) {
 	e := entry{path, value, from, comment}
 	if i := slices.IndexFunc(d.entries, func(old entry) bool { return old.path == path }); i >= 0 {
@@ -33,7 +33,7 @@ func (d *document) set(path string, value any, from setting, comment string) {
 	d.entries = append(d.entries, e)
 }
 
-// headings say what a section is for, where its values do not.
+// headings contains the comments that are written above the sections whose purpose is not obvious.
 var headings = map[string]string{
 	"auth":     "Clients log in with the servers' own passwords. The rules say who may from where.",
 	"backends": "The servers. pgproxy finds out which one is the primary.",
@@ -44,7 +44,7 @@ var headings = map[string]string{
 	"limits":   "Bounds by user and database. The first entry that matches holds, whole.",
 }
 
-// text returns the document. Its sections have the order of the reference file.
+// text formats the document as YAML, with the sections in the same order as in configs/pgproxy.yaml.
 func (d *document) text() string {
 	var b strings.Builder
 	for field := range reflect.TypeFor[configs.Config]().Fields() {
@@ -55,7 +55,7 @@ func (d *document) text() string {
 				writeValue(&b, "", section, e)
 				b.WriteString("\n")
 			}
-			// An item of a list is a key like others here: backends.[0].name.
+			// Treat a list index as a path element of its own, as in backends.[0].name.
 			if rest, ok := strings.CutPrefix(strings.ReplaceAll(e.path, "[", ".["), section+"."); ok {
 				e.path = rest
 				within = append(within, e)
@@ -73,7 +73,7 @@ func (d *document) text() string {
 	return b.String()
 }
 
-// writeSection writes the entries below a key.
+// writeSection writes key and the entries nested below it.
 func writeSection(b *strings.Builder, indent, key string, entries []entry) {
 	fmt.Fprintf(b, "%s%s:\n", indent, key)
 	indent += "  "
@@ -85,7 +85,7 @@ func writeSection(b *strings.Builder, indent, key string, entries []entry) {
 			entries = entries[1:]
 			continue
 		}
-		// They may have come at different times.
+		// Collect all entries below this key, which need not be adjacent.
 		var within, others []entry
 		for _, e := range entries {
 			if rest, ok := strings.CutPrefix(e.path, key+"."); ok {
@@ -103,7 +103,7 @@ func writeSection(b *strings.Builder, indent, key string, entries []entry) {
 	}
 }
 
-// writeItem writes one item of a list on one line, below what its entries say.
+// writeItem writes a list item on one line, preceded by the comments of its entries.
 func writeItem(b *strings.Builder, indent string, entries []entry) {
 	var pairs, comments []string
 	for _, e := range entries {
@@ -118,7 +118,7 @@ func writeItem(b *strings.Builder, indent string, entries []entry) {
 	fmt.Fprintf(b, "%s- {%s}\n", indent, strings.Join(pairs, ", "))
 }
 
-// widest is the length of a line with its comment.
+// maxLineWidth is the width above which a comment is wrapped or moved to its own line.
 const widest = 110
 
 func writeValue(b *strings.Builder, indent, key string, e entry) {
@@ -135,7 +135,7 @@ func writeValue(b *strings.Builder, indent, key string, e entry) {
 	}
 }
 
-// says returns the comment of an entry.
+// commentText returns the YAML comment for the entry, or "" if it has none.
 func (e entry) says() string {
 	switch {
 	case e.comment != "":
@@ -146,7 +146,7 @@ func (e entry) says() string {
 	return e.from.String()
 }
 
-// writeComment breaks a text into lines.
+// writeComment writes text as a YAML comment, wrapped at maxLineWidth.
 func writeComment(b *strings.Builder, indent, text string) {
 	line := indent + "#"
 	for _, word := range strings.Fields(text) {
@@ -159,10 +159,10 @@ func writeComment(b *strings.Builder, indent, text string) {
 	fmt.Fprintln(b, line)
 }
 
-// plain are texts that YAML takes for text without quotes, also within {}.
+// plainScalar matches strings that need no quotes in YAML, even inside {}.
 var plain = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./-]*$`)
 
-// encode writes a value in YAML.
+// encode formats a value as YAML.
 func encode(value any) string {
 	switch v := value.(type) {
 	case string:
@@ -187,7 +187,7 @@ func encode(value any) string {
 	}
 }
 
-// shortDuration writes 5m where Duration.String writes 5m0s.
+// shortDuration formats d without trailing zero units, for example as 5m instead of 5m0s.
 func shortDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {

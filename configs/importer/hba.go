@@ -9,10 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// promptless finds rules that let clients in who show no password.
+// passwordlessRule matches HBA rules whose method does not ask the client for a password.
 var promptless = regexp.MustCompile(`(?m)^(local|host).*\s(trust|cert|peer|ident)\b`)
 
-// hbaPreface keeps pgproxy's own roles out, as the rules without a file do.
+// hbaPreface is the start of the generated hba.conf. Like pgproxy's built-in rules, it rejects clients that
+// log in as one of pgproxy's own roles.
 const hbaPreface = `# Who may connect, in the syntax of pg_hba.conf. Made by pgproxy import from %s.
 
 # Nobody uses pgproxy's own roles.
@@ -21,7 +22,8 @@ host   all  %[2]s  all  reject
 
 `
 
-// setRules makes hba.conf of lines in the syntax of pg_hba.conf. from is their first line.
+// setHBA sets the content of hba.conf to hbaPreface followed by lines. source is the name of the input file,
+// which the header comment mentions.
 func (t *translation) setRules(source string, lines string) {
 	own := monitorRole
 	if t.agents {
@@ -31,8 +33,8 @@ func (t *translation) setRules(source string, lines string) {
 	t.rules = append(t.rules, strings.TrimSpace(lines)+"\n"...)
 }
 
-// rulesOf returns the lines of a file in the syntax of pg_hba.conf. One that pgproxy does
-// not take becomes a comment, and is reported.
+// convertHBA checks each line of a file in pg_hba.conf syntax and returns the converted text. A rule that
+// pgproxy does not accept is commented out and gets a note.
 func (t *translation) rulesOf(path, text string) string {
 	var b strings.Builder
 	for i, line := range strings.Split(text, "\n") {
@@ -55,11 +57,12 @@ func (t *translation) rulesOf(path, text string) string {
 	return b.String()
 }
 
-// firstOption matches the first field of a rule that is an option, or may be a mistyped one.
+// firstOption matches the first field of an HBA rule that is an option, or that looks like a mistyped option.
 var firstOption = regexp.MustCompile(`(?i)\s+(\S*=|ldap\w|radius\w)`)
 
-// withoutOptions returns the part of a rule that a note may quote. Notes are printed and become comments in pgproxy.yaml, and
-// an option may be a password. A line that is no rule may be the rest of one.
+// withoutOptions returns the part of an HBA rule that a note may quote. Notes are printed and also written to
+// pgproxy.yaml, so they must not include options, which may contain a password. A line that is not a rule is
+// hidden completely, because it may be the continuation of a rule's options.
 func withoutOptions(rule string) string {
 	if !strings.HasPrefix(rule, "host") && !strings.HasPrefix(rule, "local") && !strings.HasPrefix(rule, "include") {
 		return "a line that is no rule"
@@ -70,13 +73,14 @@ func withoutOptions(rule string) string {
 	return rule
 }
 
-// nameList finds names of files with users or databases: they are relative to their file.
+// relativeListFile matches an @file reference with a relative path in an HBA rule. Such a path starts at the
+// directory of the original file, so the import makes it absolute.
 var nameList = regexp.MustCompile(`[\s,]@[^\s,"/][^\s,"]*`)
 
-// place is the beginning of an error about a line.
+// errorPosition matches the "file:1: " prefix of an error about a single HBA line.
 var place = regexp.MustCompile(`^.*?:1: `)
 
-// reason returns the first error about a line, without its place.
+// firstErrorText returns the text of the first error about an HBA line, without its file position.
 func reason(err error) string {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok && len(joined.Unwrap()) > 0 {
 		err = joined.Unwrap()[0]

@@ -15,70 +15,73 @@ import (
 	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
-// Verdict says what has become of a parameter.
+// Verdict describes how the import handled a parameter.
 type Verdict int
 
-// The verdicts.
+// The possible verdicts for a parameter.
 const (
-	VerdictUnknown Verdict = iota // the product has no such parameter
-	Taken                         // pgproxy.yaml has it
-	NotNeeded                     // pgproxy does by itself what it was for
-	Unsupported                   // pgproxy does not do that
+	VerdictUnknown Verdict = iota // pgpool-II or PgBouncer has no such parameter
+	Taken                         // the parameter was converted to pgproxy.yaml
+	NotNeeded                     // pgproxy does not need the parameter
+	Unsupported                   // pgproxy does not have the feature
 )
 
-// Note is what has become of one setting.
+// Note tells the operator how the import handled one setting.
 type Note struct {
 	Verdict Verdict
-	Place   string // file:line; "" where nothing was written
-	Setting string // name = value; the value of a secret is left out
-	Text    string // the key, the reason, or what to do instead
+	Place   string // file:line of the setting, or only the file if no line applies
+	Setting string // "name = value", or only the name if the value is secret
+	Text    string // the equivalent key, the reason, or advice on what to do instead
 }
 
-// File is a file to write.
+// File is an output file that the caller should write.
 type File struct {
 	Name   string
 	Data   []byte
-	Secret bool // only its owner may read it
+	Secret bool // true if only the file's owner may read it
 }
 
-// Host is one host on which pgproxy will run, with the files for its /etc/pgproxy.
+// Host is a host that will run pgproxy, with the files for its /etc/pgproxy.
 type Host struct {
-	Name  string // "": there is only one
+	Name  string // member name; empty if there is only one host
 	Files []File
 }
 
-// Result is what Import has made.
+// Result is the output of Import.
 type Result struct {
 	Product string
 	Hosts   []Host
-	Roles   File // SQL that gives pgproxy's own roles their passwords
+	Roles   File // SQL script that sets the passwords of pgproxy's own roles
 	Notes   []Note
-	This    string // the host whose file was read, where the files say so
-	Agents  bool   // pgproxy will control the servers
+	This    string // name of the host that the input came from, if pgpool_node_id identifies it
+	Agents  bool   // true if pgproxy's agents will manage the servers
 }
 
-// Options are what Import needs from outside.
+// Options gives Import access to the input files and to new secrets.
 type Options struct {
 	ReadFile func(path string) ([]byte, error)
-	Secret   func(name string) string // the content of a secret file: as pgproxy keygen makes it
-	// Others are files that belong to the main one and are not beside it, by their last name.
+	// Secret returns the content for the named secret file, in the format of pgproxy keygen.
+	Secret func(name string) string
+	// Others maps the base names of related files, such as pool_hba.conf, to their paths. A file that is not
+	// listed is looked up relative to the main configuration file.
 	Others map[string]string
 }
 
-// Limits on the input, over all files. Options.ReadFile limits the size of each file.
+// These limits apply to the input of one import. Options.ReadFile limits the size of each file.
 const (
-	maxLine     = 64 << 10 // bytes
+	maxLine     = 64 << 10 // bytes in one line
 	maxLines    = 100_000
-	maxSections = 20_000  // entries of [databases], and of [users]
-	maxKeys     = 200_000 // in those entries; each item of a list counts
-	maxServers  = 128     // as in pgpool-II; also of watchdog members
+	maxSections = 20_000  // entries in each of [databases] and [users]
+	maxKeys     = 200_000 // settings in those entries; each list item counts as one
+	maxServers  = 128     // servers (as in pgpool-II), and also watchdog members
 )
 
-// sectionLine finds out which product a file belongs to: pgpool.conf has no sections.
+// sectionLine matches a section header of pgbouncer.ini. It identifies the product, because pgpool.conf has
+// no sections.
 var sectionLine = regexp.MustCompile(`(?m)^\s*\[(pgbouncer|databases|users|peers)\]`)
 
-// Import translates pgpool.conf or pgbouncer.ini, with the files that belong to it. The
-// error has the faults of the files, each with its line.
+// Import converts the pgpool.conf or pgbouncer.ini at path, together with its related files. If the files are
+// invalid, the error lists each problem with its line number.
 func Import(path string, o Options) (*Result, error) {
 	t := &translation{path: path, Options: o}
 	text, err := t.text(path)
@@ -101,17 +104,17 @@ func Import(path string, o Options) (*Result, error) {
 	return t.result()
 }
 
-// translation is the work on one configuration.
+// translation holds the state of one import.
 type translation struct {
 	Options
-	path    string // of the main file
+	path    string // path of the main configuration file
 	product string
 
-	given    map[string]setting // by name, each as the product has it in force
-	defaults map[string]string  // by name, of all parameters
-	doc      document           // what all hosts have in common
+	given    map[string]setting // effective value of each parameter in the input, by name
+	defaults map[string]string  // the product's default for every parameter, by name
+	doc      document           // the part of pgproxy.yaml that all hosts share
 	hosts    []member
-	rules    []byte // hba.conf
+	rules    []byte // content of the generated hba.conf
 	known    []login
 	this     string
 	agents   bool
@@ -120,17 +123,18 @@ type translation struct {
 	faults inputlimit.Faults
 
 	includes            inputlimit.Includes
-	lineCount, keyCount int // of all files so far
+	lineCount, keyCount int // totals over all files read so far
 }
 
-// member is one host of a cluster.
+// member is one host of the pgproxy cluster that the import configures.
 type member struct {
 	name string
-	own  []entry // of its pgproxy.yaml
+	own  []entry // pgproxy.yaml entries that are specific to this host
 }
 
-// text returns the text of a file, whose lines end with a line feed. What is not UTF-8 is
-// taken for Windows-1252's common part, Latin-1: comments have it.
+// readText returns the content of a file as UTF-8, with line endings converted to line feeds. A file that is
+// not valid UTF-8 is decoded as Latin-1, because comments are sometimes written in that encoding or in the
+// similar Windows-1252.
 func (t *translation) text(path string) (string, error) {
 	data, err := t.ReadFile(path)
 	if err != nil {
@@ -162,11 +166,13 @@ func (t *translation) text(path string) (string, error) {
 	return text, nil
 }
 
-// lines splits the text of a configuration. Copied from a web page it has spaces that do not break.
+// lines splits a configuration file into lines. It also replaces non-breaking spaces, which occur in text
+// copied from a web page.
 func lines(text string) []string { return strings.Split(strings.ReplaceAll(text, "\u00a0", " "), "\n") }
 
-// beside returns the text of a file that may be there, in the directory of the main one
-// where name is relative.
+// readRelated reads an optional file such as pool_hba.conf. Unless Options.Others has its path, a relative
+// name starts at the directory of the main file. A missing file is not an error; other read errors are
+// recorded.
 func (t *translation) beside(name string) (path, text string, found bool) {
 	if path = t.Others[filepath.Base(name)]; path == "" {
 		path = t.near(name)
@@ -181,7 +187,8 @@ func (t *translation) beside(name string) (path, text string, found bool) {
 	return path, text, true
 }
 
-// near returns the path of a file that belongs to the main one, as messages show it.
+// resolvePath resolves name against the directory of the main file. The result appears in messages, and may
+// be relative.
 func (t *translation) near(name string) string {
 	if filepath.IsAbs(name) {
 		return name
@@ -189,29 +196,31 @@ func (t *translation) near(name string) string {
 	return filepath.Join(filepath.Dir(t.path), name)
 }
 
-// absolute returns a path that the configuration has, from the directory of the main file.
+// absolute returns the absolute form of a path from the input. A relative path starts at the directory of the
+// main file.
 func (t *translation) absolute(name string) string {
 	if filepath.IsAbs(name) {
 		return name
 	}
 	dir, err := filepath.Abs(filepath.Dir(t.path))
-	if err != nil { // the working directory is gone
+	if err != nil { // the working directory no longer exists
 		dir = filepath.Dir(t.path)
 	}
 	return filepath.Join(dir, name)
 }
 
-// fault reports a line that cannot be understood.
+// addError records an error about an invalid setting, which makes the import fail.
 func (t *translation) fault(s setting, format string, args ...any) {
 	t.faults.Add(s.place(), s.name+": "+fmt.Sprintf(format, args...))
 }
 
-// note reports what has become of a setting.
+// addNote records how the import handled a setting.
 func (t *translation) note(v Verdict, s setting, text string) {
 	t.notes = append(t.notes, Note{Verdict: v, Place: s.place(), Setting: s.String(), Text: text})
 }
 
-// warn reports first of all what the cluster as a whole would miss.
+// addFirstNote records an Unsupported note before all other notes. It is for warnings that affect the whole
+// cluster.
 func (t *translation) warn(s setting, text string) {
 	t.notes = slices.Insert(t.notes, 0, Note{Verdict: Unsupported, Place: s.place(), Setting: s.String(), Text: text})
 }

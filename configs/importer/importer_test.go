@@ -13,10 +13,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// source is the directory of the files in these tests.
+// source is the simulated directory of the input files.
 const source = "/etc/old"
 
-// read imports files, of which the first one is named, and fails unless all that comes out can be used.
+// read imports the file called name from files, and returns the result with each host's parsed configuration.
+// It fails the test if a generated pgproxy.yaml or hba.conf is invalid.
 func read(t *testing.T, name string, files map[string]string) (*Result, []*configs.Config) {
 	t.Helper()
 	result, err := importFiles(name, files)
@@ -57,7 +58,7 @@ func importFiles(name string, files map[string]string) (*Result, error) {
 	})
 }
 
-// file returns a file of the first host.
+// file returns the content of the named output file of the first host.
 func file(r *Result, name string) string {
 	for _, f := range r.Hosts[0].Files {
 		if f.Name == name {
@@ -67,15 +68,15 @@ func file(r *Result, name string) string {
 	return ""
 }
 
-// says reports whether a note of that verdict has the text.
+// hasNote reports whether r has a note with verdict v that contains text.
 func says(r *Result, v Verdict, text string) bool {
 	return slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Verdict == v && strings.Contains(n.Place+": "+n.Short(), text) })
 }
 
-// oneServer is the least that pgpool.conf says.
+// oneServer is the smallest pgpool.conf that can be imported.
 const oneServer = "backend_hostname0 = 'db1'\n"
 
-// threeHosts is a cluster as pgpool-II's manual sets it up.
+// threeHosts is a cluster like the example in pgpool-II's manual.
 const threeHosts = `
 listen_addresses = '*'
 backend_clustering_mode = 'streaming_replication'
@@ -133,7 +134,8 @@ func TestPgpoolCluster(t *testing.T) {
 	}
 }
 
-// TestPgpoolFileOfOneHost: before 4.2 each host had itself apart from the others.
+// TestPgpoolFileOfOneHost checks the import of pgpool-II 4.1 files, which name the local host separately from
+// the others.
 func TestPgpoolFileOfOneHost(t *testing.T) {
 	const common = "use_watchdog = on\nbackend_hostname0 = 'a'\nbackend_hostname1 = 'b'\nmaster_slave_mode = on\n"
 	result, ofA := read(t, "pgpool.conf", map[string]string{"pgpool.conf": common + "wd_hostname = 'a'\nother_pgpool_hostname0 = 'b'\nother_wd_port0 = 9000\n"})
@@ -148,7 +150,8 @@ func TestPgpoolFileOfOneHost(t *testing.T) {
 	}
 }
 
-// TestNobodyPromotes: a failover that pgpool-II's script did must not be lost in silence.
+// TestNobodyPromotes checks that the import warns if pgpool-II had a failover script and pgproxy cannot take
+// over its job.
 func TestNobodyPromotes(t *testing.T) {
 	elsewhere := strings.ReplaceAll(threeHosts, "backend_hostname2 = 'server3'", "backend_hostname2 = '10.0.0.13'")
 	for text, promotes := range map[string]bool{
@@ -170,7 +173,8 @@ func TestNobodyPromotes(t *testing.T) {
 	}
 }
 
-// TestPgpoolValues has the files as people save them.
+// TestPgpoolValues checks that the parser accepts the spellings, encodings and line endings that occur in
+// real files.
 func TestPgpoolValues(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"client_idle_limit = 300":                              5 * time.Minute,
@@ -227,7 +231,7 @@ func TestFaultsNameTheLine(t *testing.T) {
 	}
 }
 
-// TestRefusedValueIsLeftOut: pgproxy's bounds are narrower in places.
+// TestRefusedValueIsLeftOut checks that a value outside pgproxy's range is omitted and reported.
 func TestRefusedValueIsLeftOut(t *testing.T) {
 	result, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + "authentication_timeout = 1h\nconnection_life_time = 60"})
 	if members[0].Listen.Startup.Timeout != configs.Default().Listen.Startup.Timeout || members[0].Pool.Idle != time.Minute {
@@ -283,7 +287,7 @@ query_timeout = 30
 func TestPgBouncer(t *testing.T) {
 	result, all := read(t, "pgbouncer.ini", map[string]string{"pgbouncer.ini": bouncer, "userlist.txt": "\"app\" \"pass\"\n\"o\"\"x\" \"\" ; none\n"})
 	c := all[0]
-	// What PgBouncer has without being told, and clients would notice, stays.
+	// PgBouncer's defaults are kept if clients would notice a change.
 	if c.Listen.Address != "*:6432" || c.Pool.Size != 20 || c.Pool.Wait != 2*time.Minute || c.Pool.Mode != "transaction" {
 		t.Errorf("clients at %s, the pool is %+v", c.Listen.Address, c.Pool)
 	}
@@ -299,7 +303,7 @@ func TestPgBouncer(t *testing.T) {
 	}
 }
 
-// TestConsoleUsers: those who could use PgBouncer's console can ask there.
+// TestConsoleUsers checks that the users of PgBouncer's console get access to pgproxy's console.
 func TestConsoleUsers(t *testing.T) {
 	for text, want := range map[string][]string{
 		"":                         nil,
@@ -313,7 +317,8 @@ func TestConsoleUsers(t *testing.T) {
 	}
 }
 
-// TestSecondSection: PgBouncer forgets what an earlier section of that name has set.
+// TestSecondSection checks that a second [pgbouncer] section discards the settings of the first, as in
+// PgBouncer.
 func TestSecondSection(t *testing.T) {
 	_, all := read(t, "pgbouncer.ini", map[string]string{
 		"pgbouncer.ini": "[databases]\na =\n[pgbouncer]\npool_mode = transaction\ndefault_pool_size = 5\n%include more.ini\n",

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestEveryParameterHasItsRule holds the tables against the parameters that the products have, with their defaults:
-// testdata has those of the sources of all releases and of the sample files in Debian's packages.
+// TestEveryParameterHasItsRule checks that the rules list exactly the products' parameters and defaults. The
+// lists in testdata come from the source code of all releases and from the sample files in Debian's packages.
 func TestEveryParameterHasItsRule(t *testing.T) {
 	reference, err := os.ReadFile("../pgproxy.yaml")
 	if err != nil {
@@ -46,5 +46,5 @@ func TestEveryParameterHasItsRule(t *testing.T) {
 	}
 }
 
-// ourKey finds a key of pgproxy.yaml in a text.
+// ourKey matches a pgproxy.yaml key in the text of a rule.
 var ourKey = regexp.MustCompile(`\b[a-z_]+(\[\])?(\.[a-z_]+)+`)

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// pgbouncer translates pgbouncer.ini and the files that it names.
+// pgbouncer converts pgbouncer.ini and the files that it refers to.
 func (t *translation) pgbouncer(text string) {
 	t.given = make(map[string]setting)
 	var file ini
@@ -27,8 +27,8 @@ func (t *translation) pgbouncer(text string) {
 	t.pgbouncerAuthentication()
 }
 
-// pgbouncerServers puts the servers of all databases into the document. pgproxy is for one
-// cluster: a database is on all of its servers, under one name.
+// pgbouncerServers adds a backend for each server named in [databases]. It warns if there are several,
+// because pgproxy serves a single cluster in which every server has every database.
 func (t *translation) pgbouncerServers(databases []section) {
 	type host struct {
 		address   string
@@ -72,7 +72,8 @@ func (t *translation) pgbouncerServers(databases []section) {
 	}
 }
 
-// socketDirectory is where PgBouncer looks for a server without a host.
+// socketDirectory returns the directory of the Unix socket that PgBouncer connects to if a database has no
+// host.
 func (t *translation) socketDirectory() string {
 	if s := t.get("unix_socket_dir"); s.line > 0 && strings.HasPrefix(s.value, "/") {
 		return s.value
@@ -80,8 +81,8 @@ func (t *translation) socketDirectory() string {
 	return "/var/run/postgresql"
 }
 
-// databaseKeys say why a key of [databases] has no counterpart. Those that are missing
-// here are translated.
+// databaseKeys lists the valid keys of an entry in [databases] or [users], each with the note to print for
+// it. The keys with an empty text are converted elsewhere.
 var databaseKeys = map[string]struct {
 	verdict Verdict
 	text    string
@@ -117,7 +118,8 @@ var databaseKeys = map[string]struct {
 	"max_user_client_connections": {},
 }
 
-// databaseNotes reports what of a database, or a user, is not translated.
+// databaseNotes adds a note for each key of a database or user entry that is not converted. An unknown key is
+// an error.
 func (t *translation) databaseNotes(of section) {
 	for _, k := range of.keys {
 		why, known := databaseKeys[k.name]
@@ -133,8 +135,8 @@ func (t *translation) databaseNotes(of section) {
 	}
 }
 
-// pgbouncerPools translates the pools. Where the defaults differ, PgBouncer's stay: the
-// servers and the applications are made for them.
+// pgbouncerPools converts the pool settings. It keeps PgBouncer's defaults for the pool size and the wait
+// timeout, because the servers and applications were set up for them.
 func (t *translation) pgbouncerPools() {
 	size := t.get("default_pool_size")
 	t.doc.set("pool.size", t.number(size), size, "")
@@ -152,7 +154,7 @@ func (t *translation) pgbouncerPools() {
 		}
 	}
 	if t.isSet("server_lifetime") {
-		// To PgBouncer 0 means once, to pgproxy for ever.
+		// In PgBouncer, 0 means that a connection is used only once. In pgproxy, it means no limit.
 		s := t.get("server_lifetime")
 		t.doc.set("pool.lifetime", max(t.span(s), time.Millisecond), s, "")
 	}
@@ -165,7 +167,8 @@ func (t *translation) pgbouncerPools() {
 	}
 }
 
-// poolMode has no statement mode, which only forbids transactions.
+// poolMode converts pool_mode. Statement mode becomes transaction mode; the only difference is that statement
+// mode forbids multi-statement transactions.
 func poolMode(t *translation, s setting) {
 	switch s.value {
 	case "transaction":
@@ -177,7 +180,8 @@ func poolMode(t *translation, s setting) {
 	}
 }
 
-// bounds are the keys of limits with the settings that they come from: for all, for a database and for a user.
+// limitKeys maps each key of a limits entry to the PgBouncer parameters that set it globally, for a database
+// and for a user.
 var bounds = []struct{ key, global, database, user string }{
 	{"max_clients", "", "max_db_client_connections", "max_user_client_connections"},
 	{"max_connections", "", "max_db_connections", "max_user_connections"},
@@ -187,8 +191,8 @@ var bounds = []struct{ key, global, database, user string }{
 	{"idle", "client_idle_timeout", "", "client_idle_timeout"},
 }
 
-// pgbouncerLimits translates what one user or database may take. The first entry that
-// matches holds, whole: those for users come first, and each repeats what holds for all.
+// pgbouncerLimits converts the limits on users and databases. pgproxy applies only the first matching entry
+// of limits, so the entries for users come first, and every entry repeats the global limits.
 func (t *translation) pgbouncerLimits(databases, users []section) {
 	n := 0
 	add := func(selector string, of section, key func(i int) string) {
@@ -245,7 +249,8 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 	}
 }
 
-// clientTLS has no verify modes: rules ask for certificates.
+// clientTLS converts client_tls_sslmode. The verify modes become "require", because in pgproxy the HBA rules
+// demand client certificates.
 func clientTLS(t *translation, s setting) {
 	mode := map[string]string{"disable": "disable", "allow": "allow", "prefer": "allow", "require": "require", "verify-ca": "require", "verify-full": "require"}[s.value]
 	if mode == "" {
@@ -259,8 +264,8 @@ func serverTLS(t *translation, s setting) {
 	t.doc.set("backend_tls.mode", s.value, s, "")
 }
 
-// pgbouncerAuthentication makes the rules. Without auth_query only those get in who are in
-// the file of auth_file, as before.
+// pgbouncerAuthentication generates the HBA rules from auth_type. Unless auth_user is set, they admit only
+// the users listed in auth_file, as PgBouncer does.
 func (t *translation) pgbouncerAuthentication() {
 	kind, users := t.get("auth_type"), "all"
 	if s := t.get("auth_file"); s.value != "" {

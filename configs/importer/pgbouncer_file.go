@@ -7,13 +7,13 @@ import (
 	"strings"
 )
 
-// section is the connection settings of one database or user.
+// section is one entry of [databases] or [users] in pgbouncer.ini.
 type section struct {
-	setting           // the name, and the whole text
-	keys    []setting // in their order
+	setting           // the database or user name, and the unparsed value
+	keys    []setting // the parsed key=value pairs, in order
 }
 
-// get returns the last setting of that name, "" where there is none.
+// get returns the last value of the named key, or "" if the entry does not have that key.
 func (s section) get(name string) string {
 	value := ""
 	for _, k := range s.keys {
@@ -24,19 +24,19 @@ func (s section) get(name string) string {
 	return value
 }
 
-// iniLine is a key, quoted or not, and its value, which reaches to the end of the line:
-// there are no comments behind values.
+// iniLine matches "key = value", where the key may be quoted. The value extends to the end of the line,
+// because PgBouncer has no trailing comments.
 var iniLine = regexp.MustCompile(`^(?:'([^']+)'|([A-Za-z0-9_.*-]+))[ \t]*=[ \t]*(.*)$`)
 
-// ini is a pgbouncer.ini while it is read.
+// ini holds the parser's state while it reads pgbouncer.ini.
 type ini struct {
 	section   string
 	databases []section
 	users     []section
 }
 
-// readPgBouncer reads a file in the syntax of pgbouncer.ini. Included files begin in the
-// section that the other one is in.
+// readPgBouncer returns a function that parses a file in pgbouncer.ini syntax. An included file starts in the
+// section that contains its %include line.
 func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 	var read func(path, text string)
 	read = func(path, text string) {
@@ -60,13 +60,13 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 					t.fault(s, "the section has no ]")
 				}
 				if into.section = name; name == "pgbouncer" {
-					t.given = make(map[string]setting) // PgBouncer begins with its defaults again
+					t.given = make(map[string]setting) // PgBouncer resets all parameters here too
 				}
 				continue
 			}
 			m := iniLine.FindStringSubmatch(line)
 			if m == nil {
-				t.fault(s, "want name = value") // the line may have a password
+				t.fault(s, "want name = value") // not quoted, because the line may contain a password
 				continue
 			}
 			s.name, s.value = m[1]+m[2], m[3]
@@ -76,7 +76,7 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 	return read
 }
 
-// iniSetting files a setting under its section.
+// iniSetting stores a setting according to the current section.
 func (t *translation) iniSetting(into *ini, s setting) {
 	switch into.section {
 	case "pgbouncer":
@@ -111,14 +111,15 @@ func (t *translation) iniSetting(into *ini, s setting) {
 	}
 }
 
-// connectionSettings reads "host=a port=5432 connect_query='select 1'". A quote in quotes
-// is written twice.
+// connectionSettings parses a value such as "host=a port=5432 connect_query='select 1'". Inside quotes, two
+// quotes stand for one.
 func connectionSettings(s setting) ([]setting, error) {
 	var all []setting
 	for rest := strings.TrimSpace(s.value); rest != ""; rest = strings.TrimSpace(rest) {
 		name, value, found := strings.Cut(rest, "=")
 		if name = strings.TrimSpace(name); !found || name == "" || strings.ContainsAny(name, " \t") {
-			return nil, fmt.Errorf("want key=value as item number %d", len(all)+1) // the text may be part of a password
+			// The error does not quote the item, which may be part of a password.
+			return nil, fmt.Errorf("want key=value as item number %d", len(all)+1)
 		}
 		value = strings.TrimLeft(value, " \t")
 		if text, quoted := strings.CutPrefix(value, "'"); quoted {
@@ -137,7 +138,8 @@ func connectionSettings(s setting) ([]setting, error) {
 	return all, nil
 }
 
-// unquote returns the text up to the closing quote, and what follows.
+// unquote returns the text before the closing quote, with doubled quotes undone, and the text after it. ok is
+// false if there is no closing quote.
 func unquote(text string, quote byte) (value, rest string, ok bool) {
 	var b strings.Builder
 	for i := 0; i < len(text); i++ {
@@ -152,7 +154,8 @@ func unquote(text string, quote byte) (value, rest string, ok bool) {
 	return "", "", false
 }
 
-// readUserlist reads the file of auth_file: a name and a password in double quotes on each line.
+// readUserlist parses PgBouncer's auth_file, in which each line has a user name and a password, both in
+// double quotes.
 func (t *translation) readUserlist(path, text string) []login {
 	var all []login
 	for i, line := range strings.Split(text, "\n") {

@@ -1,8 +1,9 @@
 package importer
 
-// pgbouncerRules has every parameter of PgBouncer 1.18 to 1.26: those of the section [pgbouncer] of pgbouncer.ini.
+// pgbouncerRules covers every parameter in the [pgbouncer] section of pgbouncer.ini, for PgBouncer 1.18 to
+// 1.26.
 var pgbouncerRules = []rule{
-	// Clients.
+	// Client connections.
 	{Taken, "listen.address", nil, []string{"listen_addr=", "listen_port=6432"}},
 	{Taken, "listen.unix_socket_dir", unixSocket, []string{"unix_socket_dir=/tmp"}},
 	{Unsupported, "everybody on the host may connect to the socket, and then proves who he is", nil, []string{"unix_socket_mode=0777"}},
@@ -38,7 +39,7 @@ var pgbouncerRules = []rule{
 		"client_tls_protocols=secure", "client_tls_ciphers=default", "client_tls13_ciphers=", "client_tls_dheparams=auto",
 		"client_tls_ecdhcurve=auto", "server_tls_protocols=secure", "server_tls_ciphers=default", "server_tls13_ciphers=",
 	}},
-	// Pools.
+	// Connection pools.
 	{Taken, "pool.mode", poolMode, []string{"pool_mode=session"}},
 	{Taken, "pool.size", nil, []string{"default_pool_size=20"}},
 	{Taken, "pool.min", number("pool.min"), []string{"min_pool_size=0"}},
@@ -61,14 +62,14 @@ var pgbouncerRules = []rule{
 	{NotNeeded, "clients wait for a lost server up to hold.timeout", nil, []string{"server_login_retry=15s"}},
 	{NotNeeded, "connections to servers that changed are closed when their transaction ends", nil, []string{"server_fast_close=0"}},
 	{Taken, "pool.application_name_add_host", boolean("pool.application_name_add_host"), []string{"application_name_add_host=0"}},
-	// Limits.
+	// Timeouts.
 	{Taken, "limits[].query", nil, []string{"query_timeout=0s"}},
 	{Taken, "limits[].idle_in_transaction", nil, []string{"idle_transaction_timeout=0s"}},
 	{Taken, "limits[].transaction", nil, []string{"transaction_timeout=0s"}},
 	{Taken, "limits[].idle", nil, []string{"client_idle_timeout=0s"}},
 	{NotNeeded, "a request to cancel does not wait for a connection", nil, []string{"cancel_wait_timeout=10s"}},
 	{NotNeeded, "systemd restarts pgproxy; clients have listen.drain to end", nil, []string{"suspend_timeout=10s"}},
-	// Operators, log, process.
+	// Administration, logging and process settings.
 	{Taken, "auth.stats_users", consoleUsers, []string{"admin_users=", "stats_users="}},
 	{NotNeeded, "/metrics has counters, which Prometheus turns into averages", nil, []string{"stats_period=60", "log_stats=1"}},
 	{Taken, "log.connections", boolean("log.connections"), []string{"log_connections=1"}},

@@ -12,7 +12,7 @@ import (
 	"strings"
 )
 
-// pgpool translates pgpool.conf and the files beside it.
+// pgpool converts pgpool.conf and its related files.
 func (t *translation) pgpool(text string) {
 	t.given = make(map[string]setting)
 	t.readPgpool(t.path, text)
@@ -30,7 +30,7 @@ func (t *translation) pgpool(text string) {
 	t.pgpoolAuthentication()
 }
 
-// numbers returns the numbers behind the name of a parameter, in order.
+// indexes returns the sorted numbers N for which the parameter nameN, such as backend_hostname0, has a value.
 func (t *translation) numbers(name string) []int {
 	var all []int
 	for given, s := range t.given {
@@ -48,7 +48,7 @@ func (t *translation) numbers(name string) []int {
 	return all
 }
 
-// pgpoolListeners translates where clients and operators connect.
+// pgpoolListeners converts the listen addresses for clients and for PCP, and the TLS files.
 func (t *translation) pgpoolListeners() {
 	port := t.get("port")
 	t.listen(t.get("listen_addresses"), port)
@@ -71,8 +71,8 @@ func (t *translation) pgpoolListeners() {
 	}
 }
 
-// listen translates the addresses that clients use. There is one listener: several
-// addresses become all.
+// listen converts the listen addresses for clients. pgproxy has a single listen address, so a list of
+// addresses becomes "*".
 func (t *translation) listen(addresses, port setting) {
 	address := listener(addresses.value, port.value)
 	from := port
@@ -90,7 +90,8 @@ func (t *translation) listen(addresses, port setting) {
 	}
 }
 
-// listener returns the address for a list of them; "" where nobody shall connect by TCP.
+// listenAddress converts a list of listen addresses and a port to one host:port. It returns "" for an empty
+// list, which disables TCP.
 func listener(addresses, port string) string {
 	list := strings.FieldsFunc(addresses, func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
 	switch {
@@ -102,14 +103,14 @@ func listener(addresses, port string) string {
 	return net.JoinHostPort(list[0], port)
 }
 
-// watchdogMember is a host with pgpool-II.
+// watchdogMember is a host in pgpool-II's watchdog cluster.
 type watchdogMember struct {
 	name, host, port string
 	from             setting
 }
 
-// pgpoolMembers returns the hosts of a cluster. Since 4.2 all have the same file; before
-// that each one's has itself and the others.
+// pgpoolMembers returns the hosts of the watchdog cluster, or nil if the watchdog is off. Since pgpool-II
+// 4.2, all hosts have the same list. In 4.1, each file names its own host separately from the others.
 func (t *translation) pgpoolMembers() []watchdogMember {
 	if !t.on("use_watchdog") {
 		return nil
@@ -129,7 +130,7 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 		for _, i := range t.numbers("other_pgpool_hostname") {
 			add(t.get(fmt.Sprintf("other_pgpool_hostname%d", i)), t.get(fmt.Sprintf("other_wd_port%d", i)))
 		}
-		// All files should be the same, from whichever host's they are made.
+		// Sort the hosts, so that the output is the same whichever host's file is imported.
 		slices.SortFunc(all, func(a, b watchdogMember) int { return strings.Compare(a.host, b.host) })
 	}
 	if len(all) < 2 {
@@ -141,15 +142,15 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 	return all
 }
 
-// server is a PostgreSQL server.
+// server is a PostgreSQL server listed in pgpool.conf.
 type server struct {
 	name, host, port string
 	number           int
 	dataDirectory    setting
-	member           int // on whose host it runs; -1: on another one
+	member           int // index of the member on the same host, or -1 if there is none
 }
 
-// pgpoolServers puts the servers into the document, and names them and the members.
+// pgpoolServers adds the servers to the document, and chooses names for the servers and the members.
 func (t *translation) pgpoolServers(members []watchdogMember) []server {
 	var all []server
 	for _, i := range t.numbers("backend_hostname") {
@@ -193,7 +194,8 @@ func (t *translation) pgpoolServers(members []watchdogMember) []server {
 	return all
 }
 
-// weights returns the servers' weights as whole numbers in the same proportion.
+// weights returns the servers' weights as integers. If any weight is fractional, all are multiplied by 100
+// and rounded up.
 func (t *translation) weights(all []server) []int {
 	weights := make([]float64, len(all))
 	scale := 1.0
@@ -218,10 +220,11 @@ func (t *translation) weights(all []server) []int {
 	return whole
 }
 
-// nameRule is what backends and members may be called.
+// nameRule matches the valid names of backends and members.
 var nameRule = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// unused returns the first candidate that may be a name and that none of all has, in upper or lower case.
+// firstUnusedName returns the first candidate that is a valid name and differs, ignoring case, from the names
+// of all the items. If none qualifies, it returns the last candidate.
 func unused[T any](all []T, name func(T) string, candidates ...string) string {
 	for _, c := range candidates {
 		taken := slices.ContainsFunc(all, func(item T) bool { return strings.EqualFold(name(item), c) })
@@ -232,7 +235,7 @@ func unused[T any](all []T, name func(T) string, candidates ...string) string {
 	return candidates[len(candidates)-1]
 }
 
-// hostLabel returns the first part of a host name; "" for an address.
+// hostLabel returns the first label of a host name. It returns "" for an IP address and for localhost.
 func hostLabel(host string) string {
 	if _, err := netip.ParseAddr(host); err == nil || host == "localhost" {
 		return ""
@@ -241,7 +244,8 @@ func hostLabel(host string) string {
 	return label
 }
 
-// pgpoolFailover says who promotes, and what each member has for itself.
+// pgpoolFailover decides whether pgproxy or another tool promotes standbys, and adds the watchdog members
+// with their host-specific entries.
 func (t *translation) pgpoolFailover(servers []server, members []watchdogMember) {
 	command := t.get("failover_command")
 	elsewhere := slices.IndexFunc(servers, func(s server) bool { return s.member < 0 })
@@ -289,7 +293,7 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 	}
 }
 
-// pgpoolHost returns what the file of one member has for itself.
+// pgpoolHost returns a member with its host-specific name and watchdog entries.
 func (t *translation) pgpoolHost(m watchdogMember) member {
 	address, port := t.get("wd_listen_address"), m.port
 	if address.value == "" {
@@ -305,8 +309,8 @@ func (t *translation) pgpoolHost(m watchdogMember) member {
 	}}
 }
 
-// agentOf returns the section about a server on its own host. On Debian and Red Hat the
-// data directory says where the rest is.
+// agentEntries returns the agent section for the host of server s. If the data directory follows the Debian
+// or Red Hat layout, the other paths are derived from it.
 func agentOf(s server) []entry {
 	own := []entry{{path: "agent.data_directory", value: s.dataDirectory.value, from: s.dataDirectory}}
 	dir := filepath.Clean(s.dataDirectory.value)
@@ -328,11 +332,11 @@ var (
 	redHatData = regexp.MustCompile(`^/var/lib/pgsql/(\d+)/data$`)
 )
 
-// redirect is an item of a preference list: a pattern, where to, and a share that has no
-// counterpart. The destination is a role or the number of a server.
+// redirect matches an item of a redirect preference list, "pattern:destination(share)". The destination is
+// primary, standby or a server number. The share is optional and has no equivalent in pgproxy.
 var redirect = regexp.MustCompile(`^(.+):(\w+)(?:\(([0-9.]+)\))?$`)
 
-// pgpoolRedirects translates the three lists, the strongest one first.
+// pgpoolRedirects converts the three redirect preference lists, in order of decreasing precedence.
 func (t *translation) pgpoolRedirects(servers []server) {
 	n := 0
 	for _, list := range []struct{ name, key string }{
@@ -375,7 +379,7 @@ var (
 	addressInterface = regexp.MustCompile(`\bdev\s+([^\s:]+)`)
 )
 
-// pgpoolAddress translates the virtual address.
+// pgpoolVirtualIP converts delegate_ip and its related parameters to the vip section.
 func (t *translation) pgpoolAddress(members []watchdogMember) {
 	s := t.get("delegate_ip")
 	if s.value == "" {
@@ -414,15 +418,16 @@ func (t *translation) pgpoolAddress(members []watchdogMember) {
 	}
 }
 
-// anyPassword lets everybody in who has a password, whichever way the server keeps it.
+// anyPassword contains HBA rules that admit every role with a password, whether the server stores it as MD5
+// or SCRAM.
 const anyPassword = `# md5 stands for scram-sha-256, too, where the server has such a password.
 local  all  all       md5
 host   all  all  all  md5`
 
-// pcpUser finds a user of pcp.conf.
+// pcpUser matches a user entry in pcp.conf.
 var pcpUser = regexp.MustCompile(`(?m)^[^#\s:][^:\n]*:`)
 
-// pgpoolAuthentication translates pool_hba.conf, and learns the passwords in pool_passwd.
+// pgpoolAuthentication converts pool_hba.conf and collects the passwords from pool_passwd.
 func (t *translation) pgpoolAuthentication() {
 	source, lines := filepath.Base(t.path), anyPassword
 	if t.on("enable_pool_hba") {

@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// pgpoolLine is a line of pgpool.conf: a name, an equals sign that may be left out, and a
-// value, which is a text in single quotes, a word or a number. Quotes have no escapes.
+// pgpoolLine matches a line of pgpool.conf: a name, an optional equals sign and a value. The value is a word,
+// a number or a string in single quotes. Backslashes in a string are kept as they are.
 var pgpoolLine = regexp.MustCompile(`^\s*([A-Za-z_\x80-\x{10FFFF}][A-Za-z_0-9\x80-\x{10FFFF}]*)\s*=?\s*(?:'((?:[^'\\]|\\.)*)'|([\w.:/+\x80-\x{10FFFF}-]+))\s*(?:#.*)?$`)
 
-// readPgpool reads a file in the syntax of pgpool.conf into t.given.
+// readPgpool parses a file in pgpool.conf syntax into t.settings.
 func (t *translation) readPgpool(path, text string) {
 	for i, line := range lines(text) {
 		if t.faults.Stopped() {
@@ -21,7 +21,7 @@ func (t *translation) readPgpool(path, text string) {
 		}
 		m := pgpoolLine.FindStringSubmatch(line)
 		if m == nil {
-			// The line is not quoted: it may have a password.
+			// The error does not quote the line, which may contain a password.
 			t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), "want name = value, with quotes around a text")
 			continue
 		}
@@ -34,7 +34,8 @@ func (t *translation) readPgpool(path, text string) {
 	}
 }
 
-// include reads a file that another one names. Any failure ends the import, because other lines may name the file again.
+// include parses the included file that s names, by calling read. Any failure stops the import, because later
+// lines may include the same file again.
 func (t *translation) include(s setting, read func(path, text string)) {
 	path := t.near(s.value)
 	text, err := t.text(path)

@@ -1,8 +1,8 @@
 package importer
 
-// pgpoolRules has every parameter of pgpool-II 4.1 to 4.7: those of pgpool.conf.
+// pgpoolRules covers every parameter of pgpool.conf, for pgpool-II 4.1 to 4.7.
 var pgpoolRules = []rule{
-	// Clients.
+	// Client connections.
 	{Taken, "listen.address", nil, []string{"listen_addresses=localhost", "port=9999"}},
 	{Taken, "listen.unix_socket_dir", unixSocket, []string{"unix_socket_directories=/tmp", "socket_dir=/tmp"}},
 	{Unsupported, "the socket belongs to the group of pgproxy's user; roles still prove who they are", nil, []string{"unix_socket_group="}},
@@ -32,11 +32,11 @@ var pgpoolRules = []rule{
 		"ssl_dh_params_file=",
 	}},
 	{Unsupported, "the key must be without a passphrase, in a file of mode 0600", nil, []string{"ssl_passphrase_command="}},
-	// Pools.
+	// Connection pools.
 	{NotNeeded, "idle server connections are kept; with pool.size: 0 they are not", nil, []string{"connection_cache=on"}},
 	{Taken, "pool.idle", duration("pool.idle"), []string{"connection_life_time=0s"}},
 	{NotNeeded, "pgproxy resets what a client has left, and keeps nothing back", nil, []string{"reset_query_list=ABORT; DISCARD ALL"}},
-	// Servers.
+	// PostgreSQL servers.
 	{Taken, "only streaming replication is supported", clustering, []string{
 		"backend_clustering_mode=streaming_replication", "master_slave_sub_mode=stream", "replication_mode=off",
 	}},
@@ -50,7 +50,7 @@ var pgpoolRules = []rule{
 		"replicate_select=off", "insert_lock=on", "lobj_lock_table=", "replication_stop_on_mismatch=off",
 		"failover_if_affected_tuples_mismatch=off",
 	}},
-	// Reads on standbys.
+	// Load balancing.
 	{Taken, "balance.mode", balancing, []string{"load_balance_mode=on"}},
 	{NotNeeded, "each statement is balanced; balance.mode: session chooses once", nil, []string{"statement_level_load_balance=off"}},
 	{NotNeeded, "pgproxy parses each statement", nil, []string{"ignore_leading_white_space=on"}},
@@ -137,7 +137,7 @@ var pgpoolRules = []rule{
 		"heartbeat_portN=0", "heartbeat_deviceN=", "heartbeat_destinationN=", "heartbeat_destination_portN=0", "wd_life_point=3",
 		"wd_lifecheck_query=SELECT 1", "wd_lifecheck_dbname=template1", "wd_lifecheck_user=", "wd_lifecheck_password=",
 	}},
-	// Operators, log, files.
+	// Administration, logging and file locations.
 	{Taken, "pcp.listen", nil, []string{"pcp_listen_addresses=localhost", "pcp_port=9898"}},
 	{NotNeeded, "the operator's socket is pcp.unix_socket", nil, []string{"pcp_socket_dir=/tmp"}},
 	{NotNeeded, "the log goes to standard error, and so to the journal", nil, []string{

@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// The files beside pgproxy.yaml, which names them without a directory.
+// These are the names of the generated files. They all go into one directory, so pgproxy.yaml refers to the
+// others by base name.
 const (
 	configFile      = "pgproxy.yaml"
 	hbaFile         = "hba.conf"
@@ -19,14 +20,15 @@ const (
 	passwordsFile   = "passwords"
 )
 
-// monitorRole is the role of pgproxy's own queries.
+// monitorRole is the role that pgproxy uses for its own queries.
 const monitorRole = "pgproxy"
 
-// ReplicationRole is the role of the agents. The old product's scripts often have a role repl: it keeps its password, so
-// that its standbys go on, and so that there is a way back.
+// ReplicationRole is the role that the agents use for replication. It is not named repl, because the old
+// product's scripts often use a role of that name. That role keeps its password, so the existing standbys
+// keep streaming and the migration can be rolled back.
 const ReplicationRole = "pgproxy_repl"
 
-// result writes the files of all hosts.
+// result generates the output files of all hosts.
 func (t *translation) result() (*Result, error) {
 	r := &Result{Product: t.product, This: t.this, Agents: t.agents}
 	var shared []File
@@ -47,7 +49,7 @@ func (t *translation) result() (*Result, error) {
 	}
 	if t.rules != nil {
 		t.doc.set("auth.hba_file", hbaFile, setting{}, "")
-		shared = append(shared, File{Name: hbaFile, Data: t.rules, Secret: true}) // it may have the password of a directory
+		shared = append(shared, File{Name: hbaFile, Data: t.rules, Secret: true}) // may contain an LDAP password
 		if passwords := t.passwords(); passwords != "" {
 			t.doc.set("auth.password_file", passwordsFile, setting{}, "the servers' passwords of those who show none here")
 			shared = append(shared, File{Name: passwordsFile, Data: []byte(passwords), Secret: true})
@@ -56,7 +58,8 @@ func (t *translation) result() (*Result, error) {
 	if len(t.hosts) == 0 {
 		t.hosts = []member{{}}
 	}
-	// A value that one file cannot have no other one can, so that all are the same but for what is the host's own.
+	// A value that is rejected for one host is dropped for all hosts, so that the files differ only in their
+	// host-specific entries.
 	for _, host := range t.hosts {
 		if err := t.dropRefused(host); err != nil {
 			return nil, err
@@ -71,7 +74,7 @@ func (t *translation) result() (*Result, error) {
 	return r, nil
 }
 
-// whole returns what all hosts have in common with what is the host's own.
+// hostDocument returns the complete pgproxy.yaml of a host: the shared entries and the host's own.
 func (t *translation) whole(host member) *document {
 	d := &document{entries: append([]entry(nil), t.doc.entries...)}
 	for _, e := range host.own {
@@ -80,7 +83,8 @@ func (t *translation) whole(host member) *document {
 	return d
 }
 
-// dropRefused takes out what package configs does not accept, and reports it.
+// dropRejected removes the values that package configs rejects in the host's file, and adds a note for each.
+// It returns an error if the file is still invalid after that.
 func (t *translation) dropRefused(host member) error {
 	for {
 		f := configs.Parse(configFile, []byte(t.whole(host).text()))
@@ -97,7 +101,8 @@ func (t *translation) dropRefused(host member) error {
 	}
 }
 
-// drop takes out the value that a fault is about, if it came from a file.
+// drop removes the value that caused a validation error, and reports whether it did. It removes only values
+// that came from a line of the input.
 func (t *translation) drop(fault configs.Fault) bool {
 	for i, e := range t.doc.entries {
 		if e.path != fault.Path && !strings.HasPrefix(fault.Path, e.path+"[") || e.from.line == 0 {
@@ -110,7 +115,7 @@ func (t *translation) drop(fault configs.Fault) bool {
 	return false
 }
 
-// preface is the head of a pgproxy.yaml.
+// header returns the comment at the top of a generated pgproxy.yaml.
 func (t *translation) preface(host member) string {
 	var b strings.Builder
 	of := ""
@@ -123,7 +128,8 @@ func (t *translation) preface(host member) string {
 	return b.String()
 }
 
-// epilogue says in a pgproxy.yaml what has not got into it.
+// footer returns the comment at the end of a generated pgproxy.yaml, which lists the settings that were not
+// converted.
 func (t *translation) epilogue() string {
 	var b strings.Builder
 	for _, group := range Groups {
@@ -140,20 +146,22 @@ func (t *translation) epilogue() string {
 	return strings.TrimSuffix(b.String(), "#\n")
 }
 
-// Group is notes of one verdict, with what they have in common.
+// Group is a section of the summary. It contains the notes that have one verdict.
 type Group struct {
 	Verdict Verdict
 	Title   string
 }
 
-// Groups are those that a user reads: what is taken over stands in the file.
+// Groups lists the sections of the summary in order. Converted settings have no section, because pgproxy.yaml
+// shows them.
 var Groups = []Group{
 	{Unsupported, "Not supported, and what to do instead:"},
 	{VerdictUnknown, "Unknown, and left out:"},
 	{NotNeeded, "No longer needed:"},
 }
 
-// Of returns the group's notes. Settings with the same text are one note.
+// Of returns the notes that belong to the group. Except in the Unsupported group, notes with the same text
+// are merged into one that lists all their parameter names.
 func (g Group) Of(notes []Note) []Note {
 	var all []Note
 	byText := make(map[string]int)
@@ -175,13 +183,13 @@ func (g Group) Of(notes []Note) []Note {
 	return all
 }
 
-// nameOf returns the names in front of a value, without the number of a server or member.
+// nameOf returns the name part of "name = value", without a trailing server or member number.
 func nameOf(setting string) string {
 	name, _, _ := strings.Cut(setting, " = ")
 	return strings.TrimRight(name, "0123456789")
 }
 
-// Short returns a note in one line.
+// Short formats the note as one line, without its file position.
 func (n Note) Short() string {
 	if n.Setting == "" {
 		return n.Text

@@ -14,10 +14,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// login is a role with its password, or what the servers keep of it.
+// login is a role name with its password or password hash.
 type login struct{ user, password string }
 
-// verifier returns what the servers keep of a password, "" for one that cannot be read.
+// verifier returns the password in the hashed form that PostgreSQL stores. It returns "" if the password is
+// empty or encrypted with AES.
 func (l login) verifier() string {
 	switch {
 	case l.password == "" || strings.HasPrefix(l.password, "AES"):
@@ -28,13 +29,13 @@ func (l login) verifier() string {
 	return scramVerifier(l.password)
 }
 
-// hashed reports that the password itself is not known.
+// isHashed reports whether the password is an MD5 hash or a SCRAM verifier instead of plain text.
 func (l login) hashed() bool {
 	return strings.HasPrefix(l.password, "SCRAM-SHA-256$") || len(l.password) == len("md5")+32 && strings.HasPrefix(l.password, "md5")
 }
 
-// rolesSQL returns the SQL that gives pgproxy's own roles their passwords, and as a comment
-// that for those whose passwords the old product had in a file.
+// rolesSQL returns the SQL that sets the passwords of pgproxy's own roles. It adds commented-out statements
+// for the roles in known, which come from the old product's password file.
 func rolesSQL(own, known []login) string {
 	var b strings.Builder
 	b.WriteString("-- The passwords of pgproxy's own roles. A superuser runs this on the primary, after pgproxy setup-sql.\n")
@@ -60,13 +61,14 @@ func setPassword(l login) string {
 	return fmt.Sprintf("ALTER ROLE %s PASSWORD %s;\n", pgx.Identifier{l.user}.Sanitize(), sqlquote.Literal(l.verifier()))
 }
 
-// iterations are those that PostgreSQL uses for new passwords (scram_iterations).
+// iterations is the SCRAM iteration count that PostgreSQL uses by default (scram_iterations).
 const iterations = 4096
 
-// scramVerifier returns what psql's \password sends, so that the password is in no log (RFC 5803).
+// scramVerifier returns a SCRAM verifier (RFC 5803) for password. As with psql's \password, sending the
+// verifier keeps the plain-text password out of the server log.
 func scramVerifier(password string) string {
 	salt := make([]byte, 16)
-	rand.Read(salt) // never fails; it ends the program instead (crypto/rand)
+	rand.Read(salt) // crypto/rand never returns an error
 	key, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
 	if err != nil {
 		panic("BUG: SCRAM's own parameters are refused: " + err.Error())
@@ -81,8 +83,9 @@ func scramVerifier(password string) string {
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, text(salt), text(stored[:]), text(keyed("Server Key")))
 }
 
-// passwords returns the known passwords in the syntax of .pgpass, when a rule lets clients
-// in who show none.
+// passwords returns the plain-text passwords from the input in .pgpass syntax. pgproxy needs them to log in
+// to the servers for clients that send no password, so the result is empty unless an HBA rule admits such
+// clients.
 func (t *translation) passwords() string {
 	if !promptless.Match(t.rules) {
 		return ""

@@ -11,15 +11,15 @@ import (
 	"unicode"
 )
 
-// setting is one key of a file with its value.
+// setting is a parameter from an input file, with its value and position.
 type setting struct {
 	file  string
-	line  int // 0: the product's default
+	line  int // line number; 0 if the value is the product's default
 	name  string
 	value string
 }
 
-// place returns file:line, as editors take it.
+// place returns the position of the setting as file:line, or only the file if it has no line.
 func (s setting) place() string {
 	if s.line == 0 {
 		return s.file
@@ -27,13 +27,13 @@ func (s setting) place() string {
 	return fmt.Sprintf("%s:%d", s.file, s.line)
 }
 
-// secretName finds parameters whose values are shown nowhere.
+// secretName matches the names of parameters whose values must not appear in notes or comments.
 var secretName = regexp.MustCompile(`password$|passwordN?\d*$|authkey$|passphrase_command$|ldap_options$`)
 
-// longestValue is what is shown of a value, in bytes.
+// maxShownValue is the length in bytes at which a value is truncated in notes and comments.
 const longestValue = 60
 
-// String returns the setting as a person writes it, without secrets.
+// String formats the setting as "name = value". It omits secret values and truncates long ones.
 func (s setting) String() string {
 	value := strings.Map(func(r rune) rune {
 		if unicode.IsControl(r) {
@@ -42,7 +42,7 @@ func (s setting) String() string {
 		return r
 	}, strings.Join(strings.Fields(s.value), " "))
 	switch {
-	case s.name == "": // a line with another syntax
+	case s.name == "": // not a parameter, but for example an HBA rule
 		return value
 	case secretName.MatchString(s.name):
 		return s.name
@@ -54,20 +54,20 @@ func (s setting) String() string {
 	return s.name + " = " + value
 }
 
-// rule says what becomes of parameters.
+// rule describes how to convert a group of parameters.
 type rule struct {
 	verdict Verdict
-	text    string // the key in pgproxy.yaml, the reason, or what to do instead
-	// take puts the value into pgproxy.yaml. nil: the parameter is read where several are
-	// put together.
+	text    string // the equivalent key, the reason, or advice on what to do instead
+	// convert stores the value in pgproxy.yaml. It is nil if there is nothing to store, or if pgpool.go or
+	// pgbouncer.go converts the parameter together with others.
 	take func(*translation, setting)
-	// names are "name=default". A number in the default has its unit. An N at the end of a
-	// name stands for the number of a server or member, or for none.
+	// names lists the parameters as "name=default". A numeric default includes its unit. A trailing N in a
+	// name stands for an optional server or member number.
 	names []string
 }
 
-// apply goes through all settings by the rules. What is not a product's parameter is
-// reported: the products skip it, or do not start.
+// apply converts every setting that differs from its default, using the given rules. A name that is not a
+// parameter of the product gets a note; the product itself would ignore it or refuse to start.
 func (t *translation) apply(rules []rule) {
 	byName := make(map[string]rule)
 	t.defaults = make(map[string]string)
@@ -93,7 +93,7 @@ func (t *translation) apply(rules []rule) {
 	}
 }
 
-// inOrder returns the settings in the order of the files.
+// sortedSettings returns the settings sorted by file name and line number.
 func (t *translation) inOrder() []setting {
 	all := make([]setting, 0, len(t.given))
 	for _, s := range t.given {
@@ -105,7 +105,7 @@ func (t *translation) inOrder() []setting {
 	return all
 }
 
-// parameter returns the name that the rules have for the name in a file.
+// parameter maps a name from the input to its name in the rules, for example backend_port0 to backend_portN.
 func (t *translation) parameter(name string) string {
 	if _, known := t.defaults[name]; known {
 		return name
@@ -113,7 +113,7 @@ func (t *translation) parameter(name string) string {
 	return strings.TrimRight(name, "0123456789") + "N"
 }
 
-// get returns a setting, or the product's default for it.
+// get returns the named setting, or the product's default if the input does not set it.
 func (t *translation) get(name string) setting {
 	if s, ok := t.given[name]; ok {
 		return s
@@ -122,23 +122,23 @@ func (t *translation) get(name string) setting {
 	return setting{file: t.path, name: name, value: initial}
 }
 
-// isSet reports whether the file has another value than the default.
+// isSet reports whether the input sets the parameter to a value other than its default.
 func (t *translation) isSet(name string) bool {
 	s, ok := t.given[name]
 	return ok && !same(s.value, t.defaults[t.parameter(name)])
 }
 
-// quantity is a number with an optional unit.
+// quantity matches a number with an optional unit.
 var quantity = regexp.MustCompile(`^([+-]?(?:0[xX][0-9a-fA-F]+|[0-9]+(?:\.[0-9]*)?))\s*([A-Za-z]*)$`)
 
-// units are those of both products, in the smallest one of their kind.
+// units maps each unit that the products accept to its size in milliseconds or bytes.
 var units = map[string]float64{
 	"ms": 1, "s": 1e3, "min": 60e3, "h": 3600e3, "d": 86400e3,
 	"B": 1, "kB": 1 << 10, "MB": 1 << 20, "GB": 1 << 30, "TB": 1 << 40,
 }
 
-// measure returns a number in the smallest unit of its kind. Where the value has no unit,
-// it is that of the default.
+// parseQuantity parses a number with an optional unit, and converts times to milliseconds and sizes to bytes.
+// A value without a unit has the unit of initial, the parameter's default.
 func measure(value, initial string) (n float64, ok bool) {
 	m := quantity.FindStringSubmatch(value)
 	if m == nil {
@@ -162,7 +162,7 @@ func measure(value, initial string) (n float64, ok bool) {
 	return n * factor, ok
 }
 
-// truth reads a switch: both products take these words and their beginnings.
+// parseBool parses a Boolean value. Like both products, it accepts prefixes of true, false, yes and no.
 func truth(value string) (on, ok bool) {
 	value = strings.ToLower(value)
 	switch {
@@ -176,7 +176,8 @@ func truth(value string) (on, ok bool) {
 	return false, false
 }
 
-// same reports whether a value means the default.
+// equalsDefault reports whether value means the same as the default value initial, even if it has another
+// spelling or unit.
 func same(value, initial string) bool {
 	if strings.EqualFold(value, initial) {
 		return true
@@ -190,7 +191,7 @@ func same(value, initial string) bool {
 	return okA && okB && a == b
 }
 
-// on returns a switch, and reports one that is none.
+// boolValue returns the value of a Boolean parameter. It records an error if the value is invalid.
 func (t *translation) on(name string) bool {
 	s := t.get(name)
 	on, ok := truth(s.value)
@@ -200,7 +201,7 @@ func (t *translation) on(name string) bool {
 	return on
 }
 
-// number returns a whole number, and reports what is none.
+// intValue returns the value of s as an integer. It records an error if the value is invalid.
 func (t *translation) number(s setting) int {
 	n, ok := measure(s.value, t.defaults[t.parameter(s.name)])
 	if !ok || n != float64(int(n)) {
@@ -209,7 +210,7 @@ func (t *translation) number(s setting) int {
 	return int(n)
 }
 
-// span returns a duration, and reports what is none.
+// durationValue returns the value of s as a duration. It records an error if the value is invalid.
 func (t *translation) span(s setting) time.Duration {
 	ms, ok := measure(s.value, t.defaults[t.parameter(s.name)])
 	if !ok {
