@@ -1,5 +1,5 @@
-// Package certfile reads certificates of authorities, and tells when certificate files were
-// replaced, so that new ones are taken without a restart. It watches nothing.
+// Package certfile loads TLS certificates and detects when their files change, so that pgproxy can use new
+// certificates without a restart. It checks the files on demand and does not watch them.
 package certfile
 
 import (
@@ -13,14 +13,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// Stamps tell whether up to three files were replaced, or others have taken their place: they differ then.
+// Stamps records the path, modification time and size of up to three files. Two Stamps differ if a file was
+// modified or a path changed.
 type Stamps [3]struct {
 	path  string
 	mtime time.Time
 	size  int64
 }
 
-// StampsOf looks at files, of which those without a name are left out.
+// StampsOf returns the current Stamps of the given files. It skips empty paths.
 func StampsOf(paths ...string) (s Stamps, err error) {
 	for i, path := range paths {
 		if path == "" {
@@ -35,19 +36,21 @@ func StampsOf(paths ...string) (s Stamps, err error) {
 	return s, nil
 }
 
-// Expiry tells when the certificate of a file ends. As with Current, the last one counts while the file is missing or holds none.
-// It is for one goroutine at a time.
+// Expiry tracks when the certificate in a file expires. While the file is missing or invalid, Expiry uses the
+// last certificate that it read, as Current does. It is not safe for concurrent use.
 type Expiry struct {
 	path string
-	last *x509.Certificate // nil: the file has never held one
+	last *x509.Certificate // last certificate read from path; nil if there has been none
 }
 
-// Soon returns when the first certificate of a file ends, if that is soon: in less than a week, and a fifth of its life.
+// Soon returns the expiry time of the first certificate in the file. soon is true if the remaining time is
+// less than a week and also less than a fifth of the certificate's lifetime.
 func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
 	if path != e.path {
 		*e = Expiry{path: path}
 	}
-	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile) // whoever uses the file reports its faults
+	// Read errors are reported by the code that loads the certificate.
+	text, _ := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if block, _ := pem.Decode(text); block != nil {
 		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
 			e.last = c
@@ -60,7 +63,7 @@ func (e *Expiry) Soon(path string, now time.Time) (end time.Time, soon bool) {
 	return c.NotAfter, c.NotAfter.Sub(now) < min(7*24*time.Hour, c.NotAfter.Sub(c.NotBefore)/5)
 }
 
-// LoadPool reads the certificates of authorities.
+// LoadPool reads a PEM file of CA certificates.
 func LoadPool(path string) (*x509.CertPool, error) {
 	pem, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if err != nil {
@@ -73,7 +76,7 @@ func LoadPool(path string) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// LoadKeyPair is tls.LoadX509KeyPair for files of bounded size.
+// LoadKeyPair is like tls.LoadX509KeyPair, but limits the size of the files.
 func LoadKeyPair(certFile, keyFile string) (tls.Certificate, error) {
 	cert, err := inputlimit.ReadFile(certFile, inputlimit.MaxFile)
 	if err != nil {

@@ -13,7 +13,8 @@ import (
 	"time"
 )
 
-// TestExpires: a week is late for a certificate of a year, and much for one of ten days.
+// TestExpires checks that the warning period is a week for a one-year certificate, and shorter for a ten-day
+// certificate.
 func TestExpires(t *testing.T) {
 	begin := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -2,21 +2,22 @@ package certfile
 
 import "sync/atomic"
 
-// Current keeps what was made of up to three files, and makes it again when they were replaced.
+// Current caches a value that is loaded from up to three files, and reloads it when the files change.
 type Current[T any] struct {
 	kept atomic.Pointer[kept[T]]
 }
 
 type kept[T any] struct {
 	value T
-	read  Stamps // of the files when they were last read
+	read  Stamps // state of the files at the last load attempt
 }
 
-// Get returns what load makes of the files with these names. While it makes nothing of new ones the old value stays, and load is
-// asked again after the next change. The error is not nil when the files were never read.
+// Get returns the cached value, calling load first if the files at paths have changed. If load fails, Get
+// returns the previous value and does not call load again until the next change. It returns an error only if
+// load has never succeeded.
 func (c *Current[T]) Get(load func() (T, error), paths ...string) (T, error) {
 	old := c.kept.Load()
-	now, _ := StampsOf(paths...) // that a file is missing is a change, too, and for load to report
+	now, _ := StampsOf(paths...) // a missing file counts as a change, and load reports it
 	if old != nil && now == old.read {
 		return old.value, nil
 	}
@@ -25,7 +26,7 @@ func (c *Current[T]) Get(load func() (T, error), paths ...string) (T, error) {
 		if old == nil {
 			return value, err
 		}
-		value = old.value // half of a replacement, perhaps
+		value = old.value // perhaps only some of the files have been replaced so far
 	}
 	c.kept.Store(&kept[T]{value, now})
 	return value, nil

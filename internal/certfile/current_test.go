@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// TestCurrent: files are read again when they have changed or others are named, and what they held stays while they cannot be read.
+// TestCurrent checks that files are reloaded when their content or paths change, and that the old value is
+// kept while they are unreadable.
 func TestCurrent(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, text string) string {
@@ -46,7 +47,7 @@ func TestCurrent(t *testing.T) {
 	if err := os.Remove(path); err != nil {
 		t.Fatal(err)
 	}
-	expect(path, "second", 5) // so load can say that it is missing, once
+	expect(path, "second", 5) // load is called once, so it can report the missing file
 	expect(path, "second", 5)
 	expect(write("two", "other"), "other", 6)
 }

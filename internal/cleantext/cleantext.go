@@ -1,5 +1,5 @@
-// Package cleantext makes text from clients and servers safe to show. Every result is valid UTF-8 on one line, without
-// control characters.
+// Package cleantext makes text from clients and servers safe to display. Every result is a single line of
+// valid UTF-8 without control characters.
 package cleantext
 
 import (
@@ -10,13 +10,13 @@ import (
 	"unicode/utf8"
 )
 
-// maxName is NAMEDATALEN - 1 of PostgreSQL, in bytes.
+// maxName is the maximum length of a name in PostgreSQL (NAMEDATALEN - 1), in bytes.
 const maxName = 63
 
-// Name replaces each character that is not printable, and each byte that is not UTF-8, by a question mark.
+// Name replaces each unprintable character and each invalid UTF-8 byte in s with a question mark.
 func Name(s string) string { return strings.Map(printable, s) }
 
-// Message is like Name, but turns line ends and other white space into blanks.
+// Message is like Name, but replaces line breaks and other white space with spaces.
 func Message(s string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsSpace(r) {
@@ -33,9 +33,10 @@ func printable(r rune) rune {
 	return r
 }
 
-// ApplicationName returns an application_name as pg_stat_activity shows it in a UTF-8 database. The name is cut to 63
-// bytes, and each byte that is not printable ASCII is replaced: by a question mark, or with hex by \xNN, as PostgreSQL
-// does from version 16 on (check_application_name, pg_clean_ascii).
+// ApplicationName returns an application_name as pg_stat_activity shows it in a UTF-8 database. It truncates
+// the name to 63 bytes and replaces each byte that is not printable ASCII with a question mark. If hex is
+// true, the replacement is \xNN instead, as in PostgreSQL 16 and later (check_application_name,
+// pg_clean_ascii).
 func ApplicationName(s string, hex bool) string {
 	if len(s) <= maxName && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' || r > '~' }) {
 		return s
@@ -54,7 +55,8 @@ func ApplicationName(s string, hex bool) string {
 	return string(b[:min(len(b), maxName)])
 }
 
-// clip cuts s to at most maxName bytes. Like PostgreSQL's pg_mbcliplen, it takes the length of a character from its first byte.
+// clip truncates s to at most maxName bytes, at a character boundary. Like PostgreSQL's pg_mbcliplen, it
+// derives the length of a character from its first byte.
 func clip(s string) string {
 	if len(s) <= maxName {
 		return s

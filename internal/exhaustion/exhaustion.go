@@ -1,5 +1,5 @@
-// Package exhaustion tells a failure that this host alone has caused. Such a failure says nothing about the server, the
-// host or the file that was looked at.
+// Package exhaustion recognizes errors that occur because the local host has run out of resources. Such an
+// error is no evidence about the server, host or file that the caller was checking.
 package exhaustion
 
 import (
@@ -9,12 +9,12 @@ import (
 	"syscall"
 )
 
-// kinds are what a process or its host can run out of: file descriptors, and the kernel's memory.
+// kinds lists the errors for running out of file descriptors or kernel memory.
 var kinds = []syscall.Errno{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS}
 
-// Caused reports whether something could not be tried because a file descriptor or memory was missing here.
+// Caused reports whether err was caused by a local shortage of file descriptors or memory.
 func Caused(err error) bool {
-	lookup, ok := errors.AsType[*net.DNSError](err) // it has the error of its socket as text
+	lookup, ok := errors.AsType[*net.DNSError](err) // a DNSError contains the socket error only as text
 	for _, kind := range kinds {
 		if errors.Is(err, kind) || ok && strings.HasSuffix(lookup.Err, kind.Error()) {
 			return true

@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestCaused: a dial that has no descriptor left fails here, also when it would look for the address first.
+// TestCaused checks that a dial without a free file descriptor is recognized, even if it fails in the DNS
+// lookup.
 func TestCaused(t *testing.T) {
 	open := pgtest.FreePort(t).Address()
 	resolver := &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -1,6 +1,7 @@
-// Package halfopen bounds the connections that have not shown a secret yet, on each port: a flood of them
-// costs bounded memory, and does not keep out those who have one. See [Limiter]. A [Listener] applies it to ports whose
-// connections block.
+// Package halfopen limits the number of half-open connections on a port. A connection is half-open from
+// accept until it has authenticated. With the limit, a flood of connections uses limited memory and does not
+// lock out legitimate clients. [Limiter] implements the policy, and [Listener] applies it to a net.Listener.
+// [Guesses] limits the rate of wrong passwords.
 //
-// Goroutines: none. A Listener's Accept waits for a slot.
+// The package starts no goroutines. Listener.Accept blocks until a slot is available.
 package halfopen

@@ -9,28 +9,30 @@ import (
 	"time"
 )
 
-// Limits on wrong passwords, for each client address as Network groups them.
+// These limits on wrong passwords apply to each client address, as grouped by Network.
 const (
-	freeGuesses   = 10 // before attempts are delayed
+	freeGuesses   = 10 // wrong passwords allowed before attempts are delayed
 	guessInterval = time.Second
-	maxGuessDelay = 3 * time.Second // an attempt that would wait longer is refused
-	maxGuessers   = 4096            // further addresses share one allowance
+	maxGuessDelay = 3 * time.Second // an attempt that would have to wait longer is refused
+	maxGuessers   = 4096            // addresses tracked separately; all others share one allowance
 )
 
-// ErrTooManyGuesses is the error for an attempt whose password was not checked.
+// ErrTooManyGuesses is returned when an attempt is refused without a check of its password.
 var ErrTooManyGuesses = errors.New("too many wrong passwords from this address: try again in a few seconds")
 
-// Guesses limits the rate of wrong passwords from each address. Its zero value is ready for concurrent use.
+// Guesses limits the rate of wrong passwords from each address. The zero value is ready to use, and is safe
+// for concurrent use.
 type Guesses struct {
 	mu struct {
 		sync.Mutex
-		until  map[netip.Prefix]time.Time // when the address has its full allowance again
+		until  map[netip.Prefix]time.Time // time at which each address regains its full allowance
 		purged time.Time
 	}
 }
 
-// Try waits for the address's turn and returns the result of check. The wait comes first, so that a client cannot learn
-// the result earlier. A correct password does not count against the address.
+// Try waits until the address may make another attempt, and then returns the result of check. Waiting before
+// the check prevents a client from learning the result early. A correct password does not count against the
+// address.
 func (g *Guesses) Try(ctx context.Context, from netip.Addr, check func() bool) (bool, error) {
 	key, wait := g.reserve(Network(from))
 	if wait > maxGuessDelay {
@@ -54,7 +56,9 @@ func (g *Guesses) Try(ctx context.Context, from netip.Addr, check func() bool) (
 	return true, nil
 }
 
-// reserve counts one attempt, unless its wait exceeds maxGuessDelay. It returns the key under which it was counted.
+// reserve returns how long an attempt must wait, and counts the attempt unless the wait exceeds
+// maxGuessDelay. It also returns the key that it used, which is the zero prefix if too many addresses are
+// being tracked.
 func (g *Guesses) reserve(key netip.Prefix) (netip.Prefix, time.Duration) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

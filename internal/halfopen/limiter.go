@@ -10,76 +10,78 @@ import (
 	"time"
 )
 
-// How long a connection has at least, from accept on, when others wait for its
-// slot: until it has sent its first packet, which an honest client does at once,
-// and to authenticate.
+// These are the minimum times that a connection keeps its slot while other connections wait for one. It has
+// silentFor to send its first packet, which a legitimate client does immediately, and evictAfter to
+// authenticate. Both start when it gets the slot.
 const (
 	silentFor  = 100 * time.Millisecond
 	evictAfter = time.Second
 )
 
-// Limits bound the connections that are inside.
+// Limits configures a Limiter or Listener.
 type Limits struct {
-	Max     int           // connections at once
-	Timeout time.Duration // how long one may stay; 0: its owner sees to that
-	// MaxAdmitted limits the connections of a Listener that Conn.TryAdmit has let in.
+	Max     int           // maximum number of half-open connections
+	Timeout time.Duration // time allowed for authentication; with 0, the caller enforces its own timeout
+	// MaxAdmitted is the maximum number of open connections that Conn.TryAdmit admits on a Listener.
 	MaxAdmitted int
 }
 
-// ErrEvicted is why a connection goes whose slot others get.
+// ErrEvicted is the cause of an eviction that frees a slot for a new connection.
 var ErrEvicted = errors.New("too many connections are authenticating")
 
-// ErrTimeout is why a connection goes that has taken too long.
+// ErrTimeout is the cause of an eviction after Limits.Timeout.
 var ErrTimeout = errors.New("not authenticated in time")
 
-// Limiter bounds the connections that have not authenticated yet, so that a flood of
-// them costs bounded memory and does not lock out real users:
+// Limiter limits the number of connections that have not authenticated yet, so that a flood of them uses
+// limited memory and does not lock out legitimate clients. Each such connection holds a Slot:
 //
-//  1. Up to the limit everyone enters.
-//  2. At the limit the listener waits; the backlog of the kernel takes the rest.
-//  3. The address that has the most half-open connections loses its oldest one that
-//     is silent for longer than silentFor, or else any that is older than
-//     evictAfter. So one address cannot take all slots, and one that only connects
-//     gives way to those who authenticate at once.
-//  4. There may be no room for as many. Then one that Replaces enters as at the limit.
-//  5. Who is inside for longer than the time that a startup may take loses its slot.
+//  1. Below the limit, a new connection gets a slot immediately.
+//  2. At the limit, the listener waits, and further connections queue in the kernel's backlog.
+//  3. To free a slot, the limiter evicts a connection of the address that has the most. It chooses the oldest
+//     one that has sent nothing for silentFor, or else one that is older than evictAfter. One address
+//     therefore cannot keep all slots, and idle connections yield to clients that authenticate promptly.
+//  4. The caller may run out of resources below the limit. It then sets Slot.Replaces, and the new connection
+//     is handled as if the limit had been reached.
+//  5. A connection that holds its slot for longer than Limits.Timeout is evicted.
 type Limiter struct {
-	freed chan struct{} // of capacity 1: a slot may be free
+	freed chan struct{} // signals that a slot may be free; has capacity 1
 
 	mu struct {
 		sync.Mutex
 		limits Limits
 		byAddr map[netip.Prefix]*addrQueue
-		all    list.List   // of *Slot, in the order of their entrance
-		expiry *time.Timer // not later than when the oldest one's time is over
-		armed  bool        // it runs
+		all    list.List   // every occupied *Slot, oldest first
+		expiry *time.Timer // fires no later than the timeout of the oldest slot
+		armed  bool        // true while the expiry timer is running
 	}
 }
 
-// addrQueue is the half-open connections of one address, each list with the oldest
-// first. Its fields are guarded by Limiter.mu.
+// addrQueue holds the half-open connections from one address, in the order in which they joined each list.
+// Its fields are guarded by Limiter.mu.
 type addrQueue struct {
-	silent, spoken list.List // of *Slot
+	silent, spoken list.List // lists of *Slot, before and after the first packet
 }
 
-// Slot is one connection inside the limiter.
+// Slot represents one half-open connection in a Limiter.
 type Slot struct {
 	limiter *Limiter
 	key     netip.Prefix
 	since   time.Time
-	evict   func(cause error) // does not block
-	// Replaces has it take the place of another one, if there is any.
+	evict   func(cause error) // called when the connection loses its slot; must not block
+	// Replaces makes the connection evict another half-open connection, if there is one, even below the
+	// limit.
 	Replaces bool
-	Local    func() net.Addr // the address on this side, for Depart; nil: it is never evicted by that
+	// Local returns the connection's local address. If it is nil, Depart never evicts the connection.
+	Local func() net.Addr
 
-	// Guarded by Limiter.mu.
-	inside *list.Element // of all; nil: evicted or left
+	// The following fields are guarded by Limiter.mu.
+	inside *list.Element // element of Limiter.mu.all; nil unless the slot is held
 	queue  *addrQueue
-	list   *list.List // the one of queue that holds at
+	list   *list.List // queue.silent or queue.spoken, whichever contains queueElement
 	at     *list.Element
 }
 
-// New returns a limiter with nobody inside.
+// New returns an empty Limiter.
 func New(limits Limits) *Limiter {
 	l := &Limiter{freed: make(chan struct{}, 1)}
 	l.mu.limits = limits
@@ -89,21 +91,21 @@ func New(limits Limits) *Limiter {
 	return l
 }
 
-// Count returns how many connections are inside.
+// Count returns the number of connections that hold a slot.
 func (l *Limiter) Count() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.all.Len()
 }
 
-// NewSlot makes a slot for a connection that has not entered yet. evict is called, at
-// most once, when it loses the slot, with what it is to be told.
+// NewSlot returns a Slot for a connection from addr, to be passed to Enter or Try. If the connection later
+// loses the slot, evict is called once with the reason.
 func (l *Limiter) NewSlot(addr netip.Addr, evict func(cause error)) *Slot {
 	return &Slot{limiter: l, key: Network(addr), evict: evict}
 }
 
-// Enter waits until the connection has its slot; Leave must be called in any case. The
-// error is ctx's.
+// Enter waits until the connection holds a slot, or returns ctx.Err() if ctx ends first. The caller must call
+// Leave in either case.
 func (l *Limiter) Enter(ctx context.Context, s *Slot) error {
 	for {
 		wait := l.Try(s)
@@ -122,7 +124,8 @@ func (l *Limiter) Enter(ctx context.Context, s *Slot) error {
 	}
 }
 
-// Try takes a slot, by eviction where it must; else wait is when to try again.
+// Try takes a slot, evicting another connection if necessary, and returns 0. If no connection can be evicted
+// yet, it returns how long to wait before the next attempt.
 func (l *Limiter) Try(s *Slot) (wait time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,7 +153,7 @@ func (l *Limiter) Try(s *Slot) (wait time.Duration) {
 	return 0
 }
 
-// expire evicts those whose time is over.
+// expire evicts the connections that have exceeded Limits.Timeout.
 func (l *Limiter) expire() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -168,7 +171,7 @@ func (l *Limiter) expire() {
 	}
 }
 
-// Clear evicts all.
+// Clear evicts all connections with the given cause.
 func (l *Limiter) Clear(cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -179,8 +182,8 @@ func (l *Limiter) Clear(cause error) {
 	}
 }
 
-// Depart evicts those who came to an address that leaves this host: what they were told later
-// would not reach them, and they would wait for it.
+// Depart evicts the connections whose local address is addr. Call it when that address is about to be removed
+// from this host. A response sent later would not reach these clients, and they would keep waiting for it.
 func (l *Limiter) Depart(addr netip.Addr, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -195,8 +198,8 @@ func (l *Limiter) Depart(addr netip.Addr, cause error) {
 	}
 }
 
-// victim returns who has to go, or how long there will be none yet. The queue is not
-// empty.
+// victim returns the next connection to evict. If wait is positive, no connection may be evicted before that
+// time has passed. The queue must not be empty.
 func (q *addrQueue) victim(now time.Time) (s *Slot, wait time.Duration) {
 	wait = evictAfter
 	if at := q.silent.Front(); at != nil {
@@ -212,8 +215,9 @@ func (q *addrQueue) victim(now time.Time) (s *Slot, wait time.Duration) {
 	return s, wait
 }
 
-// Spoke tells that the connection has sent its first packet. Slots that spoke later
-// stand behind although they may be older, by silentFor at most while others wait.
+// Spoke records that the connection has sent its first packet. The slot moves to the end of its address's
+// spoken list, so it can follow younger slots there. While other connections are waiting, the difference in
+// age is at most silentFor.
 func (s *Slot) Spoke() {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
@@ -224,7 +228,7 @@ func (s *Slot) Spoke() {
 	}
 }
 
-// Leave gives the slot back, if it was not lost.
+// Leave releases the slot. It is safe to call after an eviction.
 func (s *Slot) Leave() {
 	l := s.limiter
 	l.mu.Lock()
@@ -233,7 +237,8 @@ func (s *Slot) Leave() {
 	l.wake()
 }
 
-// Resize changes the limits. Who is inside stays, as long as he may.
+// Resize changes the limits. A lower Max does not evict connections by itself, but the new Timeout also
+// applies to existing connections.
 func (l *Limiter) Resize(limits Limits) {
 	l.mu.Lock()
 	l.mu.limits = limits
@@ -244,7 +249,7 @@ func (l *Limiter) Resize(limits Limits) {
 	l.wake()
 }
 
-// wake has a listener that waits try again.
+// wake makes a waiting call of Enter try again.
 func (l *Limiter) wake() {
 	select {
 	case l.freed <- struct{}{}:
@@ -252,7 +257,7 @@ func (l *Limiter) wake() {
 	}
 }
 
-// remove takes a connection out, once; the lock is held.
+// remove releases s if it still holds a slot. The caller must hold l.mu.
 func (l *Limiter) remove(s *Slot) {
 	if s.inside == nil {
 		return
@@ -267,8 +272,8 @@ func (l *Limiter) remove(s *Slot) {
 
 func (q *addrQueue) len() int { return q.silent.Len() + q.spoken.Len() }
 
-// heaviest returns the queue of the address with the most connections. It walks over
-// at most limit addresses.
+// heaviest returns the queue of the address with the most connections. It scans all addresses, whose number
+// is limited by Limits.Max.
 func (l *Limiter) heaviest() *addrQueue {
 	var heaviest *addrQueue
 	for _, q := range l.mu.byAddr {
@@ -279,7 +284,7 @@ func (l *Limiter) heaviest() *addrQueue {
 	return heaviest
 }
 
-// oldest returns when the first connection of the queue entered.
+// oldest returns the earliest time at which a connection at the front of either list got its slot.
 func (q *addrQueue) oldest() time.Time {
 	var oldest time.Time
 	for _, at := range []*list.Element{q.silent.Front(), q.spoken.Front()} {
@@ -293,7 +298,7 @@ func (q *addrQueue) oldest() time.Time {
 	return oldest
 }
 
-// AddrOf is the address of one side of a connection. It is zero for a Unix socket.
+// AddrOf returns the IP address of a connection's endpoint, or the zero Addr for a Unix socket.
 func AddrOf(side net.Addr) netip.Addr {
 	if a, ok := side.(*net.TCPAddr); ok {
 		return a.AddrPort().Addr().Unmap()
@@ -301,8 +306,8 @@ func AddrOf(side net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Network is what counts as one address: an IPv4 address, an IPv6 /64, all Unix
-// sockets.
+// Network returns the prefix that counts as one client address for the limits: a single IPv4 address or an
+// IPv6 /64. All Unix socket clients share the zero prefix.
 func Network(addr netip.Addr) netip.Prefix {
 	addr = addr.Unmap()
 	bits := addr.BitLen()

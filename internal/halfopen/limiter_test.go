@@ -40,13 +40,13 @@ func TestLimiterEvictsTheOldestOfTheHeaviest(t *testing.T) {
 		if evicted != "1" {
 			t.Errorf("evicted %s", evicted)
 		}
-		first.Spoke() // too late
-		first.Leave() // its goroutine ends; the slot was given away already
+		first.Spoke() // no effect, because the slot was already evicted
+		first.Leave() // no effect either
 		waited(silentFor, func() { enter("4", attacker).Spoke() })
 		if evicted != "13" {
 			t.Errorf("evicted %s", evicted)
 		}
-		// 2 and 4 have spoken: 2 has to go when it is old enough.
+		// Connections 2 and 4 have sent a packet, so 2 is evicted only when it is older than evictAfter.
 		waited(evictAfter-2*silentFor, func() { enter("5", attacker) })
 		if evicted != "132" {
 			t.Errorf("evicted %s", evicted)
@@ -59,7 +59,8 @@ func TestLimiterEvictsTheOldestOfTheHeaviest(t *testing.T) {
 	})
 }
 
-// TestLimiterReplaces: where there is no room for a further one it takes the place of another, if there is any.
+// TestLimiterReplaces checks that a slot with Replaces set evicts another connection, if there is one, even
+// below the limit.
 func TestLimiterReplaces(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(Limits{Max: 10, Timeout: time.Minute})
@@ -104,7 +105,8 @@ func TestLimiterWaitsForOneThatLeaves(t *testing.T) {
 	})
 }
 
-// The time of each begins when it enters, and a shorter one holds for those inside, too.
+// TestLimiterEvictsWhoTakesTooLong checks that each connection's timeout starts when it gets its slot, and
+// that a shorter timeout also applies to existing connections.
 func TestLimiterEvictsWhoTakesTooLong(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := New(Limits{Max: 10, Timeout: time.Minute})
@@ -166,8 +168,8 @@ func TestNetwork(t *testing.T) {
 	}
 }
 
-// advance moves the clock of the synctest bubble that its caller is in, and returns when
-// all that was due has been done. Outside of a bubble it panics before it would wait.
+// advance moves the clock of the caller's synctest bubble forward by d, and waits until all timers that were
+// due have run. Outside a bubble, it panics instead of sleeping.
 func advance(d time.Duration) {
 	synctest.Wait()
 	<-time.After(d)

@@ -7,23 +7,24 @@ import (
 	"sync/atomic"
 )
 
-// Listener gives each connection that it accepts a slot of its Limiter.
+// Listener is a net.Listener that takes a Limiter slot for each connection that it accepts.
 type Listener struct {
 	net.Listener
 	limiter  *Limiter
-	admitted chan struct{} // has one element for each open connection that TryAdmit has let in
+	admitted chan struct{} // semaphore with one element for each open connection that passed TryAdmit
 	closed   context.Context
 	close    context.CancelFunc
 }
 
-// Listen bounds the connections that l accepts. Each counts until it is closed or admitted.
+// Listen returns a Listener that limits the half-open connections accepted by l. A connection holds its slot
+// until it is closed or admitted.
 func Listen(l net.Listener, limits Limits) *Listener {
 	b := &Listener{Listener: l, limiter: New(limits), admitted: make(chan struct{}, limits.MaxAdmitted)}
 	b.closed, b.close = context.WithCancel(context.Background())
 	return b
 }
 
-// Accept returns a *Conn as soon as there is a slot for it.
+// Accept waits for a connection and for a free slot, and returns a *Conn.
 func (l *Listener) Accept() (net.Conn, error) {
 	for {
 		conn, err := l.Listener.Accept()
@@ -39,23 +40,24 @@ func (l *Listener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close closes the listener, and lets Accept end. The connections stay.
+// Close closes the listener and unblocks Accept. Connections that Accept has returned stay open.
 func (l *Listener) Close() error {
 	l.close()
 	return l.Listener.Close()
 }
 
-// Conn is a connection that has a slot until it is closed or admitted. It may be closed by its Limiter before.
+// Conn is a connection that holds a slot until it is closed or admitted. If the Limiter evicts it before
+// then, the connection is closed.
 type Conn struct {
 	net.Conn
 	slot  *Slot
 	spoke atomic.Bool
 	left  sync.Once
 
-	admitted chan struct{} // of the Listener
+	admitted chan struct{} // the Listener's semaphore
 	mu       struct {
 		sync.Mutex
-		counted, closed bool // counted: it has an element in admitted
+		counted, closed bool // counted is true if TryAdmit has succeeded
 	}
 }
 
@@ -68,11 +70,12 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Admit gives the slot back: the other end has shown its secret. It may be called again.
+// Admit releases the slot. Call it when the client has authenticated. Further calls do nothing.
 func (c *Conn) Admit() { c.left.Do(c.slot.Leave) }
 
-// TryAdmit is Admit for a port that limits its authenticated connections. It reports false if Limits.MaxAdmitted others
-// are open; the caller then refuses the client. It may be called again.
+// TryAdmit is like Admit, for a port that also limits its authenticated connections. It reports false if
+// Limits.MaxAdmitted other connections are open, and the caller must then refuse the client. It may be called
+// more than once.
 func (c *Conn) TryAdmit() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// TestListenerLetsInWhoSpeaks: connections that say nothing give way to one that does, and one that was admitted
-// stays, whatever comes.
+// TestListenerLetsInWhoSpeaks checks that silent connections are evicted for a client that sends data, and
+// that an admitted connection is never evicted.
 func TestListenerLetsInWhoSpeaks(t *testing.T) {
 	port, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -16,7 +16,7 @@ func TestListenerLetsInWhoSpeaks(t *testing.T) {
 	}
 	l := Listen(port, Limits{Max: 3})
 	served := make(chan error, 1)
-	go func() { // answers each byte, and admits who has sent one
+	go func() { // responds to each byte, and admits a client after its first byte
 		for {
 			conn, err := l.Accept()
 			if err != nil {

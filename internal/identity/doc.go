@@ -1,18 +1,16 @@
-// Package identity makes the certificates by which the members of one watchdog
-// know each other, out of the secret that they share and nothing else.
+// Package identity creates the TLS certificates with which the members of a cluster authenticate each other.
+// The only input is their shared secret.
 //
-// The secret gives, by HKDF (RFC 5869), an Ed25519 authority: the same key and the
-// same certificate on every member, byte for byte. Each process signs itself a
-// certificate with its member name and a key that lives in its memory only.
-// Connections are TLS 1.3 and mutual: who cannot show a certificate of the
-// authority does not know the secret, and is refused in the handshake, before a
-// byte of it is looked at.
+// An Ed25519 certificate authority is derived from the secret with HKDF (RFC 5869), so every member gets an
+// identical CA key and certificate. Each process uses this CA to sign a certificate with its member name, for
+// a key that exists only in memory. Connections use mutual TLS 1.3. A peer without a certificate from the CA
+// is rejected in the handshake, before any of its application data is read.
 //
-// What it guarantees: a peer knows the secret. What it does not: that it is the
-// member that it says, since whoever has the secret can make any certificate.
-// There is no revocation: a secret that became known is replaced on every member.
+// A successful handshake proves that the peer knows the secret. It does not prove the peer's member name,
+// because anyone with the secret can create any certificate. There is no revocation; a leaked secret must be
+// replaced on every member.
 //
-// No clock is read for the verification, so hosts whose clocks disagree connect.
+// Verification does not use the clock, so hosts can connect even if their clocks disagree.
 //
-// Goroutines: none.
+// The package starts no goroutines.
 package identity

@@ -17,45 +17,45 @@ import (
 	"time"
 )
 
-// MinSecret is the least length of a secret in bytes. One of pgproxy keygen is
-// longer; this only keeps out what somebody typed.
+// MinSecret is the minimum length of a secret, in bytes. It only rules out short hand-typed secrets; those
+// from pgproxy keygen are longer.
 const MinSecret = 16
 
-// maxName bounds a member's name, in bytes (RFC 5280, ub-common-name).
+// maxName is the maximum length of a member name, in bytes (RFC 5280, ub-common-name).
 const maxName = 64
 
 const (
-	// authorityInfo names the use of the derived key (RFC 5869, 3.2). Another text
-	// makes members that do not know each other.
+	// authorityInfo is the HKDF info string for the CA key (RFC 5869, section 3.2). It must not change,
+	// because members with different strings reject each other.
 	authorityInfo = "pgproxy member authority 1"
 
-	// host is in every member's certificate, so that the standard verification has a
-	// name to look for; who the peer is stands in the subject.
+	// certificateHost is the DNS name in every member's certificate. It exists only because standard TLS
+	// verification needs a name to check. The member name is in the certificate's subject.
 	host = "member.pgproxy.invalid"
 )
 
-// Certificates are valid for this time, and verified at its middle whatever the
-// clock says.
+// Certificates are valid from notBefore to notAfter. They are always verified as of the fixed time verifyAt,
+// regardless of the clock.
 var (
 	notBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
 	verified  = time.Date(2050, 1, 1, 0, 0, 0, 0, time.UTC)
 	notAfter  = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
-// Identity is one process as a member. It may be used by several goroutines.
+// Identity holds the TLS credentials of one member. It is safe for concurrent use.
 type Identity struct {
 	member string
 	now    atomic.Pointer[credentials]
 }
 
-// credentials are what a member shows, and whom it trusts. They are immutable.
+// credentials holds a member's certificate and the CAs that it trusts. It is immutable.
 type credentials struct {
 	authorities *x509.CertPool
 	certificate tls.Certificate
 }
 
-// New makes an identity for the member of that name among those who have the same
-// secret. Who shows one of the others is trusted, too.
+// New returns the identity of the named member, with a certificate derived from secret. It trusts peers whose
+// certificates derive from secret or from one of the other secrets.
 func New(secret []byte, member string, others ...[]byte) (*Identity, error) {
 	switch {
 	case member == "":
@@ -72,7 +72,8 @@ func New(secret []byte, member string, others ...[]byte) (*Identity, error) {
 	return i, nil
 }
 
-// Prepare returns what replaces the secrets for connections that are made later. That cannot fail.
+// Prepare derives credentials from new secrets, and returns a function that activates them for new
+// connections. That function cannot fail.
 func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err error) {
 	next := &credentials{authorities: x509.NewCertPool()}
 	for n, s := range append([][]byte{secret}, others...) {
@@ -94,7 +95,7 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 	return func() { i.now.Store(next) }, nil
 }
 
-// CheckLength refuses what no identity can be made of.
+// CheckLength returns an error if secret is shorter than MinSecret.
 func CheckLength(secret []byte) error {
 	if len(secret) < MinSecret {
 		return fmt.Errorf("secret of %d bytes is too short: pgproxy keygen makes a good one", len(secret))
@@ -102,8 +103,9 @@ func CheckLength(secret []byte) error {
 	return nil
 }
 
-// Strong reports that a secret has as much chance in it as one of pgproxy keygen: 32 bytes in base64 or
-// hexadecimal digits. A certificate that anybody can ask for tells whether a guess at the secret is right.
+// Strong reports whether secret looks as random as the output of pgproxy keygen, that is, whether it is at
+// least 32 bytes encoded in base64 or hexadecimal. This matters because anyone can obtain a member's
+// certificate and use it to test guesses of the secret offline.
 func Strong(secret string) bool {
 	for _, decode := range []func(string) ([]byte, error){
 		hex.DecodeString, base64.StdEncoding.DecodeString, base64.RawStdEncoding.DecodeString,
@@ -116,8 +118,8 @@ func Strong(secret string) bool {
 	return false
 }
 
-// newAuthority depends on the secret alone: Ed25519 signatures are deterministic
-// (RFC 8032, 5.1.6).
+// newAuthority derives the CA certificate and key from secret. The result is always the same, because Ed25519
+// signatures are deterministic (RFC 8032, section 5.1.6).
 func newAuthority(secret []byte) (*x509.Certificate, ed25519.PrivateKey, error) {
 	seed, err := hkdf.Key(sha256.New, secret, nil, authorityInfo, ed25519.SeedSize)
 	if err != nil {
@@ -170,9 +172,9 @@ func newLeaf(authority *x509.Certificate, signer ed25519.PrivateKey, member stri
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}, nil
 }
 
-// ServerTLS returns the configuration of a listener that speaks the protocols of
-// those names (RFC 7301). A client that offers none of them is refused.
-// It follows Prepare.
+// ServerTLS returns the TLS configuration for a listener that serves the given ALPN protocols (RFC 7301). It
+// rejects a client that offers none of them. Each handshake uses the credentials that are active at that time
+// (see Prepare).
 func (i *Identity) ServerTLS(alpn ...string) *tls.Config {
 	config := i.serverTLS(alpn)
 	config.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) { return i.serverTLS(alpn), nil }
@@ -188,10 +190,10 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 		ClientCAs:    now.authorities,
 		NextProtos:   alpn,
 		Time:         verificationTime,
-		// Members keep their connections; a ticket would only be one more way in.
+		// Members keep their connections open, so session tickets would only add another way to authenticate.
 		SessionTicketsDisabled: true,
 		VerifyConnection: func(s tls.ConnectionState) error {
-			// Without a list of its own crypto/tls lets a client through.
+			// crypto/tls accepts a client that offers no ALPN protocol at all.
 			if len(alpn) > 0 && s.NegotiatedProtocol == "" {
 				return errors.New("the client names no protocol")
 			}
@@ -200,7 +202,7 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 	}
 }
 
-// ClientTLS returns the configuration of a client that speaks that protocol.
+// ClientTLS returns the TLS configuration for a client that uses the given ALPN protocol.
 func (i *Identity) ClientTLS(alpn string) *tls.Config {
 	now := i.now.Load()
 	return &tls.Config{
@@ -221,8 +223,8 @@ func (i *Identity) ClientTLS(alpn string) *tls.Config {
 
 func verificationTime() time.Time { return verified }
 
-// Peer returns the member at the other end of a connection made with either
-// configuration, "" when the handshake is not complete.
+// Peer returns the name of the member at the other end of a connection that uses ServerTLS or ClientTLS. It
+// returns "" if the handshake is not complete.
 func Peer(s tls.ConnectionState) string {
 	if !s.HandshakeComplete || len(s.VerifiedChains) == 0 {
 		return ""

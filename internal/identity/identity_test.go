@@ -25,8 +25,8 @@ func newIdentity(t *testing.T, secret []byte, member string) *Identity {
 	return i
 }
 
-// connect runs both sides of a handshake and one byte each way, and returns what
-// each side ended with.
+// connect performs a handshake and sends one byte in each direction. It returns the connection state and the
+// error of each side.
 func connect(t *testing.T, server, client *tls.Config) (serverSide, clientSide tls.ConnectionState, serverErr, clientErr error) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -168,8 +168,8 @@ func TestNewRefuses(t *testing.T) {
 	}
 }
 
-// TestSecretIsReplaced: members know each other at every step, while one after the other trusts the new secret too,
-// shows it, and forgets the old one.
+// TestSecretIsReplaced checks that members can connect at every step of a secret rotation, in which each
+// member first trusts the new secret, then uses it, and finally drops the old one.
 func TestSecretIsReplaced(t *testing.T) {
 	steps := [][][]byte{{theirs}, {theirs, ours}, {ours, theirs}, {ours}}
 	a, b := newIdentity(t, theirs, "a"), newIdentity(t, theirs, "b")

@@ -6,13 +6,13 @@ import (
 	"strings"
 )
 
-// MaxFaults is how many errors are reported about one input.
+// MaxFaults is the maximum number of errors that are reported for one input.
 const MaxFaults = 50
 
-// maxMessage is the length, in bytes, above which Shorten cuts a message.
+// maxMessage is the length, in bytes, above which Shorten shortens a message.
 const maxMessage = 600
 
-// Shorten removes the middle of a long message, which usually is a quoted value.
+// Shorten replaces the middle of a long message with "...". That part is usually a quoted value.
 func Shorten(message string) string {
 	if len(message) <= maxMessage {
 		return message
@@ -26,7 +26,8 @@ type Faults struct {
 	stopped bool
 }
 
-// Add records an error at a place such as "file:line". After MaxFaults errors it stops the reading.
+// Add records an error at a position such as "file:line". If MaxFaults errors are already recorded, it calls
+// Stop instead.
 func (f *Faults) Add(place, message string) {
 	switch {
 	case f.stopped:
@@ -37,7 +38,7 @@ func (f *Faults) Add(place, message string) {
 	}
 }
 
-// Stop records the last error. Later ones are ignored.
+// Stop records a final error. After that, Stopped returns true and further errors are ignored.
 func (f *Faults) Stop(place, message string) {
 	if !f.stopped {
 		f.list, f.stopped = append(f.list, errors.New(Shorten(place+": "+message))), true
@@ -50,10 +51,11 @@ func (f *Faults) Stopped() bool { return f.stopped }
 // List returns the recorded errors.
 func (f *Faults) List() []error { return f.list }
 
-// Err returns the recorded errors, one on each line, or nil.
+// Err joins the recorded errors, one per line. It returns nil if there are none.
 func (f *Faults) Err() error { return errors.Join(f.list...) }
 
-// Hidden stands in an error message for text that may be part of a secret. It prints the same with every verb.
+// Hidden is a placeholder in error messages for text that may be part of a secret. It prints the same with
+// every format verb.
 type Hidden struct{}
 
 // String implements fmt.Stringer.

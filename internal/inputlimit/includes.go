@@ -7,21 +7,23 @@ import (
 	"slices"
 )
 
-// Limits on a file together with those that it includes. A file counts each time it is included.
+// These limits apply to a file together with all files that it includes. A file counts each time it is
+// included.
 const (
-	maxDepth = 10 // as in PostgreSQL, pgpool-II and PgBouncer
+	maxDepth = 10 // nesting depth, as in PostgreSQL, pgpool-II and PgBouncer
 	maxFiles = 100_000
 	maxBytes = 16 << 20
 )
 
-// Includes tracks the files that one file includes, directly or not. A depth limit alone does not limit the work, so the
-// caller must stop at the first error. The zero value is ready to use.
+// Includes tracks the files that one file includes, directly or indirectly. The caller must stop at the first
+// error, because the depth limit alone does not limit the total work. The zero value is ready to use.
 type Includes struct {
 	open         []string // the files that are being read, outermost first
 	files, bytes int
 }
 
-// Enter records that reading of a file begins. Unless it fails, the caller calls Leave at the end of the file.
+// Enter records that the caller starts to read a file. It returns an error for an include loop or an exceeded
+// limit. Otherwise, the caller must call Leave at the end of the file.
 func (in *Includes) Enter(path string, size int) error {
 	path = filepath.Clean(path)
 	switch {
@@ -37,10 +39,11 @@ func (in *Includes) Enter(path string, size int) error {
 	return nil
 }
 
-// Leave records the end of the file that was entered last.
+// Leave records that the caller has finished the most recently entered file.
 func (in *Includes) Leave() { in.open = in.open[:len(in.open)-1] }
 
-// Count records work outside Enter, such as the entries of a directory.
+// Count adds files and bytes to the totals, and returns an error if they exceed the limits. Callers use it
+// for work that Enter does not cover, such as listing a directory.
 func (in *Includes) Count(files, bytes int) error {
 	in.files, in.bytes = in.files+files, in.bytes+bytes
 	switch {

@@ -8,19 +8,20 @@ import (
 )
 
 const (
-	maxPattern = 16 << 10 // bytes of one regular expression
-	// maxCompiled limits the estimated memory of a file's regular expressions, in bytes. The 7 bytes of a{1000} compile to
-	// 1,000 instructions.
+	maxPattern = 16 << 10 // maximum length of one regular expression, in bytes
+	// maxCompiled limits the estimated memory of all regular expressions in a file, in bytes. A length limit
+	// is not enough: a{1000} has 7 bytes but compiles to 1,000 instructions.
 	maxCompiled = 32 << 20
 )
 
-// ErrPatterns is the error of Patterns.Compile from the moment the limit for the whole file is exceeded.
+// ErrPatterns is returned by Patterns.Compile after the memory limit for the whole file has been exceeded.
 var ErrPatterns = errors.New("the regular expressions of this file need more than 32 MB")
 
-// Patterns compiles the regular expressions of one file within a common memory limit. The zero value is ready to use.
+// Patterns compiles the regular expressions of one file under a shared memory limit. The zero value is ready
+// to use.
 type Patterns struct{ used int }
 
-// Compile is regexp.Compile within the limits.
+// Compile is like regexp.Compile, but enforces the limits on length and memory.
 func (p *Patterns) Compile(pattern string) (*regexp.Regexp, error) {
 	if len(pattern) > maxPattern {
 		return nil, fmt.Errorf("the regular expression is longer than %d bytes", maxPattern)
@@ -38,7 +39,8 @@ func (p *Patterns) Compile(pattern string) (*regexp.Regexp, error) {
 	return regexp.Compile(pattern)
 }
 
-// compiledSize estimates the bytes of the program for re. The parser has limited nested repetition to 1,000 copies.
+// compiledSize estimates the size of re after compilation, in bytes. The parser has already limited nested
+// repetition to 1,000 copies.
 func compiledSize(re *syntax.Regexp) int {
 	const instruction = 100
 	size := instruction + 4*len(re.Rune)

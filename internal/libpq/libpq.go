@@ -1,6 +1,7 @@
-// Package libpq closes the gaps between pgx and PostgreSQL's own client library
-// (manual, "Database Connection Control Functions" and "Environment Variables"): what
-// pgx takes for a setting of the server, and an environment that is meant for others.
+// Package libpq handles the differences between pgx and libpq, PostgreSQL's own client library. It filters
+// the connection keywords that pgx would mistake for server settings, and removes environment variables that
+// are meant for other clients. See "Database Connection Control Functions" and "Environment Variables" in the
+// PostgreSQL manual.
 package libpq
 
 import (
@@ -13,9 +14,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// ParseConfig reads a connection string. pgx sends each keyword that it does not know to
-// the server as a setting, which refuses keepalives_idle and its like. Only three of libpq's
-// keywords are settings of the session; the rest is about the connection, and is left out.
+// ParseConfig parses a libpq connection string. pgx sends every keyword that it does not know to the server
+// as a setting, and the server rejects keywords such as keepalives_idle. ParseConfig therefore drops all of
+// them except the three that are session settings (see isSetting).
 func ParseConfig(conninfo string) (*pgconn.Config, error) {
 	cfg, err := pgconn.ParseConfig(conninfo)
 	if err != nil {
@@ -25,7 +26,7 @@ func ParseConfig(conninfo string) (*pgconn.Config, error) {
 	return cfg, nil
 }
 
-// connectionKeywords are those of libpq, up to version 18, that pgx does not know.
+// connectionKeywords lists the libpq keywords, up to PostgreSQL 18, that pgx does not know.
 var connectionKeywords = map[string]bool{
 	"hostaddr": true, "fallback_application_name": true, "replication": true, "load_balance_hosts": true,
 	"keepalives": true, "keepalives_idle": true, "keepalives_interval": true, "keepalives_count": true, "tcp_user_timeout": true,
@@ -35,10 +36,11 @@ var connectionKeywords = map[string]bool{
 	"oauth_issuer": true, "oauth_client_id": true, "oauth_client_secret": true, "oauth_scope": true,
 }
 
-// UnknownKeywords returns the words of a connection string that libpq would refuse. The error says why nobody can
-// connect by that string.
+// UnknownKeywords returns the keywords in a connection string that libpq would reject. It returns an error if
+// the string cannot be parsed or has an invalid value.
 func UnknownKeywords(conninfo string) ([]string, error) {
-	cfg, err := pgconn.ParseConfig("host=any user=any " + conninfo) // on a Unix socket sslmode is not looked at
+	// Supply a TCP host, because pgx does not validate sslmode for a Unix socket.
+	cfg, err := pgconn.ParseConfig("host=any user=any " + conninfo)
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +54,8 @@ func UnknownKeywords(conninfo string) ([]string, error) {
 	return all, nil
 }
 
-// Reason returns why a connection string cannot be read. The error of pgx quotes the string, which may have a password.
+// Reason returns the text of a pgx parse error without the connection string that it quotes, which may
+// contain a password.
 func Reason(err error) string {
 	text := err.Error()
 	if i := strings.LastIndex(text, "`: "); i >= 0 {
@@ -61,15 +64,15 @@ func Reason(err error) string {
 	return text
 }
 
-// isSetting reports whether a keyword is one that the server is told.
+// isSetting reports whether a libpq keyword is sent to the server in the startup message.
 func isSetting(name string) bool {
 	return name == "application_name" || name == "client_encoding" || name == "options"
 }
 
 var applicationName = regexp.MustCompile(`(?:^|\s)(fallback_)?application_name\s*=\s*('(?:[^'\\]|\\.)*'|\S+)`)
 
-// ApplicationName returns the name under which a server sees who connects with that string of keywords and values, ""
-// where it has none.
+// ApplicationName returns the application_name in a keyword/value connection string, or else its
+// fallback_application_name. It returns "" if the string has neither.
 func ApplicationName(conninfo string) string {
 	name := ""
 	for _, m := range applicationName.FindAllStringSubmatch(conninfo, -1) {
@@ -83,7 +86,8 @@ func ApplicationName(conninfo string) string {
 
 var receiverName = regexp.MustCompile(`(?:^| )(fallback_)?application_name=(.*?)(?: [a-z_]+=|$)`)
 
-// ReceiverName is ApplicationName for pg_stat_wal_receiver.conninfo, where no value is quoted.
+// ReceiverName is like ApplicationName, but parses pg_stat_wal_receiver.conninfo, in which values are not
+// quoted.
 func ReceiverName(conninfo string) string {
 	name := ""
 	for rest := conninfo; ; {
@@ -98,8 +102,8 @@ func ReceiverName(conninfo string) string {
 	}
 }
 
-// unquote undoes the quoting of connection strings (libpq, "Keyword/Value
-// Connection Strings").
+// unquote removes the quotes and escapes from a value in a connection string (PostgreSQL manual,
+// "Keyword/Value Connection Strings").
 func unquote(s string) string {
 	if strings.HasPrefix(s, "'") {
 		s = s[1 : len(s)-1]
@@ -107,7 +111,8 @@ func unquote(s string) string {
 	return Unescape(s)
 }
 
-// Unescape takes the backslashes off, as connection strings and password files have them; one at the end stays.
+// Unescape removes the backslash escapes that connection strings and password files use. A trailing backslash
+// is kept.
 func Unescape(s string) string {
 	var b strings.Builder
 	for i := 0; i < len(s); i++ {
@@ -119,16 +124,17 @@ func Unescape(s string) string {
 	return b.String()
 }
 
-// IsVariable reports whether an environment variable changes how clients connect: those of
-// libpq have no underscore, but for one. PGDATA is the servers', and scripts have PGPROXY for our own program.
+// IsVariable reports whether name looks like one of libpq's environment variables. Their names start with PG
+// and, except for PGCONNECT_TIMEOUT, have no underscore. PGDATA is excluded because it belongs to the server,
+// and PGPROXY because scripts use it for the pgproxy binary.
 func IsVariable(name string) bool {
 	rest, ok := strings.CutPrefix(name, "PG")
 	return ok && (!strings.Contains(rest, "_") && rest != "DATA" && rest != "PROXY" || rest == "CONNECT_TIMEOUT")
 }
 
-// ForgetEnvironment removes these variables from the process. In a container they are there
-// for psql and the like; pgx would read them for each connection, and PGSERVICE alone has
-// none succeed. It is for the beginning of a program.
+// ForgetEnvironment unsets libpq's environment variables in this process. Call it at startup. Containers
+// often set them for tools such as psql, but pgx would apply them to every connection. PGSERVICE alone can
+// make all connections fail.
 func ForgetEnvironment() {
 	for _, e := range os.Environ() {
 		if name, _, _ := strings.Cut(e, "="); IsVariable(name) {

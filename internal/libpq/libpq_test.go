@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// TestKeywords: no keyword of libpq reaches the server as a setting, whatever version it came with.
+// TestKeywords checks that no connection keyword of any libpq version is sent to the server as a setting.
 func TestKeywords(t *testing.T) {
 	cfg, err := ParseConfig("host=h user=u application_name=h2 options='-c work_mem=8MB' keepalives=1 keepalives_idle=30 " +
 		"tcp_user_timeout=1000 gssencmode=disable ssl_min_protocol_version=TLSv1.3 load_balance_hosts=random sslmode=require")

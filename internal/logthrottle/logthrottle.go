@@ -1,5 +1,5 @@
-// Package logthrottle keeps a log readable while the same thing happens again and
-// again: the message is logged at once, then once a minute with a count.
+// Package logthrottle keeps a repeating message from flooding the pgproxy log. The message is logged
+// immediately, and then at most once a minute with a count.
 package logthrottle
 
 import (
@@ -7,22 +7,23 @@ import (
 	"time"
 )
 
-// Interval is the least time between two lines with the same message.
+// Interval is the minimum time between two log lines for the same repeating message.
 const Interval = time.Minute
 
-// Throttle decides when a message that repeats is logged. The zero value is ready to
-// use, by several goroutines at once.
+// Throttle decides when to log a repeating message. The zero value is ready to use, and is safe for
+// concurrent use.
 type Throttle struct {
 	mu struct {
 		sync.Mutex
 		message string
-		logged  time.Time // zero: message was never logged
-		count   int       // since then
+		logged  time.Time // when message was last logged; zero if never
+		count   int       // occurrences since message was last logged
 	}
 }
 
-// Count counts one more occurrence of message. It returns how many there were since the
-// last line if another is due, else 0. Another message than the last one is due at once.
+// Count records an occurrence of message. If the caller should log it now, Count returns the number of
+// occurrences since it was last logged. Otherwise it returns 0. A message that differs from the previous one
+// is always due.
 func (t *Throttle) Count(message string) int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -38,7 +39,7 @@ func (t *Throttle) Count(message string) int {
 	return n
 }
 
-// Reset says that it is over: the next message is due at once.
+// Reset forgets the current message, so that the next one is logged immediately.
 func (t *Throttle) Reset() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,7 +11,7 @@ func TestThrottle(t *testing.T) {
 		var throttle Throttle
 		for i, step := range []struct {
 			after   time.Duration
-			message string // "-": Reset
+			message string // "-" means a call of Reset
 			want    int
 		}{
 			{0, "a", 1},

@@ -1,4 +1,4 @@
-// Package manpage writes the help of a program as a manual page.
+// Package manpage generates a manual page from the help texts of a cobra command tree.
 package manpage
 
 import (
@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Command returns the command `man` of a program.
+// Command returns the `man` subcommand, which prints the manual page of its root command.
 func Command() *cobra.Command {
 	return &cobra.Command{
 		Use:   "man",
@@ -27,7 +27,7 @@ func Command() *cobra.Command {
 	}
 }
 
-// page writes the help of a program as man(7) wants it.
+// page formats the help of root and all its subcommands in man(7) syntax.
 func page(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, ".TH %s 1 \"\" \"%s\"\n.SH NAME\n%s \\- %s\n", strings.ToUpper(root.Name()), roff(root.Version), root.Name(), roff(root.Short))
@@ -43,7 +43,7 @@ func page(root *cobra.Command) string {
 	return b.String()
 }
 
-// command writes a command and those below it.
+// command writes the help of cmd and of its subcommands.
 func command(b *strings.Builder, cmd *cobra.Command) {
 	if !cmd.IsAvailableCommand() {
 		return
@@ -66,7 +66,7 @@ func command(b *strings.Builder, cmd *cobra.Command) {
 	}
 }
 
-// options writes the flags of a command.
+// options writes the flags that cmd itself defines.
 func options(b *strings.Builder, cmd *cobra.Command) {
 	cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
 		name := "--" + f.Name
@@ -78,7 +78,7 @@ func options(b *strings.Builder, cmd *cobra.Command) {
 	})
 }
 
-// roff keeps a text from being taken for requests (groff(7)).
+// roff escapes text so that groff(7) does not interpret it as markup. Blank lines become paragraph breaks.
 func roff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n\n", "\n.PP\n").Replace(text)
 	lines := strings.Split(text, "\n")

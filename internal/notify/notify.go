@@ -3,18 +3,16 @@ package notify
 
 import "sync"
 
-// Notifier is a broadcast to all who wait for the next change. The zero value is
-// ready to use.
+// Notifier broadcasts a change to all goroutines that are waiting for it. The zero value is ready to use.
 type Notifier struct {
 	mu struct {
 		sync.Mutex
-		next chan struct{} // nil: nobody waits
+		next chan struct{} // closed by the next Notify; nil if no goroutine is waiting
 	}
 }
 
-// Next returns a channel that is closed by the next Notify. Who takes the channel
-// first and reads the state afterwards misses no change, if the state is written
-// before Notify.
+// Next returns a channel that the next call of Notify closes. To miss no change, readers must call Next
+// before they read the state, and writers must change the state before they call Notify.
 func (n *Notifier) Next() <-chan struct{} {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -24,7 +22,7 @@ func (n *Notifier) Next() <-chan struct{} {
 	return n.mu.next
 }
 
-// Notify wakes all who wait. It never blocks.
+// Notify wakes all waiting goroutines. It never blocks.
 func (n *Notifier) Notify() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -4,7 +4,7 @@ import "testing"
 
 func TestNotifier(t *testing.T) {
 	var n Notifier
-	n.Notify() // nobody waits
+	n.Notify() // no goroutine is waiting yet
 	first, second := n.Next(), n.Next()
 	select {
 	case <-first:

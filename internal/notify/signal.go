@@ -1,12 +1,13 @@
 package notify
 
-// Signal wakes the one goroutine that receives from it. Any number of calls while it is busy wake it once.
+// Signal wakes a single receiving goroutine. If Set is called several times while the goroutine is busy, it
+// is woken only once.
 type Signal chan struct{}
 
-// NewSignal returns a Signal that was not set.
+// NewSignal returns a Signal that is not set.
 func NewSignal() Signal { return make(Signal, 1) }
 
-// Set wakes the goroutine. It never blocks.
+// Set wakes the receiving goroutine. It never blocks.
 func (s Signal) Set() {
 	select {
 	case s <- struct{}{}:

@@ -1,4 +1,4 @@
-// Package osuser finds the names of the operating system's users.
+// Package osuser looks up the names of operating system users.
 package osuser
 
 import (
@@ -10,11 +10,12 @@ import (
 	"time"
 )
 
-// lookupTimeout bounds how long a directory service is waited for.
+// lookupTimeout is the timeout for getent, which may query a directory service.
 const lookupTimeout = 5 * time.Second
 
-// Name returns the name of a user; "" he has none. A program without cgo finds those of /etc/passwd alone: for others, as of sssd, LDAP or
-// winbind, getent(1) asks whom nsswitch.conf names.
+// Name returns the name of the user with the given ID, or "" if the lookup fails. Without cgo, package
+// os/user reads only /etc/passwd. For other users, such as those from sssd, LDAP or winbind, Name runs
+// getent(1), which follows nsswitch.conf.
 func Name(uid uint32) string {
 	id := strconv.FormatUint(uint64(uid), 10)
 	if u, err := user.LookupId(id); err == nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestName: getent knows whom /etc/passwd does not have.
+// TestName checks that Name uses getent for a user that is not in /etc/passwd.
 func TestName(t *testing.T) {
 	dir := t.TempDir()
 	const script = "#!/bin/sh\n[ \"$1 $2\" = \"passwd 4000054321\" ] && echo 'anna@example.com:*:4000054321:100:Anna:/home/anna:/bin/sh'\n"

@@ -1,5 +1,5 @@
-// Package pgaddr reads the addresses of PostgreSQL servers as the configuration has
-// them: host:port, or the directory of a Unix socket followed by :port.
+// Package pgaddr parses the server addresses in pgproxy's configuration. An address is host:port, where the
+// host can be the directory of a Unix socket.
 package pgaddr
 
 import (
@@ -8,14 +8,14 @@ import (
 	"strings"
 )
 
-// Address is the address of a server. Host and Port are what libpq calls so: Host is a
-// directory for a Unix socket. Network and Target are what net.Dial takes.
+// Address is the parsed address of a server. Host and Port have the same meaning as in libpq, so Host is a
+// directory for a Unix socket. Network and Target are the arguments for net.Dial.
 type Address struct {
 	Host, Port      string
 	Network, Target string
 }
 
-// Parse takes an address apart. It checks neither host nor port.
+// Parse splits an address into its parts. It does not validate the host or the port.
 func Parse(address string) (Address, error) {
 	if strings.HasPrefix(address, "/") {
 		i := strings.LastIndexByte(address, ':')

@@ -12,14 +12,14 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// ErrEnded is returned for a question that comes when the connection has ended.
+// ErrEnded is returned by Exec if the connection has already ended.
 var ErrEnded = errors.New("the connection to the server has ended")
 
-// Conn is a connection that is kept. Its methods may be called by anybody at any time.
+// Conn is a persistent connection to a server. It is safe for concurrent use.
 type Conn struct {
-	pg        *pgconn.PgConn // of run
+	pg        *pgconn.PgConn // owned by the run goroutine
 	raw       net.Conn
-	questions chan *question // of no place: one that is taken is asked at once
+	questions chan *question // unbuffered, so a query starts as soon as run receives it
 	closed    chan struct{}  // closed by Close
 	done      chan struct{}  // closed when run has returned
 	closeOnce sync.Once
@@ -27,18 +27,18 @@ type Conn struct {
 	mu struct {
 		sync.Mutex
 		Question
-		sent time.Time // of the first bytes that may not be acknowledged
+		sent time.Time // time of the last write, which may be unacknowledged
 	}
 }
 
-// Question is what is known of the question under way.
+// Question describes the progress of the pending query.
 type Question struct {
-	Asked    time.Time // zero: none is under way
-	Begun    bool      // the server process has answered that it is there and works on it
-	Answered time.Time // when the server answered last, the login included
+	Asked    time.Time // start time of the pending query; zero if there is none
+	Begun    bool      // true after the server has responded to the preceding empty query
+	Answered time.Time // time of the server's last response, or of the login
 }
 
-// question is one that Exec was called with.
+// request is a query that Exec passes to the run goroutine, together with its result.
 type question struct {
 	ctx     context.Context
 	sql     string
@@ -47,8 +47,8 @@ type question struct {
 	done    chan struct{}
 }
 
-// Keep takes over a connection that Login has opened. ended is called when it breaks while no
-// question is under way: the server may be gone. nil: nobody wants to know.
+// Keep takes ownership of a connection that Login has opened. If ended is not nil, it is called when the
+// connection ends for any reason other than Close. The server may then be down.
 func Keep(pg *pgconn.PgConn, raw net.Conn, ended func()) *Conn {
 	c := &Conn{
 		pg: pg, raw: raw,
@@ -59,13 +59,13 @@ func Keep(pg *pgconn.PgConn, raw net.Conn, ended func()) *Conn {
 	return c
 }
 
-// PID returns the number that the server's process has on the server's host.
+// PID returns the ID of the server process that serves this connection.
 func (c *Conn) PID() int { return int(c.pg.PID()) }
 
 // RemoteAddr returns the address of the server.
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
-// Ended reports whether the connection is there no more.
+// Ended reports whether the connection has been closed or lost.
 func (c *Conn) Ended() bool {
 	select {
 	case <-c.done:
@@ -75,15 +75,15 @@ func (c *Conn) Ended() bool {
 	}
 }
 
-// Question returns what is known of the question under way.
+// Question returns the progress of the pending query.
 func (c *Conn) Question() Question {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.mu.Question
 }
 
-// Exec runs statements by the simple protocol and returns their results. It waits for a
-// question that is under way first. When ctx ends the question goes on without its caller.
+// Exec runs sql with the simple query protocol and returns the results. It first waits for any pending query.
+// If ctx ends, Exec returns, but a query that has started keeps running.
 func (c *Conn) Exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	q := &question{ctx: ctx, sql: sql, done: make(chan struct{})}
 	select {
@@ -108,18 +108,18 @@ func (c *Conn) Exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	}
 }
 
-// Close ends the connection and whatever runs on it, and waits for that.
+// Close closes the connection, abandons any pending query, and waits for the connection's goroutine to end.
 func (c *Conn) Close() {
 	c.closeOnce.Do(func() {
 		close(c.closed)
 		if !c.Question().Asked.IsZero() {
-			_ = c.raw.Close() // nobody wants the answer; else run says goodbye to the server
+			_ = c.raw.Close() // interrupt the query; if the connection is idle, run sends Terminate
 		}
 	})
 	<-c.done
 }
 
-// run asks one question after the other until the connection ends.
+// run executes one request at a time until the connection ends.
 func (c *Conn) run(ended func()) {
 	defer close(c.done)
 	for q := c.next(); q != nil; q = c.next() {
@@ -135,8 +135,8 @@ func (c *Conn) run(ended func()) {
 	}
 }
 
-// next waits for a question; nil: the connection has ended. It watches the connection
-// meanwhile, so that the end of the server is known when it happens.
+// next waits for the next request. It returns nil if the connection has ended. While waiting, it reads from
+// the connection, so that it notices immediately when the server closes it.
 func (c *Conn) next() *question {
 	if c.pg.IsClosed() {
 		return nil
@@ -155,7 +155,7 @@ func (c *Conn) next() *question {
 		}
 	}()
 	for watch.Err() == nil && !c.pg.IsClosed() {
-		// Returns for each notification, which nobody sends, or an error.
+		// No notifications are expected, so this returns only on an error or when watch is canceled.
 		_ = c.pg.WaitForNotification(watch)
 	}
 	stop()
@@ -168,7 +168,7 @@ func (c *Conn) next() *question {
 	return q
 }
 
-// answer asks a question and waits for its answer, for as long as the connection lasts.
+// execute runs a request and waits for the response, with no timeout, for as long as the connection is open.
 func (c *Conn) answer(q *question) {
 	defer close(q.done)
 	if q.err = q.ctx.Err(); q.err != nil {
@@ -184,12 +184,12 @@ func (c *Conn) answer(q *question) {
 		}
 	})
 	select {
-	case <-c.closed: // Close may have seen no question to end
+	case <-c.closed: // Close may have run before Asked was set, and left the socket open
 		q.err = ErrEnded
 		return
 	default:
 	}
-	// An error of the server is an answer, too.
+	// An error from the server also counts as a response.
 	_, q.err = c.pg.Exec(context.Background(), "").ReadAll()
 	if q.err == nil {
 		c.note(func() { c.mu.Begun, c.mu.Answered = true, time.Now() })
@@ -204,9 +204,9 @@ func (c *Conn) note(change func()) {
 	change()
 }
 
-// Remind sends the server something that has no answer while a question is under way: a
-// host that was lost after it had acknowledged the question would have nothing more to
-// acknowledge.
+// Remind sends a Flush message, which has no response, if a query is pending and all earlier data was
+// acknowledged. This gives the server's kernel new data to acknowledge. Otherwise, Unacknowledged could not
+// detect a host that failed after it had acknowledged the query.
 func (c *Conn) Remind() {
 	if waits, known := unacknowledged(c.raw); !known || waits || c.Question().Asked.IsZero() {
 		return
@@ -216,11 +216,11 @@ func (c *Conn) Remind() {
 		panic("BUG: a Flush message cannot be encoded: " + err.Error())
 	}
 	c.note(func() { c.mu.sent = time.Now() })
-	_, _ = c.pg.Conn().Write(flush) // an error shows where the answer is read
+	_, _ = c.pg.Conn().Write(flush) // the goroutine that reads the response will see any error
 }
 
-// Unacknowledged returns for how long the kernel of the server's host has not acknowledged what was
-// sent to it; 0: it has, or nobody can tell.
+// Unacknowledged returns how long the last write for the pending query has gone without a TCP acknowledgment.
+// It returns 0 if no query is pending, all data was acknowledged, or the state is unknown.
 func (c *Conn) Unacknowledged() time.Duration {
 	c.mu.Lock()
 	asked, sent := c.mu.Asked, c.mu.sent

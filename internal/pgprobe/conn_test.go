@@ -16,7 +16,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// patience bounds what is waited for on a busy machine.
+// patience is a timeout that is long enough for a busy machine.
 const patience = time.Minute
 
 func keep(t *testing.T, s *pgtest.Server, ended func()) *Conn {
@@ -34,7 +34,7 @@ func keep(t *testing.T, s *pgtest.Server, ended func()) *Conn {
 	return c
 }
 
-// within asks and gives up after that time.
+// within runs sql on c with the timeout d.
 func within(t *testing.T, c *Conn, d time.Duration, sql string) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -43,7 +43,8 @@ func within(t *testing.T, c *Conn, d time.Duration, sql string) error {
 	return err
 }
 
-// TestQuestionStaysAsked: what a server has not answered is known until it has.
+// TestQuestionStaysAsked checks that a query stays pending after its caller has timed out, until the server
+// responds.
 func TestQuestionStaysAsked(t *testing.T) {
 	s := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	ended := make(chan struct{})
@@ -59,7 +60,7 @@ func TestQuestionStaysAsked(t *testing.T) {
 		t.Errorf("an error of the server is %v", err)
 	}
 
-	// It works on a statement that waits for a lock, and says that it is there.
+	// The statement waits for a lock, but the server has responded to the empty query before it.
 	holder, err := s.Conn(t.Context(), "postgres", pgtest.Superuser)
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +94,7 @@ func TestQuestionStaysAsked(t *testing.T) {
 	}
 	ask("SELECT 1", func(q Question) bool { return !q.Asked.IsZero() })
 	asked := c.Question().Asked
-	for range 2 { // later ones have the host answer, and leave the first one as it is
+	for range 2 { // later calls send a Flush and do not affect the pending query
 		if err := within(t, c, 100*time.Millisecond, "SELECT 1"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("of a server that is stopped: %v", err)
 		}
@@ -119,7 +120,7 @@ func TestQuestionStaysAsked(t *testing.T) {
 	}
 }
 
-// TestCloseEndsAQuestion: nobody waits for a server that does not answer.
+// TestCloseEndsAQuestion checks that Close does not wait for an unresponsive server.
 func TestCloseEndsAQuestion(t *testing.T) {
 	s := pgtest.StartCluster(t, pgtest.Options{}).Primary()
 	c := keep(t, s, func() { t.Error("its own end is no news") })
@@ -140,8 +141,8 @@ func TestCloseEndsAQuestion(t *testing.T) {
 	}
 }
 
-// TestUnacknowledged: a host that is cut off acknowledges nothing, one whose process does not read
-// does.
+// TestUnacknowledged checks that an unreachable host leaves data unacknowledged, while a host whose process
+// merely does not read acknowledges it.
 func TestUnacknowledged(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Fatal("network namespaces need root")

@@ -1,13 +1,13 @@
-// Package pgprobe keeps a connection to a PostgreSQL server on which one question at a
-// time is asked.
+// Package pgprobe maintains a persistent connection to a PostgreSQL server, and runs one query at a time on
+// it.
 //
-// A question that is not answered stays asked. Since when, whether the kernel of the
-// server's host has acknowledged it, and what the server process does that has it tell a
-// server that is dead from one that is slow. Nothing of that costs the server a new process.
+// A query stays pending after its caller has timed out. To distinguish a dead server from a slow one, the
+// caller can then check how long the query has been pending, whether the server's kernel has acknowledged it,
+// and what the server process is doing. None of these checks makes the server start a new process.
 //
-// Each question begins with an empty one: the process answers that whatever is locked, and
-// however long the question itself takes.
+// Each query is preceded by an empty query. The server process responds to that one regardless of locks,
+// which shows that it is alive however long the real query takes.
 //
-// Goroutines: one for each Conn, which owns the driver's connection, and another one while it is idle.
-// Both end with it.
+// Each Conn has one goroutine that owns the pgconn connection, and a second one while it is idle. Both end
+// with the connection.
 package pgprobe

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 )
 
-// CleanFatalErrors removes control characters from the errors with which a server refuses a login or ends a session
-// that was opened with cfg. Their texts quote names, and reach operators' terminals.
+// CleanFatalErrors configures cfg to remove control characters from the errors with which a server refuses a
+// login or ends a session. These errors can quote arbitrary names, and are shown on operators' terminals.
 func CleanFatalErrors(cfg *pgconn.Config) {
 	next := cfg.OnPgError
 	cfg.OnPgError = func(conn *pgconn.PgConn, e *pgconn.PgError) bool {

@@ -7,10 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// unacknowledged reports whether bytes were sent on a TCP connection that the other host's
-// kernel has not acknowledged (tcp(7), TCP_INFO). It does so within a round trip, also where the
-// process that they are for is stopped. known is false where nobody can tell, as on a Unix
-// socket.
+// unacknowledged reports whether a TCP connection has sent data that the peer's kernel has not acknowledged
+// (tcp(7), TCP_INFO). A live kernel acknowledges data within a round trip, even if the receiving process is
+// stopped. known is false if the information is unavailable, as for a Unix socket.
 func unacknowledged(raw net.Conn) (waits, known bool) {
 	tcp, ok := raw.(*net.TCPConn)
 	if !ok {

@@ -9,13 +9,16 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// loginKey marks the context of a login: what pgconn dials without it is to cancel a query.
+// loginKey is a context key that marks the dial for a login. Any other dial by pgconn is for a cancel
+// request.
 type loginKey struct{}
 
-// Login opens a connection that ends when it is closed: pgconn, when a query runs out of time
-// or the server hangs up in a login, closes it in a goroutine of its own that first connects again to cancel the query
-// and waits up to 15 s for the answers. Of a server that hangs that would leave one more
-// each second. The host gets that time to accept the connection; raw is it, beneath TLS.
+// Login connects to a server, with accept as the timeout for the dial. raw is the underlying connection,
+// below TLS.
+//
+// Login prevents pgconn from sending cancel requests. If a query times out or the server disconnects during
+// login, pgconn starts a goroutine that opens a second connection to cancel the query, and waits up to 15 s
+// for responses. With a hung server, these connections would accumulate at a rate of one per second.
 func Login(ctx context.Context, cfg *pgconn.Config, accept time.Duration) (conn *pgconn.PgConn, raw net.Conn, err error) {
 	cfg = cfg.Copy()
 	CleanFatalErrors(cfg)
@@ -37,11 +40,11 @@ func Login(ctx context.Context, cfg *pgconn.Config, accept time.Duration) (conn 
 	return conn, raw, nil
 }
 
-// Disconnect sends Terminate and closes c. It does not wait for a server that hangs.
+// Disconnect sends Terminate and closes c. It does not wait for a hung server.
 func Disconnect(c *pgconn.PgConn) {
 	ctx, cancel := context.WithTimeout(context.Background(), 100*time.Millisecond)
 	defer cancel()
-	// Nothing is lost with the connection, whatever these return.
+	// The errors do not matter, because the connection is being discarded.
 	_ = c.Close(ctx)
 	_ = c.Conn().Close()
 	<-c.CleanupDone()

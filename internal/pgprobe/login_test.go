@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// TestFailedLoginCancelsNothing: a server that hangs up in a login is not asked, on another
-// connection, to cancel it, while the next host is tried.
+// TestFailedLoginCancelsNothing checks that no cancel request is sent to a server that disconnects during
+// login, while pgconn tries the next host.
 func TestFailedLoginCancelsNothing(t *testing.T) { synctest.Test(t, testFailedLogin) }
 
 func testFailedLogin(t *testing.T) {
@@ -24,11 +24,11 @@ func testFailedLogin(t *testing.T) {
 	cfg.DialFunc = func(_ context.Context, _, addr string) (net.Conn, error) {
 		dialled <- addr
 		if addr == "two:5432" {
-			synctest.Wait() // for what pgconn does behind the first login
+			synctest.Wait() // let pgconn's cleanup of the first login run
 		}
 		client, server := net.Pipe()
 		go func() {
-			_, _ = server.Read(make([]byte, 1024)) // all that the client has written at once
+			_, _ = server.Read(make([]byte, 1024)) // the client's first write
 			_ = server.Close()
 		}()
 		return client, nil

@@ -1,4 +1,4 @@
-// Package pgproc finds the processes of a PostgreSQL server by its data directory. Linux only.
+// Package pgproc finds the processes of a PostgreSQL server from its data directory. It works only on Linux.
 package pgproc
 
 import (
@@ -10,10 +10,10 @@ import (
 	"strings"
 )
 
-// In returns the processes of PostgreSQL whose working directory is dir: every process of a
-// server has its data directory as its own, also when its postmaster is gone. Zombies have
-// none. An operator's shell may be there, too. It fails where pgproxy has no file descriptor left: that is no sign that
-// nobody is there.
+// In returns the IDs of the PostgreSQL processes whose working directory is dir. Every process of a server
+// works in the data directory, even after the postmaster has died. The result excludes zombies and other
+// programs, such as an operator's shell. In fails if pgproxy has run out of file descriptors; an error does
+// not mean that there are no processes.
 func In(dir string) ([]int, error) {
 	all, err := All()
 	if err != nil {
@@ -24,12 +24,12 @@ func In(dir string) ([]int, error) {
 		process := filepath.Join("/proc", strconv.Itoa(pid))
 		link := filepath.Join(process, "cwd")
 		cwd, err := os.Readlink(link)
-		// another's, or gone since
+		// Readlink fails if the process belongs to another user or has exited.
 		return err != nil || cwd != dir+" (deleted)" && (cwd != dir || !SameFile(link, dir)) || !runsPostgres(process, postmaster)
 	}), nil
 }
 
-// All returns the processes of this machine, or container.
+// All returns the IDs of all processes on this machine or in this container.
 func All() ([]int, error) {
 	proc, err := os.Open("/proc")
 	if err != nil {
@@ -49,23 +49,24 @@ func All() ([]int, error) {
 	return pids, nil
 }
 
-// MayBePostmaster tells a process that In returned from the children of a postmaster: those write what
-// they are over their command line, such as "postgres: checkpointer".
+// MayBePostmaster reports whether a process that In returned may be the postmaster. The postmaster's children
+// can be ruled out because they replace their command line with a title such as "postgres: checkpointer".
 func MayBePostmaster(pid int) bool {
 	line, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "cmdline"))
 	return err == nil && len(line) > 0 && !strings.HasPrefix(string(line), "postgres: ")
 }
 
-// runsPostgres looks at the program of a process in /proc. Packages and forks put something before
-// and behind the name (.postgres-wrapped, postgres.bin). postmaster is programNamed's: under an emulator
-// the program has quite another name.
+// runsPostgres reports whether a process, given by its /proc directory, runs PostgreSQL. The executable's
+// name only has to contain "postgres", because packages and forks use names such as .postgres-wrapped and
+// postgres.bin. Under an emulator the name is unrelated, so the path in postmaster (from
+// postmasterExecutable) also matches.
 func runsPostgres(process, postmaster string) bool {
 	program, err := os.Readlink(filepath.Join(process, "exe"))
 	return err == nil && (strings.Contains(filepath.Base(program), "postgres") || program == postmaster)
 }
 
-// programNamed returns the program of the process that postmaster.pid of dir names, if that works in
-// dir; "" there is none.
+// postmasterExecutable returns the executable of the process named in dir's postmaster.pid. It returns "" if
+// there is no such process, or if its working directory is not dir.
 func programNamed(dir string) string {
 	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 	if err != nil {
@@ -83,7 +84,8 @@ func programNamed(dir string) string {
 	return program
 }
 
-// SameFile tells a server from one in a container, whose directory may have the same name.
+// SameFile reports whether two paths refer to the same file. Comparing names is not enough, because a server
+// in a container can have a different directory with the same name.
 func SameFile(a, b string) bool {
 	one, err := os.Stat(a)
 	if err != nil {

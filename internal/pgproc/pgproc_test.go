@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// TestIn: a server counts whatever its package calls the program, and an operator's shell does not.
+// TestIn checks that In finds a server regardless of how its package names the executable, and ignores an
+// operator's shell.
 func TestIn(t *testing.T) {
 	sleep, err := exec.LookPath("sleep")
 	if err != nil {

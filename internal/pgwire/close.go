@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// CloseSession closes a connection to a server, with Terminate first so that the server does not report a lost
-// client. It waits until then at most.
+// CloseSession sends Terminate on a server connection and closes it. Terminate keeps the server from logging
+// an unexpected disconnect. until is the deadline for the write.
 func CloseSession(conn interface {
 	io.WriteCloser
 	SetWriteDeadline(t time.Time) error

@@ -1,13 +1,11 @@
-// Package pgwire reads and writes the framing of the PostgreSQL protocol,
-// versions 3.0 to 3.2, in place: the readers look into the caller's bytes and
-// copy nothing, the writers append to the caller's slice. It has no I/O but that
-// ReadMessage reads and CloseSession closes what they are given, no goroutines and
-// no state, and it never panics on a peer's bytes.
+// Package pgwire encodes and decodes messages of the PostgreSQL wire protocol, versions 3.0 to 3.2. The
+// functions that read a message return slices of the caller's buffer, and those that write one append to the
+// caller's slice. Only ReadMessage and CloseSession perform I/O. The package has no state and no goroutines,
+// and never panics on invalid input from a peer.
 //
-// It does not decode the messages that only pass through, and it knows nothing
-// of a session: package session, and those that log in, drive it.
+// It does not decode messages that pgproxy only forwards, and it does not track session state. That is left
+// to package session and to the code that handles logins.
 //
-// Specification: PostgreSQL manual, chapter "Frontend/Backend Protocol",
-// "Message Formats"; limits as in PostgreSQL's src/include/libpq/pqcomm.h and
-// src/backend/tcop/postgres.c.
+// The formats are specified in the PostgreSQL manual, chapter "Frontend/Backend Protocol", section "Message
+// Formats". The limits come from PostgreSQL's src/include/libpq/pqcomm.h and src/backend/tcop/postgres.c.
 package pgwire

@@ -2,7 +2,7 @@ package pgwire
 
 import "encoding/binary"
 
-// Severities of errors and notices, as in the fields S and V.
+// Severities of errors and notices, as sent in the S and V fields.
 const (
 	SeverityError   = "ERROR"
 	SeverityFatal   = "FATAL"
@@ -10,7 +10,8 @@ const (
 	SeverityWarning = "WARNING"
 )
 
-// begin appends the type and room for the length, which end fills in.
+// beginMessage appends the message type and a placeholder for the length. It also returns the offset of the
+// placeholder, which endMessage fills in.
 func begin(dst []byte, typ byte) ([]byte, int) {
 	return append(dst, typ, 0, 0, 0, 0), len(dst) + 1
 }
@@ -24,20 +25,19 @@ func appendString(dst []byte, s string) []byte {
 	return append(append(dst, s...), 0)
 }
 
-// AppendEmpty appends a message without a body: Sync, Flush, Terminate,
-// ParseComplete, BindComplete, CloseComplete, NoData, EmptyQueryResponse, CopyDone, ...
+// AppendEmpty appends a message that has no body, such as Sync, Terminate or ParseComplete.
 func AppendEmpty(dst []byte, typ byte) []byte {
 	return append(dst, typ, 0, 0, 0, 4)
 }
 
-// AppendMessage appends a message of that type with that body.
+// AppendMessage appends a message with the given type and body.
 func AppendMessage(dst []byte, typ byte, body []byte) []byte {
 	dst, at := begin(dst, typ)
 	return end(append(dst, body...), at)
 }
 
-// AppendError appends an ErrorResponse with the fields S, V, C, M and, where they
-// are not empty, D and H. The arguments hold no NUL.
+// AppendError appends an ErrorResponse. It omits detail and hint if they are empty. The arguments must not
+// contain NUL bytes.
 func AppendError(dst []byte, severity, code, message, detail, hint string) []byte {
 	return appendReport(dst, ErrorResponse, severity, code, message, detail, hint, "")
 }
@@ -65,27 +65,27 @@ func appendReport(dst []byte, typ byte, severity, code, message, detail, hint, r
 	return end(append(dst, 0), start)
 }
 
-// AppendReadyForQuery appends ReadyForQuery with a transaction status.
+// AppendReadyForQuery appends a ReadyForQuery message with the given transaction status.
 func AppendReadyForQuery(dst []byte, status byte) []byte {
 	return append(dst, ReadyForQuery, 0, 0, 0, 5, status)
 }
 
-// AppendParameterStatus appends one ParameterStatus.
+// AppendParameterStatus appends a ParameterStatus message.
 func AppendParameterStatus(dst []byte, name, value string) []byte {
 	dst, at := begin(dst, ParameterStatus)
 	return end(appendString(appendString(dst, name), value), at)
 }
 
-// AppendBackendKeyData appends BackendKeyData; the secret has 4 bytes before
-// protocol 3.2 and up to 256 from then on.
+// AppendBackendKeyData appends a BackendKeyData message. The secret has 4 bytes before protocol 3.2, and up
+// to 256 bytes since.
 func AppendBackendKeyData(dst []byte, pid uint32, secret []byte) []byte {
 	dst, at := begin(dst, BackendKeyData)
 	dst = binary.BigEndian.AppendUint32(dst, pid)
 	return end(append(dst, secret...), at)
 }
 
-// AppendNegotiateProtocolVersion appends NegotiateProtocolVersion: the newest
-// version that both sides speak and the startup options that are not known.
+// AppendNegotiateProtocolVersion appends a NegotiateProtocolVersion message. version is the newest version
+// that both sides support, and options lists the unrecognized startup options.
 func AppendNegotiateProtocolVersion(dst []byte, version uint32, options []string) []byte {
 	dst, at := begin(dst, NegotiateProtocolVersion)
 	dst = binary.BigEndian.AppendUint32(dst, version)
@@ -96,33 +96,33 @@ func AppendNegotiateProtocolVersion(dst []byte, version uint32, options []string
 	return end(dst, at)
 }
 
-// AppendAuthentication appends an Authentication request with its data.
+// AppendAuthentication appends an Authentication message with the given code and payload.
 func AppendAuthentication(dst []byte, code AuthCode, data []byte) []byte {
 	dst, at := begin(dst, Authentication)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(code))
 	return end(append(dst, data...), at)
 }
 
-// AppendCommandComplete appends CommandComplete with a command tag.
+// AppendCommandComplete appends a CommandComplete message with the given command tag.
 func AppendCommandComplete(dst []byte, tag string) []byte {
 	dst, at := begin(dst, CommandComplete)
 	return end(appendString(dst, tag), at)
 }
 
-// AppendQuery appends a simple query.
+// AppendQuery appends a Query message of the simple query protocol.
 func AppendQuery(dst []byte, sql string) []byte {
 	dst, at := begin(dst, Query)
 	return end(appendString(dst, sql), at)
 }
 
-// AppendSync appends Sync.
+// AppendSync appends a Sync message.
 func AppendSync(dst []byte) []byte { return AppendEmpty(dst, Sync) }
 
-// AppendFlush appends Flush.
+// AppendFlush appends a Flush message.
 func AppendFlush(dst []byte) []byte { return AppendEmpty(dst, Flush) }
 
-// AppendParse appends Parse; the parameters' types are left to the server but for
-// those given.
+// AppendParse appends a Parse message. types contains the OIDs of the leading parameters; the server infers
+// the types of the others.
 func AppendParse(dst []byte, name, sql string, types []uint32) []byte {
 	dst, at := begin(dst, Parse)
 	dst = appendString(appendString(dst, name), sql)
@@ -133,13 +133,13 @@ func AppendParse(dst []byte, name, sql string, types []uint32) []byte {
 	return end(dst, at)
 }
 
-// AppendClose appends Close of a prepared statement (kind 'S') or portal ('P').
+// AppendClose appends a Close message for a prepared statement (kind 'S') or a portal (kind 'P').
 func AppendClose(dst []byte, kind byte, name string) []byte {
 	dst, at := begin(dst, Close)
 	return end(appendString(append(dst, kind), name), at)
 }
 
-// AppendDescribe appends Describe of a prepared statement (kind 'S') or portal ('P').
+// AppendDescribe appends a Describe message for a prepared statement (kind 'S') or a portal (kind 'P').
 func AppendDescribe(dst []byte, kind byte, name string) []byte {
 	dst, at := begin(dst, Describe)
 	return end(appendString(append(dst, kind), name), at)

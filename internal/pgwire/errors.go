@@ -7,24 +7,24 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// Error is an error that pgproxy raises itself, as the client is told it.
+// Error is an error that pgproxy itself raises and sends to a client.
 type Error struct {
 	Code, Message, Detail, Hint string
 
-	// Routine is the function of PostgreSQL that raises the same error; "": none does. Drivers recognise some
-	// errors by it.
+	// Routine is the name of the PostgreSQL function that raises the same error, or "" if there is none.
+	// Drivers use it to recognize some errors.
 	Routine string
 }
 
-// Error returns the text for the log.
+// Error returns the message and SQLSTATE, for the pgproxy log.
 func (e *Error) Error() string { return fmt.Sprintf("%s (SQLSTATE %s)", e.Message, e.Code) }
 
-// Encode returns the ErrorResponse of that severity.
+// Encode returns e as an ErrorResponse message with the given severity.
 func (e *Error) Encode(severity string) []byte {
 	return appendReport(nil, ErrorResponse, severity, e.Code, e.Message, e.Detail, e.Hint, e.Routine)
 }
 
-// ServerError is an ErrorResponse with which a backend refused a login.
+// ServerError is an ErrorResponse with which a server refused a login.
 type ServerError struct {
 	Backend string
 	Raw     []byte // the whole message, to be forwarded unchanged
@@ -32,7 +32,8 @@ type ServerError struct {
 	Message string
 }
 
-// Routine names the function of the server that has refused, which no translation changes.
+// Routine returns the name of the PostgreSQL function that raised the error. Unlike the message, it does not
+// depend on the server's language.
 func (e *ServerError) Routine() string {
 	if len(e.Raw) < HeaderLen {
 		return ""
@@ -40,13 +41,13 @@ func (e *ServerError) Routine() string {
 	return string(ErrorField(e.Raw[HeaderLen:], 'R'))
 }
 
-// Error returns the text for the log.
+// Error returns the backend name, message and SQLSTATE, for the pgproxy log.
 func (e *ServerError) Error() string {
 	return fmt.Sprintf("log in on backend %q: %s (SQLSTATE %s)", e.Backend, e.Message, e.Code)
 }
 
-// RefusesPassword reports that a server does not take what a client has proved to know of its password. The error is
-// the server's own, or the one with which pgproxy says so in its place.
+// RefusesPassword reports whether err means that a server rejected the client's credentials (SQLSTATE 28P01).
+// err can be the server's own error, or one that pgproxy raised on the server's behalf.
 func RefusesPassword(err error) bool {
 	if refused, ok := errors.AsType[*ServerError](err); ok {
 		return refused.Code == pgerrcode.InvalidPassword

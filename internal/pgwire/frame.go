@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// HeaderLen is the size in bytes of a message's type and length.
+// HeaderLen is the size of a message header, in bytes. The header consists of the type and the length.
 const HeaderLen = 5
 
 // Limits on the body of a message, in bytes (PostgreSQL's PQ_LARGE_MESSAGE_LIMIT and PQ_SMALL_MESSAGE_LIMIT).
@@ -18,15 +18,15 @@ const (
 const (
 	Bind         byte = 'B'
 	Close        byte = 'C'
-	CopyData     byte = 'd' // both directions
-	CopyDone     byte = 'c' // both directions
+	CopyData     byte = 'd' // also sent by servers
+	CopyDone     byte = 'c' // also sent by servers
 	CopyFail     byte = 'f'
 	Describe     byte = 'D'
 	Execute      byte = 'E'
 	Flush        byte = 'H'
 	FunctionCall byte = 'F'
 	Parse        byte = 'P'
-	Password     byte = 'p' // and SASLInitialResponse, SASLResponse
+	Password     byte = 'p' // also the type of SASLInitialResponse and SASLResponse
 	Query        byte = 'Q'
 	Sync         byte = 'S'
 	Terminate    byte = 'X'
@@ -58,27 +58,27 @@ const (
 	RowDescription           byte = 'T'
 )
 
-// Transaction statuses of ReadyForQuery.
+// Transaction statuses in a ReadyForQuery message.
 const (
 	TxIdle          byte = 'I'
 	TxInTransaction byte = 'T'
 	TxFailed        byte = 'E'
 )
 
-// LengthError is a message length that no peer may send.
+// LengthError is the error for a message header with an invalid length.
 type LengthError struct {
 	Type   byte
-	Length int32 // as on the wire: without the type byte, with itself
+	Length int32 // the length field, which counts itself but not the type byte
 }
 
-// Error says which message it was.
+// Error returns the message type and the invalid length.
 func (e *LengthError) Error() string {
 	return fmt.Sprintf("read message %q: invalid length %d", e.Type, e.Length)
 }
 
-// Header reads type and length of the message that starts at b[0]. ok is false
-// when b has fewer than 5 bytes. n is the size of the whole message with its type
-// byte. The error is a *LengthError: a length below 4 or a body above MaxBody.
+// Header parses the header of the message that starts at b[0]. n is the size of the whole message, including
+// its type byte. ok is false if b has fewer than 5 bytes. If the length is below 4 or the body exceeds
+// MaxBody, err is a *LengthError.
 func Header(b []byte) (typ byte, n int, ok bool, err error) {
 	if len(b) < HeaderLen {
 		return 0, 0, false, nil
@@ -91,9 +91,9 @@ func Header(b []byte) (typ byte, n int, ok bool, err error) {
 	return typ, 1 + int(length), true, nil
 }
 
-// ClientLimit returns how many bytes the body of a client's message of that type
-// may have after the startup; ok is false for a type that no client sends then
-// (SocketBackend in PostgreSQL's postgres.c).
+// ClientLimit returns the maximum body size, in bytes, of a client message of the given type. ok is false if
+// clients may not send that type after startup. The limits are those of SocketBackend in PostgreSQL's
+// postgres.c.
 func ClientLimit(typ byte) (limit int, ok bool) {
 	switch typ {
 	case Query, FunctionCall, Bind, Parse, CopyData:

@@ -6,11 +6,11 @@ import (
 	"io"
 )
 
-// ErrTooLong tells that a message is larger than its reader takes.
+// ErrTooLong is wrapped in the error for a message that exceeds the limit passed to ReadMessage.
 var ErrTooLong = errors.New("more than")
 
-// ReadMessage reads one message and nothing beyond it. body is valid until the next call with
-// the same buffer, which grows as needed. A body above limit bytes is ErrTooLong.
+// ReadMessage reads exactly one message from r into *buf, which grows as needed. body is valid until the next
+// call with the same buffer. If the body is longer than limit bytes, the error wraps ErrTooLong.
 func ReadMessage(r io.Reader, buf *[]byte, limit int) (typ byte, body []byte, err error) {
 	if cap(*buf) < HeaderLen {
 		*buf = make([]byte, 1024)
@@ -37,7 +37,7 @@ func ReadMessage(r io.Reader, buf *[]byte, limit int) (typ byte, body []byte, er
 	return typ, body, nil
 }
 
-// unexpectedEOF makes an end of the stream inside a message an error of its own.
+// unexpectedEOF converts io.EOF to io.ErrUnexpectedEOF, for a stream that ends inside a message.
 func unexpectedEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return io.ErrUnexpectedEOF

@@ -36,8 +36,7 @@ func TestHeader(t *testing.T) {
 	}
 }
 
-// decode checks a message against pgx's decoder, an independent reading of the
-// same chapter.
+// decode decodes a message with pgx, which is an independent implementation of the protocol.
 func decode[M pgproto3.Message](t *testing.T, b []byte, msg M) M {
 	t.Helper()
 	_, n, ok, err := Header(b)
@@ -95,7 +94,7 @@ func TestReaders(t *testing.T) {
 			t.Errorf("ReadParameterStatus(%q) accepted", body)
 		}
 	}
-	row := []byte("\x00\x03\x00\x00\x00\x01a\xff\xff\xff\xff\x00\x00\x00\x00") // a, NULL and an empty text
+	row := []byte("\x00\x03\x00\x00\x00\x01a\xff\xff\xff\xff\x00\x00\x00\x00") // "a", NULL and an empty string
 	if c, ok := ReadDataRow(row); !ok || len(c) != 3 || string(c[0]) != "a" || c[1] != nil || c[2] == nil || len(c[2]) != 0 {
 		t.Errorf("ReadDataRow = %q, %v", c, ok)
 	}
@@ -199,7 +198,7 @@ func FuzzParseStartup(f *testing.F) {
 		if err != nil {
 			return
 		}
-		// What was accepted is accepted again when it is sent on.
+		// An accepted packet must still be accepted after it is encoded again.
 		params := append([]Parameter{{"user", s.User}, {"database", s.Database}}, s.Params...)
 		again, err := ParseStartup(AppendStartup(nil, s.Version, params)[4:])
 		if err != nil && len(body)+len("user..database..") <= MaxStartup {

@@ -5,14 +5,14 @@ import (
 	"encoding/binary"
 )
 
-// AuthCode is the kind of an Authentication message.
+// AuthCode identifies the kind of an Authentication message.
 type AuthCode uint32
 
-// AuthOK tells that the client is authenticated.
+// AuthOK is the code of AuthenticationOk, which reports a successful authentication.
 const AuthOK AuthCode = 0
 
-// CString returns the NUL-terminated string at the start of b, without its
-// terminator, and what follows it; ok is false when there is no NUL.
+// CString splits b at its first NUL byte, and returns the bytes before and after it. ok is false if b
+// contains no NUL.
 func CString(b []byte) (s, rest []byte, ok bool) {
 	i := bytes.IndexByte(b, 0)
 	if i < 0 {
@@ -21,8 +21,8 @@ func CString(b []byte) (s, rest []byte, ok bool) {
 	return b[:i], b[i+1:], true
 }
 
-// ErrorField returns the value of a field of an ErrorResponse's or
-// NoticeResponse's body, or nil.
+// ErrorField returns the value of a field in the body of an ErrorResponse or NoticeResponse. It returns nil
+// if the field is absent.
 func ErrorField(body []byte, field byte) []byte {
 	for len(body) > 1 {
 		typ := body[0]
@@ -38,13 +38,13 @@ func ErrorField(body []byte, field byte) []byte {
 	return nil
 }
 
-// CommandTag returns the tag of a CommandComplete's body.
+// CommandTag returns the command tag from the body of a CommandComplete message.
 func CommandTag(body []byte) []byte {
 	tag, _, _ := CString(body)
 	return tag
 }
 
-// ReadParameterStatus returns name and value of a ParameterStatus's body.
+// ReadParameterStatus returns the name and value from the body of a ParameterStatus message.
 func ReadParameterStatus(body []byte) (name, value []byte, ok bool) {
 	name, rest, ok := CString(body)
 	if !ok {
@@ -54,7 +54,7 @@ func ReadParameterStatus(body []byte) (name, value []byte, ok bool) {
 	return name, value, ok && len(rest) == 0
 }
 
-// ReadBackendKeyData returns process id and secret of a BackendKeyData's body.
+// ReadBackendKeyData returns the process ID and secret from the body of a BackendKeyData message.
 func ReadBackendKeyData(body []byte) (pid uint32, secret []byte, ok bool) {
 	if len(body) < 8 || len(body) > 4+MaxSecret {
 		return 0, nil, false
@@ -62,8 +62,8 @@ func ReadBackendKeyData(body []byte) (pid uint32, secret []byte, ok bool) {
 	return binary.BigEndian.Uint32(body), body[4:], true
 }
 
-// ReadNegotiateProtocolVersion returns the version that a server offers and the
-// number of startup options that it does not know.
+// ReadNegotiateProtocolVersion returns the protocol version that a server offers and the number of startup
+// options that it did not recognize.
 func ReadNegotiateProtocolVersion(body []byte) (version uint32, unknown int, ok bool) {
 	if len(body) < 8 {
 		return 0, 0, false
@@ -72,7 +72,7 @@ func ReadNegotiateProtocolVersion(body []byte) (version uint32, unknown int, ok 
 	return binary.BigEndian.Uint32(body), int(n), n >= 0
 }
 
-// ReadDataRow returns the columns of a DataRow. NULL is nil.
+// ReadDataRow returns the column values from the body of a DataRow message. A NULL value is returned as nil.
 func ReadDataRow(body []byte) (columns [][]byte, ok bool) {
 	if len(body) < 2 {
 		return nil, false

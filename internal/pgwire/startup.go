@@ -8,55 +8,54 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// Protocol versions: major in the upper, minor in the lower 16 bits.
+// Protocol versions. The upper 16 bits are the major version, and the lower 16 bits are the minor version.
 const (
 	Version30     uint32 = 3 << 16
 	Version32     uint32 = 3<<16 | 2
 	VersionLatest        = Version32
 )
 
-// Request codes in the place of a version.
+// Codes that special startup packets contain instead of a protocol version.
 const (
 	CancelRequestCode uint32 = 1234<<16 | 5678
 	SSLRequestCode    uint32 = 1234<<16 | 5679
 	GSSENCRequestCode uint32 = 1234<<16 | 5680
 )
 
-// Limits of packets before the startup is over, in bytes.
+// Size limits that apply during startup, in bytes.
 const (
-	MaxStartup = 10000 // of a startup packet without its length (MAX_STARTUP_PACKET_LENGTH)
-	MaxSecret  = 256   // of a cancel key (protocol 3.2)
-	MaxName    = 63    // of a user or database name (NAMEDATALEN - 1)
+	MaxStartup = 10000 // startup packet without its length field (MAX_STARTUP_PACKET_LENGTH)
+	MaxSecret  = 256   // secret of a cancel key in protocol 3.2
+	MaxName    = 63    // user or database name (NAMEDATALEN - 1)
 )
 
-// Parameter is one name and value of a startup packet.
+// Parameter is a name and value pair in a startup packet.
 type Parameter struct{ Name, Value string }
 
-// Replication is the kind of session that the startup parameter `replication`
-// asks for.
+// Replication is the kind of session that the startup parameter `replication` requests.
 type Replication uint8
 
-// The kinds.
+// The kinds of replication sessions.
 const (
 	ReplicationNone     Replication = iota
-	ReplicationPhysical             // any true value: no database
-	ReplicationDatabase             // "database"
+	ReplicationPhysical             // replication=true or an equivalent; the session has no database
+	ReplicationDatabase             // replication=database, for logical replication
 )
 
-// Startup is a StartupMessage.
+// Startup is a parsed StartupMessage.
 type Startup struct {
-	Version     uint32 // as the client asked for
-	User        string // "" not given
-	Database    string // "" not given
+	Version     uint32 // protocol version that the client requested
+	User        string // empty if not given
+	Database    string // empty if not given
 	Replication Replication
-	// Params are all others in the order of the packet, with repetitions: the server
-	// applies them in turn.
+	// Params contains the remaining parameters in packet order. It keeps duplicates, because the server
+	// applies each of them in turn.
 	Params       []Parameter
-	Unrecognized []string // names of the _pq_. options, none of which is known
+	Unrecognized []string // names of all _pq_. protocol options; pgproxy supports none
 }
 
-// RequestCode returns the version or request code at the start of a startup
-// packet's body, 0 when it is shorter than that.
+// RequestCode returns the protocol version or request code at the start of a startup packet's body. It
+// returns 0 if the body is too short.
 func RequestCode(body []byte) uint32 {
 	if len(body) < 4 {
 		return 0
@@ -64,10 +63,9 @@ func RequestCode(body []byte) uint32 {
 	return binary.BigEndian.Uint32(body)
 }
 
-// ParseStartup reads the body (what follows the length) of a StartupMessage as
-// PostgreSQL's ProcessStartupPacket does. Of user, database, replication and
-// options the last one counts. The error is an *Error, with
-// PostgreSQL's code and text.
+// ParseStartup parses the body of a StartupMessage, which follows the length field, as PostgreSQL's
+// ProcessStartupPacket does. If user, database or replication occurs more than once, the last value applies.
+// Any error is an *Error with PostgreSQL's SQLSTATE and text.
 func ParseStartup(body []byte) (Startup, error) {
 	s := Startup{Version: RequestCode(body)}
 	if len(body) > MaxStartup {
@@ -78,7 +76,7 @@ func ParseStartup(body []byte) (Startup, error) {
 			"unsupported frontend protocol %d.%d: server supports %d.0 to %d.%d",
 			s.Version>>16, s.Version&0xffff, Version30>>16, VersionLatest>>16, VersionLatest&0xffff)}
 	}
-	rest := string(body[4:]) // names and values are parts of this one copy
+	rest := string(body[4:]) // copy once; all names and values are substrings of this copy
 	for len(rest) > 0 && rest[0] != 0 {
 		name, after, ok := strings.Cut(rest, "\x00")
 		if !ok {
@@ -99,7 +97,7 @@ func ParseStartup(body []byte) (Startup, error) {
 	return s, nil
 }
 
-// startupRoutine is where PostgreSQL refuses a startup packet.
+// startupRoutine is the PostgreSQL function that rejects invalid startup packets.
 const startupRoutine = "ProcessStartupPacket"
 
 var errLayout = &Error{
@@ -140,8 +138,8 @@ func (s *Startup) set(name, value string) error {
 	return nil
 }
 
-// parseBool reads a boolean as PostgreSQL's parse_bool: any unique prefix of the
-// words in any case, and 0 and 1.
+// parseBool parses a Boolean as PostgreSQL's parse_bool does. It accepts 0, 1 and any unique prefix of true,
+// false, yes, no, on and off, ignoring case.
 func parseBool(s string) (value, ok bool) {
 	s = strings.ToLower(s)
 	switch {
@@ -155,11 +153,11 @@ func parseBool(s string) (value, ok bool) {
 	return false, false
 }
 
-// Negotiated returns the version that a session has whose client asked for v (of
-// major 3), as PostgreSQL 18 decides.
+// Negotiated returns the protocol version of a session whose client requested version v, as PostgreSQL 18
+// would choose it. The major version of v must be 3.
 func Negotiated(v uint32) uint32 { return min(v, VersionLatest) }
 
-// AppendStartup appends a StartupMessage. The strings hold no NUL, and no name is
+// AppendStartup appends a StartupMessage. Names and values must not contain NUL bytes, and names must not be
 // empty.
 func AppendStartup(dst []byte, version uint32, params []Parameter) []byte {
 	at := len(dst)
@@ -170,12 +168,12 @@ func AppendStartup(dst []byte, version uint32, params []Parameter) []byte {
 	return end(append(dst, 0), at)
 }
 
-// AppendSSLRequest appends SSLRequest.
+// AppendSSLRequest appends an SSLRequest packet.
 func AppendSSLRequest(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(append(dst, 0, 0, 0, 8), SSLRequestCode)
 }
 
-// AppendCancelRequest appends CancelRequest.
+// AppendCancelRequest appends a CancelRequest packet.
 func AppendCancelRequest(dst []byte, pid uint32, secret []byte) []byte {
 	at := len(dst)
 	dst = binary.BigEndian.AppendUint32(append(dst, 0, 0, 0, 0), CancelRequestCode)
@@ -183,7 +181,7 @@ func AppendCancelRequest(dst []byte, pid uint32, secret []byte) []byte {
 	return end(append(dst, secret...), at)
 }
 
-// ReadCancelRequest returns process id and secret of a CancelRequest's body.
+// ReadCancelRequest returns the process ID and secret from the body of a CancelRequest.
 func ReadCancelRequest(body []byte) (pid uint32, secret []byte, ok bool) {
 	if RequestCode(body) != CancelRequestCode {
 		return 0, nil, false

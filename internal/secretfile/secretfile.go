@@ -1,5 +1,4 @@
-// Package secretfile reads files that hold one secret, and refuses those that others on
-// the host could read.
+// Package secretfile reads secrets from files, and rejects files that other users of the host could read.
 package secretfile
 
 import (
@@ -11,10 +10,10 @@ import (
 	"syscall"
 )
 
-// maxSecret bounds a secret, in bytes.
+// maxSecret is the maximum size of a secret file, in bytes.
 const maxSecret = 64 << 10
 
-// Read returns the secret in a file that Open accepts.
+// Read opens a secret file with Open and returns its secret.
 func Read(path string) (string, error) {
 	f, err := Open(path)
 	if err != nil {
@@ -24,8 +23,7 @@ func Read(path string) (string, error) {
 	return Parse(f, path)
 }
 
-// Parse returns the secret in r, which has one line. The end of the line, and empty ones behind it, are not part of
-// it. path is for errors.
+// Parse reads a one-line secret from r and removes trailing line breaks. path is used only in error messages.
 func Parse(r io.Reader, path string) (string, error) {
 	data, err := io.ReadAll(io.LimitReader(r, maxSecret+1))
 	if err != nil {
@@ -44,8 +42,8 @@ func Parse(r io.Reader, path string) (string, error) {
 	return secret, nil
 }
 
-// ReadKeys returns the secrets in a file that Open accepts: one, or on a second line another one while it is being
-// replaced.
+// ReadKeys is like Read, but accepts a second secret on a second line. Files have two secrets during a
+// rotation.
 func ReadKeys(path string) ([]string, error) {
 	f, err := Open(path)
 	if err != nil {
@@ -55,7 +53,7 @@ func ReadKeys(path string) ([]string, error) {
 	return ParseKeys(f, path)
 }
 
-// ParseKeys returns the one or two secrets in r.
+// ParseKeys reads one or two secrets from r, one per line.
 func ParseKeys(r io.Reader, path string) ([]string, error) {
 	data, err := io.ReadAll(io.LimitReader(r, maxSecret+1))
 	if err != nil {
@@ -76,11 +74,11 @@ func ParseKeys(r io.Reader, path string) ([]string, error) {
 	return []string{secret, other}, nil
 }
 
-// Open opens a regular file that only its owner can read. A file of root's may
-// be readable by its group too, but nobody else may write it: PostgreSQL's rule for
-// private keys (manual, "Secure TCP/IP Connections with SSL").
+// Open opens a secret file. It must be a regular file that only its owner can access, except that a file
+// owned by root may be readable by its group. PostgreSQL has the same rule for private keys (manual, "Secure
+// TCP/IP Connections with SSL").
 func Open(path string) (*os.File, error) {
-	// O_NONBLOCK: opening a pipe must not wait for its other end.
+	// O_NONBLOCK prevents the call from waiting for a writer if the file is a pipe.
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open secret file: %w", err)

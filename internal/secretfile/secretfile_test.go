@@ -16,7 +16,7 @@ func writeSecret(t *testing.T, content string, mode os.FileMode) string {
 	if err := os.WriteFile(path, []byte(content), mode); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Chmod(path, mode); err != nil { // the mode of WriteFile is under the umask
+	if err := os.Chmod(path, mode); err != nil { // WriteFile applies the umask to the mode
 		t.Fatal(err)
 	}
 	return path
@@ -27,7 +27,7 @@ func TestRead(t *testing.T) {
 		name    string
 		content string
 		want    string
-		err     string // with FILE for the path
+		err     string // expected error, with FILE in place of the path
 	}{
 		{name: "newline", content: "s3cret\n", want: "s3cret"},
 		{name: "no newline", content: "s3cret", want: "s3cret"},
@@ -78,7 +78,7 @@ func TestReadKeys(t *testing.T) {
 	}
 }
 
-// fileInfo is a file with any mode and owner, which only root could make.
+// fileInfo is a fake os.FileInfo, because only root can create real files with an arbitrary owner.
 type fileInfo struct {
 	mode os.FileMode
 	uid  uint32

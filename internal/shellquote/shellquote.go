@@ -1,12 +1,12 @@
-// Package shellquote writes texts as words of a POSIX shell.
+// Package shellquote quotes strings for a POSIX shell.
 package shellquote
 
 import "strings"
 
-// plain are the characters that mean themselves to a shell wherever they stand.
+// safeCharacters contains characters that never have a special meaning to a shell.
 const plain = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-."
 
-// Word quotes a text where it needs that to be one word.
+// Word returns text as a single shell word, adding quotes only if necessary.
 func Word(text string) string {
 	if text != "" && strings.Trim(text, plain) == "" {
 		return text

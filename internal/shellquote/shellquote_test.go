@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// TestWord: a shell takes each text for one word, and changes nothing in it.
+// TestWord checks that a shell reads each quoted string back unchanged, as one word.
 func TestWord(t *testing.T) {
 	for text, want := range map[string]string{
 		"":                     `''`,

@@ -1,5 +1,5 @@
-// Package sqlquote writes texts as constants of SQL (PostgreSQL manual, "String
-// Constants"). For names there is pgx.Identifier.
+// Package sqlquote quotes strings as SQL literals (PostgreSQL manual, "String Constants"). For identifiers,
+// use pgx.Identifier.
 package sqlquote
 
 import (
@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Literal quotes a text so that it means the same under every standard_conforming_strings.
-// What is not ASCII stays as it is, in the client's encoding.
+// Literal returns text as an SQL literal that has the same value with either setting of
+// standard_conforming_strings. Non-ASCII bytes are not changed, so text must be in the client encoding.
 func Literal(text string) string {
 	quoted := "'" + strings.ReplaceAll(text, "'", "''") + "'"
 	if strings.Contains(quoted, `\`) {
@@ -17,8 +17,8 @@ func Literal(text string) string {
 	return quoted
 }
 
-// ASCIILiteral is Literal for who does not know the client's encoding: what is not ASCII is
-// written by its code points. text is UTF-8.
+// ASCIILiteral is like Literal, but writes non-ASCII characters as Unicode escapes, so the result is valid in
+// any client encoding. text must be UTF-8.
 func ASCIILiteral(text string) string {
 	if strings.IndexFunc(text, func(r rune) bool { return r >= 0x80 }) < 0 {
 		return Literal(text)

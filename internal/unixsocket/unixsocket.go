@@ -1,5 +1,4 @@
-// Package unixsocket listens on Unix sockets whose files may have been left by a process
-// that died.
+// Package unixsocket listens on Unix sockets, and replaces stale socket files left by a crashed process.
 package unixsocket
 
 import (
@@ -12,8 +11,8 @@ import (
 	"time"
 )
 
-// Listen listens on the socket at path and gives its file that mode, which says who may
-// connect. A socket that nobody listens on is replaced; one that is in use is an error.
+// Listen listens on the socket at path and sets the file's mode, which controls who may connect. It replaces
+// a stale socket file, and returns an error if another process is listening there.
 func Listen(ctx context.Context, path string, mode os.FileMode) (net.Listener, error) {
 	conn, err := (&net.Dialer{Timeout: time.Second}).DialContext(ctx, "unix", path)
 	switch {

@@ -1,4 +1,4 @@
-// Package version tells which build of the program runs.
+// Package version reports the version of the running binary.
 package version
 
 import (
@@ -9,11 +9,11 @@ import (
 	"sync"
 )
 
-// Text says which program this is in one line. linked is the version that the linker has set; empty
-// in other builds.
+// Text returns one line with the version, commit, Go version and platform. linked is the version that was set
+// with linker flags, or "" if none was set.
 func Text(linked string) string { return line(linked, buildInfo()) }
 
-// buildInfo is parsed once: a member tells its version with each request for a lease.
+// buildInfo is cached because a member sends its version with every lease request.
 var buildInfo = sync.OnceValue(func() *debug.BuildInfo {
 	if info, ok := debug.ReadBuildInfo(); ok {
 		return info
@@ -21,12 +21,12 @@ var buildInfo = sync.OnceValue(func() *debug.BuildInfo {
 	return &debug.BuildInfo{}
 })
 
-// Short returns the version alone.
+// Short is like Text, but returns only the version number.
 func Short(linked string) string {
 	return strings.TrimSuffix(strings.Fields(Text(linked))[1], ",")
 }
 
-// line says what is known: a build outside of a clone has no commit.
+// line formats the result of Text. The commit is "unknown" if the binary was built outside a Git checkout.
 func line(version string, info *debug.BuildInfo) string {
 	if version == "" {
 		version = info.Main.Version

@@ -1,4 +1,4 @@
-// Package exhaustiontest takes from a test's own process what it can run out of.
+// Package exhaustiontest lets a test run out of file descriptors on purpose.
 package exhaustiontest
 
 import (
@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// WithoutDescriptors calls f while the process can open no file.
+// WithoutDescriptors calls f while the process cannot open any file.
 func WithoutDescriptors(t *testing.T, f func() error) error {
 	t.Helper()
 	return KeepingLimit(t, func() error {
@@ -22,7 +22,7 @@ func WithoutDescriptors(t *testing.T, f func() error) error {
 	})
 }
 
-// KeepingLimit calls f, which may change how many files the process can open.
+// KeepingLimit calls f and then restores the process's limit on open files, which f may change.
 func KeepingLimit(t *testing.T, f func() error) error {
 	t.Helper()
 	var limit syscall.Rlimit
