@@ -21,7 +21,7 @@ type Browser struct {
 	dir     string
 	to      io.WriteCloser
 	session string
-	ended   chan struct{} // it answers no more
+	ended   chan struct{} // closed when the browser closes its output pipe
 
 	mu struct {
 		sync.Mutex
@@ -41,7 +41,8 @@ type answer struct {
 	} `json:"error"`
 }
 
-// Start starts the program chromium with command, which may put it onto another host. The caller must Close it.
+// Start launches Chromium. command builds the exec.Cmd, which lets the caller run the browser on a simulated
+// host. The caller must Close the browser.
 func Start(ctx context.Context, command func(ctx context.Context, name string, args ...string) *exec.Cmd) (b *Browser, err error) {
 	if _, err := exec.LookPath("chromium"); err != nil {
 		return nil, fmt.Errorf("find the browser of Debian's package chromium: %w", err)
@@ -62,9 +63,10 @@ func Start(ctx context.Context, command func(ctx context.Context, name string, a
 	b.to = to
 	b.cmd = command(ctx, "chromium", "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--no-first-run",
 		"--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-extensions", "--no-proxy-server",
-		"--disable-background-timer-throttling", "--disable-renderer-backgrounding", // nobody looks at its window
+		// do not slow down a window that is not visible
+		"--disable-background-timer-throttling", "--disable-renderer-backgrounding",
 		"--ignore-certificate-errors", "--remote-debugging-pipe", "--user-data-dir="+b.dir, "about:blank")
-	b.cmd.ExtraFiles = []*os.File{fromUs, toUs} // 3 and 4
+	b.cmd.ExtraFiles = []*os.File{fromUs, toUs} // descriptors 3 and 4, which --remote-debugging-pipe uses
 	b.cmd.Env = append(os.Environ(), "HOME="+b.dir)
 	err = b.cmd.Start()
 	_, _ = fromUs.Close(), toUs.Close()
@@ -78,7 +80,7 @@ func Start(ctx context.Context, command func(ctx context.Context, name string, a
 	return b, nil
 }
 
-// open takes the first page.
+// open creates a blank page and attaches to it.
 func (b *Browser) open(ctx context.Context) error {
 	var target struct{ TargetID string }
 	if err := b.call(ctx, "Target.createTarget", map[string]any{"url": "about:blank"}, &target); err != nil {
@@ -92,7 +94,7 @@ func (b *Browser) open(ctx context.Context) error {
 	return errors.Join(b.call(ctx, "Runtime.enable", nil, nil), b.call(ctx, "Log.enable", nil, nil), b.call(ctx, "Page.enable", nil, nil))
 }
 
-// Close ends the browser and removes what it has kept.
+// Close stops the browser and removes its profile directory.
 func (b *Browser) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -108,7 +110,7 @@ func (b *Browser) Close() error {
 	return os.RemoveAll(b.dir)
 }
 
-// read hands out the answers.
+// read delivers each response to the call that is waiting for it, and records exceptions and log entries.
 func (b *Browser) read(from io.ReadCloser) {
 	defer close(b.ended)
 	defer from.Close()
@@ -134,7 +136,7 @@ func (b *Browser) read(from io.ReadCloser) {
 	}
 }
 
-// call makes one request of the protocol.
+// call sends a DevTools request and decodes the response into result.
 func (b *Browser) call(ctx context.Context, method string, params map[string]any, result any) error {
 	done := make(chan answer, 1)
 	b.mu.Lock()
@@ -171,7 +173,7 @@ func (b *Browser) call(ctx context.Context, method string, params map[string]any
 	}
 }
 
-// Open goes to a page. It does not wait for it.
+// Open navigates to url. It does not wait for the page to load.
 func (b *Browser) Open(ctx context.Context, url string) error {
 	var done struct{ ErrorText string }
 	if err := b.call(ctx, "Page.navigate", map[string]any{"url": url}, &done); err != nil {
@@ -183,7 +185,8 @@ func (b *Browser) Open(ctx context.Context, url string) error {
 	return nil
 }
 
-// Eval returns the value of an expression, or of the promise that it is.
+// Eval evaluates a JavaScript expression and decodes its result into value. If the result is a promise, Eval
+// waits for it.
 func (b *Browser) Eval(ctx context.Context, expression string, value any) error {
 	var done struct {
 		Result           struct{ Value json.RawMessage }
@@ -201,7 +204,7 @@ func (b *Browser) Eval(ctx context.Context, expression string, value any) error 
 	return json.Unmarshal(done.Result.Value, value)
 }
 
-// Until waits until an expression is true, which is tried with each frame that the page could draw.
+// Until waits until a JavaScript expression is true. It evaluates the expression every 20 ms.
 func (b *Browser) Until(ctx context.Context, expression string) error {
 	err := b.Eval(ctx, `new Promise(done => { const look = () => { let is; try { is = `+expression+` } catch { } is ? done(true) : setTimeout(look, 20) }; look() })`, nil)
 	if err == nil {
@@ -214,14 +217,15 @@ func (b *Browser) Until(ctx context.Context, expression string) error {
 	return fmt.Errorf("until %s: %w\n%s\n%s", expression, err, text, b.Logged())
 }
 
-// Logged returns the errors that the page has made, and what its policy has refused.
+// Logged returns the page's uncaught exceptions and the browser's log entries, which include Content Security
+// Policy violations.
 func (b *Browser) Logged() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.mu.logged
 }
 
-// Show sets the size of the window, and whether the user likes it dark.
+// Show sets the window size and the preferred color scheme.
 func (b *Browser) Show(ctx context.Context, width, height int, dark bool) error {
 	scheme := "light"
 	if dark {

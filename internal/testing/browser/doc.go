@@ -1,4 +1,5 @@
-// Package browser drives a real Chromium in tests, by the DevTools protocol over a pair of pipes: no port is opened.
+// Package browser drives a real Chromium in tests. It uses the DevTools protocol over a pair of pipes, so no
+// port is opened.
 //
-// Goroutines: read, one for each browser, which ends with it.
+// Each Browser has one goroutine, which reads its responses and ends with it.
 package browser

@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Exit codes of drbdadm.
+// Exit codes of drbdadm and mount.
 const (
 	done     = 0
 	failed   = 10
-	refused  = 11 // by the state of the hosts
-	noData   = 17 // no access to data that is up to date
+	refused  = 11 // the current DRBD state does not allow the change
+	noData   = 17 // no access to UpToDate data
 	mountErr = 32
 )
 
-// Run runs a program on the host and returns its output and exit code.
+// Run simulates a command on the host and returns its output and exit code.
 func (h *Host) Run(program string, args ...string) (output string, code int) {
 	command := strings.Join(append([]string{program}, args...), " ")
 	switch command {
@@ -44,14 +44,14 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 		return h.promote()
 	case "drbdadm primary --force " + Resource:
 		if h.connected && h.pair.cut {
-			h.pair.Notice() // a ping is sent at once
+			h.pair.Notice() // DRBD pings the peer immediately and notices the cut
 		}
 		if h.connected {
 			return h.promote()
 		}
-		if !h.primary { // whatever it lacks, and nobody is asked
+		if !h.primary { // --force ignores missing writes and skips the fence-peer handler
 			if h.disk == "Inconsistent" {
-				clear(h.writes) // half a copy is no file system
+				clear(h.writes) // a partly synchronized disk has no usable file system
 			}
 			h.primary, h.disk, h.meta, h.peerDisk = true, "UpToDate", "UpToDate", "Outdated"
 			h.alone()
@@ -63,7 +63,7 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 		}
 		h.connecting, h.discards = true, true
 		h.pair.connect()
-		h.discards = h.connecting // until the other host is there
+		h.discards = h.connecting // stays set until the peer connects
 		return "", done
 	case "drbdadm get-gi " + Resource:
 		return h.generations(), done
@@ -97,7 +97,7 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 		return "", done
 	}
 	switch program {
-	case "cat": // /proc/self/mounts
+	case "cat": // reads /proc/self/mounts
 		if h.mounted {
 			return "/dev/drbd0 " + h.MountedAt + " ext4 rw 0 0\n", done
 		}
@@ -131,7 +131,7 @@ func (h *Host) status() string {
 	return b.String() + "\n"
 }
 
-// suspension returns the reasons why writes are held.
+// suspension returns the "suspended" field of the status, which lists why I/O is suspended.
 func (h *Host) suspension() string {
 	switch {
 	case h.suspended && h.frozen:
@@ -144,7 +144,8 @@ func (h *Host) suspension() string {
 	return "no"
 }
 
-// statusOfNine rewrites the status of 8.4. DRBD 9 has more words, and also lists a connection that it does not try.
+// statusOfNine converts status output from the format of DRBD 8.4 to that of DRBD 9, which has more fields
+// and also lists a StandAlone connection.
 func (h *Host) statusOfNine(status string) string {
 	if !h.connected && !h.connecting {
 		status += "  peer connection:StandAlone role:Unknown congested:no\n    volume:0 replication:Off peer-disk:" + h.peerDisk + " resync-suspended:no\n"
@@ -158,7 +159,8 @@ func (h *Host) statusOfNine(status string) string {
 	).Replace(status) + "\n"
 }
 
-// generations are those of get-gi: the present one, and the three before it. The lowest bits have another meaning.
+// generations returns the output of get-gi: the current data generation and the three before it. The values
+// are shifted because DRBD uses the lowest bits for other purposes.
 func (h *Host) generations() string {
 	all := [4]int{h.uuid << 8}
 	for i, g := range slices.Backward(h.came) {
@@ -180,9 +182,9 @@ func (h *Host) adjust() {
 	if !h.attached && h.disk == "Diskless" {
 		h.attached, h.disk = true, h.meta
 		if h.meta == "UpToDate" && h.peerDisk != "Outdated" {
-			h.disk = "Consistent" // nobody was asked yet whether it is
+			h.disk = "Consistent" // only the peer or the fence-peer handler can confirm UpToDate
 		}
-		if h.connected && !h.pair.cut { // the other host has all that was written meanwhile
+		if h.connected && !h.pair.cut { // reconnect, to resynchronize the writes that this disk missed
 			h.connected, h.peer().connected = false, false
 			h.peer().connecting = true
 		}
@@ -216,7 +218,7 @@ func (h *Host) promote() (string, int) {
 	case h.connected && !h.pair.cut && h.peer().primary:
 		return "0: State change failed: (-1) Multiple primaries not allowed by config\n", refused
 	case h.connected && h.pair.cut:
-		h.pair.Notice() // a ping is sent at once
+		h.pair.Notice() // DRBD pings the peer immediately and notices the cut
 		return h.promote()
 	case h.connected && (h.disk == "UpToDate" || h.peerDisk == "UpToDate"):
 		h.primary = true
@@ -237,7 +239,8 @@ func (h *Host) promote() (string, int) {
 	return "0: State change failed: (-2) Need access to UpToDate data\n", noData
 }
 
-// disconnect ends the connection. In order, the host that is not primary is known to lack what comes.
+// disconnect ends the connection to the peer. If the disconnect is graceful and one host is primary, the
+// other host's disk becomes Outdated.
 func (h *Host) disconnect(force bool) (string, int) {
 	if !h.connected && !h.connecting {
 		return "unknown connection\n", failed
@@ -287,7 +290,7 @@ func (h *Host) unmount() (string, int) {
 		return "umount: not mounted.\n", mountErr
 	}
 	if h.frozen || h.suspended {
-		return "", -1 // it does not end
+		return "", -1 // the real umount would hang
 	}
 	h.mounted = false
 	return "", done

@@ -1,23 +1,26 @@
-// Package drbdpair is a model of two hosts that have one disk by DRBD 8.4, for tests that need many of them or none of the time that a
-// real pair takes. A host answers the commands drbdadm, drbdsetup, mount and umount as a real one does, with the same exit codes,
-// and keeps the rules that make a take-over difficult:
+// Package drbdpair simulates two hosts that share a DRBD 8.4 disk, for tests that need many pairs or cannot
+// wait for a real one. A host responds to drbdadm, drbdsetup, mount and umount with the output and exit codes
+// of a real host. The model includes the behaviors that make a takeover difficult:
 //
-//   - A disk that was cut off goes on calling itself up to date.
-//   - A link that is cut goes unnoticed for some time (Notice), in which writes end on neither side.
-//   - A primary that then has no other host is frozen: its writes do not end, and nothing that uses the disk can be ended.
-//   - The fence-peer handler is called once for that, and its answer counts.
-//   - Two hosts that were primary without each other do not connect any more.
-//   - A primary that disconnects in order marks the other disk Outdated.
-//   - resume-io ends an operator's suspend-io and DRBD's own freeze together.
+//   - A disk that is cut off from its peer still reports UpToDate.
+//   - A cut link is not noticed immediately (see Pair.Notice). Until then, no write completes.
+//   - A primary that loses its peer is frozen. Its writes do not complete, and processes that use the disk
+//     cannot be stopped.
+//   - DRBD then calls the fence-peer handler once, and acts on its exit code.
+//   - Two hosts that were both primary while disconnected refuse to reconnect.
+//   - If a primary disconnects gracefully, the peer's disk becomes Outdated.
+//   - resume-io ends both an operator's suspend-io and DRBD's own freeze.
 //
-// Pair.Nine adds what DRBD 9.3.2 does differently:
+// Pair.Nine enables the differences of DRBD 9.3.2:
 //
-//   - A primary refuses an orderly disconnect from a host that has no disk, and so that host cannot take the resource down.
-//   - The shutdown of a host disconnects in order (Host.Shutdown), as drbd-utils after 9.34 do.
-//   - A frozen primary that meets a newer primary marks its own disk Outdated, fails its writes, and calls pri-on-incon-degr.
+//   - A primary refuses a graceful disconnect from a diskless peer, so that peer cannot take the resource
+//     down.
+//   - A host that shuts down disconnects gracefully (Host.Shutdown), as with drbd-utils after 9.34.
+//   - A frozen primary that connects to a newer primary marks its own disk Outdated, fails its writes, and
+//     calls pri-on-incon-degr.
 //
-// Writes are numbers, and the test knows which of them were acknowledged. A model is driven by one goroutine. Its script for 8.4 is
-// run on a real pair, too, by test/storage.
+// Writes are represented by numbers, and the model records which ones were acknowledged. It is not safe for
+// concurrent use. test/storage runs the same script against the 8.4 model and a real pair.
 package drbdpair
 
 import (
@@ -27,68 +30,71 @@ import (
 	"strings"
 )
 
-// Resource is the name of the one resource.
+// Resource is the name of the only DRBD resource.
 const Resource = "r0"
 
-// The fence-peer handler's answers that DRBD acts on; the others leave it frozen.
+// These exit codes of the fence-peer handler make DRBD resume I/O on a frozen primary.
 const (
 	PeerOutdated = 4
 	PeerStopped  = 7
 )
 
-// Pair is two hosts with one disk.
+// Pair is two simulated hosts that share a DRBD disk.
 type Pair struct {
 	hosts [2]*Host
 	cut   bool
-	last  int // write
-	// Acknowledged are the writes of which somebody was told that they are done.
+	last  int // number of the most recent write
+	// Acknowledged lists the writes that were reported to the writer as complete.
 	Acknowledged []int
 	uuid         int
-	// Asynchronous is protocol A: a write ends although the link is cut.
+	// Asynchronous selects DRBD protocol A, in which a write completes even if the link is cut.
 	Asynchronous bool
-	// Nine has the hosts print what DRBD 9 does, and follow its rules.
+	// Nine selects the output format and behavior of DRBD 9.
 	Nine bool
 }
 
-// Host is one of them.
+// Host is one of the two hosts of a Pair.
 type Host struct {
 	pair *Pair
 	n    int
-	// Handler is DRBD's fence-peer handler; its result is the exit code.
+	// Handler is DRBD's fence-peer handler. It returns the exit code.
 	Handler func() int
-	// Unfence is DRBD's unfence-peer handler, which is called when this host has brought the other disk up to date.
+	// Unfence is DRBD's unfence-peer handler. It is called when this host has finished resynchronizing the
+	// peer's disk.
 	Unfence func()
 	// Degraded counts the calls of DRBD's pri-on-incon-degr handler.
 	Degraded int
-	// Options are those of the kernel that differ from the files, by name. `drbdadm adjust` removes them. Only "fencing" has an effect.
+	// Options contains the options, by name, whose value in the kernel differs from the configuration files.
+	// `drbdadm adjust` clears it. Only "fencing" affects the model.
 	Options map[string]string
-	// FencePeer is the fence-peer handler that the files name, or "" for pgproxy's. It has no effect.
+	// FencePeer is the fence-peer handler in the configuration files, or "" for pgproxy's. It affects only
+	// the output of dump-xml.
 	FencePeer string
 	// ShuttingDown is true while systemd stops the services of the host.
 	ShuttingDown bool
-	// MountedAt is the directory where the disk was mounted last.
+	// MountedAt is the directory on which the disk was last mounted.
 	MountedAt string
 
-	// On the disk.
+	// The following state is stored on the disk and survives a power failure.
 	writes   map[int]bool
-	uuid     int   // of the generation that was written last
-	came     []int // the generations before it
+	uuid     int   // current data generation
+	came     []int // earlier data generations, oldest first
 	meta     string
-	crashed  bool // it was primary when the host lost its power
+	crashed  bool // true if the host lost power while it was primary
 	attached bool
-	behind   bool // the other host's disk was Outdated when the kernel last had the resource
+	behind   bool // true if the peer's disk was Outdated when the resource last went down
 
-	// In the kernel.
+	// The following state is in the kernel and is lost in a power failure.
 	configured, primary, frozen, mounted, connecting, connected bool
-	suspended                                                   bool // by an operator
+	suspended                                                   bool // true after drbdadm suspend-io
 	disk                                                        string
 	peerDisk                                                    string
 	pending                                                     []int
-	syncing                                                     bool // from the other host
-	discards                                                    bool // its own changes, for those of the other host
+	syncing                                                     bool // true while this disk is being resynchronized from the peer
+	discards                                                    bool // true while connecting with --discard-my-data
 }
 
-// New returns two hosts that are connected and have the same disk. None is primary.
+// New returns a pair of connected hosts with identical disks. Neither host is primary.
 func New() *Pair {
 	p := &Pair{uuid: 1}
 	for n := range p.hosts {
@@ -105,16 +111,17 @@ func (p *Pair) Host(n int) *Host { return p.hosts[n] }
 
 func (h *Host) peer() *Host { return h.pair.hosts[1-h.n] }
 
-// Cut breaks the link; the hosts have not noticed it yet.
+// Cut breaks the link. The hosts do not notice until Notice is called.
 func (p *Pair) Cut() { p.cut = true }
 
-// Join mends the link, and hosts that try to connect do.
+// Join restores the link. The hosts reconnect if both are trying to.
 func (p *Pair) Join() {
 	p.cut = false
 	p.connect()
 }
 
-// Notice lets the time pass in which DRBD gives up a host that does not answer.
+// Notice simulates the expiry of DRBD's timeout, after which a host drops the connection to an unresponsive
+// peer.
 func (p *Pair) Notice() {
 	for _, h := range p.hosts {
 		if h.connected && (p.cut || !h.peer().connected) {
@@ -124,7 +131,7 @@ func (p *Pair) Notice() {
 	p.connect()
 }
 
-// lose is what a host does that has lost the other one without a word.
+// losePeer handles the unexpected loss of the connection to the peer.
 func (h *Host) lose() {
 	h.connected, h.connecting = false, true
 	known := h.peerDisk
@@ -137,7 +144,7 @@ func (h *Host) lose() {
 	}
 	switch {
 	case h.primary && h.disk == "Diskless":
-		h.pending = nil // they fail
+		h.pending = nil // the pending writes fail
 	case h.primary && h.Options["fencing"] == "" && (known == "UpToDate" || known == "Diskless"):
 		h.frozen = true
 		h.fence()
@@ -147,7 +154,7 @@ func (h *Host) lose() {
 	}
 }
 
-// fence asks the handler whether the other host is out of the way.
+// fence calls the fence-peer handler and reports whether the peer is now known to be fenced.
 func (h *Host) fence() bool {
 	switch h.Handler() {
 	case 3, PeerOutdated, PeerStopped:
@@ -164,27 +171,27 @@ func (h *Host) fence() bool {
 	return false
 }
 
-// resume lets frozen writes go on: they end on the disk that there is, or fail.
+// resume unfreezes I/O. The pending writes complete on the local disk, or fail if it is Diskless or Outdated.
 func (h *Host) resume() {
 	if !h.frozen {
 		return
 	}
 	h.frozen = false
 	if h.disk == "Diskless" || h.disk == "Outdated" {
-		h.pending = nil // they fail
+		h.pending = nil // the pending writes fail
 		return
 	}
 	h.alone()
 	h.complete()
 }
 
-// alone begins a generation that only this disk has.
+// newGeneration starts a data generation that only this disk has.
 func (h *Host) alone() {
 	h.pair.uuid++
 	h.came, h.uuid = append(slices.Clone(h.came), h.uuid), h.pair.uuid
 }
 
-// complete ends the pending writes, unless an operator holds them.
+// complete completes the pending writes, unless suspend-io is in effect.
 func (h *Host) complete() {
 	if h.suspended {
 		return
@@ -199,7 +206,7 @@ func (h *Host) complete() {
 	h.pending = nil
 }
 
-// connect lets hosts that try to connect meet.
+// connect connects the hosts if the link is up and both are trying to connect.
 func (p *Pair) connect() {
 	a, b := p.hosts[0], p.hosts[1]
 	if p.cut || !a.connecting || !b.connecting || a.connected || b.connected {
@@ -211,12 +218,13 @@ func (p *Pair) connect() {
 		source = map[bool]*Host{false: a, true: b}[a.discards]
 	}
 	a.discards, b.discards = false, false
-	// A primary becomes the target of a synchronization only if its disk is half a copy already (drbd_receiver.c, drbd_sync_handshake).
+	// A primary can become a synchronization target only if its disk is already Inconsistent
+	// (drbd_receiver.c, drbd_sync_handshake).
 	if a.primary && b.primary || source == nil || source.peer().primary && source.peer().disk != "Inconsistent" {
 		if p.Nine && source != nil {
 			source.peer().meetNewer()
 		}
-		return // both are StandAlone
+		return // both hosts are now StandAlone
 	}
 	target := source.peer()
 	a.connected, b.connected = true, true
@@ -236,7 +244,7 @@ func (p *Pair) connect() {
 	target.resumeConnected()
 }
 
-// meetNewer is what a primary of DRBD 9 does when it finds that the other host has newer data.
+// outdateIfSuperseded simulates a frozen DRBD 9 primary that finds newer data on its peer.
 func (h *Host) meetNewer() {
 	if h.frozen && h.disk == "UpToDate" && h.uuid != h.peer().uuid {
 		h.disk, h.meta, h.pending = "Outdated", "Outdated", nil
@@ -244,7 +252,8 @@ func (h *Host) meetNewer() {
 	}
 }
 
-// source returns the host whose disk the other one gets; nil where both have what the other has not.
+// source returns the host that would be the synchronization source. It returns nil after a split brain, or if
+// neither disk is usable.
 func (p *Pair) source() *Host {
 	a, b := p.hosts[0], p.hosts[1]
 	switch {
@@ -266,7 +275,7 @@ func (p *Pair) source() *Host {
 	return nil
 }
 
-// resumeConnected ends the frozen writes of a primary whose link is back.
+// resumeConnected unfreezes a primary that has reconnected, and completes its pending writes.
 func (h *Host) resumeConnected() {
 	if h.frozen {
 		h.frozen = false
@@ -274,7 +283,7 @@ func (h *Host) resumeConnected() {
 	}
 }
 
-// same makes both disks the same.
+// copyTo makes target's disk identical to h's, and marks both UpToDate.
 func (h *Host) same(target *Host) {
 	target.writes = maps.Clone(h.writes)
 	target.uuid, target.came = h.uuid, h.came
@@ -283,7 +292,7 @@ func (h *Host) same(target *Host) {
 	}
 }
 
-// Sync lets a synchronization that is under way end.
+// Sync completes any resynchronization that is in progress.
 func (p *Pair) Sync() {
 	for _, h := range p.hosts {
 		if h.syncing && h.connected && !p.cut {
@@ -293,7 +302,7 @@ func (p *Pair) Sync() {
 	}
 }
 
-// PowerOff ends a host with all that runs there. Writes that have not ended are not acknowledged any more.
+// PowerOff simulates a power failure. The host's pending writes are never acknowledged.
 func (h *Host) PowerOff() {
 	h.crashed = h.crashed || h.primary && h.disk != "Diskless"
 	*h = Host{
@@ -302,20 +311,21 @@ func (h *Host) PowerOff() {
 	}
 }
 
-// Shutdown ends a host in order, after its services have stopped.
+// Shutdown simulates a clean shutdown of the host, after its services have stopped.
 func (h *Host) Shutdown() {
 	if h.pair.Nine && h.connected {
-		h.disconnect(false) // drbd-graceful-disconnect.service
+		h.disconnect(false) // as drbd-graceful-disconnect.service does
 	}
 	h.PowerOff()
 }
 
-// knowsBehind is what a disk remembers of the other one.
+// knowsPeerOutdated reports whether this host has recorded the peer's disk as Outdated.
 func (h *Host) knowsBehind() bool {
 	return h.configured && h.peerDisk == "Outdated" || !h.configured && h.behind
 }
 
-// Write writes on the mounted disk and reports whether the write has ended. If it has not, it may later.
+// Write issues a write on the mounted disk and reports whether it completed. A write that is blocked may
+// complete later.
 func (h *Host) Write() bool {
 	if !h.mounted {
 		return false
@@ -325,7 +335,7 @@ func (h *Host) Write() bool {
 	local, other := h.disk != "Diskless", h.connected && h.peer().disk != "Diskless"
 	switch {
 	case h.disk == "Outdated" && !other:
-		return false // an error
+		return false // I/O error
 	case h.suspended:
 		h.pending = append(h.pending, w)
 		return false
@@ -335,7 +345,7 @@ func (h *Host) Write() bool {
 		h.pending = append(h.pending, w)
 		return false
 	case !local && !other:
-		return false // an error
+		return false // I/O error
 	}
 	if local {
 		h.writes[w] = true
@@ -350,14 +360,14 @@ func (h *Host) Write() bool {
 	return true
 }
 
-// diverge begins a new generation with the first write that the other disk does not get.
+// diverge starts a new data generation at the first write that does not reach the peer's disk.
 func (h *Host) diverge() {
 	if h.uuid == h.peer().uuid {
 		h.alone()
 	}
 }
 
-// FailDisk takes the disk away as an error of it does.
+// FailDisk detaches the local disk, as DRBD does after an I/O error.
 func (h *Host) FailDisk() {
 	h.disk, h.attached = "Diskless", false
 	if h.connected && !h.pair.cut {
@@ -365,10 +375,10 @@ func (h *Host) FailDisk() {
 	}
 }
 
-// Mounted reports whether programs on this host see the disk.
+// Mounted reports whether the disk is mounted on this host.
 func (h *Host) Mounted() bool { return h.mounted }
 
-// Lacks returns the acknowledged writes that this host's disk does not have.
+// Lacks returns the acknowledged writes that are missing from this host's disk.
 func (h *Host) Lacks() []int {
 	var all []int
 	for _, w := range h.pair.Acknowledged {
@@ -379,12 +389,12 @@ func (h *Host) Lacks() []int {
 	return all
 }
 
-// GiveUp has writes not count any more: somebody does without them.
+// GiveUp removes writes from Acknowledged, for tests in which their loss is accepted.
 func (p *Pair) GiveUp(writes []int) {
 	p.Acknowledged = slices.DeleteFunc(p.Acknowledged, func(w int) bool { return slices.Contains(writes, w) })
 }
 
-// ahead returns the writes that the other host's disk does not have.
+// writesMissingOnPeer returns the writes that are on this host's disk but not on the peer's.
 func (h *Host) ahead() (all []int) {
 	for w := range h.writes {
 		if !h.peer().writes[w] {
@@ -394,7 +404,7 @@ func (h *Host) ahead() (all []int) {
 	return all
 }
 
-// Writes reports whether a write on this host would end now, on its own disk.
+// Writes reports whether a write on this host would complete immediately on the local disk.
 func (h *Host) Writes() bool {
 	return h.mounted && !h.frozen && !h.suspended && h.disk != "Diskless" && h.disk != "Outdated" && !(h.connected && (h.pair.cut || !h.peer().connected))
 }

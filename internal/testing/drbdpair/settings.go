@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// show returns a part of what `drbdsetup show --show-defaults` prints.
+// show returns an excerpt of the output of `drbdsetup show --show-defaults`.
 func (h *Host) show() string {
 	var b strings.Builder
 	section := func(name string, options ...string) {
@@ -32,7 +32,8 @@ func (h *Host) show() string {
 	return "resource " + Resource + " {\n" + b.String() + "}\n"
 }
 
-// files returns the part of `drbdadm dump-xml all` that takes effect without `adjust`.
+// dumpXML returns the part of the output of `drbdadm dump-xml all` that takes effect without `drbdadm
+// adjust`.
 func (h *Host) files() string {
 	return fmt.Sprintf(`<config><resource name=%q><section name="handlers"><option name="fence-peer" value=%q/></section></resource></config>`,
 		Resource, cmp.Or(h.FencePeer, "/usr/bin/pgproxy fence-peer"))

@@ -1,7 +1,8 @@
-// Package late marks the failures of tests that are a matter of time alone: a state that was waited for in vain.
+// Package late marks test failures that are only timeouts.
 //
-// A machine that has other things to do can miss any bound. So command test/secondtry tries a test again that has
-// ended by [Fatal], and fails at once for everything else: a lost row, a second primary, a data race.
+// A busy machine can miss any deadline. The command test/secondtry therefore retries a test that ended
+// through [Fatal] with a timeout. It fails immediately for any other error, such as a lost row, a second
+// primary or a data race.
 package late
 
 import (
@@ -16,33 +17,36 @@ import (
 )
 
 const (
-	// Variable is set in the environment of tests that will be tried again.
+	// Variable is the environment variable that is set for tests that will be retried after a timeout.
 	Variable = "PGPROXY_TEST_SECOND_TRY"
-	// Attribute is that of a test that is to be tried again (testing.T.Attr). Its value says why.
+	// Attribute is the test attribute (testing.T.Attr) that requests a retry. Its value is the reason.
 	Attribute = "late"
-	// list is the file of what has passed at the second try, beside the built programs.
+	// list is the name of the file that lists the tests that passed on the second try. It is in the directory
+	// of the built binaries.
 	list = "second-try"
 )
 
-// Error says that something did not happen in time.
+// Error reports that an expected event did not happen within a timeout.
 type Error struct {
 	Bound time.Duration
-	Err   error // what did not happen
+	Err   error // describes the event that did not happen
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("not within %v: %v", e.Bound, e.Err) }
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// wrongError is what no lack of time explains.
+// wrongError marks an error that a slow machine cannot explain.
 type wrongError struct{ error }
 
 func (e wrongError) Unwrap() error { return e.error }
 
-// Wrong marks a state that is a failure however long it was waited for its end: two primaries, or a missing row.
+// Wrong marks err as a real failure, such as two primaries or a missing row, even if it is reported after a
+// timeout.
 func Wrong(err error) error { return wrongError{err} }
 
-// Within calls f with a context that ends after the bound. If f fails then, it returns an [Error].
+// Within calls f with a context that times out after bound. If f fails and that timeout has expired, Within
+// wraps the error in an [Error].
 func Within(ctx context.Context, bound time.Duration, f func(context.Context) error) error {
 	bounded, cancel := context.WithTimeout(ctx, bound)
 	defer cancel()
@@ -53,7 +57,8 @@ func Within(ctx context.Context, bound time.Duration, f func(context.Context) er
 	return err
 }
 
-// Only reports whether err says that bounds were missed, and nothing else: all errors that it joins have to.
+// Only reports whether err consists only of timeouts. If err joins several errors, all of them must be
+// timeouts.
 func Only(err error) bool {
 	if _, wrong := errors.AsType[wrongError](err); wrong {
 		return false
@@ -62,7 +67,7 @@ func Only(err error) bool {
 }
 
 func only(err error) bool {
-	switch e := any(err).(type) { // the tree itself, not the first that matches
+	switch e := any(err).(type) { // not errors.As, because every branch must be checked
 	case *Error:
 		return true
 	case interface{ Unwrap() error }:
@@ -79,8 +84,8 @@ func only(err error) bool {
 	}
 }
 
-// Fatal ends a test that has failed. If [Only] a bound was missed and the test will be tried again, the test is marked
-// and skipped: then it still fails by any other error, whether that came before or comes from its cleanup.
+// Fatal ends a failed test. If err is [Only] a timeout and the test will be retried, Fatal marks the test and
+// skips it. The test still fails if it reported another error earlier, or reports one during cleanup.
 func Fatal(t testing.TB, err error) {
 	t.Helper()
 	if os.Getenv(Variable) == "" || !Only(err) {
@@ -90,8 +95,8 @@ func Fatal(t testing.TB, err error) {
 	t.Skip(err)
 }
 
-// Passed adds to the list in the directory of the built programs what has passed at the second try, and why it had not
-// at the first.
+// Passed records that the test named what passed on the second try, and why it failed on the first. dir is
+// the directory of the built binaries.
 func Passed(dir, what string, why error) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("make directory: %w", err)

@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 )
 
-// blocks numbers the nftables tables of blocks.
+// blocks counts the Blocks created so far, to give each one a unique nftables table.
 var blocks atomic.Int64
 
 // Block is a rule on the switch that drops one direction of the traffic between two hosts.
@@ -15,14 +15,14 @@ type Block struct {
 	table string
 }
 
-// BlockRequests drops the packets that the host sends to a TCP port of the server. Port 0 stands for all
-// traffic, including ARP.
+// BlockRequests drops the packets that the host sends to a TCP port of server. Port 0 means all traffic,
+// including ARP.
 func (h *Host) BlockRequests(server *Host, port int) (*Block, error) {
 	return h.lab.block(h, server, "dport", port)
 }
 
-// BlockReplies drops the packets that the server sends to the host from a TCP port. Port 0 stands for all
-// traffic, including ARP.
+// BlockReplies drops the packets that server sends to the host from a TCP port. Port 0 means all traffic,
+// including ARP.
 func (h *Host) BlockReplies(server *Host, port int) (*Block, error) {
 	return h.lab.block(server, h, "sport", port)
 }
@@ -49,5 +49,5 @@ func (b *Block) Dropped() (bool, error) {
 	return strings.Contains(out, "counter packets ") && !strings.Contains(out, "counter packets 0 "), err
 }
 
-// Remove lets the traffic pass again.
+// Remove deletes the rule, so that the traffic passes again.
 func (b *Block) Remove() error { return b.lab.nft("delete table bridge " + b.table + "\n") }

@@ -1,19 +1,21 @@
-// Package netlab makes hosts of network namespaces on this machine: each has an
-// interface eth0 whose other end is a port of a switch (a bridge in a namespace of
-// its own). Programs on them have a kernel's addresses, ARP tables and broken links.
+// Package netlab simulates a network of hosts with network namespaces. Each host has an interface eth0 that
+// is connected to a switch, which is a bridge in its own namespace. Programs on the hosts use the real
+// kernel's addresses, ARP tables and link states.
 //
-// Each Lab is an Ethernet of its own: several may run at the same time with the
-// same addresses, and none is seen from outside unless AddRoot links it. Links
-// break in four ways: Cut (the port forwards nothing, the carrier stays), Carrier
-// (the cable is pulled), CutFrom (nothing passes from one host to another) and
-// Block (one direction of one TCP port is dropped).
+// Each Lab is a separate Ethernet segment. Several labs can use the same addresses at the same time, and a
+// lab is unreachable from outside unless AddRoot connects it. There are four kinds of link failure:
 //
-// The namespaces are named pgproxy-PID-NUMBER-HOST after the process that made
-// them, so `ip netns exec` works on them; those of a process that is gone are
-// removed by the next New, with the processes in them. Close does the same.
+//   - Cut: the switch forwards nothing for a host, but the carrier stays up.
+//   - Carrier: the host's cable is unplugged.
+//   - CutFrom: no traffic passes from one host to another.
+//   - Block: one direction of the traffic on one TCP port is dropped.
 //
-// It needs root (CAP_SYS_ADMIN and CAP_NET_ADMIN), nsenter, and nft for CutFrom and Block.
-// Linux only. It starts no goroutines.
+// The namespaces are named pgproxy-PID-NUMBER-HOST, where PID is the creating process, and `ip netns exec`
+// works with them. Close removes a lab's namespaces and kills the processes in them. New does the same for
+// labs whose process has died.
 //
-// Specifications: network_namespaces(7), setns(2), veth(4), bridge(8).
+// The package works only on Linux. It needs root (CAP_SYS_ADMIN and CAP_NET_ADMIN), nsenter, and for CutFrom
+// and Block also nft. It leaves no goroutines running.
+//
+// See network_namespaces(7), setns(2), veth(4) and bridge(8).
 package netlab

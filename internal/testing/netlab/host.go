@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eth is the interface that every host has, on its own and as its only one.
+// eth is the name of every host's only Ethernet interface.
 const eth = "eth0"
 
 const ifaNoDAD = unix.IFA_F_NODAD
@@ -25,24 +25,24 @@ type Host struct {
 	lab *Lab
 }
 
-// Namespace returns the name for `ip netns exec`.
+// Namespace returns the name of the host's namespace, as used by `ip netns exec`.
 func (h *Host) Namespace() string { return h.lab.namespace(h.Name) }
 
 func (h *Host) path() string { return filepath.Join(namespaces, h.Namespace()) }
 
 func (h *Host) port() string { return "p-" + h.Name }
 
-// Do calls f on a thread that is in the host's namespace. Sockets that f makes
-// belong to the host for good; goroutines that f starts do not.
+// Do calls f on a thread in the host's namespace. Sockets that f creates stay in that namespace. Goroutines
+// that f starts run outside it.
 func (h *Host) Do(f func() error) error { return inNamespace(h.Namespace(), f) }
 
-// Command prepares a program that will run on the host, as root.
+// Command returns a command that runs a program on the host as root.
 func (h *Host) Command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", append([]string{"--net=" + h.path(), "--", name}, args...)...)
 }
 
-// Start starts a prepared command on the host: unlike Command it may run as another
-// user. It must have no Pdeathsig, which would follow a thread of the runtime.
+// Start starts cmd on the host. Unlike with Command, the program can run as another user. cmd must not set
+// Pdeathsig, because that signal would be tied to an arbitrary thread of the Go runtime.
 func (h *Host) Start(cmd *exec.Cmd) error {
 	return h.Do(func() error {
 		if err := cmd.Start(); err != nil {
@@ -52,11 +52,11 @@ func (h *Host) Start(cmd *exec.Cmd) error {
 	})
 }
 
-// Processes returns what runs on the host, by process ID.
+// Processes returns the IDs of the processes on the host.
 func (h *Host) Processes() ([]int, error) { return processesIn(h.path()) }
 
-// DialContext connects from the host to an address of the lab; there is no
-// resolver, so names do not work. It is what pgx calls a DialFunc.
+// DialContext connects from the host to an address in the lab. The address must be numeric, because the lab
+// has no resolver. The method can be used as a pgx DialFunc.
 func (h *Host) DialContext(ctx context.Context, network, address string) (conn net.Conn, err error) {
 	if _, err := netip.ParseAddrPort(address); err != nil {
 		return nil, fmt.Errorf("dial from host %s: %w", h.Name, err)
@@ -68,7 +68,7 @@ func (h *Host) DialContext(ctx context.Context, network, address string) (conn n
 	return conn, err
 }
 
-// Listen listens on the host.
+// Listen is like net.Listen, in the host's namespace.
 func (h *Host) Listen(network, address string) (l net.Listener, err error) {
 	err = h.Do(func() error {
 		l, err = net.Listen(network, address) //nolint:noctx // it does not block
@@ -77,14 +77,14 @@ func (h *Host) Listen(network, address string) (l net.Listener, err error) {
 	return l, err
 }
 
-// Address is one of the host's.
+// Address is an IP address on one of a host's interfaces.
 type Address struct {
 	Prefix    netip.Prefix
 	Interface string
-	Valid     time.Duration // what is left of it; 0: it does not end
+	Valid     time.Duration // remaining lifetime; 0 if the address is permanent
 }
 
-// Addresses returns those of all interfaces, as the kernel has them now.
+// Addresses returns the current addresses of all the host's interfaces.
 func (h *Host) Addresses() ([]Address, error) {
 	var all []Address
 	err := h.Do(func() error {
@@ -119,7 +119,7 @@ func toAddress(link netlink.Link, a netlink.Addr) Address {
 	return out
 }
 
-// Has tells whether the host's kernel has that address.
+// Has reports whether the host has the IP address on any interface.
 func (h *Host) Has(ip string) (bool, error) {
 	want, err := netip.ParseAddr(ip)
 	if err != nil {
@@ -150,13 +150,13 @@ func (h *Host) Hardware() (hw net.HardwareAddr, err error) {
 	return hw, err
 }
 
-// Neighbor is an entry of an ARP or neighbour table.
+// Neighbor is an entry of the ARP table or the IPv6 neighbor table.
 type Neighbor struct {
 	IP       netip.Addr
-	Hardware net.HardwareAddr // nil while it is being asked for
+	Hardware net.HardwareAddr // nil until the address is resolved
 }
 
-// Neighbors returns the host's tables, IPv4 and IPv6.
+// Neighbors returns the host's IPv4 and IPv6 neighbor entries.
 func (h *Host) Neighbors() ([]Neighbor, error) {
 	var all []Neighbor
 	err := h.Do(func() error {

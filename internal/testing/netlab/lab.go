@@ -16,19 +16,19 @@ import (
 
 const (
 	bridge = "br0"
-	// maxHostName leaves room for the prefix of the port's name (IFNAMSIZ is 16 with
-	// its final zero).
+	// maxHostName is the maximum length of a host name. It leaves room for the "p-" prefix of the switch
+	// port's name (IFNAMSIZ is 16, including the final NUL).
 	maxHostName = 13
-	switchName  = "switch" // no host has it: it names the bridge's namespace
+	switchName  = "switch" // reserved for the bridge's namespace; no host may use it
 )
 
-// labs numbers the labs of this process.
+// labs counts the labs that this process has created, to give each a unique name.
 var labs atomic.Int64
 
-// Lab is a switch with hosts. Its methods may be called by several goroutines.
+// Lab is a switch with hosts connected to it. It is safe for concurrent use.
 type Lab struct {
-	name string // of the namespaces, before the host's
-	root string // the interface that AddRoot made; "": none
+	name string // common prefix of the lab's namespace names
+	root string // interface created by AddRoot, or ""
 
 	mu struct {
 		sync.Mutex
@@ -36,7 +36,7 @@ type Lab struct {
 	}
 }
 
-// New makes a lab without hosts. The caller must Close it.
+// New creates a lab without hosts. The caller must Close it.
 func New() (*Lab, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("make network namespaces: this needs root")
@@ -55,8 +55,7 @@ func New() (*Lab, error) {
 	return l, nil
 }
 
-// Open returns a lab that another process has made and that still runs, by its
-// Name. Who opens it does not Close it.
+// Open attaches to a running lab that another process created, given its Name. The caller must not Close it.
 func Open(name string) (*Lab, error) {
 	l := &Lab{name: name}
 	l.mu.hosts = map[string]*Host{}
@@ -73,13 +72,13 @@ func Open(name string) (*Lab, error) {
 	return l, nil
 }
 
-// Name returns what Open takes.
+// Name returns the name that identifies the lab to Open.
 func (l *Lab) Name() string { return l.name }
 
 func (l *Lab) namespace(host string) string { return l.name + "-" + host }
 
-// makeSwitch makes the bridge: no spanning tree, so that a port forwards at once,
-// and no snooping, so that multicast reaches everybody.
+// makeSwitch creates the bridge. Spanning tree is off, so that ports forward immediately. Multicast snooping
+// is off, so that multicast reaches every host.
 func (l *Lab) makeSwitch() error {
 	if err := makeNamespace(l.namespace(switchName)); err != nil {
 		return err
@@ -97,7 +96,7 @@ func (l *Lab) makeSwitch() error {
 	})
 }
 
-// Add makes a host with addresses such as 10.77.0.11/24 or fd77::11/64 on its eth0.
+// Add creates a host whose eth0 has the given addresses, such as 10.77.0.11/24 or fd77::11/64.
 func (l *Lab) Add(name string, addresses ...string) (*Host, error) {
 	if name == "" || len(name) > maxHostName || name == switchName || strings.ContainsAny(name, "/ \"") {
 		return nil, fmt.Errorf("add host %q: not a name of 1 to %d bytes", name, maxHostName)
@@ -106,7 +105,7 @@ func (l *Lab) Add(name string, addresses ...string) (*Host, error) {
 	l.mu.Lock()
 	_, exists := l.mu.hosts[name]
 	if !exists {
-		l.mu.hosts[name] = h // Close removes what a failure leaves
+		l.mu.hosts[name] = h // if the setup fails, Close removes the remains
 	}
 	l.mu.Unlock()
 	if exists {
@@ -137,8 +136,8 @@ func (h *Host) make(addresses []string) error {
 	})
 }
 
-// connect makes a cable between a new port of the switch and the interface of that
-// name in another namespace; "" is the one that this process runs in.
+// connect creates a veth pair between a new switch port and the interface name in namespace. An empty
+// namespace means that of this process.
 func (l *Lab) connect(port, name, namespace string) error {
 	target, err := openNamespace(namespace)
 	if err != nil {
@@ -162,7 +161,7 @@ func (l *Lab) connect(port, name, namespace string) error {
 	})
 }
 
-// configure brings an interface of the current namespace up with its addresses.
+// configure brings up an interface in the current namespace and adds its addresses.
 func configure(name string, addresses []string) error {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
@@ -177,7 +176,7 @@ func configure(name string, addresses []string) error {
 			return fmt.Errorf("read address: %w", err)
 		}
 		if addr.IP.To4() == nil {
-			addr.Flags = ifaNoDAD // usable at once: nobody else has it
+			addr.Flags = ifaNoDAD // skip duplicate address detection, so the address works immediately
 		}
 		if err := netlink.AddrAdd(link, addr); err != nil {
 			return fmt.Errorf("add address %s: %w", text, err)
@@ -186,9 +185,8 @@ func configure(name string, addresses []string) error {
 	return nil
 }
 
-// AddRoot links the namespace of this process to the switch, by an interface of
-// that name and address. It refuses where the machine has an address or a route in
-// that network already.
+// AddRoot connects this process's namespace to the switch, through a new interface with the given name and
+// address. It fails if the machine already has a route that overlaps that network.
 func (l *Lab) AddRoot(name, address string) error {
 	if err := NetworkFree(address); err != nil {
 		return err
@@ -200,7 +198,8 @@ func (l *Lab) AddRoot(name, address string) error {
 	return configure(name, []string{address})
 }
 
-// NetworkFree tells why AddRoot would refuse that address.
+// NetworkFree returns an error if this machine has a route that overlaps the network of address. AddRoot
+// makes the same check.
 func NetworkFree(address string) error {
 	want, err := netip.ParsePrefix(address)
 	if err != nil {
@@ -223,7 +222,7 @@ func NetworkFree(address string) error {
 	return nil
 }
 
-// Host returns a host by its name. A wrong name is a mistake in the caller.
+// Host returns the named host. It panics if there is none.
 func (l *Lab) Host(name string) *Host {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -233,8 +232,7 @@ func (l *Lab) Host(name string) *Host {
 	panic("BUG: no host is named " + name)
 }
 
-// Close kills what runs on the hosts and removes them. It may be called more than
-// once.
+// Close kills all processes on the hosts and removes the hosts. It may be called more than once.
 func (l *Lab) Close() error {
 	var errs []error
 	if l.root != "" {

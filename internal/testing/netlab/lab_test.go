@@ -15,15 +15,14 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// patience bounds what must happen; refusal is how long what must not happen is
-// waited for.
+// patience is the timeout for an event that must happen. refusal is how long a test waits for an event that
+// must not happen.
 const (
 	patience = time.Minute
 	refusal  = 300 * time.Millisecond
 )
 
-// startLab makes a lab that lives as long as the test, with hosts given as
-// NAME=ADDRESS[,ADDRESS].
+// startLab creates a lab for the duration of the test. Each host is given as NAME=ADDRESS[,ADDRESS].
 func startLab(t *testing.T, hosts ...string) *Lab {
 	t.Helper()
 	l, err := New()
@@ -43,7 +42,7 @@ func startPair(t *testing.T) (h1, h2 *Host) {
 	return l.Host("h1"), l.Host("h2")
 }
 
-// serve accepts and closes on the host until the test ends.
+// serve accepts connections on the host and closes them immediately, until the test ends.
 func serve(t *testing.T, h *Host, address string) {
 	t.Helper()
 	l, err := h.Listen("tcp", address)
@@ -155,7 +154,7 @@ func TestCutFromLosesOneWay(t *testing.T) {
 	_, err := l.Add("h3", "10.77.0.13/24")
 	must(t, err)
 	serve(t, h2, "10.77.0.12:5432")
-	must(t, dial(t, h1, "10.77.0.12:5432", patience)) // ARP is known to both
+	must(t, dial(t, h1, "10.77.0.12:5432", patience)) // fills both ARP tables
 
 	receiver := listenUDP(t, h2, "10.77.0.12:7")
 	back := listenUDP(t, h1, "10.77.0.11:7")
@@ -273,7 +272,7 @@ func TestAddRootLinksThisMachine(t *testing.T) {
 	h1, _ := startPair(t)
 	serve(t, h1, "10.77.0.11:5432")
 	name := fmt.Sprintf("pgt%d", os.Getpid())
-	// TEST-NET-3 (RFC 5737), so that a machine of 10.77.0.0/24 can run this.
+	// Use TEST-NET-3 (RFC 5737), so that the test also works on a machine in 10.77.0.0/24.
 	l := startLab(t, "h9=203.0.113.9/24")
 	serve(t, l.Host("h9"), "203.0.113.9:5432")
 	must(t, l.AddRoot(name, "203.0.113.1/24"))
@@ -302,10 +301,11 @@ func TestCloseLeavesNothing(t *testing.T) {
 	}
 }
 
-// ownMounts is set for the test binary that runs with mounts of its own.
+// ownMounts is the environment variable that is set when the test binary runs in its own mount namespace.
 const ownMounts = "NETLAB_OWN_MOUNTS"
 
-// The first `ip netns add` since the machine was started covers no names of a lab that runs.
+// TestCloseAfterTheFirstNamespaceOfOthers checks that the first `ip netns add` after boot does not hide the
+// namespaces of a running lab.
 func TestCloseAfterTheFirstNamespaceOfOthers(t *testing.T) {
 	if os.Getenv(ownMounts) == "" {
 		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
@@ -316,7 +316,7 @@ func TestCloseAfterTheFirstNamespaceOfOthers(t *testing.T) {
 		}
 		return
 	}
-	must(t, syscall.Mount("none", "/run", "tmpfs", 0, "")) // as after a start
+	must(t, syscall.Mount("none", "/run", "tmpfs", 0, "")) // an empty /run, as after boot
 	l := startLab(t, "h1=10.77.0.11/24")
 	for _, verb := range []string{"add", "delete"} {
 		if out, err := exec.Command("ip", "netns", verb, "other").CombinedOutput(); err != nil {
@@ -326,7 +326,8 @@ func TestCloseAfterTheFirstNamespaceOfOthers(t *testing.T) {
 	must(t, l.Close())
 }
 
-// What a process that was killed has left, processes too, the next lab removes.
+// TestNewRemovesWhatTheDeadHaveLeft checks that New removes the namespaces and processes that a killed
+// process left behind.
 func TestNewRemovesWhatTheDeadHaveLeft(t *testing.T) {
 	dead := exec.Command("true")
 	must(t, dead.Run())
@@ -337,7 +338,7 @@ func TestNewRemovesWhatTheDeadHaveLeft(t *testing.T) {
 	must(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	for deadline := time.Now().Add(patience); ; { // nsenter takes its time to enter
+	for deadline := time.Now().Add(patience); ; { // wait until nsenter has entered the namespace
 		pids, err := processesIn(path)
 		must(t, err)
 		if len(pids) > 0 {

@@ -9,7 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// onPort calls f with the host's port, in the namespace of the switch.
+// onPort calls f with the host's switch port, in the namespace of the switch.
 func (h *Host) onPort(f func(port netlink.Link) error) error {
 	return inNamespace(h.lab.namespace(switchName), func() error {
 		port, err := netlink.LinkByName(h.port())
@@ -20,8 +20,8 @@ func (h *Host) onPort(f func(port netlink.Link) error) error {
 	})
 }
 
-// Cut takes the host's port out of the switch: nothing passes, but the host sees a
-// carrier, as behind a switch that has lost its uplink.
+// Cut removes the host's port from the switch. No traffic passes, but the host still has a carrier, as if its
+// switch had lost the uplink.
 func (h *Host) Cut() error {
 	return h.onPort(func(port netlink.Link) error {
 		if err := netlink.LinkSetNoMaster(port); err != nil {
@@ -31,7 +31,7 @@ func (h *Host) Cut() error {
 	})
 }
 
-// Heal ends Cut, Carrier(false) and every CutFrom that names the host.
+// Heal undoes Cut, Carrier(false) and every CutFrom that involves the host.
 func (h *Host) Heal() error {
 	if err := h.Carrier(true); err != nil {
 		return err
@@ -55,8 +55,8 @@ func (h *Host) Heal() error {
 	return h.healFrom()
 }
 
-// Throttle has no more than that many kilobits a second pass to the host, and from it; 0: as many as there are.
-// What waits for longer than half a second is lost.
+// Throttle limits the host's bandwidth in each direction to the given kilobits per second. 0 removes the
+// limit. Packets that would be queued for more than half a second are dropped.
 func (h *Host) Throttle(kilobits int) error {
 	args := func(device string) []string {
 		if kilobits == 0 {
@@ -76,7 +76,7 @@ func (h *Host) Throttle(kilobits int) error {
 	return inNamespace(h.lab.namespace(switchName), func() error { return throttle(h.port()) })
 }
 
-// Linked tells whether the host's cable is in and its port in the switch.
+// Linked reports whether the host is connected, that is, neither Cut nor Carrier(false) is in effect.
 func (h *Host) Linked() (linked bool, err error) {
 	err = h.onPort(func(port netlink.Link) error {
 		linked = port.Attrs().MasterIndex != 0 && port.Attrs().Flags&net.FlagUp != 0
@@ -85,7 +85,7 @@ func (h *Host) Linked() (linked bool, err error) {
 	return linked, err
 }
 
-// Carrier plugs the host's cable in, or pulls it: eth0 loses its carrier.
+// Carrier plugs in or unplugs the host's cable. While it is unplugged, eth0 has no carrier.
 func (h *Host) Carrier(up bool) error {
 	return h.onPort(func(port netlink.Link) error {
 		set, what := netlink.LinkSetUp, "plug in"
@@ -99,18 +99,19 @@ func (h *Host) Carrier(up bool) error {
 	})
 }
 
-// Way is a direction of CutFrom.
+// Way is the direction of the traffic that CutFrom drops.
 type Way uint8
 
-// The ways.
+// The directions for CutFrom.
 const (
 	WayUnknown Way = iota
 	Both
-	Out // what the host sends to the other is lost
-	In  // what the other sends to the host is lost
+	Out // drop packets from the host to the other host
+	In  // drop packets from the other host to the host
 )
 
-// The rules of cut pairs are elements of a set, that nft adds and deletes by value.
+// CutFrom stores pairs of switch ports in an nftables set, because nft can add and delete set elements by
+// value.
 const (
 	cutTable = `add table bridge lab
 add set bridge lab cut { type ifname . ifname; }
@@ -121,7 +122,7 @@ add rule bridge lab forward iifname . oifname @cut drop
 	cutPair = "add element bridge lab cut { %q . %q }\n"
 )
 
-// CutFrom loses what goes between the host and another one, on the switch.
+// CutFrom makes the switch drop the traffic between the host and other, in the given direction.
 func (h *Host) CutFrom(other *Host, way Way) error {
 	rules := cutTable
 	if way == Both || way == Out {
@@ -136,7 +137,7 @@ func (h *Host) CutFrom(other *Host, way Way) error {
 	return h.lab.nft(rules)
 }
 
-// healFrom removes the pairs that name the host.
+// healFrom undoes every CutFrom that involves the host.
 func (h *Host) healFrom() error {
 	out, err := h.lab.nftOutput("list", "sets", "bridge")
 	if err != nil || !strings.Contains(out, "set cut") {
@@ -166,8 +167,8 @@ func (l *Lab) nft(rules string) error {
 	})
 }
 
-// nftOutput returns what nft prints; nothing where nft is not installed, as then no
-// rule was ever made.
+// nftOutput runs nft and returns its output. It returns "" if nft is not installed, because no rules can
+// exist then.
 func (l *Lab) nftOutput(args ...string) (out string, err error) {
 	if _, err := exec.LookPath("nft"); err != nil {
 		return "", nil

@@ -15,12 +15,13 @@ import (
 )
 
 const (
-	namespaces = "/run/netns" // where iproute2 looks for names
-	prefix     = "pgproxy-"   // of the names of all our namespaces
+	namespaces = "/run/netns" // directory of named namespaces, shared with iproute2
+	prefix     = "pgproxy-"   // prefix of all namespace names that this package creates
 )
 
-// shareNames mounts the directory of names onto itself, once, as ip-netns(8) does with its first `ip netns add`.
-// Were that one the first, it would cover what is mounted there, and nobody could remove it any more.
+// shareNamespaceDir makes /run/netns a shared mount point, as the first `ip netns add` after boot does. If ip
+// did so later, its mount would hide the namespaces that are already mounted there, and they could no longer
+// be removed.
 func shareNames() error {
 	if err := os.MkdirAll(namespaces, 0o755); err != nil {
 		return fmt.Errorf("make directory of namespaces: %w", err)
@@ -30,7 +31,7 @@ func shareNames() error {
 		return fmt.Errorf("open directory of namespaces: %w", err)
 	}
 	defer dir.Close()
-	// ip takes the same lock: two at a time would mount it twice.
+	// Take the same lock as ip, so that two processes cannot both mount the directory.
 	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
 		err = unix.Flock(int(dir.Fd()), unix.LOCK_EX)
 	}
@@ -38,7 +39,7 @@ func shareNames() error {
 		return fmt.Errorf("lock directory of namespaces: %w", err)
 	}
 	share := func() error { return unix.Mount("", namespaces, "", unix.MS_SHARED|unix.MS_REC, "") }
-	if err = share(); errors.Is(err, unix.EINVAL) { // nothing is mounted there
+	if err = share(); errors.Is(err, unix.EINVAL) { // the directory is not a mount point yet
 		if err = unix.Mount(namespaces, namespaces, "", unix.MS_BIND|unix.MS_REC, ""); err == nil {
 			err = share()
 		}
@@ -49,12 +50,13 @@ func shareNames() error {
 	return nil
 }
 
-// makeNamespace makes a named network namespace.
+// makeNamespace creates a named network namespace.
 func makeNamespace(name string) error {
 	if err := shareNames(); err != nil {
 		return err
 	}
-	// Not unlocked: the thread has left its namespace, and ends with this goroutine.
+	// Use a separate goroutine. If its thread cannot return to the original namespace, the thread stays
+	// locked and exits with the goroutine.
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread()
@@ -68,7 +70,7 @@ func makeNamespace(name string) error {
 		if err == nil {
 			ns.Close()
 		}
-		// The main thread never ends, whoever locks it: it must go home.
+		// Switch back even so, because this may be the main thread, which never exits.
 		if setErr := netns.Set(origin); setErr == nil {
 			runtime.UnlockOSThread()
 		}
@@ -80,7 +82,7 @@ func makeNamespace(name string) error {
 	return nil
 }
 
-// openNamespace opens a named one, or that of this process for "".
+// openNamespace opens the named network namespace, or that of this process if name is empty.
 func openNamespace(name string) (netns.NsHandle, error) {
 	path := "/proc/self/ns/net"
 	if name != "" {
@@ -93,8 +95,7 @@ func openNamespace(name string) (netns.NsHandle, error) {
 	return ns, nil
 }
 
-// inNamespace calls f on a thread that is in the namespace. What f starts as
-// goroutines is not.
+// inNamespace calls f on a thread in the named namespace. Goroutines that f starts run outside the namespace.
 func inNamespace(name string, f func() error) (err error) {
 	ns, err := openNamespace(name)
 	if err != nil {
@@ -114,7 +115,7 @@ func inNamespace(name string, f func() error) (err error) {
 	}
 	defer func() {
 		if setErr := netns.Set(origin); setErr != nil {
-			// The thread stays locked and ends with its goroutine.
+			// Leave the thread locked, so that it exits with its goroutine.
 			err = errors.Join(err, fmt.Errorf("leave network namespace %s: %w", name, setErr))
 			return
 		}
@@ -123,7 +124,7 @@ func inNamespace(name string, f func() error) (err error) {
 	return f()
 }
 
-// sweep removes what processes that are gone have left.
+// removeStaleLabs removes the namespaces of labs whose process has died.
 func sweep() error {
 	entries, err := os.ReadDir(namespaces)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -146,8 +147,8 @@ func sweep() error {
 	return nil
 }
 
-// removeNamespaces kills what runs in the namespaces that match, all of it before
-// the first one goes, and removes them. Their interfaces go with them.
+// removeNamespaces kills the processes in all namespaces that match pattern, and then removes the namespaces
+// with their interfaces.
 func removeNamespaces(pattern string) error {
 	paths, err := filepath.Glob(filepath.Join(namespaces, pattern))
 	if err != nil {
@@ -158,7 +159,8 @@ func removeNamespaces(pattern string) error {
 		errs = append(errs, killProcesses(path))
 	}
 	for _, path := range paths {
-		// EINVAL: nothing is mounted there, its maker died or another sweep was faster.
+		// EINVAL means that nothing is mounted there, because the creator died early or another process has
+		// already unmounted it.
 		if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
 			errs = append(errs, fmt.Errorf("remove network namespace: %w", err))
 			continue
@@ -170,7 +172,7 @@ func removeNamespaces(pattern string) error {
 	return errors.Join(errs...)
 }
 
-// writeSysctl sets a kernel setting of the current thread's namespace.
+// writeSysctl sets a kernel parameter in the current thread's namespace.
 func writeSysctl(name, value string) error {
 	if err := os.WriteFile("/proc/sys/"+name, []byte(value), 0); err != nil {
 		return fmt.Errorf("set %s: %w", name, err)

@@ -13,11 +13,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// killTimeout bounds the death of a process after SIGKILL.
+// killTimeout is how long killProcesses waits for processes to exit after SIGKILL.
 const killTimeout = 20 * time.Second
 
-// processesIn returns the processes, but for this one, whose network namespace the
-// path names. Zombies are in none.
+// processesIn returns the IDs of the processes in the network namespace at path. It excludes this process,
+// and zombies, which have no namespace.
 func processesIn(path string) ([]int, error) {
 	var ns unix.Stat_t
 	if err := unix.Stat(path, &ns); err != nil {
@@ -30,18 +30,19 @@ func processesIn(path string) ([]int, error) {
 	return slices.DeleteFunc(all, func(pid int) bool {
 		var st unix.Stat_t
 		err := unix.Stat(fmt.Sprintf("/proc/%d/ns/net", pid), &st)
-		return pid == os.Getpid() || err != nil || st.Ino != ns.Ino || st.Dev != ns.Dev // another's, or gone since
+		// Stat fails if the process is inaccessible or has exited
+		return pid == os.Getpid() || err != nil || st.Ino != ns.Ino || st.Dev != ns.Dev
 	}), nil
 }
 
-// killProcesses kills until none is left: a child may be born between the look and
-// the blow.
+// killProcesses kills all processes in the namespace at path. It repeats until none is left, because a
+// process may fork between the listing and the signal.
 func killProcesses(path string) error {
 	deadline := time.Now().Add(killTimeout)
 	for {
 		pids, err := processesIn(path)
 		if errors.Is(err, unix.ENOENT) {
-			return nil // another sweep was faster
+			return nil // another process has removed the namespace
 		}
 		if err != nil || len(pids) == 0 {
 			return err
@@ -52,7 +53,7 @@ func killProcesses(path string) error {
 		for _, pid := range pids {
 			fd, err := unix.PidfdOpen(pid, 0)
 			if err != nil {
-				continue // it is gone
+				continue // the process has exited
 			}
 			_ = unix.PidfdSendSignal(fd, syscall.SIGKILL, nil, 0)
 			_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 1000)

@@ -8,7 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
 
-// TestProcessesNotRead: a host whose processes could not be looked at is not taken for empty, and left with them.
+// TestProcessesNotRead checks that a failure to list a host's processes is reported, and not mistaken for an
+// empty host.
 func TestProcessesNotRead(t *testing.T) {
 	var pids []int
 	err := exhaustiontest.WithoutDescriptors(t, func() (err error) {

@@ -1,4 +1,4 @@
-// Package noring forbids io_uring, as container runtimes do.
+// Package noring blocks io_uring with a seccomp filter, as container runtimes do.
 package noring
 
 import (
@@ -8,11 +8,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Forbid does so for this thread and the programs that it starts. The thread ends with its goroutine.
+// Forbid blocks io_uring for the calling thread and the programs that it starts. It locks the goroutine to
+// the thread, so the thread exits with the goroutine.
 func Forbid() error {
 	runtime.LockOSThread()
 	filter := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // the number of the system call
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS}, // load the system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_IO_URING_SETUP, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},

@@ -14,28 +14,28 @@ import (
 	"syscall"
 )
 
-// minVersion is the oldest major version that FindBinaries takes.
+// minVersion is the oldest major version that FindBinaries selects automatically.
 const minVersion = 15
 
-// Variable names the environment variable with the bin directory of the PostgreSQL to use,
-// of version 13 or later, in the place of the newest one.
+// Variable is the environment variable that selects a PostgreSQL bin directory (version 13 or later) instead
+// of the newest installation.
 const Variable = "PGPROXY_POSTGRES"
 
-// programs must be in a bin directory for it to be taken: a directory with the
-// client programs only will not do.
+// programs lists the files that a bin directory must contain. This rules out directories that have only
+// client programs.
 var programs = []string{"postgres", "initdb", "pg_basebackup"}
 
-// Binaries is an installation of PostgreSQL and the user that runs it.
+// Binaries describes a PostgreSQL installation and the operating system user that runs it.
 type Binaries struct {
-	Dir   string // of postgres, initdb, pg_basebackup
+	Dir   string // directory of postgres, initdb and pg_basebackup
 	Major int
 
-	cred *syscall.Credential // nil: as ourselves
+	cred *syscall.Credential // user that runs the servers; nil for the current user
 }
 
-// FindBinaries takes the newest installation of version 15 or later from where
-// the packages of Debian and Red Hat put them, or else from PATH. It looks once a
-// process: asking postgres for its version takes as long as a fifth of its start.
+// FindBinaries returns the installation that Variable selects, or else the newest one of version 15 or later
+// in the Debian and Red Hat locations and in PATH. It caches the result, because running postgres --version
+// takes a fifth as long as starting a server.
 func FindBinaries() (Binaries, error) { return findOnce() }
 
 var findOnce = sync.OnceValues(findBinaries)
@@ -78,7 +78,8 @@ func findBinaries() (Binaries, error) {
 	return best, nil
 }
 
-// installedVersion asks postgres in dir for its major version.
+// installedVersion returns the major version of the installation in dir. ok is false if dir has no complete
+// installation.
 func installedVersion(dir string) (major int, ok bool) {
 	for _, p := range programs {
 		if _, err := os.Stat(filepath.Join(dir, p)); err != nil {
@@ -89,12 +90,12 @@ func installedVersion(dir string) (major int, ok bool) {
 	if err != nil {
 		return 0, false
 	}
-	// "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)"
+	// The output looks like "postgres (PostgreSQL) 15.18 (Debian 15.18-0+deb12u1)".
 	words := strings.Fields(string(out))
 	if len(words) < 3 {
 		return 0, false
 	}
-	digits := words[2] // "15.18", "19devel", "18beta1"
+	digits := words[2] // such as "15.18", "19devel" or "18beta1"
 	if i := strings.IndexFunc(digits, func(r rune) bool { return r < '0' || r > '9' }); i >= 0 {
 		digits = digits[:i]
 	}
@@ -102,8 +103,8 @@ func installedVersion(dir string) (major int, ok bool) {
 	return major, err == nil
 }
 
-// serverCredential returns the identity of the user postgres when we are root,
-// as which postgres and initdb refuse to run.
+// serverCredential returns the credentials of the user postgres if this process runs as root, because
+// postgres and initdb refuse to run as root. Otherwise it returns nil.
 func serverCredential() (*syscall.Credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil //nolint:nilnil // no credential is a valid answer: run as ourselves
@@ -123,8 +124,8 @@ func serverCredential() (*syscall.Credential, error) {
 	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
-// Command prepares a program of the installation, to run as the servers' user
-// in English and UTC, so that messages are the same everywhere.
+// Command returns a command that runs a program of the installation as the PostgreSQL user. It sets the C
+// locale and UTC, so that messages are the same on every machine.
 func (b Binaries) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, filepath.Join(b.Dir, program), args...)
 	cmd.Env = []string{"PATH=" + b.Dir + ":/usr/bin:/bin", "LC_ALL=C", "TZ=UTC"}
@@ -133,7 +134,7 @@ func (b Binaries) Command(ctx context.Context, program string, args ...string) *
 	return cmd
 }
 
-// run runs a program to its end and puts what it wrote into the error.
+// run runs a program and waits for it. If the program fails, the error includes its output.
 func (b Binaries) run(ctx context.Context, stdin, program string, args ...string) error {
 	cmd := b.Command(ctx, program, args...)
 	cmd.Stdin = strings.NewReader(stdin)
@@ -144,10 +145,10 @@ func (b Binaries) run(ctx context.Context, stdin, program string, args ...string
 	return nil
 }
 
-// Credential returns the user that runs the servers; nil: we do ourselves.
+// Credential returns the user that runs the servers, or nil if that is the current user.
 func (b Binaries) Credential() *syscall.Credential { return b.cred }
 
-// Own gives path to the servers' user.
+// Own makes the PostgreSQL user the owner of path.
 func (b Binaries) Own(path string) error {
 	if b.cred == nil {
 		return nil
@@ -158,7 +159,7 @@ func (b Binaries) Own(path string) error {
 	return nil
 }
 
-// Mkdir makes a directory of the servers' user.
+// Mkdir creates a directory that the PostgreSQL user owns.
 func (b Binaries) Mkdir(path string) error {
 	if err := os.Mkdir(path, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("make directory: %w", err)
@@ -166,7 +167,7 @@ func (b Binaries) Mkdir(path string) error {
 	return b.Own(path)
 }
 
-// WriteFile writes a file of the servers' user that nobody else reads.
+// WriteFile writes a file with mode 0600 that the PostgreSQL user owns.
 func (b Binaries) WriteFile(path, content string) error {
 	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
 		return fmt.Errorf("write file: %w", err)

@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// CopyData copies the data directory of a server that does not run, with owners and
-// modes.
+// CopyData copies the data directory of a stopped server, preserving owners and modes.
 func CopyData(ctx context.Context, from, to string) error {
 	err := filepath.WalkDir(from, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
@@ -32,8 +31,8 @@ func CopyData(ctx context.Context, from, to string) error {
 	return nil
 }
 
-// copyEntry copies one entry of a directory. A server writes to its files in place, so
-// that two can't share them by hard links.
+// copyEntry copies one directory entry. It cannot use hard links, because PostgreSQL modifies its files in
+// place.
 func copyEntry(from, to string, entry fs.DirEntry) error {
 	info, err := entry.Info()
 	if err != nil {
@@ -45,7 +44,7 @@ func copyEntry(from, to string, entry fs.DirEntry) error {
 		if err := os.Mkdir(to, info.Mode().Perm()); err != nil {
 			return err
 		}
-	case entry.Type() == fs.ModeSymlink: // a tablespace, or pg_wal elsewhere
+	case entry.Type() == fs.ModeSymlink: // a tablespace or a relocated pg_wal
 		target, err := os.Readlink(from)
 		if err != nil {
 			return err
@@ -61,8 +60,8 @@ func copyEntry(from, to string, entry fs.DirEntry) error {
 	return os.Lchown(to, int(owner.Uid), int(owner.Gid))
 }
 
-// copyFile copies a file with its holes, by reflink where the file system can. Package
-// os would make half as many system calls again: a data directory has 1,300 files.
+// copyFile copies a file and preserves its holes, using a reflink if the file system supports that. It avoids
+// package os, which would make 50% more system calls for each of the 1,300 files in a data directory.
 func copyFile(from, to string, info fs.FileInfo) error {
 	in, err := unix.Open(from, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -88,7 +87,7 @@ func copyContent(out, in int, info fs.FileInfo) error {
 	for end := int64(0); end < size; {
 		start, err := unix.Seek(in, end, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) {
-			break // a hole up to the end
+			break // the rest of the file is a hole
 		}
 		if err != nil {
 			return err
@@ -107,7 +106,7 @@ func copyRange(out, in int, start, end int64) error {
 	to := start
 	for start < end {
 		n, err := unix.CopyFileRange(in, &start, out, &to, int(end-start), 0)
-		if errors.Is(err, unix.EXDEV) { // to another file system
+		if errors.Is(err, unix.EXDEV) { // the files are on different file systems
 			if _, err := unix.Seek(out, to, io.SeekStart); err != nil {
 				return err
 			}

@@ -28,7 +28,7 @@ func TestCopyKeepsHoles(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	other, err := os.MkdirTemp("/dev/shm", "pgserver-") // a file system of its own
+	other, err := os.MkdirTemp("/dev/shm", "pgserver-") // a different file system
 	if err != nil {
 		t.Fatal(err)
 	}

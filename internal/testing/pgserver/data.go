@@ -13,29 +13,30 @@ import (
 	"strings"
 )
 
-// The roles of every server. The passwords are no secrets: who lets others than
-// 127.0.0.1 in changes them first.
+// These roles and this database exist on every server. The passwords are not secret, so callers must change
+// them before they admit connections from addresses other than 127.0.0.1.
 const (
 	Superuser   = "postgres" // trusted on the Unix socket
 	AppUser     = "app"      // an ordinary role that owns the database app
-	MonitorUser = "pgproxy"  // has no rights yet: see pgproxy setup-sql
-	ReplUser    = "repl"     // REPLICATION
+	MonitorUser = "pgproxy"  // has no privileges until pgproxy setup-sql is run
+	ReplUser    = "repl"     // has the REPLICATION attribute
 	AppDatabase = "app"
 )
 
-// Password returns the password that a role has from the template.
+// Password returns the initial password of a role.
 func Password(role string) string { return role + "-password" }
 
-// roles is run once in the template. The verifiers are made by the server itself.
+// roles is the SQL that creates the roles and the application database after initdb. The server computes the
+// password verifiers.
 var roles = strings.Join([]string{
 	"ALTER ROLE postgres PASSWORD '" + Password(Superuser) + "'",
 	"CREATE ROLE app LOGIN PASSWORD '" + Password(AppUser) + "'",
 	"CREATE ROLE pgproxy LOGIN PASSWORD '" + Password(MonitorUser) + "'",
 	"CREATE ROLE repl LOGIN REPLICATION PASSWORD '" + Password(ReplUser) + "'",
-	"CREATE DATABASE app OWNER app STRATEGY file_copy", // logs one record, not each page
+	"CREATE DATABASE app OWNER app STRATEGY file_copy", // file_copy does not write each page to the WAL
 }, ";\n") + ";\n"
 
-// Conf returns a postgresql.conf with these settings.
+// Conf formats settings as the content of a postgresql.conf.
 func Conf(settings map[string]string) string {
 	var b strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
@@ -44,10 +45,9 @@ func Conf(settings map[string]string) string {
 	return b.String()
 }
 
-// MakeData makes a data directory of the servers' user with the roles of every
-// server in it: a copy of the template, or with fresh by an initdb of its own. Its
-// configuration files are the caller's to write. The arguments are further ones of
-// initdb; each set of them has a template.
+// MakeData creates a data directory with the standard roles, owned by the PostgreSQL user. It copies a
+// template, or runs initdb if fresh is true. The caller must write the configuration files. initdbArgs are
+// additional arguments for initdb; each distinct list has its own template.
 func (b Binaries) MakeData(ctx context.Context, dir string, fresh bool, initdbArgs ...string) error {
 	if fresh {
 		if err := b.Mkdir(dir); err != nil {
@@ -62,7 +62,7 @@ func (b Binaries) MakeData(ctx context.Context, dir string, fresh bool, initdbAr
 	return CopyData(ctx, template, dir)
 }
 
-// initdb makes a data directory with the roles in it.
+// initdb runs initdb and then creates the standard roles.
 func (b Binaries) initdb(ctx context.Context, dir string, args []string) error {
 	all := append([]string{
 		"-D", dir, "-U", Superuser, "--encoding=UTF8", "--locale=C.UTF-8", "--data-checksums",
@@ -74,22 +74,22 @@ func (b Binaries) initdb(ctx context.Context, dir string, args []string) error {
 	if err := b.emptyLog(ctx, dir); err != nil {
 		return err
 	}
-	// The control file remembers these settings, and a standby refuses to start with
-	// smaller ones: keep them below what anybody will ask for.
+	// pg_control records these settings, and a standby refuses to start with smaller values. Keep them below
+	// any value that a test will use.
 	single := []string{
 		"--single", "-D", dir, "-c", "fsync=off", "-c", "max_connections=5", "-c", "max_wal_senders=1",
 		"-c", "max_worker_processes=0", "-c", "max_locks_per_transaction=10", "-c", "password_encryption=scram-sha-256", "postgres",
 	}
 	sql := strings.ReplaceAll(roles, ";\n", "\n")
 	if b.Major < 15 {
-		sql = strings.ReplaceAll(sql, " STRATEGY file_copy", "") // they know no other
+		// older versions have no STRATEGY and always copy files
+		sql = strings.ReplaceAll(sql, " STRATEGY file_copy", "")
 	}
 	return b.run(ctx, sql, "postgres", single...)
 }
 
-// template returns a data directory to copy from, made by the first caller on
-// this machine. A stopped server's directory serves for a primary and, with
-// standby.signal in it, for its standbys.
+// template returns the path of the template data directory, and creates it if this is the first use on this
+// machine. A copy of it can start as a primary, or as a standby if standby.signal is added.
 func (b Binaries) template(ctx context.Context, args []string) (string, error) {
 	root, err := SharedDir()
 	if err != nil {
@@ -106,7 +106,7 @@ func (b Binaries) template(ctx context.Context, args []string) (string, error) {
 	if _, err := os.Stat(filepath.Join(base, "ready")); err == nil {
 		return dir, nil
 	}
-	if err := os.RemoveAll(base); err != nil { // of one who was killed in the middle
+	if err := os.RemoveAll(base); err != nil { // a killed process may have left an incomplete template
 		return "", fmt.Errorf("make template: %w", err)
 	}
 	if err := b.Mkdir(base); err != nil {
@@ -121,9 +121,8 @@ func (b Binaries) template(ctx context.Context, args []string) (string, error) {
 	return dir, b.WriteFile(filepath.Join(base, "ready"), "")
 }
 
-// emptyLog replaces the write-ahead log of a stopped server by an empty one: what
-// initdb has logged is a third of the data directory. The new segment is a hole behind
-// its first page, and copying a hole costs nothing.
+// resetWAL replaces the WAL of a stopped server with an empty segment, because initdb's WAL is a third of the
+// data directory. The new segment is sparse after its first page, so copying it is almost free.
 func (b Binaries) emptyLog(ctx context.Context, dir string) error {
 	if err := b.run(ctx, "", "pg_resetwal", "-D", dir); err != nil {
 		return err
@@ -137,7 +136,7 @@ func (b Binaries) emptyLog(ctx context.Context, dir string) error {
 		if err != nil {
 			return fmt.Errorf("empty the log: %w", err)
 		}
-		const firstPage = 8192 // has the only record, a checkpoint
+		const firstPage = 8192 // the first page contains the only record, a checkpoint
 		if err := errors.Join(os.Truncate(path, firstPage), os.Truncate(path, info.Size())); err != nil {
 			return fmt.Errorf("empty the log: %w", err)
 		}

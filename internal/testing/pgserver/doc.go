@@ -1,8 +1,7 @@
-// Package pgserver makes data directories for PostgreSQL servers on this machine and
-// finds the installation and the user that servers run as. The roles and the clients' database are in every directory that it makes.
+// Package pgserver finds the local PostgreSQL installation and creates data directories for test servers.
+// Every data directory has the standard roles and the application database.
 //
-// Directories are copies of a template that one initdb has made for all processes of
-// this user. It starts no server: who does decides how a server is watched and when it
-// ends (package rig by pg_ctl, package pgtest as a child). Linux only. It starts no
-// goroutines.
+// Data directories are copies of a template, which initdb creates once for all processes of the current user.
+// The package does not start servers: package rig does so with pg_ctl, and package pgtest runs them as child
+// processes. It works only on Linux and starts no goroutines.
 package pgserver

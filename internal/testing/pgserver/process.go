@@ -6,7 +6,7 @@ import (
 	"syscall"
 )
 
-// Signal sends a signal to processes, some of which may be gone.
+// Signal sends sig to each process, ignoring those that have already exited.
 func Signal(pids []int, sig syscall.Signal) error {
 	for _, pid := range pids {
 		if err := syscall.Kill(pid, sig); err != nil && !errors.Is(err, syscall.ESRCH) {

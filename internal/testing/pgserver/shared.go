@@ -8,15 +8,14 @@ import (
 	"syscall"
 )
 
-// SharedDir returns the directory in which all processes of this user keep what they
-// share: the templates, and whatever else callers put there. It makes it. The servers'
-// user can pass through it.
+// SharedDir returns a directory that all processes of the current user share, and creates it if necessary. It
+// contains the templates and any files that callers add. The PostgreSQL user can traverse it.
 func SharedDir() (string, error) {
 	dir := filepath.Join(os.TempDir(), fmt.Sprintf("pgproxy-servers-%d", os.Geteuid()))
 	if err := os.Mkdir(dir, 0o711); err != nil && !os.IsExist(err) {
 		return "", fmt.Errorf("make directory: %w", err)
 	}
-	// The name can be guessed, and the temporary directory is everybody's.
+	// Check the owner, because the name is predictable and any user can write to the temporary directory.
 	info, err := os.Lstat(dir)
 	if err != nil {
 		return "", fmt.Errorf("make directory: %w", err)
@@ -24,14 +23,14 @@ func SharedDir() (string, error) {
 	if st, ok := info.Sys().(*syscall.Stat_t); !ok || !info.IsDir() || int(st.Uid) != os.Geteuid() {
 		return "", fmt.Errorf("make directory %s: it belongs to somebody else", dir)
 	}
-	if err := os.Chmod(dir, 0o711); err != nil { // whatever the umask is
+	if err := os.Chmod(dir, 0o711); err != nil { // Mkdir applied the umask
 		return "", fmt.Errorf("make directory: %w", err)
 	}
 	return dir, nil
 }
 
-// LockFile opens path and locks it for this process. Closing the file, or the end of
-// the process, unlocks it. Where another has the lock, LockFile waits.
+// LockFile opens path and waits for an exclusive lock on it. The lock is released when the file is closed or
+// the process exits.
 func LockFile(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// Cluster is a primary with its streaming standbys, named h1 (the first
-// primary), h2, h3 ...
+// Cluster is a primary with its streaming standbys. The servers are named h1, h2 and so on, and h1 is the
+// initial primary.
 type Cluster struct {
 	Servers []*Server
 
@@ -25,8 +25,8 @@ type Cluster struct {
 	primary *Server
 }
 
-// New makes a cluster and starts it: it returns when every standby streams. The
-// caller must Close it, also after an error of one of its methods.
+// New creates and starts a cluster, and returns when every standby is streaming. The caller must Close the
+// cluster, even if one of its methods has failed.
 func New(ctx context.Context, o Options) (*Cluster, error) {
 	bin, err := binariesOf(o)
 	if err != nil {
@@ -50,8 +50,8 @@ func binariesOf(o Options) (pgserver.Binaries, error) {
 	return pgserver.FindBinaries()
 }
 
-// start makes all data directories while none is in use, so that the standbys
-// can be copies of the primary, and then starts the servers.
+// start creates all data directories and then starts the servers. In this order, the standbys can be plain
+// file copies of the primary.
 func (c *Cluster) start(ctx context.Context, o Options) error {
 	for i := range o.Standbys + 1 {
 		s, err := newServer(ctx, c.bin, c.dir, fmt.Sprintf("h%d", i+1), c.primary, o)
@@ -87,7 +87,7 @@ func (c *Cluster) start(ctx context.Context, o Options) error {
 	return c.WaitForStreaming(ctx)
 }
 
-// makeStandby writes what pg_basebackup -R writes.
+// makeStandby configures the server as a standby of primary, as pg_basebackup -R does.
 func (s *Server) makeStandby(primary *Server) error {
 	conninfo := fmt.Sprintf("host=127.0.0.1 port=%d user=%s password=%s application_name=%s sslmode=disable",
 		primary.Port, ReplUser, Password(ReplUser), s.Name)
@@ -98,7 +98,7 @@ func (s *Server) makeStandby(primary *Server) error {
 	return s.bin.WriteFile(filepath.Join(s.DataDir, "standby.signal"), "")
 }
 
-// makeSlots makes the replication slots of standbys, that reserve WAL at once.
+// makeSlots creates a replication slot for each standby. The slots reserve WAL immediately.
 func (s *Server) makeSlots(ctx context.Context, standbys []*Server) error {
 	return s.Exec(ctx, "postgres", fmt.Sprintf(
 		"SELECT pg_create_physical_replication_slot(name, true) FROM unnest('{%s}'::name[]) AS name", names(standbys)))
@@ -112,11 +112,11 @@ func names(servers []*Server) string {
 	return strings.Join(all, ",")
 }
 
-// Primary returns the server that is the primary as far as the cluster was told:
-// h1, until Promote.
+// Primary returns h1, or the server most recently promoted with Cluster.Promote. It does not query the
+// servers.
 func (c *Cluster) Primary() *Server { return c.primary }
 
-// Standbys returns the servers but the primary.
+// Standbys returns all servers except Primary.
 func (c *Cluster) Standbys() []*Server {
 	var all []*Server
 	for _, s := range c.Servers {
@@ -127,7 +127,7 @@ func (c *Cluster) Standbys() []*Server {
 	return all
 }
 
-// Server returns a server by its name. A wrong name is a mistake in the caller.
+// Server returns the named server. It panics if there is none.
 func (c *Cluster) Server(name string) *Server {
 	for _, s := range c.Servers {
 		if s.Name == name {
@@ -137,12 +137,11 @@ func (c *Cluster) Server(name string) *Server {
 	panic("BUG: no server is named " + name)
 }
 
-// Dir returns the directory of the cluster, removed by Close. Users may put
-// their own files there.
+// Dir returns the cluster's directory, which Close removes. Callers may put their own files there.
 func (c *Cluster) Dir() string { return c.dir }
 
-// Promote promotes a standby and points the others at it. The old primary is
-// left as it is, running or not.
+// Promote promotes the named standby and makes the other running standbys follow it. It does not touch the
+// old primary.
 func (c *Cluster) Promote(ctx context.Context, name string) error {
 	next, old := c.Server(name), c.primary
 	if err := next.Promote(ctx); err != nil {
@@ -166,7 +165,7 @@ func (c *Cluster) Promote(ctx context.Context, name string) error {
 	return nil
 }
 
-// PauseReplay stops the replay of a standby and waits until it has stopped.
+// PauseReplay pauses WAL replay on the named standby and waits until the pause takes effect.
 func (c *Cluster) PauseReplay(ctx context.Context, name string) error {
 	s := c.Server(name)
 	if err := s.Exec(ctx, "postgres", "SELECT pg_wal_replay_pause()"); err != nil {
@@ -175,7 +174,7 @@ func (c *Cluster) PauseReplay(ctx context.Context, name string) error {
 	return s.AwaitTrue(ctx, "SELECT pg_get_wal_replay_pause_state() = 'paused'")
 }
 
-// ResumeReplay ends PauseReplay.
+// ResumeReplay resumes WAL replay after PauseReplay.
 func (c *Cluster) ResumeReplay(ctx context.Context, name string) error {
 	return c.Server(name).Exec(ctx, "postgres", "SELECT pg_wal_replay_resume()")
 }
@@ -198,13 +197,12 @@ func (c *Cluster) WaitForStreaming(ctx context.Context) error {
 	return nil
 }
 
-// WaitForCatchup waits until the named standbys, or all running ones, have
-// replayed all that the primary has written so far. It asks the standbys
-// themselves: what pg_stat_replication shows lags by up to
+// WaitForCatchup waits until the named standbys, or by default all running ones, have replayed the WAL that
+// the primary has written so far. It queries the standbys directly, because pg_stat_replication lags by up to
 // wal_receiver_status_interval.
 func (c *Cluster) WaitForCatchup(ctx context.Context, names ...string) error {
-	// A commit of our own: what was written without one (asynchronous commits, hint
-	// bits) is not sent to standbys before something flushes it, seconds later.
+	// Commit a transaction to flush the WAL. Otherwise, unflushed WAL from asynchronous commits or hint bits
+	// might reach the standbys only seconds later.
 	lsn, err := c.primary.QueryValue(ctx, "postgres",
 		"SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'pgtest', '')")
 	if err != nil {
@@ -221,7 +219,7 @@ func (c *Cluster) WaitForCatchup(ctx context.Context, names ...string) error {
 	return nil
 }
 
-// AwaitTrue repeats a query of one boolean until it is true.
+// AwaitTrue repeats a query that returns one Boolean until the result is true.
 func (s *Server) AwaitTrue(ctx context.Context, query string) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -248,8 +246,7 @@ func (s *Server) AwaitTrue(ctx context.Context, query string) error {
 	}
 }
 
-// Close ends the servers without a checkpoint and removes all their files. It
-// may be called more than once.
+// Close stops the servers without a checkpoint and removes all their files. It may be called more than once.
 func (c *Cluster) Close(ctx context.Context) error {
 	var g errgroup.Group
 	for _, s := range c.Servers {

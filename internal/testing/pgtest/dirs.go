@@ -12,9 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// makeRunDir makes the directory of one cluster, and removes those of processes
-// that are gone. Its name is short because Unix sockets lie in it (their paths
-// have at most 107 bytes) and starts with the process id of its owner.
+// makeRunDir creates the directory of one cluster, after removing the directories of dead processes. The name
+// contains the owner's process ID. It is short because the paths of the Unix sockets inside are limited to
+// 107 bytes.
 func makeRunDir() (string, error) {
 	root, err := pgserver.SharedDir()
 	if err != nil {
@@ -33,8 +33,8 @@ func makeRunDir() (string, error) {
 	return dir, nil
 }
 
-// sweep removes what killed processes have left: their servers (those that were
-// stopped by SIGSTOP outlive their parent) and then their files.
+// removeStaleRuns kills the servers that dead test processes left behind, and removes their files. A server
+// outlives its parent if it was stopped with SIGSTOP.
 func sweep(root string) error {
 	left, err := filepath.Glob(filepath.Join(root, "run-*"))
 	if err != nil {
@@ -56,7 +56,7 @@ func sweep(root string) error {
 				return err
 			}
 			for _, p := range pids {
-				_ = syscall.Kill(p, syscall.SIGKILL) // it may have ended by itself
+				_ = syscall.Kill(p, syscall.SIGKILL) // the process may have exited already
 			}
 			pgproc.FreeMemory(data)
 		}

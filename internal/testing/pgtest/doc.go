@@ -1,16 +1,14 @@
-// Package pgtest runs real PostgreSQL servers for tests and benchmarks: one, or a
-// primary with streaming standbys, on 127.0.0.1 and on Unix sockets of their own.
+// Package pgtest runs real PostgreSQL servers for tests and benchmarks: a single server, or a primary with
+// streaming standbys. Each server listens on 127.0.0.1 and on its own Unix socket.
 //
-// It starts the postgres binary itself, not pg_ctl: the server is a child that
-// dies with this process (Pdeathsig), and its end is known at once. When this
-// process is root, the servers run as the user postgres. Data directories are
-// package pgserver's. What a killed run has left behind, processes too, the next
-// run removes.
+// The package runs the postgres binary directly instead of through pg_ctl. The server is therefore a child
+// that dies with this process (Pdeathsig), and its exit is noticed immediately. If this process runs as root,
+// the servers run as the user postgres. Package pgserver creates the data directories. Each run removes the
+// files and processes that a killed run left behind.
 //
-// It does not decide anything: promoting, rewinding and pointing standbys at a
-// new primary is what its users test. Linux only.
+// The package never promotes, rewinds or reconfigures a server on its own, because that is what its callers
+// test. It works only on Linux.
 //
-// Goroutines: one per running server, which owns the child process (it starts
-// it and waits for it, locked to its thread because Pdeathsig is tied to the
-// thread) and ends with it.
+// Each running server has one goroutine, which starts the child process and waits for it. The goroutine is
+// locked to its thread, because Pdeathsig is tied to the parent thread.
 package pgtest

@@ -9,15 +9,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Port is a TCP port on 127.0.0.1 that the kernel gives to no other socket until it is released. A server can listen
-// on it, also again after a restart, if it sets SO_REUSEADDR as all servers do. While none does, clients are refused.
+// Port is a reserved TCP port on 127.0.0.1, which the kernel assigns to no other socket until Release. A
+// server that sets SO_REUSEADDR, as servers usually do, can listen on it, even after a restart. While no
+// server is listening, connections are refused.
 type Port struct {
 	Number int
 	socket *os.File
 }
 
-// ReservePort binds a socket to a free port and keeps it. The socket never listens: a child process has a copy of it
-// until it executes its program, and a listening copy would keep the server out.
+// ReservePort reserves a free port by binding a socket to it. The socket never listens, because a child
+// process has a copy of it until exec, and a listening copy would prevent the server from binding.
 func ReservePort() (*Port, error) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -31,7 +32,8 @@ func ReservePort() (*Port, error) {
 	return p, nil
 }
 
-// bindAndShare allows sharing only after the bind, which therefore takes a port that no other socket has.
+// bindAndShare binds fd to a free port and then sets SO_REUSEADDR. In this order, the kernel chooses a port
+// that no other socket uses.
 func bindAndShare(fd int) (port int, err error) {
 	if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
 		return 0, err
@@ -43,8 +45,8 @@ func bindAndShare(fd int) (port int, err error) {
 	return bound.(*unix.SockaddrInet4).Port, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1)
 }
 
-// Address returns 127.0.0.1:number.
+// Address returns the port's address as host:port.
 func (p *Port) Address() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.Number)) }
 
-// Release gives the port back.
+// Release ends the reservation.
 func (p *Port) Release() { p.socket.Close() }

@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// A child process has copies of its parent's sockets until it executes its program. They must not keep a server
-// from the port that was reserved for it.
+// TestPortWhileProgramsStart checks that a server can listen on its reserved port while child processes are
+// starting. Each child has a copy of the reserving socket until it calls exec.
 func TestPortWhileProgramsStart(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	var starting sync.WaitGroup
@@ -36,7 +36,8 @@ func TestPortWhileProgramsStart(t *testing.T) {
 	}
 }
 
-// Before its server starts and after it has stopped, a port refuses clients and is not given to another socket.
+// TestPortWithoutServer checks that a reserved port without a server refuses connections and is not assigned
+// to another socket.
 func TestPortWithoutServer(t *testing.T) {
 	port := pgtest.FreePort(t)
 	for _, when := range []string{"before the server", "after the server"} {

@@ -2,7 +2,7 @@ package pgtest
 
 import "github.com/pgproxy/pgproxy/internal/testing/pgserver"
 
-// The roles and the clients' database of every server.
+// These roles and this database exist on every server.
 const (
 	Superuser   = pgserver.Superuser
 	AppUser     = pgserver.AppUser

@@ -21,36 +21,35 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// StopMode is how a server is told to stop (PostgreSQL manual, "Shutting Down
-// the Server").
+// StopMode is a PostgreSQL shutdown mode (PostgreSQL manual, "Shutting Down the Server").
 type StopMode uint8
 
-// The modes.
+// The shutdown modes.
 const (
 	StopUnknown   StopMode = iota
-	StopFast               // SIGINT: sessions are ended, a checkpoint is made
-	StopImmediate          // SIGQUIT: like a crash, but orderly
+	StopFast               // SIGINT: terminate the sessions and write a checkpoint
+	StopImmediate          // SIGQUIT: exit without a checkpoint, so the next start runs recovery
 )
 
-// startTimeout bounds what waits for a server to start or to stop: recovery of
-// a small cluster takes a second, a loaded machine a minute.
+// startTimeout is the timeout for a server to start or stop. Recovery of a small cluster normally takes a
+// second, but can take a minute on a loaded machine.
 const startTimeout = 2 * time.Minute
 
-// settings are what every server has unless Options.Settings says otherwise.
+// settings contains the postgresql.conf settings of every server. Options.Settings overrides them.
 var settings = map[string]string{
 	"max_connections":                 "100",
 	"max_prepared_transactions":       "10",
 	"shared_buffers":                  "32MB",
 	"max_wal_senders":                 "20",
 	"max_replication_slots":           "20",
-	"max_logical_replication_workers": "0", // nobody subscribes; their launcher is a process
+	"max_logical_replication_workers": "0", // saves the launcher process; there are no subscriptions
 	"wal_level":                       "replica",
 	"wal_log_hints":                   "on",
 	"hot_standby":                     "on",
 	"fsync":                           "off",
-	"dynamic_shared_memory_type":      "mmap", // what a killed server leaves goes with its directory
+	"dynamic_shared_memory_type":      "mmap", // segments of a killed server are deleted with its directory
 	"autovacuum":                      "on",
-	"jit":                             "off", // the planner expects much of a test's endless query, and compiles for 0.3 s
+	"jit":                             "off", // JIT would spend 0.3 s compiling the tests' endless queries
 	"password_encryption":             "scram-sha-256",
 	"timezone":                        "UTC",
 	"log_timezone":                    "UTC",
@@ -61,7 +60,7 @@ var settings = map[string]string{
 	"wal_retrieve_retry_interval":     "100ms",
 }
 
-// defaultHBA trusts nobody but the superuser on the socket.
+// defaultHBA trusts the superuser on the Unix socket, and requires SCRAM for all other logins.
 const defaultHBA = `local all         postgres trust
 local replication postgres trust
 local all         all      scram-sha-256
@@ -70,30 +69,30 @@ host  all         all      127.0.0.1/32 scram-sha-256
 host  replication all      127.0.0.1/32 scram-sha-256
 `
 
-// Options say what servers to make. The zero value makes fast ones for a test:
-// they lose data when the machine crashes, not when they are killed.
+// Options describes the servers to create. The zero value gives fast test servers without fsync, which lose
+// data if the machine crashes but not if they are killed.
 type Options struct {
-	Standbys   int                // of a Cluster: streaming standbys beside the primary
-	Settings   map[string]string  // of postgresql.conf, over the defaults; numbers without quotes
-	HBA        string             // whole content of pg_hba.conf; empty: scram, the superuser trusted on the socket
-	Fresh      bool               // initdb anew, for a system identifier of its own
-	InitdbArgs []string           // further arguments of initdb; each set has its own template
-	Durable    bool               // fsync
-	Binaries   *pgserver.Binaries // nil: the newest installation
+	Standbys   int                // number of streaming standbys
+	Settings   map[string]string  // postgresql.conf settings that override the defaults; values are unquoted
+	HBA        string             // content of pg_hba.conf; if empty, defaultHBA is used
+	Fresh      bool               // runs initdb, so that the cluster has its own system identifier
+	InitdbArgs []string           // additional initdb arguments; each distinct list has its own template
+	Durable    bool               // turns fsync on
+	Binaries   *pgserver.Binaries // installation to use; if nil, pgserver.FindBinaries chooses
 }
 
-// Server is one PostgreSQL server that may be running or not. Its methods are
-// for one goroutine at a time, but for the ones that only read its fields.
+// Server is a PostgreSQL server, which may be running or stopped. Its methods are not safe for concurrent
+// use, except those that only read its fields.
 type Server struct {
-	Name      string // h1, h2, ...; its application_name as a standby
-	Port      int    // on 127.0.0.1 and in the name of the socket
+	Name      string // h1, h2, ...; also its application_name as a standby
+	Port      int    // TCP port on 127.0.0.1; also part of the Unix socket's name
 	SocketDir string
 	DataDir   string
 	LogFile   string
 
 	bin  pgserver.Binaries
 	port *Port
-	proc *process // nil when it has been stopped or was never started
+	proc *process // nil before the first start and after a stop
 }
 
 // process is a running postmaster.
@@ -101,12 +100,11 @@ type process struct {
 	pid    int
 	ended  chan struct{} // closed after err is set
 	err    error
-	paused []int // the processes that Pause has stopped
+	paused []int // processes that Pause has stopped
 }
 
-// newServer makes the server's directories in runDir/name and does not start it. Its
-// data directory is a copy of the primary's, which does not run either; nil: this is
-// the primary.
+// newServer creates a server's directories in runDir/name, but does not start it. If primary is not nil, it
+// must be stopped, and its data directory is copied.
 func newServer(ctx context.Context, bin pgserver.Binaries, runDir, name string, primary *Server, o Options) (_ *Server, err error) {
 	dir := filepath.Join(runDir, name)
 	s := &Server{
@@ -119,7 +117,7 @@ func newServer(ctx context.Context, bin pgserver.Binaries, runDir, name string, 
 	if err := bin.Mkdir(dir); err != nil {
 		return nil, err
 	}
-	// Others reach the socket; the data directory guards itself.
+	// Let other users reach the socket. The data directory has its own restrictive mode.
 	if err := os.Chmod(dir, 0o711); err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)
 	}
@@ -138,7 +136,7 @@ func newServer(ctx context.Context, bin pgserver.Binaries, runDir, name string, 
 	return s, nil
 }
 
-// fill makes the data directory and the configuration files.
+// createFiles creates the data directory and the configuration files.
 func (s *Server) fill(ctx context.Context, primary *Server, o Options) error {
 	var err error
 	if primary == nil {
@@ -159,7 +157,7 @@ func (s *Server) fill(ctx context.Context, primary *Server, o Options) error {
 	return s.bin.WriteFile(filepath.Join(s.DataDir, "postgresql.conf"), s.conf(o))
 }
 
-// conf writes postgresql.conf.
+// conf returns the content of postgresql.conf.
 func (s *Server) conf(o Options) string {
 	all := maps.Clone(settings)
 	if o.Durable {
@@ -178,10 +176,10 @@ func (s *Server) socket() string {
 	return filepath.Join(s.SocketDir, ".s.PGSQL."+strconv.Itoa(s.Port))
 }
 
-// Address returns 127.0.0.1:port.
+// Address returns the server's TCP address as host:port.
 func (s *Server) Address() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(s.Port)) }
 
-// Running tells whether the postmaster lives, be it paused.
+// Running reports whether the postmaster is alive, even if it is paused.
 func (s *Server) Running() bool {
 	if s.proc == nil {
 		return false
@@ -208,7 +206,8 @@ func (s *Server) Start(ctx context.Context) error {
 	return nil
 }
 
-// launch starts the postmaster on a thread that lives as long as it does.
+// launch starts the postmaster from a thread that stays alive until the postmaster exits, as Pdeathsig
+// requires.
 func (s *Server) launch() error {
 	log, err := os.OpenFile(s.LogFile, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -217,7 +216,7 @@ func (s *Server) launch() error {
 	defer log.Close()
 	cmd := s.bin.Command(context.Background(), "postgres", "-D", s.DataDir)
 	cmd.Stdout, cmd.Stderr = log, log
-	// A group of its own: an interrupt from the terminal is for us, and we stop it.
+	// Use a separate process group, so that Ctrl-C reaches only this process, which then stops the server.
 	cmd.SysProcAttr.Setpgid = true
 	p := &process{ended: make(chan struct{})}
 	started := make(chan error)
@@ -239,8 +238,8 @@ func (s *Server) launch() error {
 	return nil
 }
 
-// awaitReady waits until the postmaster lets clients in, it ends, or ctx does. It asks
-// the postmaster's file as pg_ctl does: a connection would cost a tenth of the start.
+// awaitReady waits until the postmaster accepts connections, the postmaster exits, or ctx ends. Like pg_ctl,
+// it polls postmaster.pid, because a test connection would add a tenth to the startup time.
 func (s *Server) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -258,8 +257,9 @@ func (s *Server) awaitReady(ctx context.Context) error {
 	return nil
 }
 
-// ready reads postmaster.pid: its first line is the process ID, its eighth the status
-// (PostgreSQL, src/include/utils/pidfile.h). The file may be that of a killed server.
+// ready reports whether postmaster.pid has the status "ready" on line 8 (PostgreSQL,
+// src/include/utils/pidfile.h). It also checks the process ID on line 1, because a killed server may have
+// left the file.
 func (s *Server) ready() bool {
 	content, err := os.ReadFile(filepath.Join(s.DataDir, "postmaster.pid"))
 	if err != nil {
@@ -269,10 +269,10 @@ func (s *Server) ready() bool {
 	return len(lines) >= 8 && lines[0] == strconv.Itoa(s.proc.pid) && strings.TrimSpace(lines[7]) == "ready"
 }
 
-// errEnded stands for an exit status of zero where none was expected.
+// errEnded reports that the postmaster exited during startup, even if its exit status was zero.
 var errEnded = errors.New("the process is gone")
 
-// Stop stops a running server and waits for its end. A paused one is continued.
+// Stop shuts down a running server and waits for it to exit. It resumes a paused server first.
 func (s *Server) Stop(ctx context.Context, mode StopMode) error {
 	if !s.Running() {
 		return nil
@@ -288,14 +288,14 @@ func (s *Server) Stop(ctx context.Context, mode StopMode) error {
 	if err := s.Continue(); err != nil {
 		return err
 	}
-	if err := syscall.Kill(s.proc.pid, sig); err != nil && !errors.Is(err, syscall.ESRCH) { // it has ended meanwhile
+	// ESRCH means that it has just exited
+	if err := syscall.Kill(s.proc.pid, sig); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("stop server %s: %w", s.Name, err)
 	}
 	return s.awaitEnd(ctx)
 }
 
-// Kill kills the postmaster, as a crash would, and waits until its children have
-// noticed and are gone too.
+// Kill simulates a crash. It kills the postmaster and waits until its children have exited too.
 func (s *Server) Kill(ctx context.Context) error {
 	if s.proc == nil {
 		return nil
@@ -303,13 +303,13 @@ func (s *Server) Kill(ctx context.Context) error {
 	if err := s.KillPostmaster(); err != nil {
 		return err
 	}
-	if err := s.Continue(); err != nil { // the children, where they were paused
+	if err := s.Continue(); err != nil { // resume paused children, so that they can exit
 		return err
 	}
 	return s.awaitEnd(ctx)
 }
 
-// KillPostmaster kills the postmaster and does not wait. Kill waits for its children.
+// KillPostmaster kills the postmaster. Unlike Kill, it does not wait for any process to exit.
 func (s *Server) KillPostmaster() error {
 	if !s.Running() {
 		return nil
@@ -320,8 +320,8 @@ func (s *Server) KillPostmaster() error {
 	return nil
 }
 
-// awaitEnd waits for the postmaster and, when that was killed, for its children: one
-// that ends by itself has waited for them.
+// awaitEnd waits for the postmaster to exit. If a signal killed the postmaster, awaitEnd also waits for its
+// children; otherwise the postmaster has already done so.
 func (s *Server) awaitEnd(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -354,13 +354,13 @@ func (s *Server) Restart(ctx context.Context, mode StopMode) error {
 	return s.Start(ctx)
 }
 
-// Pause freezes every process of the server (SIGSTOP), as a hung host would:
-// the kernel goes on accepting connections for it.
+// Pause simulates a hung server by stopping all its processes with SIGSTOP. The kernel continues to accept
+// connections for it.
 func (s *Server) Pause() error {
 	if !s.Running() {
 		return fmt.Errorf("pause server %s: it is not running", s.Name)
 	}
-	// The postmaster first, so that it makes no more children.
+	// Stop the postmaster first, so that it cannot fork new children.
 	if err := syscall.Kill(s.proc.pid, syscall.SIGSTOP); err != nil {
 		return fmt.Errorf("pause server %s: %w", s.Name, err)
 	}
@@ -374,7 +374,7 @@ func (s *Server) Pause() error {
 	return nil
 }
 
-// Continue ends a Pause; without one it does nothing.
+// Continue resumes a paused server. It does nothing if the server is not paused.
 func (s *Server) Continue() error {
 	if s.proc == nil {
 		return nil
@@ -387,7 +387,7 @@ func (s *Server) Continue() error {
 	return nil
 }
 
-// Promote makes a standby a primary and waits until it is one.
+// Promote promotes a standby and waits until the promotion is complete.
 func (s *Server) Promote(ctx context.Context) error {
 	conn, err := s.Conn(ctx, "postgres", Superuser)
 	if err != nil {
@@ -404,8 +404,8 @@ func (s *Server) Promote(ctx context.Context) error {
 	return nil
 }
 
-// Conn connects: the superuser by the Unix socket, the others by TCP with their
-// password from the template.
+// Conn connects to the server. The superuser uses the Unix socket, and other roles use TCP with their initial
+// password.
 func (s *Server) Conn(ctx context.Context, database, user string) (*pgx.Conn, error) {
 	conn, err := pgx.Connect(ctx, s.DSN(database, user))
 	if err != nil {
@@ -414,7 +414,7 @@ func (s *Server) Conn(ctx context.Context, database, user string) (*pgx.Conn, er
 	return conn, nil
 }
 
-// DSN returns the connection string of Conn, in libpq's keyword form.
+// DSN returns the connection string that Conn uses, in libpq's keyword/value form.
 func (s *Server) DSN(database, user string) string {
 	if user == Superuser {
 		return fmt.Sprintf("host=%s port=%d dbname=%s user=%s sslmode=disable", s.SocketDir, s.Port, database, user)
@@ -423,7 +423,7 @@ func (s *Server) DSN(database, user string) string {
 		s.Port, database, user, Password(user))
 }
 
-// Exec runs statements as superuser, in a session of their own.
+// Exec runs statements as the superuser in a new session.
 func (s *Server) Exec(ctx context.Context, database, sql string) error {
 	conn, err := s.Conn(ctx, database, Superuser)
 	if err != nil {
@@ -436,8 +436,7 @@ func (s *Server) Exec(ctx context.Context, database, sql string) error {
 	return nil
 }
 
-// QueryValue runs a query of one row and one column as superuser and returns
-// its text form.
+// QueryValue runs a query as the superuser and returns its single value as text.
 func (s *Server) QueryValue(ctx context.Context, database, sql string) (string, error) {
 	conn, err := s.Conn(ctx, database, Superuser)
 	if err != nil {
@@ -455,7 +454,7 @@ func (s *Server) QueryValue(ctx context.Context, database, sql string) (string, 
 	return string(last.Rows[0][0]), nil
 }
 
-// LogTail returns the last lines of the server's log.
+// LogTail returns the last lines of the server log.
 func (s *Server) LogTail(lines int) string {
 	content, err := os.ReadFile(s.LogFile)
 	if err != nil {
@@ -465,16 +464,15 @@ func (s *Server) LogTail(lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// Command prepares a program of the server's installation, with PGHOST, PGPORT
-// and PGUSER set to the superuser's way in.
+// Command returns a command that runs a program of the server's installation. PGHOST, PGPORT and PGUSER are
+// set so that the program connects as the superuser.
 func (s *Server) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
 	cmd := s.bin.Command(ctx, program, args...)
 	cmd.Env = append(cmd.Env, "PGHOST="+s.SocketDir, "PGPORT="+strconv.Itoa(s.Port), "PGUSER="+Superuser)
 	return cmd
 }
 
-// close stops the server as fast as can be and gives its port back. The caller
-// removes the files.
+// close stops the server in immediate mode and releases its port. The caller removes the files.
 func (s *Server) close(ctx context.Context) error {
 	err := s.Stop(ctx, StopImmediate)
 	pgproc.FreeMemory(s.DataDir)

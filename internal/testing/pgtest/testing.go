@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// logTail is how many lines of each server's log a failed test shows.
+// logTail is the number of lines of each server log that a failed test prints.
 const logTail = 40
 
-// StartCluster makes a cluster that lives as long as the test. When the test
-// fails, the ends of the servers' logs are shown.
+// StartCluster starts a cluster for the duration of the test. If the test fails, it prints the last lines of
+// the server logs.
 func StartCluster(t testing.TB, o Options) *Cluster {
 	t.Helper()
 	c, err := New(t.Context(), o)
@@ -17,7 +17,7 @@ func StartCluster(t testing.TB, o Options) *Cluster {
 		t.Fatalf("start PostgreSQL cluster: %v", err)
 	}
 	t.Cleanup(func() {
-		if t.Failed() || t.Skipped() { // package late skips what is tried again
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			for _, s := range c.Servers {
 				t.Logf("log of server %s:\n%s", s.Name, s.LogTail(logTail))
 			}
@@ -40,7 +40,7 @@ func FreePort(t testing.TB) *Port {
 	return p
 }
 
-// Long leaves a test that takes minutes to make test-all: -short skips it, and the run names it at its end.
+// Long marks a test that takes minutes, and skips it under -short. make test-all runs such tests.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {

@@ -7,19 +7,20 @@ import (
 	"path/filepath"
 )
 
-// ArchiveState is how the WAL archive treats the files of one host.
+// ArchiveState selects how archive_command behaves on one host.
 type ArchiveState string
 
-// The states of the archive.
+// The possible behaviors of archive_command.
 const (
 	ArchiveWorks ArchiveState = "works"
-	ArchiveLags  ArchiveState = "lags" // each file takes two seconds
+	ArchiveLags  ArchiveState = "lags" // archiving each file takes two seconds
 	ArchiveFails ArchiveState = "fails"
 )
 
-// archiveScript is the archive_command of all servers. As PostgreSQL's manual demands, it succeeds if the archive has the same
-// file already, and never replaces another one. It runs in the data directory, so the state file is that of the calling host.
-// The modification time of an archived file is the time when its command began.
+// archiveScript is the archive_command of all servers. As the PostgreSQL manual requires, it succeeds if an
+// identical file is already archived, and never overwrites a different one. It runs in the data directory, so
+// it reads the calling host's state file. It sets the modification time of an archived file to the time at
+// which the command started.
 const archiveScript = `#!/bin/sh
 dir=$(dirname "$0")
 state=$(cat ../archive-state 2>/dev/null)
@@ -37,22 +38,23 @@ echo "$(date -u +%T.%3N) $PWD $1: ${state:-works}, exit status $status" >>"$dir/
 exit $status
 `
 
-// ArchiveDir returns the WAL archive that all servers share with Options.Archive.
+// ArchiveDir returns the directory of the WAL archive that all servers share if Options.Archive is set.
 func (c *Cluster) ArchiveDir() string { return filepath.Join(c.o.Dir, "archive") }
 
-// ArchiveLog returns the file that has a line for each run of archive_command.
+// ArchiveLog returns the path of a log file with one line for each run of archive_command.
 func (c *Cluster) ArchiveLog() string { return filepath.Join(c.o.Dir, "archive.log") }
 
 func (c *Cluster) archiveProgram() string { return filepath.Join(c.o.Dir, "archive.sh") }
 
-// archiveCommand has the shell read the script: executing a file that was just written can fail with ETXTBSY.
+// archiveCommand returns the value of archive_command. It passes the script to sh, because executing a newly
+// written file can fail with ETXTBSY.
 func (c *Cluster) archiveCommand() string { return "sh " + c.archiveProgram() + " %p %f" }
 
 func (c *Cluster) makeArchive() error {
 	return errors.Join(c.bin.Mkdir(c.ArchiveDir()), c.bin.WriteFile(c.ArchiveLog(), ""), c.bin.WriteFile(c.archiveProgram(), archiveScript))
 }
 
-// SetArchive changes how the archive treats the files of the host, from the next run of archive_command on.
+// SetArchive sets how archive_command behaves on this host, starting with its next run.
 func (h *Host) SetArchive(state ArchiveState) error {
 	if err := os.WriteFile(filepath.Join(filepath.Dir(h.DataDir), "archive-state"), []byte(state), 0o644); err != nil {
 		return fmt.Errorf("set the state of the archive for %s: %w", h.Name, err)

@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// ClientConfig is how a client on the client host connects as the ordinary role to
-// an address, which is c.VIP or a host's.
+// ClientConfig returns the configuration for connecting from the client host as the application role. ip is
+// c.VIP or the address of a host.
 func (c *Cluster) ClientConfig(ip string, port int, connectTimeout time.Duration) *pgx.ConnConfig {
 	cfg, err := pgx.ParseConfig(fmt.Sprintf("host=%s port=%d dbname=%s user=%s password=%s sslmode=disable",
 		ip, port, pgserver.AppDatabase, pgserver.AppUser, c.passwords[pgserver.AppUser]))
@@ -28,7 +28,8 @@ func (c *Cluster) ClientConfig(ip string, port int, connectTimeout time.Duration
 	return cfg
 }
 
-// Environment is ClientConfig for the virtual address in the variables of libpq.
+// Environment returns the libpq environment variables for connecting to the virtual IP as the application
+// role.
 func (c *Cluster) Environment() []string {
 	return []string{
 		"PGHOST=" + c.VIP, fmt.Sprintf("PGPORT=%d", ProxyPort), "PGDATABASE=" + pgserver.AppDatabase,
@@ -36,7 +37,7 @@ func (c *Cluster) Environment() []string {
 	}
 }
 
-// Node is a line of SHOW pool_nodes.
+// Node is one row of SHOW pool_nodes.
 type Node struct {
 	Address     string
 	Status      string
@@ -44,7 +45,7 @@ type Node struct {
 	Replication string // pg_stat_replication.state
 }
 
-// Nodes asks whoever holds the virtual address.
+// Nodes runs SHOW pool_nodes on the member that holds the virtual IP.
 func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -56,7 +57,7 @@ func (c *Cluster) Nodes(ctx context.Context) ([]Node, error) {
 	return ShowNodes(ctx, conn.PgConn())
 }
 
-// ShowNodes asks the pgproxy at the other end of a connection.
+// ShowNodes runs SHOW pool_nodes on a connection to pgproxy.
 func ShowNodes(ctx context.Context, conn *pgconn.PgConn) ([]Node, error) {
 	results, err := conn.Exec(ctx, "SHOW pool_nodes").ReadAll()
 	if err != nil {
@@ -76,14 +77,15 @@ func ShowNodes(ctx context.Context, conn *pgconn.PgConn) ([]Node, error) {
 	return nodes, nil
 }
 
-// state is what Open needs to know.
+// state is the content of the file that Save writes and Open reads.
 type state struct {
 	Lab       string
 	Options   Options
 	Passwords map[string]string
 }
 
-// Save writes the cluster's state to a file that only root reads: it has passwords.
+// Save writes a description of the cluster to a file for Open. The file has mode 0600 because it contains
+// passwords.
 func (c *Cluster) Save(path string) error {
 	b, err := json.Marshal(state{Lab: c.Lab.Name(), Options: c.o, Passwords: c.passwords})
 	if err != nil {
@@ -95,7 +97,8 @@ func (c *Cluster) Save(path string) error {
 	return nil
 }
 
-// Open returns a cluster that another process runs, to look at and to break.
+// Open attaches to a cluster that another process runs, using the file that Save wrote. The caller can
+// inspect the cluster and inject failures.
 func Open(path string) (*Cluster, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -126,8 +129,8 @@ func Open(path string) (*Cluster, error) {
 	return c, nil
 }
 
-// SavedDir returns the directory of a cluster that was saved, also of one that does
-// not run any more.
+// SavedDir returns the cluster directory recorded in a file that Save wrote, even if the cluster is no longer
+// running.
 func SavedDir(path string) (string, error) {
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -140,14 +143,13 @@ func SavedDir(path string) (string, error) {
 	return s.Options.Dir, nil
 }
 
-// Password returns that of a role.
+// Password returns the password of a role.
 func (c *Cluster) Password(role string) string { return c.passwords[role] }
 
-// Dir returns the directory of the cluster.
+// Dir returns the directory that contains the cluster's files.
 func (c *Cluster) Dir() string { return c.o.Dir }
 
-// Leader returns the host whose member says that it leads, by its metrics; nil
-// where none does.
+// Leader returns the host whose member is the Raft leader according to its metrics, or nil if there is none.
 func (c *Cluster) Leader(ctx context.Context) *Host {
 	for _, h := range c.Hosts {
 		if value, err := h.Metric(ctx, "pgproxy_watchdog_leader"); err == nil && value == 1 {
@@ -157,7 +159,7 @@ func (c *Cluster) Leader(ctx context.Context) *Host {
 	return nil
 }
 
-// Holders returns the hosts whose kernel has the virtual address.
+// Holders returns the hosts that have the virtual IP on an interface.
 func (c *Cluster) Holders() ([]*Host, error) {
 	var all []*Host
 	for _, h := range c.Hosts {

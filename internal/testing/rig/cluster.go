@@ -20,7 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// The addresses within the subnet: hosts are .11, .12, ...
+// These are the last octets of the addresses in the subnet. The cluster's hosts are .11, .12 and so on.
 const (
 	rootNumber     = 1
 	clientNumber   = 50
@@ -29,7 +29,7 @@ const (
 	outsiderNumber = 60
 )
 
-// Ports on every host.
+// These ports are the same on every host.
 const (
 	ProxyPort    = 9999
 	ServerPort   = 5432
@@ -37,55 +37,56 @@ const (
 	metricsPort  = 9719
 )
 
-// Options say what to make; Binary and Dir must be given.
+// Options describes the cluster to create. Binary and Dir are required.
 type Options struct {
-	Servers int  // hosts with a server and a pgproxy, h1, h2, ...; 0: three
-	Witness bool // and one, w1, with a pgproxy that only votes
+	Servers int  // number of hosts with a server and a member (h1, h2, ...); default 3
+	Witness bool // adds the host w1, which runs a witness
 
-	Dir    string // an existing directory for everything, of a short path; the caller removes it
-	Data   string // another one for what pgproxy itself keeps, likewise; "": Dir
-	Binary string // the pgproxy to run; it is copied
-	PCP    string // pgproxy-pcp, for what Report shows; "": without
+	// Dir is an existing directory with a short path, for all files. The caller removes it.
+	Dir    string
+	Data   string // like Dir, but for the members' data_dir; default Dir
+	Binary string // path of the pgproxy binary, which is copied into Dir
+	PCP    string // path of pgproxy-pcp, which Report runs; optional
 
-	Subnet   string            // "10.77.0": the first three numbers; empty: that
-	Root     string            // the interface that links this machine to the cluster; "": none
-	Fresh    bool              // initdb anew instead of a copy of the machine's template
-	Outside  bool              // the servers' configuration lies outside of their data directories, as Debian has it
-	Space    bool              // the clients' database has a table, spaced, in a tablespace outside of the data directories
-	Settings map[string]string // of postgresql.conf, over the defaults
-	Sections string            // further sections of pgproxy.yaml
-	PCPKeys  string            // further keys of the section pcp, in YAML's flow style: "pgpool: {...}"
-	VIPs     string            // further entries of the section vip, a line each
-	Watchdog string            // further lines of its section watchdog: "lease: 5s\n"
-	LogLevel string            // of pgproxy; empty: info
-	Drain    string            // listen.drain; empty: 1s
-	Disk     int64             // bytes of a disk that each host has for itself; 0: they share this machine's
+	Subnet  string // first three octets of all addresses; default "10.77.0"
+	Root    string // name of an interface that connects this machine to the cluster; optional
+	Fresh   bool   // runs initdb instead of copying the shared template
+	Outside bool   // puts the servers' configuration outside the data directories, as Debian does
+	// Space adds the table "spaced" to the application database, in a tablespace outside the data directory.
+	Space    bool
+	Settings map[string]string // postgresql.conf settings that override the defaults
+	Sections string            // additional sections of pgproxy.yaml
+	PCPKeys  string            // additional keys of the pcp section, in YAML flow style: "pgpool: {...}"
+	VIPs     string            // additional entries of the vip section, one per line
+	Watchdog string            // additional lines of the watchdog section, such as "lease: 5s\n"
+	LogLevel string            // log.level; default info
+	Drain    string            // listen.drain; default 1s
+	Disk     int64             // size in bytes of each host's own disk; with 0, hosts use this machine's disk
 
-	SplitDisks bool // pgproxy's data_dir, PGDATA and pg_wal each have their own disk of that size
-	Gateway    bool // the clients' host is the gateway that members check for the virtual IP (vip.check)
-	Archive    bool // all servers archive their WAL into ArchiveDir
+	SplitDisks bool // gives pgproxy's data_dir, PGDATA and pg_wal separate disks of that size
+	Gateway    bool // makes the client host the gateway in vip.check
+	Archive    bool // makes all servers archive their WAL to ArchiveDir
 }
 
-// Cluster is an installation. Hosts and Client are fixed; the methods are for one
-// goroutine at a time, those of different hosts may be called by several.
+// Cluster is a set of hosts that run pgproxy and PostgreSQL. Hosts and Client do not change after New. Its
+// methods are not safe for concurrent use, but methods of different Hosts may run concurrently.
 type Cluster struct {
 	Lab    *netlab.Lab
-	Hosts  []*Host // those with servers, then the witness
+	Hosts  []*Host // hosts with a server, followed by the witness
 	Client *netlab.Host
-	VIP    string // without its prefix
+	VIP    string // virtual IP, without the prefix length
 
-	Outsiders []*Host // the hosts that AddOutsider has added
+	Outsiders []*Host // hosts added by AddOutsider
 
 	o         Options
 	bin       pgserver.Binaries
-	passwords map[string]string // by role
-	secret    string            // of the members
-	reaps     bool              // the cluster is a user of orphans
-	stranger  *netlab.Host      // of ClaimAddress; nil: there was none
+	passwords map[string]string // password of each role
+	secret    string            // content of watchdog.secret_file
+	reaps     bool              // true while the cluster holds a reference to the orphan reaper
+	stranger  *netlab.Host      // host created by ClaimAddress, or nil
 }
 
-// New makes the hosts and their files, and starts nothing. The caller must Close
-// the cluster.
+// New creates the hosts and their files, but starts no servers or members. The caller must Close the cluster.
 func New(ctx context.Context, o Options) (*Cluster, error) {
 	if o.Servers == 0 {
 		o.Servers = 3
@@ -123,7 +124,7 @@ func New(ctx context.Context, o Options) (*Cluster, error) {
 
 func ip(subnet string, number int) string { return fmt.Sprintf("%s.%d", subnet, number) }
 
-// prepare makes hosts, directories and files.
+// prepare creates the hosts, their directories and their files.
 func (c *Cluster) prepare(ctx context.Context) (err error) {
 	if c.Client, err = c.Lab.Add("client", ip(c.o.Subnet, clientNumber)+"/24"); err != nil {
 		return err
@@ -134,7 +135,7 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 		}
 	}
 	for _, dir := range []string{c.o.Dir, cmp.Or(c.o.Data, c.o.Dir)} {
-		if err := os.Chmod(dir, 0o711); err != nil { // to the servers' user
+		if err := os.Chmod(dir, 0o711); err != nil { // let the PostgreSQL user traverse it
 			return fmt.Errorf("open directory to the servers' user: %w", err)
 		}
 	}
@@ -183,14 +184,15 @@ func (c *Cluster) addHost(name string, number int, server bool) error {
 	return h.makeDirs()
 }
 
-// Install copies a pgproxy to where the user postgres can run it: it may have been built in
-// somebody's home. Members that run go on with theirs.
+// Install copies a pgproxy binary into the cluster directory, because the user postgres may have no access to
+// the original. Running members keep their old binary until they restart.
 func (c *Cluster) Install(program string) error {
 	content, err := os.ReadFile(program)
 	if err != nil {
 		return fmt.Errorf("install pgproxy: %w", err)
 	}
-	// A child that another goroutine forks now would inherit the open file, and running it would fail with ETXTBSY.
+	// Block forks while the file is open. A child would inherit the descriptor, and executing the binary
+	// would fail with ETXTBSY.
 	syscall.ForkLock.RLock()
 	defer syscall.ForkLock.RUnlock()
 	next := c.binary() + ".new"
@@ -205,7 +207,7 @@ func (c *Cluster) binary() string { return filepath.Join(c.o.Dir, "pgproxy") }
 // Servers returns the hosts that have a server.
 func (c *Cluster) Servers() []*Host { return c.Hosts[:c.o.Servers] }
 
-// Host returns a host by its name, nil where there is none.
+// Host returns the named host, or nil if there is none.
 func (c *Cluster) Host(name string) *Host {
 	for _, h := range c.Hosts {
 		if h.Name == name {
@@ -215,8 +217,8 @@ func (c *Cluster) Host(name string) *Host {
 	return nil
 }
 
-// Start starts the servers and the members, and waits until clients are served
-// through the virtual address and every standby streams.
+// Start starts the servers and the members. It waits until clients can connect through the virtual IP and
+// every standby is streaming.
 func (c *Cluster) Start(ctx context.Context) error {
 	if err := c.StartServers(ctx); err != nil {
 		return err
@@ -229,7 +231,7 @@ func (c *Cluster) Start(ctx context.Context) error {
 	return c.AwaitReady(ctx)
 }
 
-// StartServers starts h1's as the primary and the others as its standbys.
+// StartServers starts the server on h1 as the primary, and the others as its standbys.
 func (c *Cluster) StartServers(ctx context.Context) error {
 	primary := c.Hosts[0]
 	if err := primary.StartServer(ctx); err != nil {
@@ -272,7 +274,7 @@ func (c *Cluster) StartServers(ctx context.Context) error {
 	return c.awaitStreaming(ctx, primary)
 }
 
-// awaitStreaming waits for the standbys of a primary, which it asks itself.
+// awaitStreaming waits until pg_stat_replication on the primary shows all standbys streaming.
 func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 	q := fmt.Sprintf("SELECT count(DISTINCT application_name) = %d FROM pg_stat_replication WHERE state = 'streaming'", c.o.Servers-1)
 	return Poll(ctx, "every standby streams", func(ctx context.Context) error {
@@ -284,8 +286,8 @@ func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 	})
 }
 
-// AwaitReady waits until a client's statement is answered through the virtual
-// address, and the member that answers sees every server up and streaming.
+// AwaitReady waits until a member responds on the virtual IP and reports that every server is up and every
+// standby is streaming.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
 	return Poll(ctx, "the cluster is ready", func(ctx context.Context) error {
 		nodes, err := c.Nodes(ctx)
@@ -296,7 +298,7 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 	})
 }
 
-// ready tells what the nodes lack.
+// checkReady returns an error for the first node that is not up, or is a standby that is not streaming.
 func ready(nodes []Node) error {
 	for _, n := range nodes {
 		if n.Status != "up" || n.Role == "standby" && n.Replication != "streaming" {
@@ -306,7 +308,8 @@ func ready(nodes []Node) error {
 	return nil
 }
 
-// Poll repeats a question until it is answered without an error or ctx ends.
+// Poll calls ask every 50 ms until it returns nil or ctx ends. what describes the awaited condition, for the
+// error message.
 func Poll(ctx context.Context, what string, ask func(context.Context) error) error {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -316,7 +319,7 @@ func Poll(ctx context.Context, what string, ask func(context.Context) error) err
 		if err == nil {
 			return nil
 		}
-		if last == nil || ctx.Err() == nil { // else it may say no more than that ctx has ended
+		if last == nil || ctx.Err() == nil { // after ctx ends, the previous error is more informative
 			last = err
 		}
 		select {
@@ -327,8 +330,8 @@ func Poll(ctx context.Context, what string, ask func(context.Context) error) err
 	}
 }
 
-// CutPower kills all processes of all hosts at once: the members first, so that none sees a server end.
-// StartMember brings a host back.
+// CutPower simulates a power failure by killing all members and servers. It kills the members first, so that
+// none of them sees a server die. Use StartMember to bring a host back.
 func (c *Cluster) CutPower() error {
 	var members, servers []int
 	for _, h := range c.Hosts {
@@ -337,14 +340,14 @@ func (c *Cluster) CutPower() error {
 	return pgserver.Signal(append(members, servers...), syscall.SIGKILL)
 }
 
-// Close kills everything and removes the hosts. Files stay: the directory is the
-// caller's.
+// Close kills all processes and removes the hosts. It does not delete Options.Dir, which belongs to the
+// caller.
 func (c *Cluster) Close() error {
 	err := c.Lab.Close()
 	for _, h := range slices.Concat(c.Hosts, c.Outsiders) {
-		// Processes that a server has left, should one not be of the host's namespace.
+		// Kill any server processes that were outside the host's namespace.
 		for _, pid := range h.ServerProcesses() {
-			_ = syscall.Kill(pid, syscall.SIGKILL) // it may have ended by itself
+			_ = syscall.Kill(pid, syscall.SIGKILL) // the process may have exited already
 		}
 		pgproc.FreeMemory(h.DataDir)
 		h.awaitMember()
@@ -357,15 +360,15 @@ func (c *Cluster) Close() error {
 	return err
 }
 
-// Report returns what helps to understand a failure: the ends of all logs, and what
-// each member says.
+// Report returns diagnostics for a failed test: the last lines of all log files, and each member's view of
+// the cluster.
 func (c *Cluster) Report(ctx context.Context, lines int) string {
 	var b strings.Builder
 	for _, h := range c.Hosts {
 		fmt.Fprintf(&b, "==== %s\n", h.Name)
 		h.report(ctx, &b, lines)
 	}
-	for _, h := range c.Hosts { // last, since only the end of a long output may be kept
+	for _, h := range c.Hosts { // the summary comes last, because long output may be cut to its end
 		fmt.Fprintf(&b, "==== %s, in short\n", h.Name)
 		h.ask(ctx, &b, "nodes")
 		fmt.Fprintln(&b, tail(h.MemberLog, 2))

@@ -8,10 +8,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// Credential is a secret of which each host has a copy in a file.
+// Credential names a secret that each host stores in a file.
 type Credential string
 
-// The credentials.
+// The secrets that every host has.
 const (
 	MonitorPassword     Credential = "monitor"
 	ReplicationPassword Credential = "replication"
@@ -20,7 +20,7 @@ const (
 
 func (h *Host) credentialFile(which Credential) string { return h.dir + "." + string(which) }
 
-// newSecret returns a new value of watchdog.secret_file.
+// newSecret generates a value for watchdog.secret_file with pgproxy keygen.
 func (c *Cluster) newSecret() (string, error) {
 	secret, err := exec.Command(c.binary(), "keygen").Output()
 	if err != nil {
@@ -29,12 +29,12 @@ func (c *Cluster) newSecret() (string, error) {
 	return string(secret), nil
 }
 
-// writeCredentials writes the right value of each credential to the host's files.
+// writeCredentials writes the correct value of every credential to the host's files.
 func (h *Host) writeCredentials() error {
 	return errors.Join(h.RestoreCredential(MonitorPassword), h.RestoreCredential(ReplicationPassword), h.RestoreCredential(MembersSecret))
 }
 
-// RestoreCredential writes the right value to the host's file.
+// RestoreCredential writes the correct value of a credential to the host's file.
 func (h *Host) RestoreCredential(which Credential) error {
 	values := map[Credential]string{
 		MonitorPassword:     h.c.passwords[pgserver.MonitorUser] + "\n",
@@ -44,10 +44,10 @@ func (h *Host) RestoreCredential(which Credential) error {
 	return h.c.bin.WriteFile(h.credentialFile(which), values[which])
 }
 
-// SpoilCredential writes a wrong value to the host's file. pgproxy reads passwords at a reload, and the members'
-// secret at its start.
+// SpoilCredential writes a wrong value to the host's file for a credential. pgproxy reads passwords on a
+// reload, and the cluster secret at startup.
 func (h *Host) SpoilCredential(which Credential) error {
-	wrong, err := h.c.newSecret() // it is a valid password, too
+	wrong, err := h.c.newSecret() // also usable as a password
 	if err != nil {
 		return err
 	}

@@ -21,14 +21,15 @@ type Disk struct {
 	size int64
 }
 
-// Disks are the disks of a host's three directories. Without Options.SplitDisks they are the same disk.
+// Disks holds the disks of a host's three directories. Unless Options.SplitDisks is set, they are all the
+// same disk.
 type Disks struct {
 	Member *Disk // pgproxy's data_dir
 	Data   *Disk // PGDATA
 	WAL    *Disk // pg_wal
 }
 
-// distinct returns each disk once.
+// distinct returns the disks without duplicates.
 func (d Disks) distinct() []*Disk {
 	switch d.Data {
 	case nil:
@@ -39,7 +40,8 @@ func (d Disks) distinct() []*Disk {
 	return []*Disk{d.Member, d.Data, d.WAL}
 }
 
-// planDisks decides which disks the host has, and puts its directories on them.
+// planDisks sets h.Disks according to the options, and adjusts the host's directory paths to be on those
+// disks.
 func (h *Host) planDisks() {
 	disk := func(name string) *Disk { return &Disk{dir: filepath.Join(h.dir, name), size: h.c.o.Disk} }
 	switch {
@@ -53,7 +55,7 @@ func (h *Host) planDisks() {
 	}
 }
 
-// makeDisks creates and mounts the host's disks. They belong to the servers' user.
+// makeDisks creates and mounts the host's disks, owned by the PostgreSQL user.
 func (h *Host) makeDisks() error {
 	for _, d := range h.Disks.distinct() {
 		if err := d.create(); err != nil {
@@ -66,7 +68,7 @@ func (h *Host) makeDisks() error {
 	return nil
 }
 
-// moveWAL moves pg_wal to its own disk and links it, as initdb --waldir does.
+// moveWAL moves pg_wal to its own disk and leaves a symbolic link, as initdb --waldir does.
 func (h *Host) moveWAL(ctx context.Context) error {
 	link, target := filepath.Join(h.DataDir, "pg_wal"), filepath.Join(h.Disks.WAL.dir, "pg_wal")
 	if err := pgserver.CopyData(ctx, link, target); err != nil {
@@ -83,7 +85,8 @@ func (h *Host) removeDisks() error {
 	var errs []error
 	for _, d := range h.Disks.distinct() {
 		err := unix.Unmount(d.dir, unix.MNT_DETACH)
-		if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) { // it was not mounted
+		// these errors mean that it was not mounted
+		if err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOENT) {
 			errs = append(errs, fmt.Errorf("unmount %s: %w", d.dir, err))
 		}
 	}
@@ -125,7 +128,7 @@ func (d *Disk) tryWrite() error {
 	return os.WriteFile(path, make([]byte, 64<<10), 0o600)
 }
 
-// refuses returns an error unless a write fails with that errno.
+// checkWriteFails returns an error unless a write to the disk fails with the errno want.
 func (d *Disk) refuses(want unix.Errno) error {
 	if err := d.tryWrite(); !errors.Is(err, want) {
 		return errors.Join(fmt.Errorf("a write to %s did not fail with %q", d.dir, want.Error()), err)
@@ -133,7 +136,7 @@ func (d *Disk) refuses(want unix.Errno) error {
 	return nil
 }
 
-// Fill leaves no free space on the disk.
+// Fill uses up all free space on the disk.
 func (d *Disk) Fill() error {
 	file, err := os.Create(d.filler())
 	if err != nil {
@@ -141,7 +144,7 @@ func (d *Disk) Fill() error {
 	}
 	defer file.Close()
 	size := int64(0)
-	for range 3 { // a server may delete a file meanwhile
+	for range 3 { // retry, because a server may delete a file in the meantime
 		for step := d.size; step >= 4096; {
 			switch err := unix.Fallocate(int(file.Fd()), 0, size, step); {
 			case err == nil:
@@ -159,7 +162,7 @@ func (d *Disk) Fill() error {
 	return err
 }
 
-// Free releases the space that Fill has taken.
+// Free releases the space that Fill allocated.
 func (d *Disk) Free() error {
 	if err := os.Remove(d.filler()); err != nil {
 		return fmt.Errorf("free the disk: %w", err)
@@ -167,8 +170,8 @@ func (d *Disk) Free() error {
 	return nil
 }
 
-// MakeReadOnly aborts the file system, as ext4 does after an I/O error: all writes fail with EROFS, also those
-// to open files. Only Host.Reboot ends this.
+// MakeReadOnly aborts the file system, as ext4 does after an I/O error. All writes then fail with EROFS, even
+// on open files, until Host.Reboot is called.
 func (d *Disk) MakeReadOnly() error {
 	if err := run("sync", "--file-system", d.dir); err != nil { // the rig copies data directories without syncing them
 		return err
@@ -179,10 +182,10 @@ func (d *Disk) MakeReadOnly() error {
 	return d.refuses(unix.EROFS)
 }
 
-// Reboot kills all processes of the host, mounts a disk again that MakeReadOnly has aborted, and starts pgproxy.
+// Reboot kills all processes on the host, remounts a disk that MakeReadOnly has aborted, and starts pgproxy.
 func (h *Host) Reboot(ctx context.Context, d *Disk) error {
 	err := Poll(ctx, "the disk of "+h.Name+" is unmounted", func(context.Context) error {
-		// The member is killed first, so that it does not see its server end.
+		// Kill the member first, so that it does not see its server die.
 		if err := pgserver.Signal(h.MemberProcesses(), unix.SIGKILL); err != nil {
 			return err
 		}
@@ -212,15 +215,16 @@ func (h *Host) Reboot(ctx context.Context, d *Disk) error {
 	return h.StartMember()
 }
 
-// stall freezes a file system until its standard input is closed or the time is over. It is a separate process
-// so that the disk thaws even if the test is killed: a process that waits for a frozen disk cannot be killed.
-// The second fsfreeze must fail, because the disk is frozen already.
+// stallScript freezes a file system until its standard input is closed or a timeout expires. It runs as a
+// separate process, so that the disk thaws even if the test is killed. This matters because a process that
+// waits for a frozen disk cannot be killed. The second fsfreeze is a check: it must fail, because the disk is
+// already frozen.
 const stall = `trap "" INT TERM
 fsfreeze --freeze "$1" || exit
 fsfreeze --freeze "$1" 2>/dev/null || { echo frozen; timeout --foreground -s KILL "$2" cat; }
 fsfreeze --unfreeze "$1"`
 
-// Stall makes all writes to the disk wait until thaw is called, but no longer than limit.
+// Stall blocks all writes to the disk until thaw is called or limit has passed.
 func (d *Disk) Stall(limit time.Duration) (thaw func() error, err error) {
 	cmd := exec.Command("sh", "-c", stall, "sh", d.dir, strconv.FormatFloat(limit.Seconds(), 'f', 3, 64))
 	in, inErr := cmd.StdinPipe()

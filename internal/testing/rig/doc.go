@@ -1,18 +1,16 @@
-// Package rig is a whole installation on one machine: hosts in network namespaces,
-// each with a PostgreSQL server and a pgproxy process of its own, one virtual
-// address, and a host for clients. `pgproxy demo` is one, and so is what failovers are
-// measured on.
+// Package rig runs a complete pgproxy cluster on one machine, for the demo and for failover tests and
+// measurements. Each host is a network namespace with its own PostgreSQL server and pgproxy process. There is
+// also a virtual IP and a host for clients.
 //
-// pgproxy is the built program, run by its users' means: a configuration file, the
-// user postgres, the two capabilities. The servers are started as an operator would
-// start them, before pgproxy adopts them; afterwards they are its agents' business.
-// The package breaks things (Kill, Freeze, Cut, ...) and looks at what comes of it;
-// it repairs nothing.
+// The rig runs the real pgproxy binary as an operator would: with a configuration file, as the user postgres,
+// and with CAP_NET_ADMIN and CAP_NET_RAW. It starts the servers with pg_ctl, and pgproxy's agents manage them
+// from then on. The package injects failures (kill, freeze, cut and so on) and observes the results. It does
+// not repair the cluster on its own.
 //
-// A Cluster that another process runs can be opened by its state (Cluster.Save,
-// Open): everything is found in the kernel, by namespace, executable and working
-// directory. Two subcommands of the demo so act on the cluster of a third process.
+// Another process can attach to a running Cluster with Cluster.Save and Open. It finds the processes by their
+// namespace, executable and working directory. The demo's subcommands use this to act on a demo that is
+// already running.
 //
-// Goroutines: one per pgproxy process that is started here, which waits for its end;
-// one reaper for all clusters of the process, which waits for orphans and ends with the last cluster.
+// One goroutine waits for each pgproxy process that the rig starts. One more, shared by all clusters, reaps
+// orphaned processes and ends when the last cluster is closed.
 package rig

@@ -13,34 +13,36 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
-// Host is a machine of the cluster.
+// Host is one simulated machine of the cluster.
 type Host struct {
 	Name string
 	IP   string
 	Net  *netlab.Host
 
 	HasServer bool
-	DataDir   string // of the server; all below is in Dir
-	SocketDir string // of the server and of pcp
-	Config    string // pgproxy.yaml
+	DataDir   string // PostgreSQL's data directory
+	SocketDir string // directory of the server's socket and of the pcp socket
+	Config    string // path of pgproxy.yaml
 	MemberLog string
 	MemberDir string   // pgproxy's data_dir
-	Env       []string // more for the environment of its pgproxy
-	Disks     Disks    // all nil without Options.Disk
+	Env       []string // additional environment variables for pgproxy
+	Disks     Disks    // all nil unless Options.Disk is set
 
 	c   *Cluster
 	dir string
 
 	mu struct {
 		sync.Mutex
-		ended chan struct{} // of the member started last, closed at its end; nil: none was
+		ended chan struct{} // closed when the most recently started member exits; nil before the first start
 	}
 }
 
 func newHost(c *Cluster, name, ip string, server bool) *Host {
 	dir := filepath.Join(c.o.Dir, name)
 	log := filepath.Join(dir, "pgproxy.log")
-	if c.o.Disk != 0 { // systemd keeps it elsewhere: a stalled disk does not stop who writes to its log
+	// Keep the pgproxy log off the host's disk. As with systemd's journal, a stalled disk must not block
+	// logging.
+	if c.o.Disk != 0 {
 		log = dir + ".pgproxy.log"
 	}
 	h := &Host{
@@ -55,8 +57,8 @@ func newHost(c *Cluster, name, ip string, server bool) *Host {
 	return h
 }
 
-// makeDirs makes the directories, which belong to the servers' user: a rebuild makes
-// a new data directory beside the old one.
+// makeDirs creates the host's directories. The PostgreSQL user owns them, because a rebuild creates the new
+// data directory next to the old one.
 func (h *Host) makeDirs() error {
 	for _, dir := range []string{h.dir, h.SocketDir, h.MemberDir, h.confDir()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
@@ -69,13 +71,14 @@ func (h *Host) makeDirs() error {
 	return nil
 }
 
-// confDir is where the server's configuration lies with Options.Outside.
+// confDir returns the directory of the server's configuration files if Options.Outside is set.
 func (h *Host) confDir() string { return filepath.Join(h.dir, "conf") }
 
-// Holds tells whether the host's kernel has the virtual address.
+// Holds reports whether the host has the virtual IP on an interface.
 func (h *Host) Holds() (bool, error) { return h.Net.Has(h.c.VIP) }
 
-// report writes the ends of the host's logs and what its member says.
+// report writes diagnostics for the host: its processes, its member's view of the cluster, and the last lines
+// of its log files.
 func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 	if holds, err := h.Holds(); holds {
 		fmt.Fprintf(b, "holds the virtual address\n")
@@ -89,7 +92,7 @@ func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 	}
 }
 
-// ask writes what the member answers to commands of pgproxy-pcp.
+// reportPCP writes the output of the given pgproxy-pcp commands. It does nothing unless Options.PCP is set.
 func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
 	if h.c.o.PCP == "" {
 		return
@@ -105,8 +108,8 @@ func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
 	}
 }
 
-// Logs returns the paths of the member's log, of the server log of the first start, and of the
-// server logs that the agent has written.
+// Logs returns the paths of the pgproxy log, the server log used by StartServer, and the server logs that the
+// agent has created.
 func (h *Host) Logs() []string {
 	all := []string{h.MemberLog, h.ServerLog()}
 	for _, pattern := range []string{"*.log", "*/*.log"} {
@@ -128,7 +131,7 @@ func tail(path string, lines int) string {
 	return strings.Join(all[max(0, len(all)-lines):], "\n")
 }
 
-// PCP runs pgproxy-pcp against the host's member and returns all it prints.
+// PCP runs pgproxy-pcp against the host's member and returns its combined output.
 func (h *Host) PCP(ctx context.Context, args ...string) (string, error) {
 	cmd := h.Net.Command(ctx, h.c.o.PCP, append([]string{"--socket", h.pcpSocket()}, args...)...)
 	out, err := cmd.CombinedOutput()
@@ -140,5 +143,5 @@ func (h *Host) PCP(ctx context.Context, args ...string) (string, error) {
 
 func (h *Host) pcpSocket() string { return filepath.Join(h.SocketDir, "pcp.sock") }
 
-// PCPSocket is where the host's member serves operators.
+// PCPSocket returns the path of the member's administration socket.
 func (h *Host) PCPSocket() string { return h.pcpSocket() }

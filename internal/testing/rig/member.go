@@ -16,7 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// writeConfig writes the file that an administrator would write on that host.
+// writeConfig writes the host's pgproxy.yaml and secret files.
 func (h *Host) writeConfig() error {
 	c := h.c
 	var b strings.Builder
@@ -65,7 +65,7 @@ log: {level: %s}
 	return errors.Join(h.writeCredentials(), c.bin.WriteFile(h.Config, b.String()))
 }
 
-// indented are keys of a section, from lines that are not.
+// indented indents each line of keys, so that the lines can be placed in a YAML section.
 func indented(keys string) string {
 	var b strings.Builder
 	for line := range strings.Lines(keys) {
@@ -74,13 +74,13 @@ func indented(keys string) string {
 	return b.String()
 }
 
-// ClockVariable names a file with the seconds that a pgproxy adds to the time of day. Only one that was built for
-// that does so.
+// ClockVariable is the environment variable that names a file with a clock offset in seconds. Only a pgproxy
+// binary built for clock tests adds this offset to its wall clock.
 const ClockVariable = "PGPROXY_TEST_CLOCK"
 
 func (h *Host) clockFile() string { return h.dir + ".clock" }
 
-// StepClock changes the time of day for the host's pgproxy to so many seconds from the right one.
+// StepClock sets the offset of the wall clock of the host's pgproxy from the real time, in seconds.
 func (h *Host) StepClock(seconds int) error {
 	next := h.clockFile() + ".new"
 	if err := errors.Join(os.WriteFile(next, []byte(strconv.Itoa(seconds)), 0o644), os.Rename(next, h.clockFile())); err != nil {
@@ -89,8 +89,8 @@ func (h *Host) StepClock(seconds int) error {
 	return nil
 }
 
-// StartMember starts pgproxy on the host, as systemd would: as user postgres, with
-// the two capabilities.
+// StartMember starts pgproxy on the host as systemd would: as the user postgres, with CAP_NET_ADMIN and
+// CAP_NET_RAW.
 func (h *Host) StartMember() error {
 	log, err := os.OpenFile(h.MemberLog, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
@@ -103,7 +103,7 @@ func (h *Host) StartMember() error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  h.c.bin.Credential(),
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},
-		Setsid:      true, // an interrupt from the terminal is for us
+		Setsid:      true, // Ctrl-C in the terminal must reach only this process
 	}
 	err = orphans.except(func() (int, error) {
 		if err := h.Net.Start(cmd); err != nil {
@@ -123,7 +123,7 @@ func (h *Host) StartMember() error {
 		defer close(ended)
 		err := cmd.Wait()
 		orphans.forget(cmd.Process.Pid)
-		// Into its own log: who reads that asks how it ended.
+		// Append the exit status to the member's log, where a reader will look for it.
 		if f, openErr := os.OpenFile(h.MemberLog, os.O_WRONLY|os.O_APPEND, 0); openErr == nil {
 			fmt.Fprintf(f, "pgproxy ended: %v\n", errors.Join(err))
 			f.Close()
@@ -132,29 +132,30 @@ func (h *Host) StartMember() error {
 	return nil
 }
 
-// raisePriority gives a member the priority that its unit has. It leads a session, so the kernel may
-// count it as a group of its own (sched(7)). Neither is allowed everywhere.
+// raisePriority gives a member the nice value that its systemd unit has. The member is a session leader, so
+// the kernel may schedule it in its own autogroup (sched(7)), which needs the value too. Errors are ignored,
+// because some environments forbid both changes.
 func raisePriority(pid int) {
 	const nice = -10
 	_ = unix.Setpriority(unix.PRIO_PGRP, pid, nice)
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/autogroup", pid), []byte(strconv.Itoa(nice)), 0)
 }
 
-// MemberEnded is closed when the member that was started last has ended.
+// MemberEnded returns a channel that is closed when the most recently started member exits.
 func (h *Host) MemberEnded() <-chan struct{} {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.mu.ended
 }
 
-// awaitMember waits for a member that was killed.
+// awaitMember waits for a killed member to exit.
 func (h *Host) awaitMember() {
 	if ended := h.MemberEnded(); ended != nil {
 		<-ended
 	}
 }
 
-// MemberProcesses returns the pgproxy processes of the host.
+// MemberProcesses returns the IDs of the pgproxy processes on the host.
 func (h *Host) MemberProcesses() []int {
 	all, err := h.Net.Processes()
 	if err != nil {
@@ -170,18 +171,18 @@ func (h *Host) MemberProcesses() []int {
 	return pids
 }
 
-// MemberFrozen tells whether a member is there that SIGSTOP has stopped.
+// MemberFrozen reports whether the host's member is stopped by SIGSTOP.
 func (h *Host) MemberFrozen() bool {
 	return slices.ContainsFunc(h.MemberProcesses(), frozen)
 }
 
-// frozen tells whether a process is stopped (proc(5), state T).
+// frozen reports whether a process is stopped (state T in proc(5)).
 func frozen(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return err == nil && strings.HasPrefix(string(b[strings.LastIndexByte(string(b), ')')+1:]), " T")
 }
 
-// signalMember fails where no member runs.
+// signalMember sends sig to the host's pgproxy. It returns an error if pgproxy is not running.
 func (h *Host) signalMember(sig syscall.Signal) error {
 	pids := h.MemberProcesses()
 	if len(pids) == 0 {
@@ -193,16 +194,16 @@ func (h *Host) signalMember(sig syscall.Signal) error {
 // KillMember kills pgproxy with SIGKILL.
 func (h *Host) KillMember() error { return h.signalMember(syscall.SIGKILL) }
 
-// FreezeMember stops it by SIGSTOP: its kernel goes on accepting connections.
+// FreezeMember stops pgproxy with SIGSTOP. The kernel continues to accept connections for it.
 func (h *Host) FreezeMember() error { return h.signalMember(syscall.SIGSTOP) }
 
-// ThawMember ends FreezeMember.
+// ThawMember resumes pgproxy after FreezeMember.
 func (h *Host) ThawMember() error { return h.signalMember(syscall.SIGCONT) }
 
-// ReloadMember makes pgproxy read its files again, if it runs.
+// ReloadMember makes pgproxy reload its configuration, if it is running.
 func (h *Host) ReloadMember() error { return pgserver.Signal(h.MemberProcesses(), syscall.SIGHUP) }
 
-// StopMember stops pgproxy in order and waits for its end.
+// StopMember shuts pgproxy down with SIGTERM and waits for it to exit.
 func (h *Host) StopMember(ctx context.Context) error {
 	if err := h.signalMember(syscall.SIGTERM); err != nil {
 		return err
@@ -215,7 +216,7 @@ func (h *Host) StopMember(ctx context.Context) error {
 	})
 }
 
-// DeleteMemberData removes all that a member that does not run has kept.
+// DeleteMemberData empties the member's data_dir. The member must not be running.
 func (h *Host) DeleteMemberData() error {
 	if err := os.RemoveAll(h.MemberDir); err != nil {
 		return fmt.Errorf("delete pgproxy's data of %s: %w", h.Name, err)
@@ -223,7 +224,7 @@ func (h *Host) DeleteMemberData() error {
 	return h.makeDirs()
 }
 
-// Panicked returns the first panic of each host.
+// Panicked returns an error with the first panic of each host's member, or nil if none has panicked.
 func (c *Cluster) Panicked() error {
 	var errs []error
 	for _, h := range c.Hosts {
@@ -232,10 +233,10 @@ func (c *Cluster) Panicked() error {
 	return errors.Join(errs...)
 }
 
-// Panicked returns the first panic, or fatal error of the runtime, that the host's members have logged.
+// Panicked returns the first panic or fatal runtime error in the host's pgproxy log, or nil if there is none.
 func (h *Host) Panicked() error {
 	content, err := os.ReadFile(h.MemberLog)
-	if err != nil && !errors.Is(err, os.ErrNotExist) { // without one, none has run
+	if err != nil && !errors.Is(err, os.ErrNotExist) { // no log file means that pgproxy never ran
 		return fmt.Errorf("read log file: %w", err)
 	}
 	for line := range strings.Lines(string(content)) {

@@ -11,7 +11,8 @@ import (
 	"time"
 )
 
-// Get asks the host's member for a page of its metrics.listen, from the host itself, so that a cut does not matter.
+// Get fetches path from the member's metrics port. It connects from the same host, so it works even if the
+// host is cut off.
 func (h *Host) Get(ctx context.Context, path string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -33,8 +34,8 @@ func (h *Host) Get(ctx context.Context, path string) (string, error) {
 	return string(body), nil
 }
 
-// Metric returns the value of a metric of the host's member, without labels or with
-// them as they are printed: `pgproxy_backend_up{backend="h1"}`.
+// Metric returns the value of one of the member's metrics. name must include any labels exactly as they are
+// printed, as in `pgproxy_backend_up{backend="h1"}`.
 func (h *Host) Metric(ctx context.Context, name string) (float64, error) {
 	all, err := h.Get(ctx, "/metrics")
 	if err != nil {

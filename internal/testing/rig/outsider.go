@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// AddOutsider adds a host to the cluster's network that runs no pgproxy and is no backend. It has no data directory until
-// InitServer, CopyServer or Restore makes one.
+// AddOutsider adds an outsider: a host on the cluster's network that runs no pgproxy and is not a backend. It
+// has no data directory until InitServer, CopyServer or Restore creates one.
 func (c *Cluster) AddOutsider(name string) (*Host, error) {
 	dir := filepath.Join(c.o.Dir, name)
 	h := &Host{
@@ -27,12 +27,13 @@ func (c *Cluster) AddOutsider(name string) (*Host, error) {
 	return h, c.bin.Mkdir(dir)
 }
 
-// Conninfo returns the connection string with which a role logs in on the host's server from another host.
+// Conninfo returns a connection string for logging in to the host's server as role over TCP.
 func (h *Host) Conninfo(role string) string {
 	return fmt.Sprintf("host=%s port=%d user=%s password=%s", h.IP, ServerPort, role, h.c.passwords[role])
 }
 
-// InitServer starts a new server on an outsider. It has the settings and the superuser's password of the cluster, and archives no WAL.
+// InitServer creates and starts a new server on an outsider. The server has the cluster's settings and
+// superuser password, and does not archive WAL.
 func (h *Host) InitServer(ctx context.Context) error {
 	if err := h.c.bin.MakeData(ctx, h.DataDir, false); err != nil {
 		return err
@@ -46,13 +47,14 @@ func (h *Host) InitServer(ctx context.Context) error {
 	return h.Exec(ctx, fmt.Sprintf("ALTER ROLE %s PASSWORD '%s'", pgserver.Superuser, h.c.passwords[pgserver.Superuser]))
 }
 
-// CopyServer makes the data directory of an outsider by pg_basebackup. The configuration files stay those of the source.
+// CopyServer creates an outsider's data directory with pg_basebackup. It leaves the source's configuration
+// files unchanged.
 func (h *Host) CopyServer(ctx context.Context, source *Host) error {
 	return h.baseBackup(ctx, source, "--no-sync")
 }
 
-// Configure appends settings to the postgresql.conf of an outsider, with those that keep its server away from the socket, the
-// files and the archive of the server that it was copied from.
+// Configure appends settings to an outsider's postgresql.conf. It also adds settings that keep a copied
+// server from using the original's socket, HBA file and WAL archive.
 func (h *Host) Configure(settings map[string]string) error {
 	all := map[string]string{
 		"unix_socket_directories": h.SocketDir,
@@ -69,7 +71,8 @@ func (h *Host) Configure(settings map[string]string) error {
 	return h.c.bin.WriteFile(path, string(content)+pgserver.Conf(all))
 }
 
-// ReceiveWAL starts pg_receivewal --synchronous on an outsider, under an application_name. The caller must call stop.
+// ReceiveWAL starts pg_receivewal --synchronous on an outsider, with name as its application_name. The caller
+// must call stop.
 func (h *Host) ReceiveWAL(ctx context.Context, primary *Host, name string) (stop func() error, err error) {
 	dir := filepath.Join(h.dir, "received")
 	if err := h.c.bin.Mkdir(dir); err != nil {
@@ -81,14 +84,15 @@ func (h *Host) ReceiveWAL(ctx context.Context, primary *Host, name string) (stop
 		return nil, err
 	}
 	return func() error {
-		_ = cmd.Process.Kill() // it may have ended by itself
-		_ = cmd.Wait()         // reports the signal
+		_ = cmd.Process.Kill() // the process may have exited already
+		_ = cmd.Wait()         // the error only reports the signal
 		return os.RemoveAll(dir)
 	}, nil
 }
 
-// Restore recovers the base backup on another outsider from the archive, by the steps of PostgreSQL's manual ("Recovering Using a
-// Continuous Archive Backup"). The target is a value of recovery_target_time. It returns when the server has been promoted.
+// Restore performs a point-in-time recovery on this outsider, from the base backup on the outsider backup and
+// the WAL archive. It follows the PostgreSQL manual ("Recovering Using a Continuous Archive Backup"). target
+// is the recovery_target_time. Restore returns when the server has been promoted.
 func (h *Host) Restore(ctx context.Context, backup *Host, target string) error {
 	if err := h.DeleteData(); err != nil {
 		return err

@@ -15,26 +15,25 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// reaper is what init is on a real host: who is orphaned becomes a child of this
-// process, which waits for its end. Elsewhere process 1 may take seconds for that,
-// and meanwhile a server that was killed looks alive to the next one in its data
-// directory (postmaster.pid, CreateLockFile).
+// reaper adopts orphaned processes and reaps them, as init does on a real host. Process 1 in a test
+// environment may take seconds to do so. Until then, a killed server looks alive to the next server that
+// starts in its data directory (postmaster.pid, CreateLockFile).
 type reaper struct {
 	life struct {
 		sync.Mutex
-		users int    // clusters
-		stop  func() // ends the goroutine and waits for it
+		users int    // number of clusters that use the reaper
+		stop  func() // stops the goroutine and waits for it
 	}
 	mu struct {
 		sync.Mutex
-		own map[int]bool // sessions that we have started: somebody waits for them
+		own map[int]bool // IDs of the processes from startUnreaped, which their callers wait for
 	}
 }
 
 // orphans is shared by all clusters, because being a subreaper is an attribute of the process.
 var orphans reaper
 
-// acquire starts the reaper for its first user.
+// acquire adds a user of the reaper, and starts the reaper if this is the first.
 func (r *reaper) acquire() error {
 	r.life.Lock()
 	defer r.life.Unlock()
@@ -51,7 +50,7 @@ func (r *reaper) acquire() error {
 	return nil
 }
 
-// run looks after each SIGCHLD, and now and then for one that came meanwhile.
+// run reaps after each SIGCHLD, and once a second in case a signal was missed.
 func (r *reaper) run(stop <-chan struct{}) {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGCHLD)
@@ -69,18 +68,20 @@ func (r *reaper) run(stop <-chan struct{}) {
 	}
 }
 
-// release reaps once more. After the last user, orphans go to process 1 again.
+// release reaps once more and removes a user of the reaper. After the last user, process 1 adopts orphans
+// again.
 func (r *reaper) release() {
 	r.life.Lock()
 	defer r.life.Unlock()
 	r.reap()
 	if r.life.users--; r.life.users == 0 {
 		r.life.stop()
-		_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) // it worked the other way round
+		_ = unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0) // cannot fail, because setting it succeeded
 	}
 }
 
-// except starts a process that leads its own session, and leaves waiting for it to the caller.
+// startUnreaped calls start to launch a session leader that the reaper must not reap. The caller waits for
+// the process.
 func (r *reaper) except(start func() (pid int, err error)) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -95,16 +96,17 @@ func (r *reaper) except(start func() (pid int, err error)) error {
 	return nil
 }
 
-// forget ends the exception for a process that has been waited for, because the kernel reuses its ID.
+// forget removes a process from startUnreaped's list after it has been waited for, because the kernel reuses
+// process IDs.
 func (r *reaper) forget(pid int) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.mu.own, pid)
 }
 
-// reap waits for the dead children that we have not started. Those are of other
-// sessions than ours: the servers' processes lead one each, what pgproxy starts is
-// of its session.
+// reap reaps the adopted children that have exited. It recognizes them by their session, which differs from
+// this process's: each PostgreSQL process leads its own session, and pgproxy's children are in pgproxy's
+// session.
 func (r *reaper) reap() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -120,15 +122,15 @@ func (r *reaper) reap() {
 	for _, pid := range all {
 		b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 		if err != nil {
-			continue // gone
+			continue // the process has exited
 		}
-		// "pid (comm) state ppid pgrp session ...": comm may have parentheses (proc(5)).
+		// The format is "pid (comm) state ppid pgrp session ...", and comm may contain parentheses (proc(5)).
 		fields := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
 		if len(fields) < 4 || fields[0] != "Z" || fields[1] != strconv.Itoa(self) || fields[3] == strconv.Itoa(ours) {
 			continue
 		}
 		if !r.mu.own[pid] {
-			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // nobody asks how it ended
+			_, _ = syscall.Wait4(pid, nil, syscall.WNOHANG, nil) // the exit status is not needed
 		}
 	}
 }

@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// The rig itself: servers that replicate between hosts, broken and looked at. What
-// pgproxy makes of it is tested in test/failover.
+// These tests cover the rig itself: replication between hosts, failure injection and inspection. pgproxy's
+// reaction to failures is tested in test/failover.
 
-// program is pgproxy, built once for all tests.
+// program is the path of the pgproxy binary, which is built once for all tests.
 var program string
 
 func TestMain(m *testing.M) {
@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 		defer os.RemoveAll(dir)
 		program = filepath.Join(dir, "pgproxy")
 		cmd := exec.Command("go", "build", "-trimpath", "-o", program, "github.com/pgproxy/pgproxy/cmd/pgproxy")
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as it is released, and make has compiled it
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as in releases, and as make has already compiled it
 		if out, err := cmd.CombinedOutput(); err != nil {
 			fmt.Fprintf(os.Stderr, "build pgproxy: %v\n%s", err, out)
 			return 1
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 	}())
 }
 
-// startServers makes a cluster whose servers run and whose members do not.
+// startServers creates a cluster and starts its servers, but not its members.
 func startServers(t *testing.T, o Options) *Cluster {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "rig-")
@@ -116,7 +116,7 @@ func TestServersBreak(t *testing.T) {
 	must(t, h1.ThawServer())
 	await(t, "it answers again", func(ctx context.Context) error { return h1.Exec(ctx, "SELECT 1") })
 
-	// Another process finds the same, and breaks it.
+	// A cluster opened from the saved state sees the same hosts and can inject failures.
 	state := filepath.Join(t.TempDir(), "state")
 	must(t, c.Save(state))
 	opened, err := Open(state)
@@ -138,7 +138,8 @@ func TestServersBreak(t *testing.T) {
 	must(t, h1.StopServer(t.Context(), "fast"))
 }
 
-// A member runs as the user postgres, with the two capabilities and no others.
+// TestMembersHaveTheirRightsAndNoMore checks that a member runs as the user postgres, with only CAP_NET_ADMIN
+// and CAP_NET_RAW.
 func TestMembersHaveTheirRightsAndNoMore(t *testing.T) {
 	c := startServers(t, Options{Servers: 1})
 	h1 := c.Host("h1")

@@ -22,8 +22,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// settings are what an administrator would set for a cluster of this size, and otherwise PostgreSQL's defaults, also
-// fsync. Only what a killed server leaves goes with its directory.
+// settings are the postgresql.conf settings that an operator would choose for a small cluster. All others,
+// including fsync, keep their defaults. The exception is dynamic_shared_memory_type: with mmap, the segments
+// of a killed server are deleted with its directory.
 var settings = map[string]string{
 	"listen_addresses":           "*",
 	"port":                       strconv.Itoa(ServerPort),
@@ -43,8 +44,8 @@ var settings = map[string]string{
 
 func (c *Cluster) identFile() string { return filepath.Join(c.o.Dir, "pg_ident.conf") }
 
-// makeData makes the data directories while no server runs, so that the standbys
-// are copies of the primary.
+// makeData creates all data directories before any server starts, so that the standbys can be plain file
+// copies of the primary.
 func (c *Cluster) makeData(ctx context.Context) error {
 	for i, h := range c.Servers() {
 		var err error
@@ -70,7 +71,7 @@ func (c *Cluster) makeData(ctx context.Context) error {
 	return nil
 }
 
-// serverConfDir is where postgresql.conf lies.
+// serverConfDir returns the directory that contains postgresql.conf.
 func (h *Host) serverConfDir() string {
 	if h.c.o.Outside {
 		return h.confDir()
@@ -94,7 +95,7 @@ func (h *Host) writeServerConfig() error {
 	if c.o.Outside {
 		all["data_directory"] = h.DataDir
 	}
-	// The superuser by the socket, from the user that runs pgproxy and from us.
+	// The peer rule admits both pgproxy's user and root, which runs the rig, as the superuser.
 	hba := fmt.Sprintf(`local all postgres peer map=rig
 host all all %[1]s.0/24 scram-sha-256
 host replication %[2]s %[1]s.0/24 scram-sha-256
@@ -112,7 +113,7 @@ host replication %[2]s %[1]s.0/24 scram-sha-256
 	)
 }
 
-// MakeStandby writes what pg_basebackup -R writes.
+// MakeStandby configures the server as a standby of primary, as pg_basebackup -R does.
 func (h *Host) MakeStandby(primary *Host) error {
 	conninfo := primary.Conninfo(pgserver.ReplUser) + " application_name=" + h.Name
 	return errors.Join(
@@ -121,11 +122,11 @@ func (h *Host) MakeStandby(primary *Host) error {
 	)
 }
 
-// space is where the tablespace lies with Options.Space. The hosts share their files,
-// so it lies elsewhere on each of them.
+// tablespaceDir returns the location of the tablespace for Options.Space. It differs between hosts, because
+// they share one file system.
 func (h *Host) space() string { return filepath.Join(h.dir, "space") }
 
-// makeSpace makes the tablespace and a table in it.
+// makeTablespace creates the tablespace and a table in it.
 func (h *Host) makeSpace(ctx context.Context) error {
 	if err := os.Mkdir(h.space(), 0o700); err != nil {
 		return fmt.Errorf("make directory: %w", err)
@@ -140,7 +141,7 @@ func (h *Host) makeSpace(ctx context.Context) error {
 	return err
 }
 
-// copyFrom makes the data directory anew by pg_basebackup, as an operator does.
+// copyFrom replaces the data directory with a base backup of primary, and relocates the tablespace.
 func (h *Host) copyFrom(ctx context.Context, primary *Host) error {
 	if err := h.baseBackup(ctx, primary, "-T", primary.space()+"="+h.space()); err != nil {
 		return err
@@ -148,7 +149,8 @@ func (h *Host) copyFrom(ctx context.Context, primary *Host) error {
 	return h.writeServerConfig()
 }
 
-// baseBackup replaces the data directory by a copy of another host's server. The arguments are further ones of pg_basebackup.
+// baseBackup replaces the data directory with a base backup of source. args are additional arguments for
+// pg_basebackup.
 func (h *Host) baseBackup(ctx context.Context, source *Host, args ...string) error {
 	if err := os.RemoveAll(h.DataDir); err != nil {
 		return fmt.Errorf("remove data directory: %w", err)
@@ -164,11 +166,10 @@ func (h *Host) baseBackup(ctx context.Context, source *Host, args ...string) err
 	return nil
 }
 
-// ServerLog returns the log of the server when StartServer has started it.
+// ServerLog returns the path of the server log that StartServer uses.
 func (h *Host) ServerLog() string { return filepath.Join(h.dir, "postgresql.log") }
 
-// StartServer starts the server as an operator does, and waits until it accepts
-// connections.
+// StartServer starts the server with pg_ctl and waits until it accepts connections.
 func (h *Host) StartServer(ctx context.Context) error {
 	cmd := h.c.bin.Command(ctx, "pg_ctl", "start", "-w", "-D", h.serverConfDir(), "-l", h.ServerLog())
 	cmd.SysProcAttr.Pdeathsig = 0
@@ -178,7 +179,7 @@ func (h *Host) StartServer(ctx context.Context) error {
 	return nil
 }
 
-// StopServer stops the server as an operator does; mode is pg_ctl's.
+// StopServer stops the server with pg_ctl, in the given shutdown mode.
 func (h *Host) StopServer(ctx context.Context, mode string) error {
 	cmd := h.c.bin.Command(ctx, "pg_ctl", "stop", "-w", "-m", mode, "-D", h.serverConfDir())
 	cmd.SysProcAttr.Pdeathsig = 0
@@ -188,9 +189,9 @@ func (h *Host) StopServer(ctx context.Context, mode string) error {
 	return nil
 }
 
-// runIn runs a prepared command on the host to its end.
+// runIn runs cmd on the host and waits for it to finish.
 func (h *Host) runIn(cmd *exec.Cmd) error {
-	// A file, not a pipe: the postmaster inherits it and would keep a pipe open.
+	// Capture the output in a file, because the postmaster would inherit a pipe and keep it open.
 	out, err := os.CreateTemp(h.c.o.Dir, "out-")
 	if err != nil {
 		return fmt.Errorf("make file for output: %w", err)
@@ -212,7 +213,7 @@ func (h *Host) runIn(cmd *exec.Cmd) error {
 	return nil
 }
 
-// ServerProcesses returns all processes of the server, also without a postmaster.
+// ServerProcesses returns the IDs of all processes of the server, even if the postmaster has died.
 func (h *Host) ServerProcesses() []int {
 	pids, err := pgproc.In(h.DataDir)
 	if err != nil {
@@ -221,7 +222,7 @@ func (h *Host) ServerProcesses() []int {
 	return pids
 }
 
-// postmaster returns the process of the server that is the parent of the others.
+// postmaster returns the process ID of the postmaster.
 func (h *Host) postmaster() (int, error) {
 	pids := h.ServerProcesses()
 	for _, pid := range pids {
@@ -241,7 +242,7 @@ func parentOf(pid int) (int, error) {
 	if err != nil {
 		return 0, fmt.Errorf("read parent of process %d: %w", pid, err)
 	}
-	// "pid (comm) state ppid ...": comm may have spaces and parentheses (proc(5)).
+	// The format is "pid (comm) state ppid ...", and comm may contain spaces and parentheses (proc(5)).
 	fields := strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))
 	return strconv.Atoi(fields[1])
 }
@@ -254,27 +255,28 @@ func (h *Host) signalPostmaster(sig syscall.Signal) error {
 	return pgserver.Signal([]int{pid}, sig)
 }
 
-// ServerRuns tells whether a postmaster is there, be it frozen.
+// ServerRuns reports whether the postmaster exists, even if it is frozen.
 func (h *Host) ServerRuns() bool {
 	_, err := h.postmaster()
 	return err == nil
 }
 
-// ServerFrozen tells whether the postmaster is stopped by SIGSTOP.
+// ServerFrozen reports whether the postmaster is stopped by SIGSTOP.
 func (h *Host) ServerFrozen() bool {
 	pid, err := h.postmaster()
 	return err == nil && frozen(pid)
 }
 
-// KillServer kills the postmaster with SIGKILL; its children notice and end.
+// KillServer kills the postmaster with SIGKILL. Its children notice that and exit.
 func (h *Host) KillServer() error { return h.signalPostmaster(syscall.SIGKILL) }
 
-// FreezePostmaster stops the postmaster alone: new connections hang, old ones work.
+// FreezePostmaster stops only the postmaster with SIGSTOP. New connections hang, and existing ones keep
+// working.
 func (h *Host) FreezePostmaster() error { return h.signalPostmaster(syscall.SIGSTOP) }
 
-// FreezeServer stops all processes of the server by SIGSTOP.
+// FreezeServer stops all processes of the server with SIGSTOP.
 func (h *Host) FreezeServer() error {
-	if err := h.FreezePostmaster(); err != nil { // first, so that it makes no more children
+	if err := h.FreezePostmaster(); err != nil { // first, so that it cannot fork new children
 		return err
 	}
 	return pgserver.Signal(h.ServerProcesses(), syscall.SIGSTOP)
@@ -313,10 +315,10 @@ func (h *Host) StopProcesses(ctx context.Context, title *regexp.Regexp) error {
 	})
 }
 
-// ThawServer ends FreezeServer, FreezePostmaster and StopProcesses.
+// ThawServer resumes the processes that FreezeServer, FreezePostmaster or StopProcesses stopped.
 func (h *Host) ThawServer() error { return pgserver.Signal(h.ServerProcesses(), syscall.SIGCONT) }
 
-// DeleteData kills the server and removes its data directory, and its tablespace.
+// DeleteData kills the server and removes its data directory and tablespace.
 func (h *Host) DeleteData() error {
 	if err := pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL); err != nil {
 		return err
@@ -328,7 +330,7 @@ func (h *Host) DeleteData() error {
 	return nil
 }
 
-// BesideData lists what lies where a rebuild makes the new data directory.
+// BesideData lists the files in the host's directory, where a rebuild creates the new data directory.
 func (h *Host) BesideData() ([]string, error) {
 	found, err := filepath.Glob(filepath.Join(h.dir, "*"))
 	if err != nil {
@@ -337,19 +339,19 @@ func (h *Host) BesideData() ([]string, error) {
 	return found, nil
 }
 
-// Exec runs statements on the host's server as superuser.
+// Exec runs statements on the host's server as the superuser.
 func (h *Host) Exec(ctx context.Context, sql string) error {
 	_, err := h.Query(ctx, sql)
 	return err
 }
 
-// Query runs statements as superuser, by the Unix socket: it works whatever the
-// network does. It returns the first value of the last one, "" where there is none.
+// Query runs statements as the superuser and returns the first value of the last result, or "" if there is
+// none. It uses the Unix socket, so network failures do not affect it.
 func (h *Host) Query(ctx context.Context, sql string) (string, error) {
 	return h.query(ctx, "postgres", sql)
 }
 
-// QueryApp does so in the clients' database.
+// QueryApp is like Query, but uses the application database.
 func (h *Host) QueryApp(ctx context.Context, sql string) (string, error) {
 	return h.query(ctx, pgserver.AppDatabase, sql)
 }
@@ -375,8 +377,8 @@ func (h *Host) query(ctx context.Context, database, sql string) (string, error) 
 	return string(rows[0][0]), nil
 }
 
-// Primaries returns the hosts whose server runs and says that it is a primary. The
-// servers are asked themselves; one that does not answer within ctx is none.
+// Primaries queries every server directly and returns the hosts whose server is not in recovery. It omits a
+// server that does not respond before ctx ends.
 func (c *Cluster) Primaries(ctx context.Context) []*Host {
 	is := make([]bool, len(c.Servers()))
 	var g errgroup.Group
@@ -387,7 +389,7 @@ func (c *Cluster) Primaries(ctx context.Context) []*Host {
 			return nil
 		})
 	}
-	_ = g.Wait() // none returns an error
+	_ = g.Wait() // the goroutines never return an error
 	var all []*Host
 	for i, h := range c.Servers() {
 		if is[i] {

@@ -11,7 +11,8 @@ import (
 
 const stranger = "stranger"
 
-// ClaimAddress connects a foreign host that has the virtual address: it says so once, and answers who asks.
+// ClaimAddress simulates an address conflict. It connects a foreign host that has the virtual IP, announces
+// it once, and responds to ARP requests for it.
 func (c *Cluster) ClaimAddress() error {
 	if c.stranger == nil {
 		var err error
@@ -25,10 +26,11 @@ func (c *Cluster) ClaimAddress() error {
 	return announce(c.stranger)
 }
 
-// YieldAddress ends ClaimAddress.
+// YieldAddress disconnects the host that ClaimAddress connected.
 func (c *Cluster) YieldAddress() error { return c.stranger.Cut() }
 
-// announce has the host's kernel tell everybody of its addresses, as it does when the interface comes up.
+// announce makes the host's kernel send gratuitous ARP for its addresses, by taking the interface down and
+// up.
 func announce(h *netlab.Host) error {
 	return h.Do(func() error {
 		if err := os.WriteFile("/proc/sys/net/ipv4/conf/all/arp_notify", []byte("1"), 0); err != nil {

@@ -19,12 +19,12 @@ import (
 // Authority is a certificate authority for one test.
 type Authority struct {
 	Cert *x509.Certificate
-	File string // with it
+	File string // path of a PEM file that contains Cert
 	t    testing.TB
 	key  *ecdsa.PrivateKey
 }
 
-// NewAuthority makes an authority with a key of its own.
+// NewAuthority creates a certificate authority with a new key.
 func NewAuthority(t testing.TB) *Authority {
 	t.Helper()
 	a := &Authority{t: t}
@@ -46,7 +46,7 @@ func NewAuthority(t testing.TB) *Authority {
 	return a
 }
 
-// Issue writes a certificate for that name and its key to files.
+// Issue creates a certificate for a host name or IP address, and writes it and its key to the given files.
 func (a *Authority) Issue(name, certFile, keyFile string) {
 	a.t.Helper()
 	serial, err := rand.Int(rand.Reader, big.NewInt(1<<62))
@@ -74,7 +74,7 @@ func (a *Authority) Issue(name, certFile, keyFile string) {
 	writePEM(a.t, certFile, "CERTIFICATE", der)
 }
 
-// Files issues a certificate into new files.
+// Files is like Issue, but writes to new temporary files and returns their paths.
 func (a *Authority) Files(name string) (certFile, keyFile string) {
 	dir := a.t.TempDir()
 	certFile, keyFile = filepath.Join(dir, "crt"), filepath.Join(dir, "key")
@@ -82,7 +82,7 @@ func (a *Authority) Files(name string) (certFile, keyFile string) {
 	return certFile, keyFile
 }
 
-// Pair issues a certificate in memory.
+// Pair is like Issue, but returns the certificate and key as a tls.Certificate.
 func (a *Authority) Pair(name string) tls.Certificate {
 	a.t.Helper()
 	cert, err := tls.LoadX509KeyPair(a.Files(name))

@@ -1,6 +1,6 @@
-// Package fake plays servers for tests: one that a test scripts connection by connection, and an
-// authority that issues certificates. Where the answer of PostgreSQL itself matters, package pgtest
-// runs it.
+// Package fake provides a fake PostgreSQL server whose behavior a test scripts, and a certificate authority
+// for tests. Tests that depend on the responses of a real PostgreSQL use package pgtest instead.
 //
-// Goroutines: one per server that accepts, and one per connection; the test's end ends the first.
+// Each Server has one goroutine that accepts connections until the test ends, and one goroutine per
+// connection.
 package fake

@@ -10,13 +10,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// Server listens and gives each connection to a function of the test.
+// Server is a TCP server that passes each connection to a function supplied by the test.
 type Server struct {
 	Address string
-	Dials   atomic.Int32 // connections so far
+	Dials   atomic.Int32 // number of connections accepted so far
 }
 
-// NewServer listens until the end of the test.
+// NewServer listens on a local port until the test ends, and calls serve for each connection.
 func NewServer(t testing.TB, serve func(conn net.Conn)) *Server {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -46,7 +46,7 @@ func NewServer(t testing.TB, serve func(conn net.Conn)) *Server {
 	return f
 }
 
-// ReadStartup reads a packet without a type.
+// ReadStartup reads a startup packet, which has no type byte, and returns its body.
 func ReadStartup(conn net.Conn) []byte {
 	var head [4]byte
 	if _, err := io.ReadFull(conn, head[:]); err != nil {
@@ -57,26 +57,27 @@ func ReadStartup(conn net.Conn) []byte {
 	return body
 }
 
-// Greet plays a server that trusts everybody.
+// Greet performs the server side of a login with trust authentication.
 func Greet(conn net.Conn) {
 	ReadStartup(conn)
 	_, _ = conn.Write(Greeting())
 	AnswerLogin(conn)
 }
 
-// AnswerLogin answers what is asked behind a login: the start of the server, but not who is who.
+// AnswerLogin responds to the query that pgproxy sends after a login. The row contains the server's start
+// time, and NULL in the columns about the role and the database.
 func AnswerLogin(conn net.Conn) {
 	var buf []byte
 	if _, _, err := pgwire.ReadMessage(conn, &buf, 1<<16); err != nil {
 		return
 	}
 	row := append([]byte{0, 5, 0, 0, 0, 4}, "1234"...)
-	row = append(row, bytes.Repeat([]byte{0xff}, 4*4)...) // NULL
+	row = append(row, bytes.Repeat([]byte{0xff}, 4*4)...) // four NULL columns
 	b := pgwire.AppendMessage(nil, pgwire.DataRow, row)
 	_, _ = conn.Write(pgwire.AppendReadyForQuery(pgwire.AppendCommandComplete(b, "SELECT 1"), pgwire.TxIdle))
 }
 
-// Greeting is what a server says that lets somebody in.
+// Greeting returns the messages that a server sends after a successful login, up to ReadyForQuery.
 func Greeting() []byte {
 	b := pgwire.AppendAuthentication(nil, pgwire.AuthOK, nil)
 	b = pgwire.AppendParameterStatus(b, "TimeZone", "UTC")
@@ -85,6 +86,6 @@ func Greeting() []byte {
 	return pgwire.AppendReadyForQuery(b, pgwire.TxIdle)
 }
 
-// Pencil is the verifier of that password (RFC 7677, section 3).
+// Pencil is the SCRAM verifier of the password "pencil" (RFC 7677, section 3).
 const Pencil = "SCRAM-SHA-256$4096:W22ZaJ0SNY7soEsUEjb6gQ==" +
 	"$WG5d8oPm3OtcPnkdi4Uo7BkeZkBFzpcXkuLmtbsT4qY=:wfPLwcE6nTWhTAmQ7tl2KeoiWGPlZqQxSrmfPwDl2dU="

@@ -7,19 +7,18 @@ import (
 	"strings"
 )
 
-// What may differ between two runs of a script is declared here and nowhere else:
+// This is the complete list of what may differ between two runs of a script:
 //
-//  1. BackendKeyData: process id and secret key. (Their length may not.)
-//  2. SCRAM: the server's nonce and the signature, which the client has checked;
-//     md5: the salt.
-//  3. NotificationResponse: the process id, replaced by the connection that was
-//     told this id at its startup.
-//  4. ErrorResponse: file and line in PostgreSQL's source (fields F, L).
-//  5. NegotiateProtocolVersion: the newest version that the server supports.
-//  6. What the script itself names, with its reason: ignore, mask-salt, mask-fields.
+//  1. The process ID and secret in BackendKeyData, but not their length.
+//  2. The server's SCRAM nonce and signature (which the client has verified), and the MD5 salt.
+//  3. The process ID in a NotificationResponse. It is replaced with the name of the connection that received
+//     that ID at startup.
+//  4. The source file and line in an ErrorResponse (fields F and L).
+//  5. The newest supported version in NegotiateProtocolVersion.
+//  6. Anything that the script excludes, with a reason, through ignore, mask-salt or mask-fields.
 
-// Compare returns how got differs from want, or "" if it does not: the first
-// difference with what came before it.
+// Compare describes the first difference between two transcripts, with the messages that precede it. It
+// returns "" if they match.
 func Compare(want, got *Transcript) string {
 	w, g := want.visible(), got.visible()
 	for i := range max(len(w), len(g)) {
@@ -51,7 +50,7 @@ func Compare(want, got *Transcript) string {
 	return ""
 }
 
-// clip shortens a line of context.
+// clip truncates a long line for the output of Compare.
 func clip(s string) string {
 	const most = 300
 	if len(s) <= most {
@@ -67,7 +66,7 @@ func at(events []event, i int) string {
 	return clip(events[i].String())
 }
 
-// visible returns the events but those that the script ignores.
+// visible returns the events that the script does not ignore.
 func (t *Transcript) visible() []event {
 	var out []event
 	for _, e := range t.events {
@@ -78,7 +77,7 @@ func (t *Transcript) visible() []event {
 	return out
 }
 
-// canonical returns the bytes of an event without what may differ.
+// canonical returns the bytes of an event, without the parts that may differ between runs.
 func (t *Transcript) canonical(e event) []byte {
 	if e.kind != eventMessage {
 		return e.body
@@ -125,7 +124,7 @@ func (t *Transcript) canonicalAuth(body []byte) []byte {
 	return body
 }
 
-// errorField returns a field of ErrorResponse or NoticeResponse.
+// errorField returns a field from the body of an ErrorResponse or NoticeResponse.
 func errorField(body []byte, field byte) string {
 	for f := range bytes.SplitSeq(body, []byte{0}) {
 		if len(f) > 0 && f[0] == field {
@@ -137,7 +136,7 @@ func errorField(body []byte, field byte) string {
 
 func sqlState(body []byte) string { return errorField(body, 'C') }
 
-// withoutFields drops fields of ErrorResponse.
+// withoutFields returns the body of an ErrorResponse without the fields whose letters are in fields.
 func withoutFields(body []byte, fields string) []byte {
 	var out [][]byte
 	for f := range bytes.SplitSeq(body, []byte{0}) {

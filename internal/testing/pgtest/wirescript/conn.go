@@ -12,10 +12,10 @@ import (
 	"time"
 )
 
-// guard bounds every wait for the server, to turn a hang into an error.
+// waitTimeout is the timeout for every wait on the server. It turns a hang into an error.
 const guard = time.Minute
 
-// maxBody is PostgreSQL's own limit of a message (MaxAllocSize).
+// maxBody is PostgreSQL's limit on the size of a message (MaxAllocSize).
 const maxBody = 1<<30 - 1
 
 // conn is one connection to the server under test.
@@ -26,7 +26,7 @@ type conn struct {
 	pid    uint32 // from BackendKeyData
 	secret []byte
 	writer *writer
-	closed bool // by us, or seen closed by the server
+	closed bool // true after either side has closed the connection
 }
 
 func dial(ctx context.Context, name, address string) (*conn, error) {
@@ -38,11 +38,11 @@ func dial(ctx context.Context, name, address string) (*conn, error) {
 	return &conn{name: name, net: nc, in: bufio.NewReaderSize(nc, 64<<10), writer: startWriter(nc)}, nil
 }
 
-// send queues bytes; it never blocks on the server.
+// send queues bytes for writing. It never waits for the server.
 func (c *conn) send(b []byte) { c.writer.queue(b) }
 
-// read reads one message. io.EOF is the server's closing, in whichever way: how
-// much it had not read decides between FIN and RST.
+// read reads one message. It returns io.EOF whether the server closed the connection with FIN or RST, because
+// that depends only on whether the server had unread input.
 func (c *conn) read() (typ byte, body []byte, err error) {
 	if err := c.net.SetReadDeadline(time.Now().Add(guard)); err != nil {
 		return 0, nil, fmt.Errorf("set guard: %w", err)
@@ -65,7 +65,7 @@ func (c *conn) read() (typ byte, body []byte, err error) {
 	return head[0], body, nil
 }
 
-// readBytes reads bytes that are no message.
+// readBytes reads n raw bytes.
 func (c *conn) readBytes(n int) ([]byte, error) {
 	if err := c.net.SetReadDeadline(time.Now().Add(guard)); err != nil {
 		return nil, fmt.Errorf("set guard: %w", err)
@@ -90,7 +90,7 @@ func (c *conn) close() {
 	c.writer.stop()
 }
 
-// writer writes a queue of any length in a goroutine of its own.
+// writer writes from an unlimited queue in its own goroutine.
 type writer struct {
 	done chan struct{}
 	mu   struct {
@@ -108,8 +108,8 @@ func startWriter(w io.Writer) *writer {
 	return q
 }
 
-// run writes until stop, or until the server takes no more: then the rest is
-// dropped, and reading shows what the server had to say.
+// run writes queued data until stop is called. After a write error it discards the data; the reader will see
+// the server's response or the disconnect.
 func (q *writer) run(w io.Writer) {
 	defer close(q.done)
 	broken := false
@@ -141,7 +141,7 @@ func (q *writer) queue(b []byte) {
 	q.wake.Signal()
 }
 
-// stop ends the goroutine. The connection must be closed by then.
+// stop ends the writer's goroutine. The caller must close the connection first.
 func (q *writer) stop() {
 	q.mu.Lock()
 	q.mu.stopped = true

@@ -1,50 +1,52 @@
-// Package wirescript runs text scripts of PostgreSQL protocol messages against a
-// server and records every byte that comes back, so that two servers, or a
-// server and a proxy in front of it, can be compared. (The idea is that of
-// CockroachDB's pgtest; the format is our own, because the expectation is not
-// written down: PostgreSQL itself, asked directly, is the expectation.)
+// Package wirescript runs scripts of PostgreSQL protocol messages against a server and records every byte of
+// the responses. Comparing the transcripts shows whether two servers, or a server and a proxy, behave the
+// same. The idea comes from CockroachDB's pgtest. The format differs because scripts contain no expected
+// output: the transcript from PostgreSQL itself is the reference.
 //
-// A script is a text file of commands, one per line. Lines that start with # are
-// comments. A command that takes a block has it on the following lines, up to an
-// empty line.
+// A script is a text file with one command per line. Lines that start with # are comments. A BLOCK consists
+// of the lines after the command, up to an empty line.
 //
-//	startup [KEY=VALUE ...]    connects, sends a startup message, authenticates, and reads up to
-//	                           ReadyForQuery. Without others, user=app database=app. Special keys:
-//	                           protocol=3.2, password=..., key= (leaves a default out). Values may be
-//	                           quoted as in Go.
-//	startup-error SQLSTATE [KEY=VALUE ...]   the same, where the server must refuse
-//	open                       connects and sends nothing; a startup may follow
-//	conn NAME                  the commands that follow are for this connection; the first is a
-//	send BLOCK                 sends messages, one per line, without waiting
-//	until NAME ...             reads up to the first message of that name, then to the next name, and so
-//	                           on. ReadyForQuery*5 is five of them; ErrorResponse/22012 must have
-//	                           that SQLSTATE. An error that was not named is a problem of the script.
-//	query SQL or BLOCK         sends Query and reads up to ReadyForQuery
-//	query-error SQLSTATE SQL   the same, where one error must come
-//	bytes N                    reads N bytes that are no message
-//	expect-close               reads until the server closes the connection
-//	expect-raw-close           the same, for bytes that are no messages
-//	close                      closes the connection without a farewell
-//	cancel NAME                sends a cancel request with the key of a connection
-//	sql BLOCK                  runs SQL on the primary, not through the server under test, as superuser
-//	await BLOCK                waits until a query of one boolean is true on some server
-//	catchup                    waits until the standbys have replayed everything
-//	setup BLOCK, cleanup BLOCK as sql, before the script and after it, however it ended
-//	ignore NAME REASON         messages of that name, or Bytes, are left out of comparisons
-//	mask-salt REASON           the salt of SCRAM is left out of comparisons
-//	mask-fields LETTERS REASON  these fields of errors are left out of comparisons (D, M, ...)
+//	startup [KEY=VALUE ...]     Connect, send a startup message, authenticate, and read up to
+//	                            ReadyForQuery. The defaults are user=app database=app. Special keys
+//	                            are protocol=3.2 and password=...; an empty value omits a default.
+//	                            Values may be quoted as in Go.
+//	startup-error SQLSTATE [KEY=VALUE ...]
+//	                            Like startup, but the server must refuse with that SQLSTATE.
+//	open                        Connect without sending anything. A startup may follow.
+//	conn NAME                   Use this connection for the following commands. The default is "a".
+//	send BLOCK                  Send messages, one per line, without waiting for responses.
+//	until NAME ...              Read up to a message of the first name, then of the next, and so on.
+//	                            ReadyForQuery*5 means five of them, and ErrorResponse/22012 requires
+//	                            that SQLSTATE. An unlisted error is recorded in Transcript.Problems.
+//	query SQL or BLOCK          Send a Query message and read up to ReadyForQuery.
+//	query-error SQLSTATE SQL    Like query, but expect one error with that SQLSTATE.
+//	bytes N                     Read N raw bytes.
+//	expect-close                Read messages until the server closes the connection.
+//	expect-raw-close            Read raw bytes until the server closes the connection.
+//	close                       Close the connection without sending Terminate.
+//	cancel NAME                 Send a cancel request with the key of the named connection.
+//	sql BLOCK                   Run SQL directly on the primary, as the superuser.
+//	await BLOCK                 Wait until a Boolean query returns true on any server.
+//	catchup                     Wait until the standbys have replayed all WAL.
+//	setup BLOCK                 Like sql, but run before the script.
+//	cleanup BLOCK               Like sql, but run after the script, even if it failed.
+//	ignore NAME REASON          Do not compare messages of that name. Bytes means raw bytes.
+//	mask-salt REASON            Do not compare the SCRAM salt.
+//	mask-fields LETTERS REASON  Do not compare these fields of errors (D, M, ...).
 //
-// A message is the name of a pgproto3 message of the frontend and its fields in
-// JSON. A parameter or data is a string, null, or {"hex": "00ff"}. Raw is
-// followed by hexadecimal bytes, Startup by the words of the command startup (it
-// is sent only; nothing is answered). "Repeat 100 MESSAGE" sends it a hundred times.
-// In messages and queries ${i} is the number of the repetition from 0,
-// ${repeat 1000 text} is text a thousand times, ${pid a} the process id that
-// connection a was told.
+// A message is written as the name of a pgproto3 frontend message, followed by its fields in JSON. Parameters
+// and data are a string, null, or {"hex": "00ff"}. There are three special forms:
 //
-// A script says nothing about time: it waits for messages and for what await
-// asks. A guard turns a server that says nothing into an error.
+//   - "Raw HEX" sends the given bytes.
+//   - "Startup KEY=VALUE ..." sends a startup message like the startup command, but does not authenticate.
+//   - "Repeat 100 MESSAGE" sends the message 100 times.
 //
-// Goroutines: one per connection writes what was sent, so that a script can send
-// a pipeline larger than all buffers before it reads; it ends with the connection.
+// In messages and queries, ${i} expands to the repetition number, starting at 0. ${repeat 1000 text} expands
+// to 1000 copies of text, and ${pid a} to the process ID that connection a received at startup.
+//
+// Scripts have no sleeps. They wait only for messages and for await conditions, and a timeout turns an
+// unresponsive server into an error.
+//
+// Each connection has a goroutine that writes its queued messages, so that a script can send a pipeline
+// larger than the socket buffers before it reads. The goroutine ends with the connection.
 package wirescript

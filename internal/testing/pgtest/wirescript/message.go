@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// backendMessages are the names of the messages that a server sends, by their
-// type byte (PostgreSQL manual, "Message Formats").
+// backendMessages maps the type byte of each server message to its name (PostgreSQL manual, "Message
+// Formats").
 var backendMessages = map[byte]string{
 	'R': "Authentication",
 	'K': "BackendKeyData",
@@ -48,7 +48,8 @@ func backendNames() []string {
 	return names
 }
 
-// messageName returns the name of a backend message; unknown ones keep their byte.
+// messageName returns the name of a server message type. For an unknown type, the name includes the type
+// byte.
 func messageName(typ byte) string {
 	if n, ok := backendMessages[typ]; ok {
 		return n
@@ -56,10 +57,10 @@ func messageName(typ byte) string {
 	return "Unknown" + strconv.QuoteRune(rune(typ))
 }
 
-// value is a field of bytes: a string, null, or {"hex": "..."}.
+// value is a byte string in a script, written as a JSON string, null, or {"hex": "..."}.
 type value []byte
 
-// UnmarshalJSON reads one of the three forms.
+// UnmarshalJSON decodes a JSON string, null, or {"hex": "..."}.
 func (v *value) UnmarshalJSON(b []byte) error {
 	if string(b) == "null" {
 		*v = nil
@@ -96,7 +97,7 @@ func raws(vs []value) [][]byte {
 	return out
 }
 
-// fields has those of all messages; each message takes its own.
+// fields is the union of the JSON fields of all client messages. Each message type uses a subset.
 type fields struct {
 	String               *string
 	Name                 *string
@@ -133,7 +134,7 @@ func or[T any](p *T, otherwise T) T {
 	return *p
 }
 
-// encodeMessage turns one line of a send block into bytes.
+// encodeMessage encodes one line of a send block as a protocol message.
 func encodeMessage(line string) ([]byte, error) {
 	name, body, _ := strings.Cut(strings.TrimSpace(line), " ")
 	body = strings.TrimSpace(body)
@@ -208,7 +209,7 @@ func (f *fields) message(name string) (pgproto3.FrontendMessage, error) {
 	}
 }
 
-// strictJSON decodes one value and refuses fields that are not known.
+// strictJSON decodes a single JSON value and rejects unknown fields.
 func strictJSON(b []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()

@@ -7,10 +7,10 @@ import (
 	"strings"
 )
 
-// verb is the kind of a command.
+// verb is the first word of a script command.
 type verb string
 
-// The commands; doc.go says what they do.
+// The script commands, which doc.go describes.
 const (
 	verbStartup      verb = "startup"
 	verbStartupError verb = "startup-error"
@@ -35,28 +35,28 @@ const (
 	verbMaskFields   verb = "mask-fields"
 )
 
-// blockVerbs take a block; query only when nothing follows on its line.
+// blockVerbs lists the commands that always take a block. query takes one only if its own line has no SQL.
 var blockVerbs = []verb{verbSend, verbSQL, verbAwait, verbSetup, verbCleanup}
 
-// Script is a parsed script.
+// Script is the result of parsing a script file.
 type Script struct {
 	Name       string
 	commands   []command
 	setup      []string
 	cleanup    []string
-	ignore     map[string]bool // names of backend messages
+	ignore     map[string]bool // names of the server messages that are not compared
 	maskSalt   bool
-	maskFields string // of errors
+	maskFields string // letters of the error fields that are not compared
 }
 
 type command struct {
 	line  int
 	verb  verb
-	arg   string   // the rest of its line
-	block []string // lines
+	arg   string   // text after the verb
+	block []string // lines of the command's block
 }
 
-// Parse reads a script. Errors have the line number.
+// Parse parses a script. Errors include the line number.
 func Parse(name string, text []byte) (*Script, error) {
 	s := &Script{Name: name, ignore: make(map[string]bool)}
 	lines := strings.Split(string(text), "\n")
@@ -82,7 +82,7 @@ func Parse(name string, text []byte) (*Script, error) {
 	return s, nil
 }
 
-// add checks the form of a command and keeps it.
+// add checks the syntax of a command and adds it to the script.
 func (s *Script) add(c command) error {
 	switch c.verb {
 	case verbSetup, verbCleanup, verbSQL, verbAwait, verbSend:
@@ -143,10 +143,10 @@ func (s *Script) add(c command) error {
 	return nil
 }
 
-// expectation is one word of until.
+// expectation is one message that an until command waits for.
 type expectation struct {
 	name  string
-	state string // SQLSTATE, only of ErrorResponse; empty: any
+	state string // required SQLSTATE of an ErrorResponse; empty accepts any
 }
 
 func parseExpectations(arg string) ([]expectation, error) {

@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// Environment is the cluster behind the server under test.
+// Environment gives a script direct access to the PostgreSQL cluster, bypassing any proxy under test.
 type Environment interface {
-	// Exec runs statements on the primary, as superuser in the database app.
+	// Exec runs statements on the primary, as the superuser in the database app.
 	Exec(ctx context.Context, sql string) error
-	// Await waits until the query returns true on some server.
+	// Await waits until the query returns true on any server.
 	Await(ctx context.Context, query string) error
-	// Catchup waits until every standby has replayed all that the primary has written.
+	// Catchup waits until every standby has replayed the WAL that the primary has written.
 	Catchup(ctx context.Context) error
 }
 
@@ -25,13 +25,12 @@ type Runner struct {
 	Address     string // host:port
 	Password    func(user string) string
 	Environment Environment
-	// Between is called before each command, and between two messages of a block that
-	// are then not sent in one piece, for what another client does in the meantime.
-	// nil: nothing.
+	// Between, if not nil, is called before each command and between the messages of a send block, which are
+	// then sent separately. Tests use it to interleave the activity of another client.
 	Between func(context.Context) error
 }
 
-// run is one run of a script.
+// run holds the state of one execution of a script.
 type run struct {
 	*Runner
 	transcript *Transcript
@@ -39,9 +38,8 @@ type run struct {
 	current    string
 }
 
-// Run runs the script. The transcript is there also with an error, as far as the
-// script came: an error is a script that cannot go on (nothing more from the
-// server, or not what until waits for).
+// Run runs the script and returns its transcript. It returns an error, with the transcript so far, if the
+// script cannot continue, for example because an expected message never arrives.
 func (r *Runner) Run(ctx context.Context, s *Script) (_ *Transcript, err error) {
 	x := &run{
 		Runner:     r,
@@ -50,7 +48,7 @@ func (r *Runner) Run(ctx context.Context, s *Script) (_ *Transcript, err error) 
 		current:    "a",
 	}
 	defer func() {
-		// Also after an error, so that the next run finds the cluster as this one did.
+		// Clean up even after an error, so that the next run starts from the same state.
 		err = errors.Join(err, x.leave())
 		for _, sql := range s.cleanup {
 			if execErr := r.Environment.Exec(ctx, sql); execErr != nil {
@@ -154,7 +152,8 @@ func (r *run) pid(name string) (uint32, error) {
 	return c.pid, nil
 }
 
-// open makes the current connection anew.
+// open runs an open, startup or startup-error command. It first connects, unless the current connection is
+// already open.
 func (r *run) open(ctx context.Context, cmd command) error {
 	c := r.conns[r.current]
 	if c == nil || c.closed || cmd.verb == verbOpen {
@@ -173,13 +172,13 @@ func (r *run) open(ctx context.Context, cmd command) error {
 	case verbStartupError:
 		state, arg, _ := strings.Cut(cmd.arg, " ")
 		return r.startup(c, arg, state)
-	default: // open
+	default: // verbOpen
 		return nil
 	}
 }
 
-// send encodes a block of messages and queues them in one piece, where nothing is to
-// happen between them.
+// send encodes a block of messages and queues them. They are queued as one write unless Runner.Between is
+// set.
 func (r *run) send(ctx context.Context, c *conn, block []string) error {
 	var out []byte
 	for i, line := range block {
@@ -215,7 +214,7 @@ func (r *run) send(ctx context.Context, c *conn, block []string) error {
 	return nil
 }
 
-// encode encodes one message; Startup has the form of the command startup.
+// encode encodes one line of a send block. A Startup message takes the same arguments as the startup command.
 func (r *run) encode(text string) ([]byte, error) {
 	if arg, ok := strings.CutPrefix(text, "Startup "); ok {
 		o, err := parseStartup(arg, r.Password)
@@ -224,7 +223,7 @@ func (r *run) encode(text string) ([]byte, error) {
 	return encodeMessage(text)
 }
 
-// query sends a simple query and reads up to the names.
+// query sends a simple query and reads up to the messages listed in until.
 func (r *run) query(c *conn, sql, until string) error {
 	sql, err := expand(strings.TrimSpace(sql), 0, r.pid)
 	if err != nil {
@@ -269,7 +268,7 @@ func (r *run) until(c *conn, arg string) error {
 	return nil
 }
 
-// received records a message, and learns the key of a cancel request from it.
+// received adds a message to the transcript. From BackendKeyData, it also saves the connection's cancel key.
 func (r *run) received(c *conn, typ byte, body []byte) {
 	r.transcript.events = append(r.transcript.events,
 		event{line: r.transcript.line, conn: c.name, kind: eventMessage, typ: typ, body: body})
@@ -313,7 +312,7 @@ func (r *run) expectClose(c *conn) error {
 	}
 }
 
-// expectRawClose reads what is no message, up to the end.
+// expectRawClose reads raw bytes until the server closes the connection.
 func (r *run) expectRawClose(c *conn) error {
 	var all []byte
 	for {
@@ -332,7 +331,8 @@ func (r *run) expectRawClose(c *conn) error {
 	}
 }
 
-// cancel sends the request on a connection of its own and waits for its end.
+// cancel sends a cancel request for the named connection on a new connection, and waits until the server
+// closes that.
 func (r *run) cancel(ctx context.Context, name string) error {
 	target, err := r.conn(name)
 	if err != nil {
@@ -350,8 +350,8 @@ func (r *run) cancel(ctx context.Context, name string) error {
 	return nil
 }
 
-// leave ends every connection and waits until the server has ended the session,
-// so that nothing of it is left for the next run.
+// terminateAll sends Terminate on every open connection and waits until the server closes it, so that no
+// session lingers into the next run.
 func (r *run) leave() error {
 	var errs []error
 	for _, c := range r.conns {

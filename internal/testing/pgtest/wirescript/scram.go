@@ -13,15 +13,14 @@ import (
 	"strings"
 )
 
-// scram is the client's side of SCRAM-SHA-256 without channel binding (RFC 5802,
-// RFC 7677). PostgreSQL takes the user name from the startup message and ignores
-// the one here.
+// scram implements the client side of SCRAM-SHA-256 without channel binding (RFC 5802, RFC 7677). It sends an
+// empty user name, because PostgreSQL uses the one in the startup message.
 type scram struct {
 	password    string
-	nonce       string // ours
+	nonce       string // the client's nonce
 	serverFirst string
 	salted      []byte
-	proofInput  string // AuthMessage
+	proofInput  string // AuthMessage in RFC 5802
 }
 
 func newScram(password string) *scram {
@@ -30,10 +29,10 @@ func newScram(password string) *scram {
 
 func (s *scram) clientFirstBare() string { return "n=,r=" + s.nonce }
 
-// first returns client-first-message.
+// first returns the SCRAM client-first-message.
 func (s *scram) first() []byte { return []byte("n,," + s.clientFirstBare()) }
 
-// final takes server-first-message and returns client-final-message.
+// final returns the SCRAM client-final-message for the given server-first-message.
 func (s *scram) final(serverFirst []byte) ([]byte, error) {
 	s.serverFirst = string(serverFirst)
 	var nonce, salt64 string
@@ -71,7 +70,7 @@ func (s *scram) final(serverFirst []byte) ([]byte, error) {
 	return []byte(withoutProof + ",p=" + base64.StdEncoding.EncodeToString(proof)), nil
 }
 
-// verify checks server-final-message.
+// verify checks the server's signature in the SCRAM server-final-message.
 func (s *scram) verify(serverFinal []byte) error {
 	want := "v=" + base64.StdEncoding.EncodeToString(mac(mac(s.salted, "Server Key"), s.proofInput))
 	if string(serverFinal) != want {

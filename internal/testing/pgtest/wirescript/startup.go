@@ -11,15 +11,15 @@ import (
 	"strings"
 )
 
-// startupOptions are the arguments of the command startup.
+// startupOptions holds the parsed arguments of a startup command.
 type startupOptions struct {
 	protocol uint32
 	password string
-	params   []string // name, value, name, value ... as they are sent
+	params   []string // alternating names and values, in the order in which they are sent
 	user     string
 }
 
-// parseStartup reads KEY=VALUE words over the defaults.
+// parseStartup parses the KEY=VALUE arguments of a startup command and fills in the defaults.
 func parseStartup(arg string, password func(user string) string) (startupOptions, error) {
 	words, err := splitWords(arg)
 	if err != nil {
@@ -68,7 +68,7 @@ func parseStartup(arg string, password func(user string) string) (startupOptions
 	return o, nil
 }
 
-// splitWords splits at spaces; a value may be quoted: options="-c a=b".
+// splitWords splits s at spaces. A value may be quoted, as in options="-c a=b".
 func splitWords(s string) ([]string, error) {
 	var words []string
 	for {
@@ -96,7 +96,7 @@ func splitWords(s string) ([]string, error) {
 	}
 }
 
-// packet encodes the startup message, parameters in their order.
+// packet encodes the startup message, preserving the order of the parameters.
 func (o startupOptions) packet() []byte {
 	b := binary.BigEndian.AppendUint32(make([]byte, 4), o.protocol)
 	for _, p := range o.params {
@@ -107,7 +107,7 @@ func (o startupOptions) packet() []byte {
 	return b
 }
 
-// cancelPacket encodes CancelRequest.
+// cancelPacket encodes a CancelRequest.
 func cancelPacket(pid uint32, secret []byte) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(12+len(secret)))
 	b = binary.BigEndian.AppendUint32(b, 80877102)
@@ -115,7 +115,7 @@ func cancelPacket(pid uint32, secret []byte) []byte {
 	return append(b, secret...)
 }
 
-// The kinds of Authentication messages.
+// The codes of Authentication messages.
 const (
 	authOK           = 0
 	authCleartext    = 3
@@ -125,8 +125,8 @@ const (
 	authSASLFinal    = 12
 )
 
-// authenticate answers one Authentication message; it keeps the SCRAM exchange
-// from one to the next in *x.
+// authenticate returns the response to an Authentication message, or nil if none is needed. *x holds the
+// SCRAM state between calls.
 func authenticate(body []byte, o startupOptions, x **scram) (answer []byte, err error) {
 	if len(body) < 4 {
 		return nil, fmt.Errorf("read Authentication: %d bytes", len(body))
@@ -163,13 +163,13 @@ func authenticate(body []byte, o startupOptions, x **scram) (answer []byte, err 
 	}
 }
 
-// passwordMessage frames what all methods answer with.
+// passwordMessage encodes body as a 'p' message, which all authentication methods use for their responses.
 func passwordMessage(body []byte) []byte {
 	b := binary.BigEndian.AppendUint32([]byte{'p'}, uint32(4+len(body)))
 	return append(b, body...)
 }
 
-// startup runs the command startup or startup-error.
+// startup runs a startup or startup-error command.
 func (r *run) startup(c *conn, arg, wantState string) error {
 	o, err := parseStartup(arg, r.Password)
 	if err != nil {

@@ -7,12 +7,12 @@ import (
 	"strings"
 )
 
-// event is one thing that came from the server.
+// event is one entry of a transcript: a message, raw bytes, or the end of a connection.
 type event struct {
-	line int // of the script
+	line int // line of the script that was running
 	conn string
 	kind eventKind
-	typ  byte // of a message
+	typ  byte // message type, for eventMessage
 	body []byte
 }
 
@@ -21,19 +21,19 @@ type eventKind uint8
 const (
 	eventUnknown eventKind = iota
 	eventMessage
-	eventBytes  // that are no message
-	eventClosed // by the server
+	eventBytes  // raw bytes that are not a protocol message
+	eventClosed // the server closed the connection
 )
 
-// Transcript is everything that came back in one run of a script.
+// Transcript records everything that the server sent during one run of a script.
 type Transcript struct {
-	// Problems are what the script itself would not have expected, such as an error
-	// that it does not name. A good script has none against PostgreSQL.
+	// Problems lists the responses that the script did not expect, such as an unlisted error. A correct
+	// script has none when it runs directly against PostgreSQL.
 	Problems []string
 
 	script *Script
 	events []event
-	pids   map[uint32]string // who was told which process id
+	pids   map[uint32]string // name of the connection that received each process ID
 	line   int
 }
 
@@ -41,10 +41,11 @@ func (t *Transcript) closed(c *conn) {
 	t.events = append(t.events, event{line: t.line, conn: c.name, kind: eventClosed})
 }
 
-// longBody is where a body is printed by its beginning, length and hash.
+// longBody is the size in bytes above which quote abbreviates a body.
 const longBody = 2000
 
-// quote prints bytes exactly, or a long body so that equal prints mean equal bytes.
+// quote formats body as a quoted string. A long body is abbreviated to its start, length and hash, so equal
+// output still implies equal bytes.
 func quote(body []byte) string {
 	if len(body) <= longBody {
 		return strconv.QuoteToASCII(string(body))
@@ -52,10 +53,11 @@ func quote(body []byte) string {
 	return fmt.Sprintf("%s... %d bytes, sha256 %x", strconv.QuoteToASCII(string(body[:200])), len(body), sha256.Sum256(body))
 }
 
-// bytesName stands for bytes that are no message in the command ignore.
+// bytesName is the name that the ignore command uses for raw bytes.
 const bytesName = "Bytes"
 
-// name is what the command ignore calls the event; a closing cannot be ignored.
+// name returns the event's name for the ignore command. It returns "" for the end of a connection, which
+// cannot be ignored.
 func (e event) name() string {
 	switch e.kind {
 	case eventMessage:
@@ -80,7 +82,7 @@ func (e event) String() string {
 	panic("BUG: event of no kind")
 }
 
-// String prints the transcript, one message per line.
+// String formats the transcript with one event per line.
 func (t *Transcript) String() string {
 	var b strings.Builder
 	for _, e := range t.events {

@@ -85,21 +85,21 @@ func TestStartupPacketKeepsOrder(t *testing.T) {
 	}
 }
 
-// backendMessage frames a message of the server.
+// backendMessage encodes a server message with the given type and body.
 func backendMessage(typ byte, body string) []byte {
 	b := binary.BigEndian.AppendUint32([]byte{typ}, uint32(4+len(body)))
 	return append(b, body...)
 }
 
-// noCluster is an environment for scripts that need none.
+// noCluster is an Environment that does nothing, for scripts that need no cluster.
 type noCluster struct{}
 
 func (noCluster) Exec(context.Context, string) error  { return nil }
 func (noCluster) Await(context.Context, string) error { return nil }
 func (noCluster) Catchup(context.Context) error       { return nil }
 
-// transcriptOf runs a script against a server that sends an answer to whatever
-// comes, and then closes.
+// transcriptOf runs a script against a fake server that sends a fixed response to any input and then closes
+// the connection.
 func transcriptOf(t *testing.T, script string, answer ...[]byte) *Transcript {
 	t.Helper()
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
@@ -115,7 +115,7 @@ func transcriptOf(t *testing.T, script string, answer ...[]byte) *Transcript {
 		defer c.Close()
 		_, _ = c.Write(bytes.Join(answer, nil))
 		_ = c.(*net.TCPConn).CloseWrite()
-		_, _ = io.Copy(io.Discard, c) // so that nothing is lost by a reset
+		_, _ = io.Copy(io.Discard, c) // unread input would cause a reset, which can discard the response
 	}()
 	s, err := Parse("s", []byte(script))
 	if err != nil {
