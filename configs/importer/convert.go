@@ -11,15 +11,15 @@ import (
 // boolean and path do the same for other types.
 
 func duration(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.span(s), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.durationValue(s), s, "") }
 }
 
 func number(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.number(s), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.intValue(s), s, "") }
 }
 
 func boolean(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.on(s.name), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.boolValue(s.name), s, "") }
 }
 
 func path(key string) func(*translation, setting) {
@@ -29,7 +29,7 @@ func path(key string) func(*translation, setting) {
 // idleLimit converts client_idle_limit to an idle timeout for all users, both inside and outside
 // transactions.
 func idleLimit(t *translation, s setting) {
-	if d := t.span(s); d > 0 {
+	if d := t.durationValue(s); d > 0 {
 		t.doc.set("limits[0].idle", d, s, "")
 		t.doc.set("limits[0].idle_in_transaction", d, s, "")
 	}
@@ -39,7 +39,7 @@ func idleLimit(t *translation, s setting) {
 // default of 0, which selects the operating system's value.
 func keepalive(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
-		if n := t.number(s); key == "count" {
+		if n := t.intValue(s); key == "count" {
 			t.doc.set("listen.keepalive.count", n, s, "")
 		} else {
 			t.doc.set("listen.keepalive."+key, time.Duration(n)*time.Second, s, "")
@@ -55,10 +55,10 @@ func unixSocket(t *translation, s setting) {
 	case first == "":
 		return
 	case first[0] == '@':
-		t.note(Unsupported, s, "sockets have a file: listen.unix_socket_dir is its directory")
+		t.addNote(Unsupported, s, "sockets have a file: listen.unix_socket_dir is its directory")
 		return
 	case strings.TrimSpace(rest) != "":
-		t.note(Unsupported, s, "there is one socket only: clients of the other directories use "+first)
+		t.addNote(Unsupported, s, "there is one socket only: clients of the other directories use "+first)
 	}
 	t.doc.set("listen.unix_socket_dir", t.absolute(first), s, "")
 }
@@ -77,7 +77,7 @@ func functions(key string) func(*translation, setting) {
 			if m := functionName.FindStringSubmatch(item); m != nil {
 				names = append(names, strings.ToLower(m[1]))
 			} else if item != "" {
-				t.note(Unsupported, s, "the list has names, not regular expressions: write those that "+item+" stands for")
+				t.addNote(Unsupported, s, "the list has names, not regular expressions: write those that "+item+" stands for")
 			}
 		}
 		if len(names) > 0 {
@@ -88,7 +88,7 @@ func functions(key string) func(*translation, setting) {
 
 // primaryPatterns converts pgpool-II's semicolon-separated regular expressions. As in pgpool-II, each one
 // must match the whole statement, ignoring case.
-func patterns(t *translation, s setting) {
+func primaryPatterns(t *translation, s setting) {
 	var all []string
 	for _, item := range strings.Split(strings.ReplaceAll(s.value, `\;`, "\x00"), ";") {
 		if item = strings.TrimSpace(strings.ReplaceAll(item, "\x00", ";")); item != "" {
@@ -102,17 +102,17 @@ func patterns(t *translation, s setting) {
 }
 
 func balancing(t *translation, s setting) {
-	if !t.on(s.name) {
+	if !t.boolValue(s.name) {
 		t.doc.set("balance.mode", "off", s, "")
 	}
 }
 
 // clustering warns if the servers use a replication mode other than PostgreSQL's streaming replication.
 func clustering(t *translation, s setting) {
-	if s.value == "raw" || s.name == "replication_mode" && !t.on(s.name) {
+	if s.value == "raw" || s.name == "replication_mode" && !t.boolValue(s.name) {
 		return
 	}
-	t.warn(s, "pgproxy needs PostgreSQL's streaming replication between the servers: set that up first (docs/operations.md)")
+	t.addFirstNote(s, "pgproxy needs PostgreSQL's streaming replication between the servers: set that up first (docs/operations.md)")
 }
 
 func logLevel(t *translation, s setting) {
@@ -137,12 +137,12 @@ func consoleUsers(t *translation, s setting) {
 		t.doc.set("auth.stats_users", names, s, "roles of the servers, for SHOW in the database pgbouncer")
 	}
 	if s.name == "admin_users" && s.value != "" {
-		t.note(Unsupported, s, `the console has only SHOW: root and pgproxy's user give orders with "pgproxy"; others need a token (pcp.token_file)`)
+		t.addNote(Unsupported, s, `the console has only SHOW: root and pgproxy's user give orders with "pgproxy"; others need a token (pcp.token_file)`)
 	}
 }
 
 func verbose(t *translation, s setting) {
-	if t.number(s) > 0 {
+	if t.intValue(s) > 0 {
 		t.doc.set("log.level", "debug", s, "")
 	}
 }

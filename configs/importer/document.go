@@ -108,7 +108,7 @@ func writeItem(b *strings.Builder, indent string, entries []entry) {
 	var pairs, comments []string
 	for _, e := range entries {
 		pairs = append(pairs, e.path+": "+encode(e.value))
-		if text := e.says(); text != "" && !slices.Contains(comments, text) {
+		if text := e.commentText(); text != "" && !slices.Contains(comments, text) {
 			comments = append(comments, text)
 		}
 	}
@@ -119,15 +119,15 @@ func writeItem(b *strings.Builder, indent string, entries []entry) {
 }
 
 // maxLineWidth is the width above which a comment is wrapped or moved to its own line.
-const widest = 110
+const maxLineWidth = 110
 
 func writeValue(b *strings.Builder, indent, key string, e entry) {
 	line := fmt.Sprintf("%s%s: %s", indent, key, encode(e.value))
-	text := e.says()
+	text := e.commentText()
 	switch {
 	case text == "":
 		fmt.Fprintln(b, line)
-	case len(line)+len(text)+4 <= widest:
+	case len(line)+len(text)+4 <= maxLineWidth:
 		fmt.Fprintf(b, "%s  # %s\n", line, text)
 	default:
 		writeComment(b, indent, text)
@@ -136,7 +136,7 @@ func writeValue(b *strings.Builder, indent, key string, e entry) {
 }
 
 // commentText returns the YAML comment for the entry, or "" if it has none.
-func (e entry) says() string {
+func (e entry) commentText() string {
 	switch {
 	case e.comment != "":
 		return e.comment
@@ -150,7 +150,7 @@ func (e entry) says() string {
 func writeComment(b *strings.Builder, indent, text string) {
 	line := indent + "#"
 	for _, word := range strings.Fields(text) {
-		if len(line)+1+len(word) > widest && line != indent+"#" {
+		if len(line)+1+len(word) > maxLineWidth && line != indent+"#" {
 			fmt.Fprintln(b, line)
 			line = indent + "#"
 		}
@@ -160,7 +160,7 @@ func writeComment(b *strings.Builder, indent, text string) {
 }
 
 // plainScalar matches strings that need no quotes in YAML, even inside {}.
-var plain = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./-]*$`)
+var plainScalar = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./-]*$`)
 
 // encode formats a value as YAML.
 func encode(value any) string {
@@ -170,7 +170,7 @@ func encode(value any) string {
 		case "true", "false", "yes", "no", "on", "off", "null", "y", "n":
 			return strconv.Quote(v)
 		}
-		if plain.MatchString(v) {
+		if plainScalar.MatchString(v) {
 			return v
 		}
 		return strconv.Quote(v)

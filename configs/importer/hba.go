@@ -10,7 +10,7 @@ import (
 )
 
 // passwordlessRule matches HBA rules whose method does not ask the client for a password.
-var promptless = regexp.MustCompile(`(?m)^(local|host).*\s(trust|cert|peer|ident)\b`)
+var passwordlessRule = regexp.MustCompile(`(?m)^(local|host).*\s(trust|cert|peer|ident)\b`)
 
 // hbaPreface is the start of the generated hba.conf. Like pgproxy's built-in rules, it rejects clients that
 // log in as one of pgproxy's own roles.
@@ -24,21 +24,21 @@ host   all  %[2]s  all  reject
 
 // setHBA sets the content of hba.conf to hbaPreface followed by lines. source is the name of the input file,
 // which the header comment mentions.
-func (t *translation) setRules(source string, lines string) {
+func (t *translation) setHBA(source string, lines string) {
 	own := monitorRole
-	if t.agents {
+	if t.useAgents {
 		own += "," + ReplicationRole
 	}
-	t.rules = fmt.Appendf(nil, hbaPreface, source, own)
-	t.rules = append(t.rules, strings.TrimSpace(lines)+"\n"...)
+	t.hba = fmt.Appendf(nil, hbaPreface, source, own)
+	t.hba = append(t.hba, strings.TrimSpace(lines)+"\n"...)
 }
 
 // convertHBA checks each line of a file in pg_hba.conf syntax and returns the converted text. A rule that
 // pgproxy does not accept is commented out and gets a note.
-func (t *translation) rulesOf(path, text string) string {
+func (t *translation) convertHBA(path, text string) string {
 	var b strings.Builder
 	for i, line := range strings.Split(text, "\n") {
-		line = nameList.ReplaceAllStringFunc(strings.TrimRight(line, " \t\r"), func(name string) string {
+		line = relativeListFile.ReplaceAllStringFunc(strings.TrimRight(line, " \t\r"), func(name string) string {
 			return name[:1] + "@" + t.absolute(name[2:])
 		})
 		content := strings.TrimSpace(line)
@@ -47,8 +47,8 @@ func (t *translation) rulesOf(path, text string) string {
 			continue
 		}
 		if _, err := auth.ParseHBA(strings.NewReader(line), path); err != nil {
-			why := reason(err)
-			t.note(Unsupported, setting{file: path, line: i + 1, value: withoutOptions(content)}, why+"; it is a comment in "+hbaFile)
+			why := firstErrorText(err)
+			t.addNote(Unsupported, setting{file: path, line: i + 1, value: withoutOptions(content)}, why+"; it is a comment in "+hbaFile)
 			fmt.Fprintf(&b, "# Left out: %s\n#%s\n", why, line)
 			continue
 		}
@@ -75,18 +75,18 @@ func withoutOptions(rule string) string {
 
 // relativeListFile matches an @file reference with a relative path in an HBA rule. Such a path starts at the
 // directory of the original file, so the import makes it absolute.
-var nameList = regexp.MustCompile(`[\s,]@[^\s,"/][^\s,"]*`)
+var relativeListFile = regexp.MustCompile(`[\s,]@[^\s,"/][^\s,"]*`)
 
 // errorPosition matches the "file:1: " prefix of an error about a single HBA line.
-var place = regexp.MustCompile(`^.*?:1: `)
+var errorPosition = regexp.MustCompile(`^.*?:1: `)
 
 // firstErrorText returns the text of the first error about an HBA line, without its file position.
-func reason(err error) string {
+func firstErrorText(err error) string {
 	if joined, ok := err.(interface{ Unwrap() []error }); ok && len(joined.Unwrap()) > 0 {
 		err = joined.Unwrap()[0]
 	}
-	if inner := errors.Unwrap(err); inner != nil && place.FindString(err.Error()) == "" {
+	if inner := errors.Unwrap(err); inner != nil && errorPosition.FindString(err.Error()) == "" {
 		err = inner
 	}
-	return place.ReplaceAllString(err.Error(), "")
+	return errorPosition.ReplaceAllString(err.Error(), "")
 }

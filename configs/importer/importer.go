@@ -84,7 +84,7 @@ var sectionLine = regexp.MustCompile(`(?m)^\s*\[(pgbouncer|databases|users|peers
 // invalid, the error lists each problem with its line number.
 func Import(path string, o Options) (*Result, error) {
 	t := &translation{path: path, Options: o}
-	text, err := t.text(path)
+	text, err := t.readText(path)
 	if err != nil {
 		return nil, err
 	}
@@ -110,14 +110,14 @@ type translation struct {
 	path    string // path of the main configuration file
 	product string
 
-	given    map[string]setting // effective value of each parameter in the input, by name
-	defaults map[string]string  // the product's default for every parameter, by name
-	doc      document           // the part of pgproxy.yaml that all hosts share
-	hosts    []member
-	rules    []byte // content of the generated hba.conf
-	known    []login
-	this     string
-	agents   bool
+	settings    map[string]setting // effective value of each parameter in the input, by name
+	defaults    map[string]string  // the product's default for every parameter, by name
+	doc         document           // the part of pgproxy.yaml that all hosts share
+	hosts       []member
+	hba         []byte // content of the generated hba.conf
+	knownLogins []login
+	thisHost    string
+	useAgents   bool
 
 	notes  []Note
 	faults inputlimit.Faults
@@ -128,14 +128,14 @@ type translation struct {
 
 // member is one host of the pgproxy cluster that the import configures.
 type member struct {
-	name string
-	own  []entry // pgproxy.yaml entries that are specific to this host
+	name    string
+	entries []entry // pgproxy.yaml entries that are specific to this host
 }
 
 // readText returns the content of a file as UTF-8, with line endings converted to line feeds. A file that is
 // not valid UTF-8 is decoded as Latin-1, because comments are sometimes written in that encoding or in the
 // similar Windows-1252.
-func (t *translation) text(path string) (string, error) {
+func (t *translation) readText(path string) (string, error) {
 	data, err := t.ReadFile(path)
 	if err != nil {
 		return "", err
@@ -173,11 +173,11 @@ func lines(text string) []string { return strings.Split(strings.ReplaceAll(text,
 // readRelated reads an optional file such as pool_hba.conf. Unless Options.Others has its path, a relative
 // name starts at the directory of the main file. A missing file is not an error; other read errors are
 // recorded.
-func (t *translation) beside(name string) (path, text string, found bool) {
+func (t *translation) readRelated(name string) (path, text string, found bool) {
 	if path = t.Others[filepath.Base(name)]; path == "" {
-		path = t.near(name)
+		path = t.resolvePath(name)
 	}
-	text, err := t.text(path)
+	text, err := t.readText(path)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
 			t.faults.Add(t.path, err.Error())
@@ -189,7 +189,7 @@ func (t *translation) beside(name string) (path, text string, found bool) {
 
 // resolvePath resolves name against the directory of the main file. The result appears in messages, and may
 // be relative.
-func (t *translation) near(name string) string {
+func (t *translation) resolvePath(name string) string {
 	if filepath.IsAbs(name) {
 		return name
 	}
@@ -210,17 +210,17 @@ func (t *translation) absolute(name string) string {
 }
 
 // addError records an error about an invalid setting, which makes the import fail.
-func (t *translation) fault(s setting, format string, args ...any) {
+func (t *translation) addError(s setting, format string, args ...any) {
 	t.faults.Add(s.place(), s.name+": "+fmt.Sprintf(format, args...))
 }
 
 // addNote records how the import handled a setting.
-func (t *translation) note(v Verdict, s setting, text string) {
+func (t *translation) addNote(v Verdict, s setting, text string) {
 	t.notes = append(t.notes, Note{Verdict: v, Place: s.place(), Setting: s.String(), Text: text})
 }
 
 // addFirstNote records an Unsupported note before all other notes. It is for warnings that affect the whole
 // cluster.
-func (t *translation) warn(s setting, text string) {
+func (t *translation) addFirstNote(s setting, text string) {
 	t.notes = slices.Insert(t.notes, 0, Note{Verdict: Unsupported, Place: s.place(), Setting: s.String(), Text: text})
 }

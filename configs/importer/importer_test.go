@@ -69,7 +69,7 @@ func file(r *Result, name string) string {
 }
 
 // hasNote reports whether r has a note with verdict v that contains text.
-func says(r *Result, v Verdict, text string) bool {
+func hasNote(r *Result, v Verdict, text string) bool {
 	return slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Verdict == v && strings.Contains(n.Place+": "+n.Short(), text) })
 }
 
@@ -129,7 +129,7 @@ func TestPgpoolCluster(t *testing.T) {
 	if a := members[2].Agent; a.DataDirectory != "/data" || a.BinDirectory != "" {
 		t.Errorf("the server elsewhere is %+v", a)
 	}
-	if !says(result, Unsupported, "example.net is not an address there") {
+	if !hasNote(result, Unsupported, "example.net is not an address there") {
 		t.Errorf("nothing about the gateway that has no address: %v", result.Notes)
 	}
 }
@@ -167,7 +167,7 @@ func TestNobodyPromotes(t *testing.T) {
 			t.Errorf("failover.mode is %s, the agent %+v:\n%s", members[0].Failover.Mode, members[0].Agent, text)
 		}
 		lost := !promotes && strings.Contains(text, "failover_command") && !strings.Contains(text, "backend_flag")
-		if says(result, Unsupported, "NOBODY PROMOTES") != lost {
+		if hasNote(result, Unsupported, "NOBODY PROMOTES") != lost {
 			t.Errorf("the notes are %v\n%s", result.Notes, text)
 		}
 	}
@@ -237,7 +237,7 @@ func TestRefusedValueIsLeftOut(t *testing.T) {
 	if members[0].Listen.Startup.Timeout != configs.Default().Listen.Startup.Timeout || members[0].Pool.Idle != time.Minute {
 		t.Errorf("the timeout is %s, the idle time %s", members[0].Listen.Startup.Timeout, members[0].Pool.Idle)
 	}
-	if !says(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; its default holds") {
+	if !hasNote(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; its default holds") {
 		t.Errorf("the notes are %v", result.Notes)
 	}
 }
@@ -256,7 +256,7 @@ func TestPoolHBA(t *testing.T) {
 			t.Errorf("%q is missing:\n%s", want, rules)
 		}
 	}
-	if !says(result, Unsupported, "pool_hba.conf:4: host all all 0.0.0.0/0 pam pgpool: method not supported: pam") {
+	if !hasNote(result, Unsupported, "pool_hba.conf:4: host all all 0.0.0.0/0 pam pgpool: method not supported: pam") {
 		t.Errorf("the notes are %v", result.Notes)
 	}
 	if !slices.ContainsFunc(result.Notes, func(n Note) bool { return strings.Contains(n.Text, "pcp.pgpool") }) {
@@ -344,7 +344,7 @@ func TestListeners(t *testing.T) {
 		if got := all[0].Listen; got.Address != want || (got.UnixSocketDir != "") != (want == "") {
 			t.Errorf("%q: %+v, want %q", text, got, want)
 		}
-		if says(result, Unsupported, "now it is all") != strings.Contains(text, ",") {
+		if hasNote(result, Unsupported, "now it is all") != strings.Contains(text, ",") {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
 	}
@@ -369,7 +369,7 @@ func TestPgBouncerServers(t *testing.T) {
 		if strings.Join(got, " ") != want {
 			t.Errorf("%q: %v, want %s", text, got, want)
 		}
-		if says(result, Unsupported, "must be one primary and its standbys") != (len(got) > 1) {
+		if hasNote(result, Unsupported, "must be one primary and its standbys") != (len(got) > 1) {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
 	}

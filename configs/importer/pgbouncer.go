@@ -12,7 +12,7 @@ import (
 
 // pgbouncer converts pgbouncer.ini and the files that it refers to.
 func (t *translation) pgbouncer(text string) {
-	t.given = make(map[string]setting)
+	t.settings = make(map[string]setting)
 	var file ini
 	t.readPgBouncer(&file)(t.path, text)
 	t.apply(pgbouncerRules)
@@ -61,13 +61,13 @@ func (t *translation) pgbouncerServers(databases []section) {
 	names := make([]string, len(hosts))
 	for i, h := range hosts {
 		name, _, _ := net.SplitHostPort(h.address)
-		names[i] = unused(names, func(s string) string { return s }, hostLabel(name), fmt.Sprintf("server%d", i+1))
+		names[i] = firstUnusedName(names, func(s string) string { return s }, hostLabel(name), fmt.Sprintf("server%d", i+1))
 		item := fmt.Sprintf("backends[%d].", i)
 		t.doc.set(item+"name", names[i], setting{}, "databases: "+strings.Join(h.databases, ", "))
 		t.doc.set(item+"address", h.address, setting{}, "")
 	}
 	if len(hosts) > 1 {
-		t.warn(setting{file: t.path}, fmt.Sprintf("the databases are on %d servers (%s). They must be one primary and its standbys; pgproxy finds out which is which, "+
+		t.addFirstNote(setting{file: t.path}, fmt.Sprintf("the databases are on %d servers (%s). They must be one primary and its standbys; pgproxy finds out which is which, "+
 			"and every database is on all of them. Where they are clusters of their own, each needs a pgproxy of its own: import a file for each, with its databases only", len(hosts), strings.Join(names, ", ")))
 	}
 }
@@ -126,11 +126,11 @@ func (t *translation) databaseNotes(of section) {
 		k.name = of.name + " " + k.name
 		switch {
 		case !known:
-			t.fault(k, "PgBouncer has no such key here")
+			t.addError(k, "PgBouncer has no such key here")
 		case strings.HasSuffix(k.name, " dbname") && k.value != of.name:
-			t.note(Unsupported, k, "databases have one name: let clients of "+of.name+" connect to "+k.value)
+			t.addNote(Unsupported, k, "databases have one name: let clients of "+of.name+" connect to "+k.value)
 		case why.text != "":
-			t.note(why.verdict, k, why.text)
+			t.addNote(why.verdict, k, why.text)
 		}
 	}
 }
@@ -139,16 +139,16 @@ func (t *translation) databaseNotes(of section) {
 // timeout, because the servers and applications were set up for them.
 func (t *translation) pgbouncerPools() {
 	size := t.get("default_pool_size")
-	t.doc.set("pool.size", t.number(size), size, "")
+	t.doc.set("pool.size", t.intValue(size), size, "")
 	wait := t.get("query_wait_timeout")
-	if d := t.span(wait); d > 0 {
+	if d := t.durationValue(wait); d > 0 {
 		t.doc.set("pool.wait", d, wait, "")
 	} else {
 		t.doc.set("pool.wait", 24*time.Hour, wait, "query_wait_timeout = 0: without end")
 	}
 	if t.isSet("server_idle_timeout") {
-		if s := t.get("server_idle_timeout"); t.span(s) > 0 {
-			t.doc.set("pool.idle", t.span(s), s, "")
+		if s := t.get("server_idle_timeout"); t.durationValue(s) > 0 {
+			t.doc.set("pool.idle", t.durationValue(s), s, "")
 		} else {
 			t.doc.set("pool.idle", 24*time.Hour, s, "server_idle_timeout = 0: never")
 		}
@@ -156,13 +156,13 @@ func (t *translation) pgbouncerPools() {
 	if t.isSet("server_lifetime") {
 		// In PgBouncer, 0 means that a connection is used only once. In pgproxy, it means no limit.
 		s := t.get("server_lifetime")
-		t.doc.set("pool.lifetime", max(t.span(s), time.Millisecond), s, "")
+		t.doc.set("pool.lifetime", max(t.durationValue(s), time.Millisecond), s, "")
 	}
 	if s := t.get("max_prepared_statements"); t.isSet(s.name) {
-		if n := t.number(s); n > 0 {
+		if n := t.intValue(s); n > 0 {
 			t.doc.set("pool.statements", n, s, "")
 		} else {
-			t.note(NotNeeded, s, "prepared statements always follow their clients")
+			t.addNote(NotNeeded, s, "prepared statements always follow their clients")
 		}
 	}
 }
@@ -176,13 +176,13 @@ func poolMode(t *translation, s setting) {
 	case "statement":
 		t.doc.set("pool.mode", "transaction", s, "pool_mode = statement, and clients may use transactions, too")
 	default:
-		t.fault(s, "want session, transaction or statement, got %q", s.value)
+		t.addError(s, "want session, transaction or statement, got %q", s.value)
 	}
 }
 
 // limitKeys maps each key of a limits entry to the PgBouncer parameters that set it globally, for a database
 // and for a user.
-var bounds = []struct{ key, global, database, user string }{
+var limitKeys = []struct{ key, global, database, user string }{
 	{"max_clients", "", "max_db_client_connections", "max_user_client_connections"},
 	{"max_connections", "", "max_db_connections", "max_user_connections"},
 	{"query", "query_timeout", "", "query_timeout"},
@@ -199,7 +199,7 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 		item := fmt.Sprintf("limits[%d].", n)
 		own := false
 		var entries []entry
-		for i, b := range bounds {
+		for i, b := range limitKeys {
 			from := t.get(b.global)
 			if b.global == "" {
 				from = setting{}
@@ -209,16 +209,16 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 					from, own = k, true
 				}
 			}
-			if from.value == "" || same(from.value, "0") || same(from.value, "0s") {
+			if from.value == "" || equalsDefault(from.value, "0") || equalsDefault(from.value, "0s") {
 				continue
 			}
 			var value any
-			amount, ok := measure(from.value, "0")
+			amount, ok := parseQuantity(from.value, "0")
 			if value = int(amount); i >= 2 {
 				value = time.Duration(amount) * time.Second
 			}
 			if !ok {
-				t.fault(from, "want a number, got %q", from.value)
+				t.addError(from, "want a number, got %q", from.value)
 			}
 			entries = append(entries, entry{path: item + b.key, value: value, from: from})
 		}
@@ -234,17 +234,17 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 		n++
 	}
 	for _, u := range users {
-		add("user", u, func(i int) string { return bounds[i].user })
+		add("user", u, func(i int) string { return limitKeys[i].user })
 	}
 	for _, db := range databases {
 		if db.name != "*" {
-			add("database", db, func(i int) string { return bounds[i].database })
+			add("database", db, func(i int) string { return limitKeys[i].database })
 		}
 	}
 	add("", section{}, func(int) string { return "" })
 	for _, name := range []string{"max_db_connections", "max_user_connections", "max_db_client_connections", "max_user_client_connections"} {
 		if t.isSet(name) {
-			t.note(Unsupported, t.get(name), "an entry of limits bounds all that match it together: write one for each database or user that needs it")
+			t.addNote(Unsupported, t.get(name), "an entry of limits bounds all that match it together: write one for each database or user that needs it")
 		}
 	}
 }
@@ -254,7 +254,7 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 func clientTLS(t *translation, s setting) {
 	mode := map[string]string{"disable": "disable", "allow": "allow", "prefer": "allow", "require": "require", "verify-ca": "require", "verify-full": "require"}[s.value]
 	if mode == "" {
-		t.fault(s, "want disable, allow, prefer, require, verify-ca or verify-full, got %q", s.value)
+		t.addError(s, "want disable, allow, prefer, require, verify-ca or verify-full, got %q", s.value)
 		return
 	}
 	t.doc.set("listen.tls.mode", mode, s, "")
@@ -269,14 +269,14 @@ func serverTLS(t *translation, s setting) {
 func (t *translation) pgbouncerAuthentication() {
 	kind, users := t.get("auth_type"), "all"
 	if s := t.get("auth_file"); s.value != "" {
-		path, text, found := t.beside(s.value)
+		path, text, found := t.readRelated(s.value)
 		if !found {
-			t.note(Unsupported, s, "the file cannot be read here: all roles of the servers get in that have a password")
+			t.addNote(Unsupported, s, "the file cannot be read here: all roles of the servers get in that have a password")
 		}
 		var names []string
 		for _, l := range t.readUserlist(path, text) {
 			names = append(names, `"`+strings.ReplaceAll(l.user, `"`, `""`)+`"`)
-			t.known = append(t.known, l)
+			t.knownLogins = append(t.knownLogins, l)
 		}
 		if !t.isSet("auth_user") && len(names) > 0 {
 			users = strings.Join(names, ",")
@@ -292,18 +292,18 @@ func (t *translation) pgbouncerAuthentication() {
 	case "ldap":
 		method += " " + t.get("auth_ldap_options").value
 	case "hba":
-		path, text, found := t.beside(t.get("auth_hba_file").value)
+		path, text, found := t.readRelated(t.get("auth_hba_file").value)
 		if !found {
-			t.fault(t.get("auth_hba_file"), "cannot be read, and auth_type is hba")
+			t.addError(t.get("auth_hba_file"), "cannot be read, and auth_type is hba")
 			return
 		}
-		t.setRules(filepath.Base(path), t.rulesOf(path, text))
+		t.setHBA(filepath.Base(path), t.convertHBA(path, text))
 		return
 	case "pam", "any":
-		t.note(Unsupported, kind, "clients log in with the servers' passwords, or by ldap (docs/security.md)")
+		t.addNote(Unsupported, kind, "clients log in with the servers' passwords, or by ldap (docs/security.md)")
 		method = "md5"
 	default:
-		t.fault(kind, "PgBouncer has no such method")
+		t.addError(kind, "PgBouncer has no such method")
 		return
 	}
 	var lines strings.Builder
@@ -320,5 +320,5 @@ func (t *translation) pgbouncerAuthentication() {
 		fmt.Fprintf(&lines, "local    all  %s       %s\n", users, strings.Fields(method)[0])
 	}
 	fmt.Fprintf(&lines, "%-7s  all  %s  all  %s\n", transport, users, method)
-	t.setRules(filepath.Base(t.path), t.rulesOf(hbaFile, lines.String()))
+	t.setHBA(filepath.Base(t.path), t.convertHBA(hbaFile, lines.String()))
 }

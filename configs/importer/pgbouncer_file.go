@@ -57,16 +57,16 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 			if name, ok := strings.CutPrefix(line, "["); ok {
 				name, _, ok = strings.Cut(name, "]")
 				if !ok {
-					t.fault(s, "the section has no ]")
+					t.addError(s, "the section has no ]")
 				}
 				if into.section = name; name == "pgbouncer" {
-					t.given = make(map[string]setting) // PgBouncer resets all parameters here too
+					t.settings = make(map[string]setting) // PgBouncer resets all parameters here too
 				}
 				continue
 			}
 			m := iniLine.FindStringSubmatch(line)
 			if m == nil {
-				t.fault(s, "want name = value") // not quoted, because the line may contain a password
+				t.addError(s, "want name = value") // not quoted, because the line may contain a password
 				continue
 			}
 			s.name, s.value = m[1]+m[2], m[3]
@@ -80,11 +80,11 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 func (t *translation) iniSetting(into *ini, s setting) {
 	switch into.section {
 	case "pgbouncer":
-		t.given[s.name] = s
+		t.settings[s.name] = s
 	case "databases", "users":
 		keys, err := connectionSettings(s)
 		if err != nil {
-			t.fault(s, "%v", err)
+			t.addError(s, "%v", err)
 			return
 		}
 		list := &into.databases
@@ -103,11 +103,11 @@ func (t *translation) iniSetting(into *ini, s setting) {
 		}
 		*list = append(*list, section{s, keys})
 	case "peers":
-		t.note(NotNeeded, s, "one process uses several processors (listen.loops), and the members pass on requests to cancel")
+		t.addNote(NotNeeded, s, "one process uses several processors (listen.loops), and the members pass on requests to cancel")
 	case "":
-		t.fault(s, "stands in front of the first section")
+		t.addError(s, "stands in front of the first section")
 	default:
-		t.fault(s, "there is no section [%s]", into.section)
+		t.addError(s, "there is no section [%s]", into.section)
 	}
 }
 

@@ -14,7 +14,7 @@ import (
 
 // pgpool converts pgpool.conf and its related files.
 func (t *translation) pgpool(text string) {
-	t.given = make(map[string]setting)
+	t.settings = make(map[string]setting)
 	t.readPgpool(t.path, text)
 	t.apply(pgpoolRules)
 	t.pgpoolListeners()
@@ -26,14 +26,14 @@ func (t *translation) pgpool(text string) {
 	}
 	t.pgpoolFailover(servers, members)
 	t.pgpoolRedirects(servers)
-	t.pgpoolAddress(members)
+	t.pgpoolVirtualIP(members)
 	t.pgpoolAuthentication()
 }
 
 // indexes returns the sorted numbers N for which the parameter nameN, such as backend_hostname0, has a value.
-func (t *translation) numbers(name string) []int {
+func (t *translation) indexes(name string) []int {
 	var all []int
-	for given, s := range t.given {
+	for given, s := range t.settings {
 		if digits, ok := strings.CutPrefix(given, name); ok && s.value != "" {
 			if n, err := strconv.Atoi(digits); err == nil {
 				all = append(all, n)
@@ -57,9 +57,9 @@ func (t *translation) pgpoolListeners() {
 		if t.isSet(addresses.name) {
 			from = addresses
 		}
-		t.doc.set("pcp.listen", listener(addresses.value, port.value), from, "")
+		t.doc.set("pcp.listen", listenAddress(addresses.value, port.value), from, "")
 	}
-	if !t.on("ssl") {
+	if !t.boolValue("ssl") {
 		return
 	}
 	for _, file := range []struct{ name, key string }{
@@ -74,7 +74,7 @@ func (t *translation) pgpoolListeners() {
 // listen converts the listen addresses for clients. pgproxy has a single listen address, so a list of
 // addresses becomes "*".
 func (t *translation) listen(addresses, port setting) {
-	address := listener(addresses.value, port.value)
+	address := listenAddress(addresses.value, port.value)
 	from := port
 	if addresses.line > 0 {
 		from = addresses
@@ -82,7 +82,7 @@ func (t *translation) listen(addresses, port setting) {
 	comment := ""
 	if strings.HasPrefix(address, "*") && strings.ContainsAny(addresses.value, ", ") {
 		comment = "all addresses of the host, not only " + addresses.value
-		t.note(Unsupported, addresses, "pgproxy listens on one address or on all: now it is all, and the rules in "+hbaFile+" or a firewall bound who connects")
+		t.addNote(Unsupported, addresses, "pgproxy listens on one address or on all: now it is all, and the rules in "+hbaFile+" or a firewall bound who connects")
 	}
 	t.doc.set("listen.address", address, from, comment)
 	if socket := t.get("unix_socket_dir" + map[string]string{"pgpool-II": "ectories"}[t.product]); address == "" && socket.line == 0 {
@@ -92,7 +92,7 @@ func (t *translation) listen(addresses, port setting) {
 
 // listenAddress converts a list of listen addresses and a port to one host:port. It returns "" for an empty
 // list, which disables TCP.
-func listener(addresses, port string) string {
+func listenAddress(addresses, port string) string {
 	list := strings.FieldsFunc(addresses, func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
 	switch {
 	case len(list) == 0:
@@ -112,7 +112,7 @@ type watchdogMember struct {
 // pgpoolMembers returns the hosts of the watchdog cluster, or nil if the watchdog is off. Since pgpool-II
 // 4.2, all hosts have the same list. In 4.1, each file names its own host separately from the others.
 func (t *translation) pgpoolMembers() []watchdogMember {
-	if !t.on("use_watchdog") {
+	if !t.boolValue("use_watchdog") {
 		return nil
 	}
 	var all []watchdogMember
@@ -122,12 +122,12 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 		}
 		all = append(all, watchdogMember{host: host.value, port: port.value, from: host})
 	}
-	for _, i := range t.numbers("hostname") {
+	for _, i := range t.indexes("hostname") {
 		add(t.get(fmt.Sprintf("hostname%d", i)), t.get(fmt.Sprintf("wd_port%d", i)))
 	}
 	if own := t.get("wd_hostname"); own.value != "" && len(all) == 0 {
 		add(own, t.get("wd_port"))
-		for _, i := range t.numbers("other_pgpool_hostname") {
+		for _, i := range t.indexes("other_pgpool_hostname") {
 			add(t.get(fmt.Sprintf("other_pgpool_hostname%d", i)), t.get(fmt.Sprintf("other_wd_port%d", i)))
 		}
 		// Sort the hosts, so that the output is the same whichever host's file is imported.
@@ -136,7 +136,7 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 	if len(all) < 2 {
 		t.faults.Add(t.path, "use_watchdog is on, and there are no two hosts in hostname0, hostname1 (4.1: wd_hostname, other_pgpool_hostname0)")
 	} else if len(all)%2 == 0 {
-		t.warn(t.get("use_watchdog"), fmt.Sprintf("pgproxy works while a majority of its members is there: %d of these %d. "+
+		t.addFirstNote(t.get("use_watchdog"), fmt.Sprintf("pgproxy works while a majority of its members is there: %d of these %d. "+
 			"Add a witness, a small machine without a server, so that %d may be lost (docs/operations.md)", len(all)/2+1, len(all), len(all)/2))
 	}
 	return all
@@ -153,14 +153,14 @@ type server struct {
 // pgpoolServers adds the servers to the document, and chooses names for the servers and the members.
 func (t *translation) pgpoolServers(members []watchdogMember) []server {
 	var all []server
-	for _, i := range t.numbers("backend_hostname") {
+	for _, i := range t.indexes("backend_hostname") {
 		of := func(name string) setting { return t.get(fmt.Sprintf("backend_%s%d", name, i)) }
 		s := server{number: i, host: of("hostname").value, port: of("port").value, dataDirectory: of("data_directory")}
 		if s.port == "0" {
 			s.port = "5432"
 		}
 		s.member = slices.IndexFunc(members, func(m watchdogMember) bool { return strings.EqualFold(m.host, s.host) })
-		s.name = unused(all, func(s server) string { return s.name }, of("application_name").value, hostLabel(s.host), fmt.Sprintf("node%d", i))
+		s.name = firstUnusedName(all, func(s server) string { return s.name }, of("application_name").value, hostLabel(s.host), fmt.Sprintf("node%d", i))
 		if s.member >= 0 {
 			members[s.member].name = s.name
 		}
@@ -168,13 +168,13 @@ func (t *translation) pgpoolServers(members []watchdogMember) []server {
 	}
 	for i, m := range members {
 		if m.name == "" {
-			members[i].name = unused(members, func(m watchdogMember) string { return m.name }, hostLabel(m.host), fmt.Sprintf("member%d", i))
+			members[i].name = firstUnusedName(members, func(m watchdogMember) string { return m.name }, hostLabel(m.host), fmt.Sprintf("member%d", i))
 		}
 	}
 	weights := t.weights(all)
 	connections := 0
 	if t.isSet("num_init_children") || t.isSet("max_pool") {
-		connections = t.number(t.get("num_init_children")) * max(t.number(t.get("max_pool")), 1)
+		connections = t.intValue(t.get("num_init_children")) * max(t.intValue(t.get("max_pool")), 1)
 	}
 	for i, s := range all {
 		item := fmt.Sprintf("backends[%d].", i)
@@ -205,9 +205,9 @@ func (t *translation) weights(all []server) []int {
 		if from.line == 0 {
 			continue
 		}
-		n, ok := measure(from.value, "")
+		n, ok := parseQuantity(from.value, "")
 		if !ok || n < 0 {
-			t.fault(from, "want a number, got %q", from.value)
+			t.addError(from, "want a number, got %q", from.value)
 		}
 		if weights[i] = n; n != math.Trunc(n) {
 			scale = 100
@@ -225,7 +225,7 @@ var nameRule = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // firstUnusedName returns the first candidate that is a valid name and differs, ignoring case, from the names
 // of all the items. If none qualifies, it returns the last candidate.
-func unused[T any](all []T, name func(T) string, candidates ...string) string {
+func firstUnusedName[T any](all []T, name func(T) string, candidates ...string) string {
 	for _, c := range candidates {
 		taken := slices.ContainsFunc(all, func(item T) bool { return strings.EqualFold(name(item), c) })
 		if !taken && nameRule.MatchString(c) && c != "primary" && c != "standby" {
@@ -265,10 +265,10 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 			where = "no member has the host " + servers[elsewhere].host
 		}
 		external(where + ": others must promote, pgproxy follows")
-		t.warn(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy promotes by agents, not by scripts: "+
+		t.addFirstNote(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy promotes by agents, not by scripts: "+
 			"install it on each of them (docs/operations.md), or let another tool promote. Where a host has two names, write the same one in hostname and backend_hostname")
 	default:
-		t.agents = true
+		t.useAgents = true
 	}
 	for i, m := range members {
 		item := fmt.Sprintf("watchdog.members[%d].", i)
@@ -276,19 +276,19 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 		t.doc.set(item+"address", net.JoinHostPort(m.host, m.port), setting{}, "")
 		t.hosts = append(t.hosts, t.pgpoolHost(m))
 	}
-	if t.agents {
+	if t.useAgents {
 		for i, s := range servers {
 			if s.dataDirectory.value == "" {
-				t.fault(s.dataDirectory, "missing: pgproxy looks after the server there")
+				t.addError(s.dataDirectory, "missing: pgproxy looks after the server there")
 			}
 			t.doc.set(fmt.Sprintf("backends[%d].agent", i), members[s.member].name, setting{}, "")
-			t.hosts[s.member].own = append(t.hosts[s.member].own, agentOf(s)...)
+			t.hosts[s.member].entries = append(t.hosts[s.member].entries, agentEntries(s)...)
 		}
 	}
-	if _, text, found := t.beside("pgpool_node_id"); found && len(members) > 0 {
+	if _, text, found := t.readRelated("pgpool_node_id"); found && len(members) > 0 {
 		id := strings.TrimSpace(text)
 		if i := slices.IndexFunc(members, func(m watchdogMember) bool { return m.from.name == "hostname"+id }); i >= 0 {
-			t.this = members[i].name
+			t.thisHost = members[i].name
 		}
 	}
 }
@@ -302,16 +302,16 @@ func (t *translation) pgpoolHost(m watchdogMember) member {
 	if own := t.get("wd_listen_port"); own.value != "0" {
 		port = own.value
 	}
-	return member{name: m.name, own: []entry{
+	return member{name: m.name, entries: []entry{
 		{path: "name", value: m.name, comment: "this host"},
-		{path: "watchdog.listen", value: listener(address.value, port)},
+		{path: "watchdog.listen", value: listenAddress(address.value, port)},
 		{path: "watchdog.secret_file", value: secretFile},
 	}}
 }
 
 // agentEntries returns the agent section for the host of server s. If the data directory follows the Debian
 // or Red Hat layout, the other paths are derived from it.
-func agentOf(s server) []entry {
+func agentEntries(s server) []entry {
 	own := []entry{{path: "agent.data_directory", value: s.dataDirectory.value, from: s.dataDirectory}}
 	dir := filepath.Clean(s.dataDirectory.value)
 	if m := debianData.FindStringSubmatch(dir); m != nil {
@@ -351,20 +351,20 @@ func (t *translation) pgpoolRedirects(servers []server) {
 			}
 			m := redirect.FindStringSubmatch(item)
 			if m == nil {
-				t.fault(s, "want pattern:node, got %q", item)
+				t.addError(s, "want pattern:node, got %q", item)
 				continue
 			}
 			to := m[2]
 			if number, err := strconv.Atoi(to); err == nil {
 				i := slices.IndexFunc(servers, func(s server) bool { return s.number == number })
 				if i < 0 {
-					t.fault(s, "there is no backend_hostname%d", number)
+					t.addError(s, "there is no backend_hostname%d", number)
 					continue
 				}
 				to = servers[i].name
 			}
 			if m[3] != "" && m[3] != "1.0" && m[3] != "1" {
-				t.note(Unsupported, s, fmt.Sprintf("all reads of %s go to %s, not a share of %s; weights spread the others", m[1], to, m[3]))
+				t.addNote(Unsupported, s, fmt.Sprintf("all reads of %s go to %s, not a share of %s; weights spread the others", m[1], to, m[3]))
 			}
 			path := fmt.Sprintf("balance.redirects[%d].", n)
 			t.doc.set(path+list.key, strings.TrimSuffix(strings.TrimPrefix(m[1], "^"), "$"), s, "")
@@ -380,7 +380,7 @@ var (
 )
 
 // pgpoolVirtualIP converts delegate_ip and its related parameters to the vip section.
-func (t *translation) pgpoolAddress(members []watchdogMember) {
+func (t *translation) pgpoolVirtualIP(members []watchdogMember) {
 	s := t.get("delegate_ip")
 	if s.value == "" {
 		s = t.get("delegate_IP")
@@ -391,14 +391,14 @@ func (t *translation) pgpoolAddress(members []watchdogMember) {
 	command := t.get("if_up_cmd")
 	prefix, device := addressPrefix.FindStringSubmatch(command.value), addressInterface.FindStringSubmatch(command.value)
 	if prefix == nil || device == nil {
-		t.note(Unsupported, command, "the prefix and the interface of the address are not in it: vip has /24 and eth0, correct them")
+		t.addNote(Unsupported, command, "the prefix and the interface of the address are not in it: vip has /24 and eth0, correct them")
 		prefix, device = []string{"", "24"}, []string{"", "eth0"}
 	}
 	t.doc.set("vip[0].address", s.value+"/"+prefix[1], s, "")
 	t.doc.set("vip[0].interface", device[1], command, "")
 	network, err := netip.ParsePrefix(s.value + "/" + prefix[1])
 	if err != nil {
-		t.fault(s, "want an address, got %q", s.value)
+		t.addError(s, "want an address, got %q", s.value)
 		return
 	}
 	var gateways []string
@@ -410,7 +410,7 @@ func (t *translation) pgpoolAddress(members []watchdogMember) {
 		if a, err := netip.ParseAddr(host); err == nil && network.Contains(a) {
 			gateways = append(gateways, host)
 		} else {
-			t.note(Unsupported, trusted, fmt.Sprintf("vip[].check has gateways in the network of the address, and %s is not an address there", host))
+			t.addNote(Unsupported, trusted, fmt.Sprintf("vip[].check has gateways in the network of the address, and %s is not an address there", host))
 		}
 	}
 	if len(gateways) > 0 {
@@ -430,23 +430,23 @@ var pcpUser = regexp.MustCompile(`(?m)^[^#\s:][^:\n]*:`)
 // pgpoolAuthentication converts pool_hba.conf and collects the passwords from pool_passwd.
 func (t *translation) pgpoolAuthentication() {
 	source, lines := filepath.Base(t.path), anyPassword
-	if t.on("enable_pool_hba") {
-		path, text, found := t.beside("pool_hba.conf")
+	if t.boolValue("enable_pool_hba") {
+		path, text, found := t.readRelated("pool_hba.conf")
 		if !found {
 			t.faults.Add(path, "enable_pool_hba is on, and the file is missing")
 			return
 		}
-		source, lines = filepath.Base(path), t.rulesOf(path, text)
+		source, lines = filepath.Base(path), t.convertHBA(path, text)
 	}
-	t.setRules(source, lines)
-	if path, text, _ := t.beside("pcp.conf"); pcpUser.MatchString(text) {
-		t.note(NotNeeded, setting{file: path, value: "users of pcp.conf"}, `the pcp_ programs go on with them when pcp.pgpool is set (docs/moving.md); "pgproxy" does the same, for root and pgproxy's user without a password`)
+	t.setHBA(source, lines)
+	if path, text, _ := t.readRelated("pcp.conf"); pcpUser.MatchString(text) {
+		t.addNote(NotNeeded, setting{file: path, value: "users of pcp.conf"}, `the pcp_ programs go on with them when pcp.pgpool is set (docs/moving.md); "pgproxy" does the same, for root and pgproxy's user without a password`)
 	}
 	if name := t.get("pool_passwd").value; name != "" {
-		_, text, _ := t.beside(name)
+		_, text, _ := t.readRelated(name)
 		for line := range strings.Lines(text) {
 			if user, password, ok := strings.Cut(strings.TrimSpace(line), ":"); ok {
-				t.known = append(t.known, login{user, strings.TrimPrefix(password, "TEXT")})
+				t.knownLogins = append(t.knownLogins, login{user, strings.TrimPrefix(password, "TEXT")})
 			}
 		}
 	}

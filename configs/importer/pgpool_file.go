@@ -30,15 +30,15 @@ func (t *translation) readPgpool(path, text string) {
 			t.include(s, t.readPgpool)
 			continue
 		}
-		t.given[s.name] = s
+		t.settings[s.name] = s
 	}
 }
 
 // include parses the included file that s names, by calling read. Any failure stops the import, because later
 // lines may include the same file again.
 func (t *translation) include(s setting, read func(path, text string)) {
-	path := t.near(s.value)
-	text, err := t.text(path)
+	path := t.resolvePath(s.value)
+	text, err := t.readText(path)
 	if err == nil {
 		err = t.includes.Enter(path, len(text))
 	}

@@ -57,7 +57,7 @@ var pgpoolRules = []rule{
 	{NotNeeded, "comments change nothing", nil, []string{"allow_sql_comments=off"}},
 	{Taken, "balance.read_functions", functions("balance.read_functions"), []string{"read_only_function_list=", "white_function_list="}},
 	{Taken, "balance.write_functions", functions("balance.write_functions"), []string{"write_function_list=", "black_function_list=nextval,setval"}},
-	{Taken, "balance.primary_patterns", patterns, []string{"primary_routing_query_pattern_list=", "black_query_pattern_list="}},
+	{Taken, "balance.primary_patterns", primaryPatterns, []string{"primary_routing_query_pattern_list=", "black_query_pattern_list="}},
 	{Taken, "balance.redirects", nil, []string{
 		"app_name_redirect_preference_list=", "database_redirect_preference_list=", "user_redirect_preference_list=",
 	}},

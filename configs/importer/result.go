@@ -30,7 +30,7 @@ const ReplicationRole = "pgproxy_repl"
 
 // result generates the output files of all hosts.
 func (t *translation) result() (*Result, error) {
-	r := &Result{Product: t.product, This: t.this, Agents: t.agents}
+	r := &Result{Product: t.product, This: t.thisHost, Agents: t.useAgents}
 	var shared []File
 	secret := func(name string) string {
 		content := t.Secret(name)
@@ -40,16 +40,16 @@ func (t *translation) result() (*Result, error) {
 	t.doc.set("monitor.user", monitorRole, setting{}, "")
 	t.doc.set("monitor.password_file", monitorFile, setting{}, "")
 	own := []login{{monitorRole, secret(monitorFile)}}
-	if t.agents {
+	if t.useAgents {
 		own = append(own, login{ReplicationRole, secret(replicationFile)})
 	}
-	r.Roles = File{Name: "roles.sql", Data: []byte(rolesSQL(own, t.known)), Secret: true}
+	r.Roles = File{Name: "roles.sql", Data: []byte(rolesSQL(own, t.knownLogins)), Secret: true}
 	if len(t.hosts) > 1 {
 		secret(secretFile)
 	}
-	if t.rules != nil {
+	if t.hba != nil {
 		t.doc.set("auth.hba_file", hbaFile, setting{}, "")
-		shared = append(shared, File{Name: hbaFile, Data: t.rules, Secret: true}) // may contain an LDAP password
+		shared = append(shared, File{Name: hbaFile, Data: t.hba, Secret: true}) // may contain an LDAP password
 		if passwords := t.passwords(); passwords != "" {
 			t.doc.set("auth.password_file", passwordsFile, setting{}, "the servers' passwords of those who show none here")
 			shared = append(shared, File{Name: passwordsFile, Data: []byte(passwords), Secret: true})
@@ -61,13 +61,13 @@ func (t *translation) result() (*Result, error) {
 	// A value that is rejected for one host is dropped for all hosts, so that the files differ only in their
 	// host-specific entries.
 	for _, host := range t.hosts {
-		if err := t.dropRefused(host); err != nil {
+		if err := t.dropRejected(host); err != nil {
 			return nil, err
 		}
 	}
 	r.Notes = t.notes
 	for _, host := range t.hosts {
-		text := t.preface(host) + t.whole(host).text() + t.epilogue()
+		text := t.header(host) + t.hostDocument(host).text() + t.footer()
 		files := append([]File{{Name: configFile, Data: []byte(text)}}, shared...)
 		r.Hosts = append(r.Hosts, Host{Name: host.name, Files: files})
 	}
@@ -75,9 +75,9 @@ func (t *translation) result() (*Result, error) {
 }
 
 // hostDocument returns the complete pgproxy.yaml of a host: the shared entries and the host's own.
-func (t *translation) whole(host member) *document {
+func (t *translation) hostDocument(host member) *document {
 	d := &document{entries: append([]entry(nil), t.doc.entries...)}
-	for _, e := range host.own {
+	for _, e := range host.entries {
 		d.set(e.path, e.value, e.from, e.comment)
 	}
 	return d
@@ -85,9 +85,9 @@ func (t *translation) whole(host member) *document {
 
 // dropRejected removes the values that package configs rejects in the host's file, and adds a note for each.
 // It returns an error if the file is still invalid after that.
-func (t *translation) dropRefused(host member) error {
+func (t *translation) dropRejected(host member) error {
 	for {
-		f := configs.Parse(configFile, []byte(t.whole(host).text()))
+		f := configs.Parse(configFile, []byte(t.hostDocument(host).text()))
 		if len(f.Faults) == 0 {
 			return nil
 		}
@@ -108,7 +108,7 @@ func (t *translation) drop(fault configs.Fault) bool {
 		if e.path != fault.Path && !strings.HasPrefix(fault.Path, e.path+"[") || e.from.line == 0 {
 			continue
 		}
-		t.note(Unsupported, e.from, fmt.Sprintf("%s: %s; its default holds", e.path, fault.Message))
+		t.addNote(Unsupported, e.from, fmt.Sprintf("%s: %s; its default holds", e.path, fault.Message))
 		t.doc.entries = append(t.doc.entries[:i:i], t.doc.entries[i+1:]...)
 		return true
 	}
@@ -116,7 +116,7 @@ func (t *translation) drop(fault configs.Fault) bool {
 }
 
 // header returns the comment at the top of a generated pgproxy.yaml.
-func (t *translation) preface(host member) string {
+func (t *translation) header(host member) string {
 	var b strings.Builder
 	of := ""
 	if host.name != "" {
@@ -130,7 +130,7 @@ func (t *translation) preface(host member) string {
 
 // footer returns the comment at the end of a generated pgproxy.yaml, which lists the settings that were not
 // converted.
-func (t *translation) epilogue() string {
+func (t *translation) footer() string {
 	var b strings.Builder
 	for _, group := range Groups {
 		notes := group.Of(t.notes)

@@ -23,14 +23,14 @@ func (l login) verifier() string {
 	switch {
 	case l.password == "" || strings.HasPrefix(l.password, "AES"):
 		return ""
-	case l.hashed():
+	case l.isHashed():
 		return l.password
 	}
 	return scramVerifier(l.password)
 }
 
 // isHashed reports whether the password is an MD5 hash or a SCRAM verifier instead of plain text.
-func (l login) hashed() bool {
+func (l login) isHashed() bool {
 	return strings.HasPrefix(l.password, "SCRAM-SHA-256$") || len(l.password) == len("md5")+32 && strings.HasPrefix(l.password, "md5")
 }
 
@@ -87,13 +87,13 @@ func scramVerifier(password string) string {
 // to the servers for clients that send no password, so the result is empty unless an HBA rule admits such
 // clients.
 func (t *translation) passwords() string {
-	if !promptless.Match(t.rules) {
+	if !passwordlessRule.Match(t.hba) {
 		return ""
 	}
 	var b strings.Builder
 	escape := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
-	for _, l := range t.known {
-		if l.password == "" || l.hashed() || strings.HasPrefix(l.password, "AES") {
+	for _, l := range t.knownLogins {
+		if l.password == "" || l.isHashed() || strings.HasPrefix(l.password, "AES") {
 			continue
 		}
 		fmt.Fprintf(&b, "*:*:*:%s:%s\n", escape.Replace(l.user), escape.Replace(l.password))

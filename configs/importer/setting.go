@@ -31,7 +31,7 @@ func (s setting) place() string {
 var secretName = regexp.MustCompile(`password$|passwordN?\d*$|authkey$|passphrase_command$|ldap_options$`)
 
 // maxShownValue is the length in bytes at which a value is truncated in notes and comments.
-const longestValue = 60
+const maxShownValue = 60
 
 // String formats the setting as "name = value". It omits secret values and truncates long ones.
 func (s setting) String() string {
@@ -48,8 +48,8 @@ func (s setting) String() string {
 		return s.name
 	case value == "":
 		value = "''"
-	case len(value) > longestValue:
-		value = strings.ToValidUTF8(value[:longestValue], "") + "..."
+	case len(value) > maxShownValue:
+		value = strings.ToValidUTF8(value[:maxShownValue], "") + "..."
 	}
 	return s.name + " = " + value
 }
@@ -60,7 +60,7 @@ type rule struct {
 	text    string // the equivalent key, the reason, or advice on what to do instead
 	// convert stores the value in pgproxy.yaml. It is nil if there is nothing to store, or if pgpool.go or
 	// pgbouncer.go converts the parameter together with others.
-	take func(*translation, setting)
+	convert func(*translation, setting)
 	// names lists the parameters as "name=default". A numeric default includes its unit. A trailing N in a
 	// name stands for an optional server or member number.
 	names []string
@@ -77,26 +77,26 @@ func (t *translation) apply(rules []rule) {
 			byName[name], t.defaults[name] = r, initial
 		}
 	}
-	for _, s := range t.inOrder() {
+	for _, s := range t.sortedSettings() {
 		name := t.parameter(s.name)
 		r, known := byName[name]
 		switch {
 		case !known:
-			t.note(VerdictUnknown, s, t.product+" has no such parameter")
-		case same(s.value, t.defaults[name]):
+			t.addNote(VerdictUnknown, s, t.product+" has no such parameter")
+		case equalsDefault(s.value, t.defaults[name]):
 		default:
-			t.note(r.verdict, s, r.text)
-			if r.take != nil {
-				r.take(t, s)
+			t.addNote(r.verdict, s, r.text)
+			if r.convert != nil {
+				r.convert(t, s)
 			}
 		}
 	}
 }
 
 // sortedSettings returns the settings sorted by file name and line number.
-func (t *translation) inOrder() []setting {
-	all := make([]setting, 0, len(t.given))
-	for _, s := range t.given {
+func (t *translation) sortedSettings() []setting {
+	all := make([]setting, 0, len(t.settings))
+	for _, s := range t.settings {
 		all = append(all, s)
 	}
 	slices.SortFunc(all, func(a, b setting) int {
@@ -115,7 +115,7 @@ func (t *translation) parameter(name string) string {
 
 // get returns the named setting, or the product's default if the input does not set it.
 func (t *translation) get(name string) setting {
-	if s, ok := t.given[name]; ok {
+	if s, ok := t.settings[name]; ok {
 		return s
 	}
 	initial := t.defaults[t.parameter(name)]
@@ -124,8 +124,8 @@ func (t *translation) get(name string) setting {
 
 // isSet reports whether the input sets the parameter to a value other than its default.
 func (t *translation) isSet(name string) bool {
-	s, ok := t.given[name]
-	return ok && !same(s.value, t.defaults[t.parameter(name)])
+	s, ok := t.settings[name]
+	return ok && !equalsDefault(s.value, t.defaults[t.parameter(name)])
 }
 
 // quantity matches a number with an optional unit.
@@ -139,7 +139,7 @@ var units = map[string]float64{
 
 // parseQuantity parses a number with an optional unit, and converts times to milliseconds and sizes to bytes.
 // A value without a unit has the unit of initial, the parameter's default.
-func measure(value, initial string) (n float64, ok bool) {
+func parseQuantity(value, initial string) (n float64, ok bool) {
 	m := quantity.FindStringSubmatch(value)
 	if m == nil {
 		return 0, false
@@ -163,7 +163,7 @@ func measure(value, initial string) (n float64, ok bool) {
 }
 
 // parseBool parses a Boolean value. Like both products, it accepts prefixes of true, false, yes and no.
-func truth(value string) (on, ok bool) {
+func parseBool(value string) (on, ok bool) {
 	value = strings.ToLower(value)
 	switch {
 	case value == "":
@@ -178,43 +178,43 @@ func truth(value string) (on, ok bool) {
 
 // equalsDefault reports whether value means the same as the default value initial, even if it has another
 // spelling or unit.
-func same(value, initial string) bool {
+func equalsDefault(value, initial string) bool {
 	if strings.EqualFold(value, initial) {
 		return true
 	}
 	if initial == "on" || initial == "off" {
-		on, ok := truth(value)
+		on, ok := parseBool(value)
 		return ok && on == (initial == "on")
 	}
-	a, okA := measure(value, initial)
-	b, okB := measure(initial, initial)
+	a, okA := parseQuantity(value, initial)
+	b, okB := parseQuantity(initial, initial)
 	return okA && okB && a == b
 }
 
 // boolValue returns the value of a Boolean parameter. It records an error if the value is invalid.
-func (t *translation) on(name string) bool {
+func (t *translation) boolValue(name string) bool {
 	s := t.get(name)
-	on, ok := truth(s.value)
+	on, ok := parseBool(s.value)
 	if !ok {
-		t.fault(s, "want on or off, got %q", s.value)
+		t.addError(s, "want on or off, got %q", s.value)
 	}
 	return on
 }
 
 // intValue returns the value of s as an integer. It records an error if the value is invalid.
-func (t *translation) number(s setting) int {
-	n, ok := measure(s.value, t.defaults[t.parameter(s.name)])
+func (t *translation) intValue(s setting) int {
+	n, ok := parseQuantity(s.value, t.defaults[t.parameter(s.name)])
 	if !ok || n != float64(int(n)) {
-		t.fault(s, "want a number, got %q", s.value)
+		t.addError(s, "want a number, got %q", s.value)
 	}
 	return int(n)
 }
 
 // durationValue returns the value of s as a duration. It records an error if the value is invalid.
-func (t *translation) span(s setting) time.Duration {
-	ms, ok := measure(s.value, t.defaults[t.parameter(s.name)])
+func (t *translation) durationValue(s setting) time.Duration {
+	ms, ok := parseQuantity(s.value, t.defaults[t.parameter(s.name)])
 	if !ok {
-		t.fault(s, "want a time such as 30, 30s or 5min, got %q", s.value)
+		t.addError(s, "want a time such as 30, 30s or 5min, got %q", s.value)
 	}
 	return time.Duration(ms * float64(time.Millisecond))
 }

@@ -75,10 +75,10 @@ type Slot struct {
 	Local func() net.Addr
 
 	// The following fields are guarded by Limiter.mu.
-	inside *list.Element // element of Limiter.mu.all; nil unless the slot is held
-	queue  *addrQueue
-	list   *list.List // queue.silent or queue.spoken, whichever contains queueElement
-	at     *list.Element
+	allElement   *list.Element // element of Limiter.mu.all; nil unless the slot is held
+	queue        *addrQueue
+	list         *list.List // queue.silent or queue.spoken, whichever contains queueElement
+	queueElement *list.Element
 }
 
 // New returns an empty Limiter.
@@ -144,8 +144,8 @@ func (l *Limiter) Try(s *Slot) (wait time.Duration) {
 		l.mu.byAddr[s.key] = s.queue
 	}
 	s.list = &s.queue.silent
-	s.at = s.list.PushBack(s)
-	s.inside = l.mu.all.PushBack(s)
+	s.queueElement = s.list.PushBack(s)
+	s.allElement = l.mu.all.PushBack(s)
 	if !l.mu.armed && l.mu.limits.Timeout > 0 {
 		l.mu.armed = true
 		l.mu.expiry.Reset(l.mu.limits.Timeout)
@@ -221,10 +221,10 @@ func (q *addrQueue) victim(now time.Time) (s *Slot, wait time.Duration) {
 func (s *Slot) Spoke() {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()
-	if s.inside != nil && s.list == &s.queue.silent {
-		s.list.Remove(s.at)
+	if s.allElement != nil && s.list == &s.queue.silent {
+		s.list.Remove(s.queueElement)
 		s.list = &s.queue.spoken
-		s.at = s.list.PushBack(s)
+		s.queueElement = s.list.PushBack(s)
 	}
 }
 
@@ -259,12 +259,12 @@ func (l *Limiter) wake() {
 
 // remove releases s if it still holds a slot. The caller must hold l.mu.
 func (l *Limiter) remove(s *Slot) {
-	if s.inside == nil {
+	if s.allElement == nil {
 		return
 	}
-	s.list.Remove(s.at)
-	l.mu.all.Remove(s.inside)
-	s.inside = nil
+	s.list.Remove(s.queueElement)
+	l.mu.all.Remove(s.allElement)
+	s.allElement = nil
 	if s.queue.len() == 0 {
 		delete(l.mu.byAddr, s.key)
 	}

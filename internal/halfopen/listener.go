@@ -50,9 +50,9 @@ func (l *Listener) Close() error {
 // then, the connection is closed.
 type Conn struct {
 	net.Conn
-	slot  *Slot
-	spoke atomic.Bool
-	left  sync.Once
+	slot        *Slot
+	spoke       atomic.Bool
+	releaseOnce sync.Once
 
 	admitted chan struct{} // the Listener's semaphore
 	mu       struct {
@@ -71,7 +71,7 @@ func (c *Conn) Read(b []byte) (int, error) {
 }
 
 // Admit releases the slot. Call it when the client has authenticated. Further calls do nothing.
-func (c *Conn) Admit() { c.left.Do(c.slot.Leave) }
+func (c *Conn) Admit() { c.releaseOnce.Do(c.slot.Leave) }
 
 // TryAdmit is like Admit, for a port that also limits its authenticated connections. It reports false if
 // Limits.MaxAdmitted other connections are open, and the caller must then refuse the client. It may be called

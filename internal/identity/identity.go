@@ -31,21 +31,21 @@ const (
 
 	// certificateHost is the DNS name in every member's certificate. It exists only because standard TLS
 	// verification needs a name to check. The member name is in the certificate's subject.
-	host = "member.pgproxy.invalid"
+	certificateHost = "member.pgproxy.invalid"
 )
 
 // Certificates are valid from notBefore to notAfter. They are always verified as of the fixed time verifyAt,
 // regardless of the clock.
 var (
 	notBefore = time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)
-	verified  = time.Date(2050, 1, 1, 0, 0, 0, 0, time.UTC)
+	verifyAt  = time.Date(2050, 1, 1, 0, 0, 0, 0, time.UTC)
 	notAfter  = time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC)
 )
 
 // Identity holds the TLS credentials of one member. It is safe for concurrent use.
 type Identity struct {
 	member string
-	now    atomic.Pointer[credentials]
+	active atomic.Pointer[credentials]
 }
 
 // credentials holds a member's certificate and the CAs that it trusts. It is immutable.
@@ -92,7 +92,7 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 			return nil, err
 		}
 	}
-	return func() { i.now.Store(next) }, nil
+	return func() { i.active.Store(next) }, nil
 }
 
 // CheckLength returns an error if secret is shorter than MinSecret.
@@ -159,7 +159,7 @@ func newLeaf(authority *x509.Certificate, signer ed25519.PrivateKey, member stri
 	template := &x509.Certificate{
 		SerialNumber: serial,
 		Subject:      pkix.Name{CommonName: member},
-		DNSNames:     []string{host},
+		DNSNames:     []string{certificateHost},
 		NotBefore:    notBefore,
 		NotAfter:     notAfter,
 		KeyUsage:     x509.KeyUsageDigitalSignature,
@@ -182,7 +182,7 @@ func (i *Identity) ServerTLS(alpn ...string) *tls.Config {
 }
 
 func (i *Identity) serverTLS(alpn []string) *tls.Config {
-	now := i.now.Load()
+	now := i.active.Load()
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{now.certificate},
@@ -204,12 +204,12 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 
 // ClientTLS returns the TLS configuration for a client that uses the given ALPN protocol.
 func (i *Identity) ClientTLS(alpn string) *tls.Config {
-	now := i.now.Load()
+	now := i.active.Load()
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{now.certificate},
 		RootCAs:      now.authorities,
-		ServerName:   host,
+		ServerName:   certificateHost,
 		NextProtos:   []string{alpn},
 		Time:         verificationTime,
 		VerifyConnection: func(s tls.ConnectionState) error {
@@ -221,7 +221,7 @@ func (i *Identity) ClientTLS(alpn string) *tls.Config {
 	}
 }
 
-func verificationTime() time.Time { return verified }
+func verificationTime() time.Time { return verifyAt }
 
 // Peer returns the name of the member at the other end of a connection that uses ServerTLS or ClientTLS. It
 // returns "" if the handshake is not complete.

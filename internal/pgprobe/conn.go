@@ -19,9 +19,9 @@ var ErrEnded = errors.New("the connection to the server has ended")
 type Conn struct {
 	pg        *pgconn.PgConn // owned by the run goroutine
 	raw       net.Conn
-	questions chan *question // unbuffered, so a query starts as soon as run receives it
-	closed    chan struct{}  // closed by Close
-	done      chan struct{}  // closed when run has returned
+	requests  chan *request // unbuffered, so a query starts as soon as run receives it
+	closed    chan struct{} // closed by Close
+	done      chan struct{} // closed when run has returned
 	closeOnce sync.Once
 
 	mu struct {
@@ -39,7 +39,7 @@ type Question struct {
 }
 
 // request is a query that Exec passes to the run goroutine, together with its result.
-type question struct {
+type request struct {
 	ctx     context.Context
 	sql     string
 	results []*pgconn.Result
@@ -52,7 +52,7 @@ type question struct {
 func Keep(pg *pgconn.PgConn, raw net.Conn, ended func()) *Conn {
 	c := &Conn{
 		pg: pg, raw: raw,
-		questions: make(chan *question), closed: make(chan struct{}), done: make(chan struct{}),
+		requests: make(chan *request), closed: make(chan struct{}), done: make(chan struct{}),
 	}
 	c.mu.Answered = time.Now()
 	go c.run(ended)
@@ -85,15 +85,15 @@ func (c *Conn) Question() Question {
 // Exec runs sql with the simple query protocol and returns the results. It first waits for any pending query.
 // If ctx ends, Exec returns, but a query that has started keeps running.
 func (c *Conn) Exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
-	q := &question{ctx: ctx, sql: sql, done: make(chan struct{})}
+	q := &request{ctx: ctx, sql: sql, done: make(chan struct{})}
 	select {
-	case c.questions <- q:
+	case c.requests <- q:
 	case <-c.done:
 		return nil, ErrEnded
 	default:
 		c.Remind()
 		select {
-		case c.questions <- q:
+		case c.requests <- q:
 		case <-c.done:
 			return nil, ErrEnded
 		case <-ctx.Done():
@@ -123,7 +123,7 @@ func (c *Conn) Close() {
 func (c *Conn) run(ended func()) {
 	defer close(c.done)
 	for q := c.next(); q != nil; q = c.next() {
-		c.answer(q)
+		c.execute(q)
 	}
 	Disconnect(c.pg)
 	select {
@@ -137,19 +137,19 @@ func (c *Conn) run(ended func()) {
 
 // next waits for the next request. It returns nil if the connection has ended. While waiting, it reads from
 // the connection, so that it notices immediately when the server closes it.
-func (c *Conn) next() *question {
+func (c *Conn) next() *request {
 	if c.pg.IsClosed() {
 		return nil
 	}
 	watch, stop := context.WithCancel(context.Background())
 	defer stop()
-	var q *question
+	var q *request
 	taken := make(chan struct{})
 	go func() {
 		defer close(taken)
 		defer stop()
 		select {
-		case q = <-c.questions:
+		case q = <-c.requests:
 		case <-c.closed:
 		case <-watch.Done():
 		}
@@ -169,16 +169,16 @@ func (c *Conn) next() *question {
 }
 
 // execute runs a request and waits for the response, with no timeout, for as long as the connection is open.
-func (c *Conn) answer(q *question) {
+func (c *Conn) execute(q *request) {
 	defer close(q.done)
 	if q.err = q.ctx.Err(); q.err != nil {
 		return
 	}
-	c.note(func() {
+	c.withLock(func() {
 		c.mu.Asked, c.mu.Begun = time.Now(), false
 		c.mu.sent = c.mu.Asked
 	})
-	defer c.note(func() {
+	defer c.withLock(func() {
 		if c.mu.Asked = (time.Time{}); !c.pg.IsClosed() {
 			c.mu.Answered = time.Now()
 		}
@@ -192,13 +192,13 @@ func (c *Conn) answer(q *question) {
 	// An error from the server also counts as a response.
 	_, q.err = c.pg.Exec(context.Background(), "").ReadAll()
 	if q.err == nil {
-		c.note(func() { c.mu.Begun, c.mu.Answered = true, time.Now() })
+		c.withLock(func() { c.mu.Begun, c.mu.Answered = true, time.Now() })
 		q.results, q.err = c.pg.Exec(context.Background(), q.sql).ReadAll()
 	}
 	cleanError(q.err)
 }
 
-func (c *Conn) note(change func()) {
+func (c *Conn) withLock(change func()) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	change()
@@ -215,7 +215,7 @@ func (c *Conn) Remind() {
 	if err != nil {
 		panic("BUG: a Flush message cannot be encoded: " + err.Error())
 	}
-	c.note(func() { c.mu.sent = time.Now() })
+	c.withLock(func() { c.mu.sent = time.Now() })
 	_, _ = c.pg.Conn().Write(flush) // the goroutine that reads the response will see any error
 }
 

@@ -19,7 +19,7 @@ func In(dir string) ([]int, error) {
 	if err != nil {
 		return nil, err
 	}
-	postmaster := programNamed(dir)
+	postmaster := postmasterExecutable(dir)
 	return slices.DeleteFunc(all, func(pid int) bool {
 		process := filepath.Join("/proc", strconv.Itoa(pid))
 		link := filepath.Join(process, "cwd")
@@ -67,7 +67,7 @@ func runsPostgres(process, postmaster string) bool {
 
 // postmasterExecutable returns the executable of the process named in dir's postmaster.pid. It returns "" if
 // there is no such process, or if its working directory is not dir.
-func programNamed(dir string) string {
+func postmasterExecutable(dir string) string {
 	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
 	if err != nil {
 		return ""

@@ -165,7 +165,7 @@ func AppendStartup(dst []byte, version uint32, params []Parameter) []byte {
 	for _, p := range params {
 		dst = appendString(appendString(dst, p.Name), p.Value)
 	}
-	return end(append(dst, 0), at)
+	return endMessage(append(dst, 0), at)
 }
 
 // AppendSSLRequest appends an SSLRequest packet.
@@ -178,7 +178,7 @@ func AppendCancelRequest(dst []byte, pid uint32, secret []byte) []byte {
 	at := len(dst)
 	dst = binary.BigEndian.AppendUint32(append(dst, 0, 0, 0, 0), CancelRequestCode)
 	dst = binary.BigEndian.AppendUint32(dst, pid)
-	return end(append(dst, secret...), at)
+	return endMessage(append(dst, secret...), at)
 }
 
 // ReadCancelRequest returns the process ID and secret from the body of a CancelRequest.

@@ -26,12 +26,12 @@ type Browser struct {
 	mu struct {
 		sync.Mutex
 		last    int
-		waiting map[int]chan answer
+		waiting map[int]chan response
 		logged  []string
 	}
 }
 
-type answer struct {
+type response struct {
 	ID     int             `json:"id"`
 	Method string          `json:"method"`
 	Params json.RawMessage `json:"params"`
@@ -48,7 +48,7 @@ func Start(ctx context.Context, command func(ctx context.Context, name string, a
 		return nil, fmt.Errorf("find the browser of Debian's package chromium: %w", err)
 	}
 	b = &Browser{ended: make(chan struct{})}
-	b.mu.waiting = make(map[int]chan answer)
+	b.mu.waiting = make(map[int]chan response)
 	if b.dir, err = os.MkdirTemp("", "chromium-"); err != nil {
 		return nil, err
 	}
@@ -120,7 +120,7 @@ func (b *Browser) read(from io.ReadCloser) {
 		if err != nil {
 			return
 		}
-		var a answer
+		var a response
 		if json.Unmarshal(bytes.TrimSuffix(data, []byte{0}), &a) != nil {
 			continue
 		}
@@ -138,7 +138,7 @@ func (b *Browser) read(from io.ReadCloser) {
 
 // call sends a DevTools request and decodes the response into result.
 func (b *Browser) call(ctx context.Context, method string, params map[string]any, result any) error {
-	done := make(chan answer, 1)
+	done := make(chan response, 1)
 	b.mu.Lock()
 	b.mu.last++
 	request := map[string]any{"id": b.mu.last, "method": method}

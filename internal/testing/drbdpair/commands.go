@@ -27,7 +27,7 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 	case "drbdsetup show " + Resource + " --show-defaults":
 		return h.show(), done
 	case "drbdadm dump-xml all":
-		return h.files(), done
+		return h.dumpXML(), done
 	case "systemctl is-system-running":
 		if h.ShuttingDown {
 			return "stopping\n", 1
@@ -54,7 +54,7 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 				clear(h.writes) // a partly synchronized disk has no usable file system
 			}
 			h.primary, h.disk, h.meta, h.peerDisk = true, "UpToDate", "UpToDate", "Outdated"
-			h.alone()
+			h.newGeneration()
 		}
 		return "", done
 	case "drbdadm connect --discard-my-data " + Resource:
@@ -71,7 +71,7 @@ func (h *Host) Run(program string, args ...string) (output string, code int) {
 		if h.pair.Nine {
 			return "version: 9.2.8 (api:2/proto:86-122)\n", done
 		}
-		return fmt.Sprintf(" 0: cs:StandAlone\n    ns:0 oos:%d\n", 4*len(h.ahead())), done
+		return fmt.Sprintf(" 0: cs:StandAlone\n    ns:0 oos:%d\n", 4*len(h.writesMissingOnPeer())), done
 	case "drbdadm secondary " + Resource:
 		if h.mounted {
 			return "0: State change failed: (-12) Device is held open by someone\n", refused
@@ -163,8 +163,8 @@ func (h *Host) statusOfNine(status string) string {
 // are shifted because DRBD uses the lowest bits for other purposes.
 func (h *Host) generations() string {
 	all := [4]int{h.uuid << 8}
-	for i, g := range slices.Backward(h.came) {
-		if n := len(h.came) - i; n < len(all) {
+	for i, g := range slices.Backward(h.oldGenerations) {
+		if n := len(h.oldGenerations) - i; n < len(all) {
 			all[n] = g << 8
 		}
 	}
@@ -175,7 +175,7 @@ func (h *Host) adjust() {
 	h.Options = nil
 	if !h.configured {
 		h.configured, h.peerDisk, h.disk = true, "DUnknown", "Diskless"
-		if h.behind {
+		if h.peerWasOutdated {
 			h.peerDisk = "Outdated"
 		}
 	}
@@ -204,7 +204,7 @@ func (h *Host) down() (string, int) {
 			return output, code
 		}
 	}
-	h.behind, h.suspended = h.knowsBehind(), false
+	h.peerWasOutdated, h.suspended = h.knowsPeerOutdated(), false
 	h.configured, h.attached, h.primary, h.frozen, h.connecting, h.disk = false, false, false, false, false, ""
 	return "", done
 }
@@ -229,7 +229,7 @@ func (h *Host) promote() (string, int) {
 	for range 4 {
 		if h.peerDisk == "Outdated" || h.fence() {
 			h.primary, h.disk = true, "UpToDate"
-			h.alone()
+			h.newGeneration()
 			return "", done
 		}
 	}
@@ -258,7 +258,7 @@ func (h *Host) disconnect(force bool) (string, int) {
 	h.peerDisk = "DUnknown"
 	if h.pair.cut || force {
 		if !h.pair.cut && peer.connected {
-			peer.lose()
+			peer.losePeer()
 		}
 		h.frozen = h.frozen || force && h.primary && h.disk != "Diskless"
 		return "", done
@@ -266,10 +266,10 @@ func (h *Host) disconnect(force bool) (string, int) {
 	peer.connected, peer.connecting = false, true
 	if peer.primary {
 		h.disk, h.meta, peer.peerDisk = "Outdated", "Outdated", "Outdated"
-		peer.alone()
+		peer.newGeneration()
 	} else if h.primary {
 		peer.disk, peer.meta, h.peerDisk = "Outdated", "Outdated", "Outdated"
-		h.alone()
+		h.newGeneration()
 	}
 	return "", done
 }

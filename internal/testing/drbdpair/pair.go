@@ -41,9 +41,9 @@ const (
 
 // Pair is two simulated hosts that share a DRBD disk.
 type Pair struct {
-	hosts [2]*Host
-	cut   bool
-	last  int // number of the most recent write
+	hosts     [2]*Host
+	cut       bool
+	lastWrite int // number of the most recent write
 	// Acknowledged lists the writes that were reported to the writer as complete.
 	Acknowledged []int
 	uuid         int
@@ -76,13 +76,13 @@ type Host struct {
 	MountedAt string
 
 	// The following state is stored on the disk and survives a power failure.
-	writes   map[int]bool
-	uuid     int   // current data generation
-	came     []int // earlier data generations, oldest first
-	meta     string
-	crashed  bool // true if the host lost power while it was primary
-	attached bool
-	behind   bool // true if the peer's disk was Outdated when the resource last went down
+	writes          map[int]bool
+	uuid            int   // current data generation
+	oldGenerations  []int // earlier data generations, oldest first
+	meta            string
+	crashed         bool // true if the host lost power while it was primary
+	attached        bool
+	peerWasOutdated bool // true if the peer's disk was Outdated when the resource last went down
 
 	// The following state is in the kernel and is lost in a power failure.
 	configured, primary, frozen, mounted, connecting, connected bool
@@ -125,14 +125,14 @@ func (p *Pair) Join() {
 func (p *Pair) Notice() {
 	for _, h := range p.hosts {
 		if h.connected && (p.cut || !h.peer().connected) {
-			h.lose()
+			h.losePeer()
 		}
 	}
 	p.connect()
 }
 
 // losePeer handles the unexpected loss of the connection to the peer.
-func (h *Host) lose() {
+func (h *Host) losePeer() {
 	h.connected, h.connecting = false, true
 	known := h.peerDisk
 	if h.peerDisk == "UpToDate" || h.peerDisk == "Diskless" {
@@ -149,7 +149,7 @@ func (h *Host) lose() {
 		h.frozen = true
 		h.fence()
 	case h.primary:
-		h.alone()
+		h.newGeneration()
 		h.complete()
 	}
 }
@@ -181,14 +181,14 @@ func (h *Host) resume() {
 		h.pending = nil // the pending writes fail
 		return
 	}
-	h.alone()
+	h.newGeneration()
 	h.complete()
 }
 
 // newGeneration starts a data generation that only this disk has.
-func (h *Host) alone() {
+func (h *Host) newGeneration() {
 	h.pair.uuid++
-	h.came, h.uuid = append(slices.Clone(h.came), h.uuid), h.pair.uuid
+	h.oldGenerations, h.uuid = append(slices.Clone(h.oldGenerations), h.uuid), h.pair.uuid
 }
 
 // complete completes the pending writes, unless suspend-io is in effect.
@@ -222,7 +222,7 @@ func (p *Pair) connect() {
 	// (drbd_receiver.c, drbd_sync_handshake).
 	if a.primary && b.primary || source == nil || source.peer().primary && source.peer().disk != "Inconsistent" {
 		if p.Nine && source != nil {
-			source.peer().meetNewer()
+			source.peer().outdateIfSuperseded()
 		}
 		return // both hosts are now StandAlone
 	}
@@ -233,7 +233,7 @@ func (p *Pair) connect() {
 		return
 	}
 	if source.uuid == target.uuid && !source.crashed && !target.crashed && target.meta != "Inconsistent" {
-		source.same(target)
+		source.copyTo(target)
 		source.resumeConnected()
 		return
 	}
@@ -245,7 +245,7 @@ func (p *Pair) connect() {
 }
 
 // outdateIfSuperseded simulates a frozen DRBD 9 primary that finds newer data on its peer.
-func (h *Host) meetNewer() {
+func (h *Host) outdateIfSuperseded() {
 	if h.frozen && h.disk == "UpToDate" && h.uuid != h.peer().uuid {
 		h.disk, h.meta, h.pending = "Outdated", "Outdated", nil
 		h.Degraded++
@@ -267,9 +267,9 @@ func (p *Pair) source() *Host {
 		return b
 	case a.uuid == b.uuid:
 		return a
-	case slices.Contains(a.came, b.uuid):
+	case slices.Contains(a.oldGenerations, b.uuid):
 		return a
-	case slices.Contains(b.came, a.uuid):
+	case slices.Contains(b.oldGenerations, a.uuid):
 		return b
 	}
 	return nil
@@ -284,9 +284,9 @@ func (h *Host) resumeConnected() {
 }
 
 // copyTo makes target's disk identical to h's, and marks both UpToDate.
-func (h *Host) same(target *Host) {
+func (h *Host) copyTo(target *Host) {
 	target.writes = maps.Clone(h.writes)
-	target.uuid, target.came = h.uuid, h.came
+	target.uuid, target.oldGenerations = h.uuid, h.oldGenerations
 	for _, x := range []*Host{h, target} {
 		x.disk, x.meta, x.peerDisk, x.syncing, x.crashed = "UpToDate", "UpToDate", "UpToDate", false, false
 	}
@@ -296,7 +296,7 @@ func (h *Host) same(target *Host) {
 func (p *Pair) Sync() {
 	for _, h := range p.hosts {
 		if h.syncing && h.connected && !p.cut {
-			h.peer().same(h)
+			h.peer().copyTo(h)
 			h.peer().Unfence()
 		}
 	}
@@ -306,8 +306,8 @@ func (p *Pair) Sync() {
 func (h *Host) PowerOff() {
 	h.crashed = h.crashed || h.primary && h.disk != "Diskless"
 	*h = Host{
-		pair: h.pair, n: h.n, Handler: h.Handler, Unfence: h.Unfence, writes: h.writes, uuid: h.uuid, came: h.came, meta: h.meta, crashed: h.crashed,
-		behind: h.knowsBehind(),
+		pair: h.pair, n: h.n, Handler: h.Handler, Unfence: h.Unfence, writes: h.writes, uuid: h.uuid, oldGenerations: h.oldGenerations, meta: h.meta, crashed: h.crashed,
+		peerWasOutdated: h.knowsPeerOutdated(),
 	}
 }
 
@@ -320,8 +320,8 @@ func (h *Host) Shutdown() {
 }
 
 // knowsPeerOutdated reports whether this host has recorded the peer's disk as Outdated.
-func (h *Host) knowsBehind() bool {
-	return h.configured && h.peerDisk == "Outdated" || !h.configured && h.behind
+func (h *Host) knowsPeerOutdated() bool {
+	return h.configured && h.peerDisk == "Outdated" || !h.configured && h.peerWasOutdated
 }
 
 // Write issues a write on the mounted disk and reports whether it completed. A write that is blocked may
@@ -330,8 +330,8 @@ func (h *Host) Write() bool {
 	if !h.mounted {
 		return false
 	}
-	h.pair.last++
-	w := h.pair.last
+	h.pair.lastWrite++
+	w := h.pair.lastWrite
 	local, other := h.disk != "Diskless", h.connected && h.peer().disk != "Diskless"
 	switch {
 	case h.disk == "Outdated" && !other:
@@ -363,7 +363,7 @@ func (h *Host) Write() bool {
 // diverge starts a new data generation at the first write that does not reach the peer's disk.
 func (h *Host) diverge() {
 	if h.uuid == h.peer().uuid {
-		h.alone()
+		h.newGeneration()
 	}
 }
 
@@ -395,7 +395,7 @@ func (p *Pair) GiveUp(writes []int) {
 }
 
 // writesMissingOnPeer returns the writes that are on this host's disk but not on the peer's.
-func (h *Host) ahead() (all []int) {
+func (h *Host) writesMissingOnPeer() (all []int) {
 	for w := range h.writes {
 		if !h.peer().writes[w] {
 			all = append(all, w)

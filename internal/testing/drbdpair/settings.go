@@ -34,7 +34,7 @@ func (h *Host) show() string {
 
 // dumpXML returns the part of the output of `drbdadm dump-xml all` that takes effect without `drbdadm
 // adjust`.
-func (h *Host) files() string {
+func (h *Host) dumpXML() string {
 	return fmt.Sprintf(`<config><resource name=%q><section name="handlers"><option name="fence-peer" value=%q/></section></resource></config>`,
 		Resource, cmp.Or(h.FencePeer, "/usr/bin/pgproxy fence-peer"))
 }

@@ -44,7 +44,7 @@ func New() (*Lab, error) {
 	if _, err := exec.LookPath("nsenter"); err != nil {
 		return nil, fmt.Errorf("make network namespaces: %w (Debian: apt-get install util-linux)", err)
 	}
-	if err := sweep(); err != nil {
+	if err := removeStaleLabs(); err != nil {
 		return nil, err
 	}
 	l := &Lab{name: fmt.Sprintf("%s%d-%d", prefix, os.Getpid(), labs.Add(1))}

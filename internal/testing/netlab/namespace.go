@@ -22,7 +22,7 @@ const (
 // shareNamespaceDir makes /run/netns a shared mount point, as the first `ip netns add` after boot does. If ip
 // did so later, its mount would hide the namespaces that are already mounted there, and they could no longer
 // be removed.
-func shareNames() error {
+func shareNamespaceDir() error {
 	if err := os.MkdirAll(namespaces, 0o755); err != nil {
 		return fmt.Errorf("make directory of namespaces: %w", err)
 	}
@@ -52,7 +52,7 @@ func shareNames() error {
 
 // makeNamespace creates a named network namespace.
 func makeNamespace(name string) error {
-	if err := shareNames(); err != nil {
+	if err := shareNamespaceDir(); err != nil {
 		return err
 	}
 	// Use a separate goroutine. If its thread cannot return to the original namespace, the thread stays
@@ -125,7 +125,7 @@ func inNamespace(name string, f func() error) (err error) {
 }
 
 // removeStaleLabs removes the namespaces of labs whose process has died.
-func sweep() error {
+func removeStaleLabs() error {
 	entries, err := os.ReadDir(namespaces)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("look for old network namespaces: %w", err)

@@ -71,7 +71,7 @@ func (b Binaries) initdb(ctx context.Context, dir string, args []string) error {
 	if err := b.run(ctx, "", "initdb", all...); err != nil {
 		return err
 	}
-	if err := b.emptyLog(ctx, dir); err != nil {
+	if err := b.resetWAL(ctx, dir); err != nil {
 		return err
 	}
 	// pg_control records these settings, and a standby refuses to start with smaller values. Keep them below
@@ -123,7 +123,7 @@ func (b Binaries) template(ctx context.Context, args []string) (string, error) {
 
 // resetWAL replaces the WAL of a stopped server with an empty segment, because initdb's WAL is a third of the
 // data directory. The new segment is sparse after its first page, so copying it is almost free.
-func (b Binaries) emptyLog(ctx context.Context, dir string) error {
+func (b Binaries) resetWAL(ctx context.Context, dir string) error {
 	if err := b.run(ctx, "", "pg_resetwal", "-D", dir); err != nil {
 		return err
 	}

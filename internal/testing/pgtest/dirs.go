@@ -20,7 +20,7 @@ func makeRunDir() (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if err := sweep(root); err != nil {
+	if err := removeStaleRuns(root); err != nil {
 		return "", err
 	}
 	dir, err := os.MkdirTemp(root, fmt.Sprintf("run-%d-", os.Getpid()))
@@ -35,7 +35,7 @@ func makeRunDir() (string, error) {
 
 // removeStaleRuns kills the servers that dead test processes left behind, and removes their files. A server
 // outlives its parent if it was stopped with SIGSTOP.
-func sweep(root string) error {
+func removeStaleRuns(root string) error {
 	left, err := filepath.Glob(filepath.Join(root, "run-*"))
 	if err != nil {
 		return fmt.Errorf("look for old directories: %w", err)

@@ -129,7 +129,7 @@ func newServer(ctx context.Context, bin pgserver.Binaries, runDir, name string, 
 		s.port.Release()
 		return nil, fmt.Errorf("make server: the path of its socket has %d bytes, more than 107: %s (set TMPDIR to a shorter path)", n, s.socket())
 	}
-	if err := s.fill(ctx, primary, o); err != nil {
+	if err := s.createFiles(ctx, primary, o); err != nil {
 		s.port.Release()
 		return nil, err
 	}
@@ -137,7 +137,7 @@ func newServer(ctx context.Context, bin pgserver.Binaries, runDir, name string, 
 }
 
 // createFiles creates the data directory and the configuration files.
-func (s *Server) fill(ctx context.Context, primary *Server, o Options) error {
+func (s *Server) createFiles(ctx context.Context, primary *Server, o Options) error {
 	var err error
 	if primary == nil {
 		err = s.bin.MakeData(ctx, s.DataDir, o.Fresh, o.InitdbArgs...)

@@ -78,12 +78,12 @@ type Cluster struct {
 
 	Outsiders []*Host // hosts added by AddOutsider
 
-	o         Options
-	bin       pgserver.Binaries
-	passwords map[string]string // password of each role
-	secret    string            // content of watchdog.secret_file
-	reaps     bool              // true while the cluster holds a reference to the orphan reaper
-	stranger  *netlab.Host      // host created by ClaimAddress, or nil
+	o          Options
+	bin        pgserver.Binaries
+	passwords  map[string]string // password of each role
+	secret     string            // content of watchdog.secret_file
+	usesReaper bool              // true while the cluster holds a reference to the orphan reaper
+	stranger   *netlab.Host      // host created by ClaimAddress, or nil
 }
 
 // New creates the hosts and their files, but starts no servers or members. The caller must Close the cluster.
@@ -112,7 +112,7 @@ func New(ctx context.Context, o Options) (*Cluster, error) {
 	if err := orphans.acquire(); err != nil {
 		return nil, errors.Join(err, lab.Close())
 	}
-	c.reaps = true
+	c.usesReaper = true
 	for _, role := range []string{pgserver.Superuser, pgserver.AppUser, pgserver.MonitorUser, pgserver.ReplUser} {
 		c.passwords[role] = rand.Text()
 	}
@@ -250,7 +250,7 @@ func (c *Cluster) StartServers(ctx context.Context) error {
 		return err
 	}
 	if c.o.Space {
-		if err := primary.makeSpace(ctx); err != nil {
+		if err := primary.makeTablespace(ctx); err != nil {
 			return err
 		}
 	}
@@ -294,12 +294,12 @@ func (c *Cluster) AwaitReady(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return ready(nodes)
+		return checkReady(nodes)
 	})
 }
 
 // checkReady returns an error for the first node that is not up, or is a standby that is not streaming.
-func ready(nodes []Node) error {
+func checkReady(nodes []Node) error {
 	for _, n := range nodes {
 		if n.Status != "up" || n.Role == "standby" && n.Replication != "streaming" {
 			return fmt.Errorf("%s is %s, %s, %q", n.Address, n.Status, n.Role, n.Replication)
@@ -353,9 +353,9 @@ func (c *Cluster) Close() error {
 		h.awaitMember()
 		err = errors.Join(err, h.removeDisks())
 	}
-	if c.reaps {
+	if c.usesReaper {
 		orphans.release()
-		c.reaps = false
+		c.usesReaper = false
 	}
 	return err
 }
@@ -370,7 +370,7 @@ func (c *Cluster) Report(ctx context.Context, lines int) string {
 	}
 	for _, h := range c.Hosts { // the summary comes last, because long output may be cut to its end
 		fmt.Fprintf(&b, "==== %s, in short\n", h.Name)
-		h.ask(ctx, &b, "nodes")
+		h.reportPCP(ctx, &b, "nodes")
 		fmt.Fprintln(&b, tail(h.MemberLog, 2))
 	}
 	return b.String()

@@ -129,7 +129,7 @@ func (d *Disk) tryWrite() error {
 }
 
 // checkWriteFails returns an error unless a write to the disk fails with the errno want.
-func (d *Disk) refuses(want unix.Errno) error {
+func (d *Disk) checkWriteFails(want unix.Errno) error {
 	if err := d.tryWrite(); !errors.Is(err, want) {
 		return errors.Join(fmt.Errorf("a write to %s did not fail with %q", d.dir, want.Error()), err)
 	}
@@ -155,7 +155,7 @@ func (d *Disk) Fill() error {
 				return fmt.Errorf("fill the disk: %w", err)
 			}
 		}
-		if err = d.refuses(unix.ENOSPC); err == nil {
+		if err = d.checkWriteFails(unix.ENOSPC); err == nil {
 			break
 		}
 	}
@@ -179,7 +179,7 @@ func (d *Disk) MakeReadOnly() error {
 	if err := run("mount", "-o", "remount,abort", d.dir); err != nil {
 		return err
 	}
-	return d.refuses(unix.EROFS)
+	return d.checkWriteFails(unix.EROFS)
 }
 
 // Reboot kills all processes on the host, remounts a disk that MakeReadOnly has aborted, and starts pgproxy.
@@ -219,14 +219,14 @@ func (h *Host) Reboot(ctx context.Context, d *Disk) error {
 // separate process, so that the disk thaws even if the test is killed. This matters because a process that
 // waits for a frozen disk cannot be killed. The second fsfreeze is a check: it must fail, because the disk is
 // already frozen.
-const stall = `trap "" INT TERM
+const stallScript = `trap "" INT TERM
 fsfreeze --freeze "$1" || exit
 fsfreeze --freeze "$1" 2>/dev/null || { echo frozen; timeout --foreground -s KILL "$2" cat; }
 fsfreeze --unfreeze "$1"`
 
 // Stall blocks all writes to the disk until thaw is called or limit has passed.
 func (d *Disk) Stall(limit time.Duration) (thaw func() error, err error) {
-	cmd := exec.Command("sh", "-c", stall, "sh", d.dir, strconv.FormatFloat(limit.Seconds(), 'f', 3, 64))
+	cmd := exec.Command("sh", "-c", stallScript, "sh", d.dir, strconv.FormatFloat(limit.Seconds(), 'f', 3, 64))
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {

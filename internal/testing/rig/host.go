@@ -86,14 +86,14 @@ func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 		fmt.Fprintf(b, "%v\n", err)
 	}
 	fmt.Fprintf(b, "processes of the server: %v; of pgproxy: %v\n", h.ServerProcesses(), h.MemberProcesses())
-	h.ask(ctx, b, "nodes", "watchdog", "events")
+	h.reportPCP(ctx, b, "nodes", "watchdog", "events")
 	for _, log := range h.Logs() {
 		fmt.Fprintf(b, "-- %s\n%s\n", log, tail(log, lines))
 	}
 }
 
 // reportPCP writes the output of the given pgproxy-pcp commands. It does nothing unless Options.PCP is set.
-func (h *Host) ask(ctx context.Context, b *strings.Builder, verbs ...string) {
+func (h *Host) reportPCP(ctx context.Context, b *strings.Builder, verbs ...string) {
 	if h.c.o.PCP == "" {
 		return
 	}

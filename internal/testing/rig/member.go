@@ -56,7 +56,7 @@ log: {level: %s}
 			fmt.Fprintln(&b, "  tablespaces:")
 			for _, other := range c.Servers() {
 				if other != h {
-					fmt.Fprintf(&b, "    %s: %s\n", other.space(), h.space())
+					fmt.Fprintf(&b, "    %s: %s\n", other.tablespaceDir(), h.tablespaceDir())
 				}
 			}
 		}
@@ -105,7 +105,7 @@ func (h *Host) StartMember() error {
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},
 		Setsid:      true, // Ctrl-C in the terminal must reach only this process
 	}
-	err = orphans.except(func() (int, error) {
+	err = orphans.startUnreaped(func() (int, error) {
 		if err := h.Net.Start(cmd); err != nil {
 			return 0, err
 		}

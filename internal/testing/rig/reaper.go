@@ -82,7 +82,7 @@ func (r *reaper) release() {
 
 // startUnreaped calls start to launch a session leader that the reaper must not reap. The caller waits for
 // the process.
-func (r *reaper) except(start func() (pid int, err error)) error {
+func (r *reaper) startUnreaped(start func() (pid int, err error)) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	pid, err := start()

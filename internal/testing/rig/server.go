@@ -124,17 +124,17 @@ func (h *Host) MakeStandby(primary *Host) error {
 
 // tablespaceDir returns the location of the tablespace for Options.Space. It differs between hosts, because
 // they share one file system.
-func (h *Host) space() string { return filepath.Join(h.dir, "space") }
+func (h *Host) tablespaceDir() string { return filepath.Join(h.dir, "space") }
 
 // makeTablespace creates the tablespace and a table in it.
-func (h *Host) makeSpace(ctx context.Context) error {
-	if err := os.Mkdir(h.space(), 0o700); err != nil {
+func (h *Host) makeTablespace(ctx context.Context) error {
+	if err := os.Mkdir(h.tablespaceDir(), 0o700); err != nil {
 		return fmt.Errorf("make directory: %w", err)
 	}
-	if err := h.c.bin.Own(h.space()); err != nil {
+	if err := h.c.bin.Own(h.tablespaceDir()); err != nil {
 		return err
 	}
-	if err := h.Exec(ctx, "CREATE TABLESPACE space LOCATION '"+h.space()+"'"); err != nil {
+	if err := h.Exec(ctx, "CREATE TABLESPACE space LOCATION '"+h.tablespaceDir()+"'"); err != nil {
 		return err
 	}
 	_, err := h.QueryApp(ctx, "CREATE TABLE spaced TABLESPACE space AS SELECT generate_series(1, 1000) AS n")
@@ -143,7 +143,7 @@ func (h *Host) makeSpace(ctx context.Context) error {
 
 // copyFrom replaces the data directory with a base backup of primary, and relocates the tablespace.
 func (h *Host) copyFrom(ctx context.Context, primary *Host) error {
-	if err := h.baseBackup(ctx, primary, "-T", primary.space()+"="+h.space()); err != nil {
+	if err := h.baseBackup(ctx, primary, "-T", primary.tablespaceDir()+"="+h.tablespaceDir()); err != nil {
 		return err
 	}
 	return h.writeServerConfig()
@@ -324,7 +324,7 @@ func (h *Host) DeleteData() error {
 		return err
 	}
 	pgproc.FreeMemory(h.DataDir)
-	if err := errors.Join(os.RemoveAll(h.DataDir), os.RemoveAll(h.space())); err != nil {
+	if err := errors.Join(os.RemoveAll(h.DataDir), os.RemoveAll(h.tablespaceDir())); err != nil {
 		return fmt.Errorf("delete data directory of %s: %w", h.Name, err)
 	}
 	return nil

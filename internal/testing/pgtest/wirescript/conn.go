@@ -13,7 +13,7 @@ import (
 )
 
 // waitTimeout is the timeout for every wait on the server. It turns a hang into an error.
-const guard = time.Minute
+const waitTimeout = time.Minute
 
 // maxBody is PostgreSQL's limit on the size of a message (MaxAllocSize).
 const maxBody = 1<<30 - 1
@@ -30,7 +30,7 @@ type conn struct {
 }
 
 func dial(ctx context.Context, name, address string) (*conn, error) {
-	d := net.Dialer{Timeout: guard}
+	d := net.Dialer{Timeout: waitTimeout}
 	nc, err := d.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, fmt.Errorf("connect: %w", err)
@@ -44,7 +44,7 @@ func (c *conn) send(b []byte) { c.writer.queue(b) }
 // read reads one message. It returns io.EOF whether the server closed the connection with FIN or RST, because
 // that depends only on whether the server had unread input.
 func (c *conn) read() (typ byte, body []byte, err error) {
-	if err := c.net.SetReadDeadline(time.Now().Add(guard)); err != nil {
+	if err := c.net.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 		return 0, nil, fmt.Errorf("set guard: %w", err)
 	}
 	var head [5]byte
@@ -67,7 +67,7 @@ func (c *conn) read() (typ byte, body []byte, err error) {
 
 // readBytes reads n raw bytes.
 func (c *conn) readBytes(n int) ([]byte, error) {
-	if err := c.net.SetReadDeadline(time.Now().Add(guard)); err != nil {
+	if err := c.net.SetReadDeadline(time.Now().Add(waitTimeout)); err != nil {
 		return nil, fmt.Errorf("set guard: %w", err)
 	}
 	b := make([]byte, n)
@@ -79,7 +79,7 @@ func (c *conn) readBytes(n int) ([]byte, error) {
 
 func readError(err error) error {
 	if netErr, ok := errors.AsType[net.Error](err); ok && netErr.Timeout() {
-		return fmt.Errorf("the server says nothing for %s: %w", guard, err)
+		return fmt.Errorf("the server says nothing for %s: %w", waitTimeout, err)
 	}
 	return io.EOF
 }

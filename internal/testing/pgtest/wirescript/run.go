@@ -49,7 +49,7 @@ func (r *Runner) Run(ctx context.Context, s *Script) (_ *Transcript, err error) 
 	}
 	defer func() {
 		// Clean up even after an error, so that the next run starts from the same state.
-		err = errors.Join(err, x.leave())
+		err = errors.Join(err, x.terminateAll())
 		for _, sql := range s.cleanup {
 			if execErr := r.Environment.Exec(ctx, sql); execErr != nil {
 				err = errors.Join(err, fmt.Errorf("clean up: %w", execErr))
@@ -93,7 +93,7 @@ func (r *run) command(ctx context.Context, c command) error {
 	case verbSQL:
 		return r.Environment.Exec(ctx, strings.Join(c.block, "\n"))
 	case verbAwait:
-		ctx, cancel := context.WithTimeout(ctx, guard)
+		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 		defer cancel()
 		return r.Environment.Await(ctx, strings.Join(c.block, "\n"))
 	case verbCatchup:
@@ -352,7 +352,7 @@ func (r *run) cancel(ctx context.Context, name string) error {
 
 // terminateAll sends Terminate on every open connection and waits until the server closes it, so that no
 // session lingers into the next run.
-func (r *run) leave() error {
+func (r *run) terminateAll() error {
 	var errs []error
 	for _, c := range r.conns {
 		if c.closed {

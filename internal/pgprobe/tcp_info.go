@@ -10,7 +10,7 @@ import (
 // unacknowledged reports whether a TCP connection has sent data that the peer's kernel has not acknowledged
 // (tcp(7), TCP_INFO). A live kernel acknowledges data within a round trip, even if the receiving process is
 // stopped. known is false if the information is unavailable, as for a Unix socket.
-func unacknowledged(raw net.Conn) (waits, known bool) {
+func unacknowledged(raw net.Conn) (pending, known bool) {
 	tcp, ok := raw.(*net.TCPConn)
 	if !ok {
 		return false, false
