@@ -55,10 +55,10 @@ func unixSocket(t *translation, s setting) {
 	case first == "":
 		return
 	case first[0] == '@':
-		t.addNote(Unsupported, s, "sockets have a file: listen.unix_socket_dir is its directory")
+		t.addNote(Unsupported, s, "abstract Unix sockets are not supported; set listen.unix_socket_dir to a directory")
 		return
 	case strings.TrimSpace(rest) != "":
-		t.addNote(Unsupported, s, "there is one socket only: clients of the other directories use "+first)
+		t.addNote(Unsupported, s, "pgproxy has only one Unix socket, so all clients must use the one in "+first)
 	}
 	t.doc.set("listen.unix_socket_dir", t.absolute(first), s, "")
 }
@@ -77,7 +77,7 @@ func functions(key string) func(*translation, setting) {
 			if m := functionName.FindStringSubmatch(item); m != nil {
 				names = append(names, strings.ToLower(m[1]))
 			} else if item != "" {
-				t.addNote(Unsupported, s, "the list has names, not regular expressions: write those that "+item+" stands for")
+				t.addNote(Unsupported, s, "pgproxy accepts only function names, not regular expressions; list the functions that "+item+" matches")
 			}
 		}
 		if len(names) > 0 {
@@ -112,7 +112,7 @@ func clustering(t *translation, s setting) {
 	if s.value == "raw" || s.name == "replication_mode" && !t.boolValue(s.name) {
 		return
 	}
-	t.addFirstNote(s, "pgproxy needs PostgreSQL's streaming replication between the servers: set that up first (docs/operations.md)")
+	t.addFirstNote(s, "pgproxy requires PostgreSQL's streaming replication between the servers; set it up before you migrate (docs/installation.md)")
 }
 
 func logLevel(t *translation, s setting) {
@@ -134,10 +134,10 @@ func consoleUsers(t *translation, s setting) {
 		}
 	}
 	if len(names) > 0 {
-		t.doc.set("auth.stats_users", names, s, "roles of the servers, for SHOW in the database pgbouncer")
+		t.doc.set("auth.stats_users", names, s, "PostgreSQL roles that may run SHOW commands in the database pgbouncer")
 	}
 	if s.name == "admin_users" && s.value != "" {
-		t.addNote(Unsupported, s, `the console has only SHOW: root and pgproxy's user give orders with "pgproxy"; others need a token (pcp.token_file)`)
+		t.addNote(Unsupported, s, `the console supports only SHOW commands; for administration, run "pgproxy" as root, as pgproxy's user, or with a token (pcp.token_file)`)
 	}
 }
 

@@ -35,13 +35,13 @@ func (d *document) set(path string, value any, from setting, comment string) {
 
 // headings contains the comments that are written above the sections whose purpose is not obvious.
 var headings = map[string]string{
-	"auth":     "Clients log in with the servers' own passwords. The rules say who may from where.",
-	"backends": "The servers. pgproxy finds out which one is the primary.",
-	"monitor":  "The role of pgproxy's own queries.",
+	"auth":     "Clients log in with their PostgreSQL passwords. The HBA file controls who may connect from where.",
+	"backends": "The PostgreSQL servers. pgproxy detects which one is the primary.",
+	"monitor":  "The role that pgproxy uses for its own queries.",
 	"agent":    "The PostgreSQL server on this host.",
-	"watchdog": "All pgproxies. A majority of them must be there for a failover.",
-	"vip":      "The address that one member at a time holds.",
-	"limits":   "Bounds by user and database. The first entry that matches holds, whole.",
+	"watchdog": "The members of the cluster. A failover requires a majority of them.",
+	"vip":      "The virtual IP, which one member holds at a time.",
+	"limits":   "Limits for users and databases. Only the first matching entry applies.",
 }
 
 // text formats the document as YAML, with the sections in the same order as in configs/pgproxy.yaml.

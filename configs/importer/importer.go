@@ -144,7 +144,7 @@ func (t *translation) readText(path string) (string, error) {
 		return "", fmt.Errorf("%s: %w", path, err)
 	}
 	if i := bytes.IndexByte(data, 0); i >= 0 {
-		return "", fmt.Errorf("%s:%d: a zero byte: this is no text", path, 1+bytes.Count(data[:i], []byte("\n")))
+		return "", fmt.Errorf("%s:%d: the line contains a NUL byte, so this is not a text file", path, 1+bytes.Count(data[:i], []byte("\n")))
 	}
 	if !utf8.Valid(data) {
 		runes := make([]rune, len(data))
@@ -161,7 +161,7 @@ func (t *translation) readText(path string) (string, error) {
 		}
 	}
 	if t.lineCount += number; t.lineCount > maxLines {
-		return "", fmt.Errorf("%s: the files have more than %d lines in all", path, maxLines)
+		return "", fmt.Errorf("%s: the files have more than %d lines in total", path, maxLines)
 	}
 	return text, nil
 }

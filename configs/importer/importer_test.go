@@ -129,7 +129,7 @@ func TestPgpoolCluster(t *testing.T) {
 	if a := members[2].Agent; a.DataDirectory != "/data" || a.BinDirectory != "" {
 		t.Errorf("the server elsewhere is %+v", a)
 	}
-	if !hasNote(result, Unsupported, "example.net is not an address there") {
+	if !hasNote(result, Unsupported, "so example.net was left out") {
 		t.Errorf("nothing about the gateway that has no address: %v", result.Notes)
 	}
 }
@@ -212,18 +212,18 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgpool.conf", oneServer + "ssl = \"on\"", `pgpool.conf:2: want name = value`},
 		{"pgpool.conf", oneServer + "include = 'none.conf'", `pgpool.conf:2: include: open /etc/old/none.conf`},
 		{"pgpool.conf", oneServer + "include = 'pgpool.conf'", `pgpool.conf:2: include: files include each other`},
-		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: enable_pool_hba is on, and the file is missing`},
-		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: a zero byte`},
+		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: the file is missing, but enable_pool_hba is on`},
+		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: the line contains a NUL byte`},
 		{"pgpool.conf", "\xff\xfep\x00", `pgpool.conf: the file is in UTF-16`},
 		{"pgpool.conf", strings.ReplaceAll(threeHosts, "backend_data_directory2", "#"), `pgpool.conf: backend_data_directory2: missing`},
 		{"pgpool.conf", "port = 9999", `backend_hostname0 is missing`},
 		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer]\npool_mode = transaction ; all", `pgbouncer.ini:4: pool_mode: want session, transaction or statement, got "transaction ; all"`},
-		{"pgbouncer.ini", "x = 1\n[databases]\na = host=x", `pgbouncer.ini:1: x: stands in front of the first section`},
+		{"pgbouncer.ini", "x = 1\n[databases]\na = host=x", `pgbouncer.ini:1: x: the setting comes before the first section`},
 		{"pgbouncer.ini", "[databases]\na = host='x", `pgbouncer.ini:2: a: a quote is not closed`},
-		{"pgbouncer.ini", "[databases]\na = hots=x", `pgbouncer.ini:2: a hots: PgBouncer has no such key here`},
-		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer", `pgbouncer.ini:3: line: the section has no ]`},
+		{"pgbouncer.ini", "[databases]\na = hots=x", `pgbouncer.ini:2: a hots: not a valid key for a database or user`},
+		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer", `pgbouncer.ini:3: line: the section header has no closing ]`},
 		{"pgbouncer.ini", "[databases]\n%include no.ini", `pgbouncer.ini:2: %include: open /etc/old/no.ini`},
-		{"pgbouncer.ini", "[pgbouncer]\n", `names no database`},
+		{"pgbouncer.ini", "[pgbouncer]\n", `section is missing or empty`},
 	} {
 		if _, err := importFiles(c.name, map[string]string{c.name: c.text}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: %v, want %s", c.text, err, c.want)
@@ -237,7 +237,7 @@ func TestRefusedValueIsLeftOut(t *testing.T) {
 	if members[0].Listen.Startup.Timeout != configs.Default().Listen.Startup.Timeout || members[0].Pool.Idle != time.Minute {
 		t.Errorf("the timeout is %s, the idle time %s", members[0].Listen.Startup.Timeout, members[0].Pool.Idle)
 	}
-	if !hasNote(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; its default holds") {
+	if !hasNote(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; the default is used instead") {
 		t.Errorf("the notes are %v", result.Notes)
 	}
 }
@@ -344,7 +344,7 @@ func TestListeners(t *testing.T) {
 		if got := all[0].Listen; got.Address != want || (got.UnixSocketDir != "") != (want == "") {
 			t.Errorf("%q: %+v, want %q", text, got, want)
 		}
-		if hasNote(result, Unsupported, "now it is all") != strings.Contains(text, ",") {
+		if hasNote(result, Unsupported, "it will listen on all") != strings.Contains(text, ",") {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
 	}

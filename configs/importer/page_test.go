@@ -19,8 +19,8 @@ func TestParameterReferencePage(t *testing.T) {
 		title string
 		rules []rule
 	}{
-		{"pgpool.conf of pgpool-II 4.1 to 4.7", pgpoolRules},
-		{"pgbouncer.ini of PgBouncer 1.18 to 1.26", pgbouncerRules},
+		{"pgpool-II 4.1 to 4.7 (pgpool.conf)", pgpoolRules},
+		{"PgBouncer 1.18 to 1.26 (pgbouncer.ini)", pgbouncerRules},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n", product.title)
 		for _, group := range []struct {
@@ -28,9 +28,9 @@ func TestParameterReferencePage(t *testing.T) {
 			title   string
 			column  string
 		}{
-			{Taken, "Taken over", "in pgproxy.yaml"},
+			{Taken, "Converted", "key in pgproxy.yaml"},
 			{Unsupported, "Not supported", "what to do instead"},
-			{NotNeeded, "No longer needed", "why"},
+			{NotNeeded, "No longer needed", "reason"},
 		} {
 			fmt.Fprintf(&b, "\n### %s\n\n| parameter | %s |\n|---|---|\n", group.title, group.column)
 			var texts []string

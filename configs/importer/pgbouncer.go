@@ -18,7 +18,7 @@ func (t *translation) pgbouncer(text string) {
 	t.apply(pgbouncerRules)
 	t.listen(t.get("listen_addr"), t.get("listen_port"))
 	t.pgbouncerServers(file.databases)
-	t.doc.set("failover.mode", "external", setting{}, "as before: others promote, pgproxy follows")
+	t.doc.set("failover.mode", "external", setting{}, "as with PgBouncer, another tool must promote a standby; pgproxy follows the new primary")
 	t.pgbouncerPools()
 	for _, user := range file.users {
 		t.databaseNotes(user)
@@ -55,7 +55,7 @@ func (t *translation) pgbouncerServers(databases []section) {
 		}
 	}
 	if len(hosts) == 0 {
-		t.faults.Add(t.path, "the section [databases] names no database: there is no server")
+		t.faults.Add(t.path, "the [databases] section is missing or empty, so there is no server to import")
 		return
 	}
 	names := make([]string, len(hosts))
@@ -67,8 +67,8 @@ func (t *translation) pgbouncerServers(databases []section) {
 		t.doc.set(item+"address", h.address, setting{}, "")
 	}
 	if len(hosts) > 1 {
-		t.addFirstNote(setting{file: t.path}, fmt.Sprintf("the databases are on %d servers (%s). They must be one primary and its standbys; pgproxy finds out which is which, "+
-			"and every database is on all of them. Where they are clusters of their own, each needs a pgproxy of its own: import a file for each, with its databases only", len(hosts), strings.Join(names, ", ")))
+		t.addFirstNote(setting{file: t.path}, fmt.Sprintf("the databases are on %d servers (%s). They must be one primary and its standbys; pgproxy detects which is the primary. "+
+			"If they are separate clusters, each needs its own pgproxy: split the file by cluster, and import each part", len(hosts), strings.Join(names, ", ")))
 	}
 }
 
@@ -87,24 +87,24 @@ var databaseKeys = map[string]struct {
 	verdict Verdict
 	text    string
 }{
-	"user":                        {Unsupported, "clients reach the servers as the role that they log in as: let them log in as this one"},
-	"password":                    {NotNeeded, "clients log in with the servers' passwords, which pgproxy looks up there"},
-	"auth_user":                   {NotNeeded, `"pgproxy setup-sql" makes the function that looks up passwords`},
-	"auth_dbname":                 {NotNeeded, `"pgproxy setup-sql" makes the function that looks up passwords`},
-	"auth_query":                  {NotNeeded, `"pgproxy setup-sql" makes the function that looks up passwords`},
-	"client_encoding":             {Unsupported, "set it on the server: ALTER DATABASE ... SET"},
-	"datestyle":                   {Unsupported, "set it on the server: ALTER DATABASE ... SET"},
-	"timezone":                    {Unsupported, "set it on the server: ALTER DATABASE ... SET"},
-	"application_name":            {Unsupported, "clients say their own names; pool.application_name_add_host adds their address"},
-	"connect_query":               {Unsupported, "set on the server what it sets: ALTER DATABASE ... SET"},
-	"load_balance_hosts":          {NotNeeded, "weights spread the reads, and writes go to the primary"},
-	"pool_mode":                   {Unsupported, "pool.mode holds for all"},
-	"pool_size":                   {Unsupported, "pool.size holds for all; limits[].max_connections bounds one user or database"},
-	"min_pool_size":               {Unsupported, "pool.min holds for all"},
-	"reserve_pool":                {Unsupported, "pool.size is the whole"},
-	"reserve_pool_size":           {Unsupported, "pool.size is the whole"},
-	"query_wait_timeout":          {Unsupported, "pool.wait holds for all"},
-	"server_lifetime":             {Unsupported, "pool.lifetime holds for all"},
+	"user":                        {Unsupported, "pgproxy connects to the servers with the client's own role; configure the clients to log in as this role"},
+	"password":                    {NotNeeded, "clients log in with their PostgreSQL passwords, and pgproxy looks up the password verifiers on the primary"},
+	"auth_user":                   {NotNeeded, `the SQL from "pgproxy setup-sql" creates the function that looks up passwords`},
+	"auth_dbname":                 {NotNeeded, `the SQL from "pgproxy setup-sql" creates the function that looks up passwords`},
+	"auth_query":                  {NotNeeded, `the SQL from "pgproxy setup-sql" creates the function that looks up passwords`},
+	"client_encoding":             {Unsupported, "set it on the server with ALTER DATABASE ... SET"},
+	"datestyle":                   {Unsupported, "set it on the server with ALTER DATABASE ... SET"},
+	"timezone":                    {Unsupported, "set it on the server with ALTER DATABASE ... SET"},
+	"application_name":            {Unsupported, "set application_name in the clients; pool.application_name_add_host appends their IP address to it"},
+	"connect_query":               {Unsupported, "pgproxy runs no custom query on connect; apply its settings on the server with ALTER DATABASE ... SET"},
+	"load_balance_hosts":          {NotNeeded, "pgproxy distributes reads by backends[].weight, and sends writes to the primary"},
+	"pool_mode":                   {Unsupported, "pool.mode applies to all databases and users"},
+	"pool_size":                   {Unsupported, "pool.size applies to all databases and users; to restrict one of them, use limits[].max_connections"},
+	"min_pool_size":               {Unsupported, "pool.min applies to all databases and users"},
+	"reserve_pool":                {Unsupported, "there is no reserve pool; if you relied on it, add its size to pool.size"},
+	"reserve_pool_size":           {Unsupported, "there is no reserve pool; if you relied on it, add its size to pool.size"},
+	"query_wait_timeout":          {Unsupported, "pool.wait applies to all databases and users"},
+	"server_lifetime":             {Unsupported, "pool.lifetime applies to all databases and users"},
 	"host":                        {},
 	"port":                        {},
 	"dbname":                      {},
@@ -126,9 +126,9 @@ func (t *translation) databaseNotes(of section) {
 		k.name = of.name + " " + k.name
 		switch {
 		case !known:
-			t.addError(k, "PgBouncer has no such key here")
+			t.addError(k, "not a valid key for a database or user in PgBouncer")
 		case strings.HasSuffix(k.name, " dbname") && k.value != of.name:
-			t.addNote(Unsupported, k, "databases have one name: let clients of "+of.name+" connect to "+k.value)
+			t.addNote(Unsupported, k, "pgproxy has no database aliases: clients of "+of.name+" must connect to "+k.value)
 		case why.text != "":
 			t.addNote(why.verdict, k, why.text)
 		}
@@ -144,13 +144,13 @@ func (t *translation) pgbouncerPools() {
 	if d := t.durationValue(wait); d > 0 {
 		t.doc.set("pool.wait", d, wait, "")
 	} else {
-		t.doc.set("pool.wait", 24*time.Hour, wait, "query_wait_timeout = 0: without end")
+		t.doc.set("pool.wait", 24*time.Hour, wait, "query_wait_timeout = 0 means no limit; 24h is pgproxy's maximum")
 	}
 	if t.isSet("server_idle_timeout") {
 		if s := t.get("server_idle_timeout"); t.durationValue(s) > 0 {
 			t.doc.set("pool.idle", t.durationValue(s), s, "")
 		} else {
-			t.doc.set("pool.idle", 24*time.Hour, s, "server_idle_timeout = 0: never")
+			t.doc.set("pool.idle", 24*time.Hour, s, "server_idle_timeout = 0 means no limit; 24h is pgproxy's maximum")
 		}
 	}
 	if t.isSet("server_lifetime") {
@@ -162,7 +162,7 @@ func (t *translation) pgbouncerPools() {
 		if n := t.intValue(s); n > 0 {
 			t.doc.set("pool.statements", n, s, "")
 		} else {
-			t.addNote(NotNeeded, s, "prepared statements always follow their clients")
+			t.addNote(NotNeeded, s, "pgproxy always supports prepared statements in transaction mode")
 		}
 	}
 }
@@ -174,7 +174,7 @@ func poolMode(t *translation, s setting) {
 	case "transaction":
 		t.doc.set("pool.mode", "transaction", s, "")
 	case "statement":
-		t.doc.set("pool.mode", "transaction", s, "pool_mode = statement, and clients may use transactions, too")
+		t.doc.set("pool.mode", "transaction", s, "was pool_mode = statement; multi-statement transactions are now allowed")
 	default:
 		t.addError(s, "want session, transaction or statement, got %q", s.value)
 	}
@@ -244,7 +244,7 @@ func (t *translation) pgbouncerLimits(databases, users []section) {
 	add("", section{}, func(int) string { return "" })
 	for _, name := range []string{"max_db_connections", "max_user_connections", "max_db_client_connections", "max_user_client_connections"} {
 		if t.isSet(name) {
-			t.addNote(Unsupported, t.get(name), "an entry of limits bounds all that match it together: write one for each database or user that needs it")
+			t.addNote(Unsupported, t.get(name), "an entry in limits applies to the total of all matching clients; add an entry for each database or user that needs this limit")
 		}
 	}
 }
@@ -271,7 +271,7 @@ func (t *translation) pgbouncerAuthentication() {
 	if s := t.get("auth_file"); s.value != "" {
 		path, text, found := t.readRelated(s.value)
 		if !found {
-			t.addNote(Unsupported, s, "the file cannot be read here: all roles of the servers get in that have a password")
+			t.addNote(Unsupported, s, "the file was not found, so the generated HBA rules are not restricted to the users in it")
 		}
 		var names []string
 		for _, l := range t.readUserlist(path, text) {
@@ -294,21 +294,21 @@ func (t *translation) pgbouncerAuthentication() {
 	case "hba":
 		path, text, found := t.readRelated(t.get("auth_hba_file").value)
 		if !found {
-			t.addError(t.get("auth_hba_file"), "cannot be read, and auth_type is hba")
+			t.addError(t.get("auth_hba_file"), "cannot read the file, which auth_type = hba requires")
 			return
 		}
 		t.setHBA(filepath.Base(path), t.convertHBA(path, text))
 		return
 	case "pam", "any":
-		t.addNote(Unsupported, kind, "clients log in with the servers' passwords, or by ldap (docs/security.md)")
+		t.addNote(Unsupported, kind, "clients must log in with their PostgreSQL passwords, or you can configure ldap (docs/security.md)")
 		method = "md5"
 	default:
-		t.addError(kind, "PgBouncer has no such method")
+		t.addError(kind, "not an authentication method of PgBouncer")
 		return
 	}
 	var lines strings.Builder
 	if users != "all" {
-		fmt.Fprintf(&lines, "# Those in %s. all in the place of the names admits every role of the servers.\n", t.get("auth_file").value)
+		fmt.Fprintf(&lines, "# These are the users from %s. To admit every role, replace the list of names with the keyword all.\n", t.get("auth_file").value)
 	}
 	if strings.HasPrefix(t.get("client_tls_sslmode").value, "verify-") {
 		transport = "hostssl"

@@ -57,7 +57,7 @@ func (t *translation) readPgBouncer(into *ini) func(path, text string) {
 			if name, ok := strings.CutPrefix(line, "["); ok {
 				name, _, ok = strings.Cut(name, "]")
 				if !ok {
-					t.addError(s, "the section has no ]")
+					t.addError(s, "the section header has no closing ]")
 				}
 				if into.section = name; name == "pgbouncer" {
 					t.settings = make(map[string]setting) // PgBouncer resets all parameters here too
@@ -103,11 +103,11 @@ func (t *translation) iniSetting(into *ini, s setting) {
 		}
 		*list = append(*list, section{s, keys})
 	case "peers":
-		t.addNote(NotNeeded, s, "one process uses several processors (listen.loops), and the members pass on requests to cancel")
+		t.addNote(NotNeeded, s, "one pgproxy process uses several CPUs (listen.loops), and members forward cancel requests to each other")
 	case "":
-		t.addError(s, "stands in front of the first section")
+		t.addError(s, "the setting comes before the first section header")
 	default:
-		t.addError(s, "there is no section [%s]", into.section)
+		t.addError(s, "the setting is in the unknown section [%s]", into.section)
 	}
 }
 

@@ -21,7 +21,7 @@ func (t *translation) pgpool(text string) {
 	members := t.pgpoolMembers()
 	servers := t.pgpoolServers(members)
 	if len(servers) == 0 {
-		t.faults.Add(t.path, "backend_hostname0 is missing: there is no server")
+		t.faults.Add(t.path, "backend_hostname0 is missing, so there is no server to import")
 		return
 	}
 	t.pgpoolFailover(servers, members)
@@ -81,8 +81,8 @@ func (t *translation) listen(addresses, port setting) {
 	}
 	comment := ""
 	if strings.HasPrefix(address, "*") && strings.ContainsAny(addresses.value, ", ") {
-		comment = "all addresses of the host, not only " + addresses.value
-		t.addNote(Unsupported, addresses, "pgproxy listens on one address or on all: now it is all, and the rules in "+hbaFile+" or a firewall bound who connects")
+		comment = "listens on all addresses of the host, not only " + addresses.value
+		t.addNote(Unsupported, addresses, "pgproxy cannot listen on a list of addresses, so it will listen on all; restrict access with "+hbaFile+" or a firewall")
 	}
 	t.doc.set("listen.address", address, from, comment)
 	if socket := t.get("unix_socket_dir" + map[string]string{"pgpool-II": "ectories"}[t.product]); address == "" && socket.line == 0 {
@@ -134,10 +134,10 @@ func (t *translation) pgpoolMembers() []watchdogMember {
 		slices.SortFunc(all, func(a, b watchdogMember) int { return strings.Compare(a.host, b.host) })
 	}
 	if len(all) < 2 {
-		t.faults.Add(t.path, "use_watchdog is on, and there are no two hosts in hostname0, hostname1 (4.1: wd_hostname, other_pgpool_hostname0)")
+		t.faults.Add(t.path, "use_watchdog is on, but fewer than two hosts are set in hostname0, hostname1 and so on (in pgpool-II 4.1, wd_hostname and other_pgpool_hostname0)")
 	} else if len(all)%2 == 0 {
-		t.addFirstNote(t.get("use_watchdog"), fmt.Sprintf("pgproxy works while a majority of its members is there: %d of these %d. "+
-			"Add a witness, a small machine without a server, so that %d may be lost (docs/operations.md)", len(all)/2+1, len(all), len(all)/2))
+		t.addFirstNote(t.get("use_watchdog"), fmt.Sprintf("pgproxy needs a majority of its members, which is %d of these %d. "+
+			"Add a witness, a small machine without PostgreSQL, so that %d can fail (docs/installation.md)", len(all)/2+1, len(all), len(all)/2))
 	}
 	return all
 }
@@ -256,17 +256,17 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 	external := func(why string) { t.doc.set("failover.mode", "external", setting{}, why) }
 	switch {
 	case flagged >= 0:
-		external(t.get(fmt.Sprintf("backend_flag%d", servers[flagged].number)).String() + ": others promote, pgproxy follows")
+		external(t.get(fmt.Sprintf("backend_flag%d", servers[flagged].number)).String() + ", so another tool must promote a standby; pgproxy follows the new primary")
 	case command.value == "":
-		external("there was no failover_command: others promote, pgproxy follows. managed: pgproxy promotes (docs/operations.md)")
+		external("pgpool-II had no failover_command, so another tool must promote a standby; pgproxy follows the new primary. For failover by pgproxy, set up agents and use managed (docs/installation.md).")
 	case len(members) == 0 || elsewhere >= 0:
-		where := "there is no pgproxy on the servers' hosts"
+		where := "pgproxy will not run on the database hosts"
 		if len(members) > 0 {
-			where = "no member has the host " + servers[elsewhere].host
+			where = "no member runs on the database host " + servers[elsewhere].host
 		}
-		external(where + ": others must promote, pgproxy follows")
-		t.addFirstNote(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy promotes by agents, not by scripts: "+
-			"install it on each of them (docs/operations.md), or let another tool promote. Where a host has two names, write the same one in hostname and backend_hostname")
+		external(where + ", so another tool must promote a standby; pgproxy follows the new primary")
+		t.addFirstNote(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy does not run failover scripts. "+
+			"Install it on every database host so that its agents can promote (docs/installation.md), or use another failover tool. If a host has two names, use the same one in hostname and backend_hostname")
 	default:
 		t.useAgents = true
 	}
@@ -279,7 +279,7 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 	if t.useAgents {
 		for i, s := range servers {
 			if s.dataDirectory.value == "" {
-				t.addError(s.dataDirectory, "missing: pgproxy looks after the server there")
+				t.addError(s.dataDirectory, "missing, but pgproxy's agent needs the data directory to manage the server")
 			}
 			t.doc.set(fmt.Sprintf("backends[%d].agent", i), members[s.member].name, setting{}, "")
 			t.hosts[s.member].entries = append(t.hosts[s.member].entries, agentEntries(s)...)
@@ -358,13 +358,13 @@ func (t *translation) pgpoolRedirects(servers []server) {
 			if number, err := strconv.Atoi(to); err == nil {
 				i := slices.IndexFunc(servers, func(s server) bool { return s.number == number })
 				if i < 0 {
-					t.addError(s, "there is no backend_hostname%d", number)
+					t.addError(s, "the list refers to a server that is not defined: backend_hostname%d is missing", number)
 					continue
 				}
 				to = servers[i].name
 			}
 			if m[3] != "" && m[3] != "1.0" && m[3] != "1" {
-				t.addNote(Unsupported, s, fmt.Sprintf("all reads of %s go to %s, not a share of %s; weights spread the others", m[1], to, m[3]))
+				t.addNote(Unsupported, s, fmt.Sprintf("redirects have no ratio, so all reads that match %s go to %s instead of a share of %s; other reads are distributed by weight", m[1], to, m[3]))
 			}
 			path := fmt.Sprintf("balance.redirects[%d].", n)
 			t.doc.set(path+list.key, strings.TrimSuffix(strings.TrimPrefix(m[1], "^"), "$"), s, "")
@@ -391,14 +391,14 @@ func (t *translation) pgpoolVirtualIP(members []watchdogMember) {
 	command := t.get("if_up_cmd")
 	prefix, device := addressPrefix.FindStringSubmatch(command.value), addressInterface.FindStringSubmatch(command.value)
 	if prefix == nil || device == nil {
-		t.addNote(Unsupported, command, "the prefix and the interface of the address are not in it: vip has /24 and eth0, correct them")
+		t.addNote(Unsupported, command, "cannot find the prefix length and interface of the virtual IP in this command; check the assumed values /24 and eth0 in the vip section")
 		prefix, device = []string{"", "24"}, []string{"", "eth0"}
 	}
 	t.doc.set("vip[0].address", s.value+"/"+prefix[1], s, "")
 	t.doc.set("vip[0].interface", device[1], command, "")
 	network, err := netip.ParsePrefix(s.value + "/" + prefix[1])
 	if err != nil {
-		t.addError(s, "want an address, got %q", s.value)
+		t.addError(s, "want an IP address, got %q", s.value)
 		return
 	}
 	var gateways []string
@@ -410,7 +410,7 @@ func (t *translation) pgpoolVirtualIP(members []watchdogMember) {
 		if a, err := netip.ParseAddr(host); err == nil && network.Contains(a) {
 			gateways = append(gateways, host)
 		} else {
-			t.addNote(Unsupported, trusted, fmt.Sprintf("vip[].check has gateways in the network of the address, and %s is not an address there", host))
+			t.addNote(Unsupported, trusted, fmt.Sprintf("vip[].check accepts only IP addresses in the network of the virtual IP, so %s was left out", host))
 		}
 	}
 	if len(gateways) > 0 {
@@ -420,7 +420,7 @@ func (t *translation) pgpoolVirtualIP(members []watchdogMember) {
 
 // anyPassword contains HBA rules that admit every role with a password, whether the server stores it as MD5
 // or SCRAM.
-const anyPassword = `# md5 stands for scram-sha-256, too, where the server has such a password.
+const anyPassword = `# The method md5 uses scram-sha-256 for roles whose password is stored as a SCRAM verifier.
 local  all  all       md5
 host   all  all  all  md5`
 
@@ -433,14 +433,14 @@ func (t *translation) pgpoolAuthentication() {
 	if t.boolValue("enable_pool_hba") {
 		path, text, found := t.readRelated("pool_hba.conf")
 		if !found {
-			t.faults.Add(path, "enable_pool_hba is on, and the file is missing")
+			t.faults.Add(path, "the file is missing, but enable_pool_hba is on")
 			return
 		}
 		source, lines = filepath.Base(path), t.convertHBA(path, text)
 	}
 	t.setHBA(source, lines)
 	if path, text, _ := t.readRelated("pcp.conf"); pcpUser.MatchString(text) {
-		t.addNote(NotNeeded, setting{file: path, value: "users of pcp.conf"}, `the pcp_ programs go on with them when pcp.pgpool is set (docs/moving.md); "pgproxy" does the same, for root and pgproxy's user without a password`)
+		t.addNote(NotNeeded, setting{file: path, value: "users of pcp.conf"}, `root and pgproxy's user can run "pgproxy" commands without a password; to keep using the pcp_ programs with these users, set pcp.pgpool (docs/migrate-pgpool.md)`)
 	}
 	if name := t.get("pool_passwd").value; name != "" {
 		_, text, _ := t.readRelated(name)

@@ -22,7 +22,7 @@ func (t *translation) readPgpool(path, text string) {
 		m := pgpoolLine.FindStringSubmatch(line)
 		if m == nil {
 			// The error does not quote the line, which may contain a password.
-			t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), "want name = value, with quotes around a text")
+			t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), "want name = value, with single quotes around a string value")
 			continue
 		}
 		s := setting{file: path, line: i + 1, name: m[1], value: m[2] + m[3]}

@@ -38,7 +38,7 @@ func (l login) isHashed() bool {
 // for the roles in known, which come from the old product's password file.
 func rolesSQL(own, known []login) string {
 	var b strings.Builder
-	b.WriteString("-- The passwords of pgproxy's own roles. A superuser runs this on the primary, after pgproxy setup-sql.\n")
+	b.WriteString("-- This script sets the passwords of pgproxy's own roles. Run it on the primary as a superuser, after the SQL from pgproxy setup-sql.\n")
 	for _, l := range own {
 		b.WriteString(setPassword(l))
 	}
@@ -48,8 +48,8 @@ func rolesSQL(own, known []login) string {
 			continue
 		}
 		if first {
-			b.WriteString("\n-- Clients need the passwords that the servers have. Where the servers let the old proxy in without one (trust),\n" +
-				"-- a role may have none, or another one. These lines give it the one that its clients use.\n")
+			b.WriteString("\n-- pgproxy checks clients against the passwords stored on the servers. If the servers trusted the old proxy, a role may\n" +
+				"-- have no password there, or a different one. Uncomment a line below to give the role the password that its clients use.\n")
 			first = false
 		}
 		b.WriteString("-- " + setPassword(l))
@@ -71,7 +71,7 @@ func scramVerifier(password string) string {
 	rand.Read(salt) // crypto/rand never returns an error
 	key, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
 	if err != nil {
-		panic("BUG: SCRAM's own parameters are refused: " + err.Error())
+		panic("BUG: PBKDF2 rejected the SCRAM parameters: " + err.Error())
 	}
 	keyed := func(text string) []byte {
 		mac := hmac.New(sha256.New, key)

@@ -71,7 +71,7 @@ func LoadPool(path string) (*x509.CertPool, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("%s: no certificate in it", path)
+		return nil, fmt.Errorf("%s: the file contains no PEM certificate", path)
 	}
 	return pool, nil
 }

@@ -59,7 +59,7 @@ type credentials struct {
 func New(secret []byte, member string, others ...[]byte) (*Identity, error) {
 	switch {
 	case member == "":
-		return nil, errors.New("a member needs a name")
+		return nil, errors.New("the member name is empty")
 	case len(member) > maxName:
 		return nil, fmt.Errorf("member name of %d bytes is longer than %d", len(member), maxName)
 	}
@@ -98,7 +98,7 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 // CheckLength returns an error if secret is shorter than MinSecret.
 func CheckLength(secret []byte) error {
 	if len(secret) < MinSecret {
-		return fmt.Errorf("secret of %d bytes is too short: pgproxy keygen makes a good one", len(secret))
+		return fmt.Errorf("secret of %d bytes is too short: generate one with pgproxy keygen", len(secret))
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 		VerifyConnection: func(s tls.ConnectionState) error {
 			// crypto/tls accepts a client that offers no ALPN protocol at all.
 			if len(alpn) > 0 && s.NegotiatedProtocol == "" {
-				return errors.New("the client names no protocol")
+				return errors.New("the client offered no ALPN protocol")
 			}
 			return nil
 		},
@@ -214,7 +214,7 @@ func (i *Identity) ClientTLS(alpn string) *tls.Config {
 		Time:         verificationTime,
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if s.NegotiatedProtocol != alpn {
-				return fmt.Errorf("the server does not speak %s", alpn)
+				return fmt.Errorf("the server does not support the ALPN protocol %s", alpn)
 			}
 			return nil
 		},

@@ -30,7 +30,7 @@ func (in *Includes) Enter(path string, size int) error {
 	case slices.Contains(in.open, path):
 		return errors.New("files include each other in a loop")
 	case len(in.open) > maxDepth:
-		return fmt.Errorf("files include each other more than %d deep", maxDepth)
+		return fmt.Errorf("included files are nested more than %d levels deep", maxDepth)
 	}
 	if err := in.Count(1, size); err != nil {
 		return err
@@ -50,7 +50,7 @@ func (in *Includes) Count(files, bytes int) error {
 	case in.files > maxFiles:
 		return fmt.Errorf("more than %d files are included", maxFiles)
 	case in.bytes > maxBytes:
-		return fmt.Errorf("the files are longer than %d bytes in all", maxBytes)
+		return fmt.Errorf("the file and its included files exceed %d bytes in total", maxBytes)
 	}
 	return nil
 }

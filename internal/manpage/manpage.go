@@ -15,7 +15,7 @@ func Command() *cobra.Command {
 	return &cobra.Command{
 		Use:   "man",
 		Short: "Print the manual page of all commands",
-		Long:  "Print the manual page of all commands, for man(1). It says what --help says.",
+		Long:  "Print a manual page for man(1) that describes all commands. It has the same content as --help.",
 		Example: `  pgproxy man | man -l -
   pgproxy man | sudo install -D -m 644 /dev/stdin /usr/local/share/man/man1/pgproxy.1`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -55,7 +55,7 @@ func command(b *strings.Builder, cmd *cobra.Command) {
 	}
 	b.WriteString(roff(text) + "\n")
 	if len(cmd.Aliases) > 0 {
-		fmt.Fprintf(b, ".PP\nAlso: %s\n", roff(strings.Join(cmd.Aliases, ", ")))
+		fmt.Fprintf(b, ".PP\nAliases: %s\n", roff(strings.Join(cmd.Aliases, ", ")))
 	}
 	options(b, cmd)
 	if cmd.Example != "" {

@@ -97,14 +97,14 @@ func (c *Conn) Exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 		case <-c.done:
 			return nil, ErrEnded
 		case <-ctx.Done():
-			return nil, fmt.Errorf("wait for the answer to an earlier question: %w", ctx.Err())
+			return nil, fmt.Errorf("wait for the response to an earlier query: %w", ctx.Err())
 		}
 	}
 	select {
 	case <-q.done:
 		return q.results, q.err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for an answer: %w", ctx.Err())
+		return nil, fmt.Errorf("wait for the server's response: %w", ctx.Err())
 	}
 }
 

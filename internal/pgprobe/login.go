@@ -25,7 +25,7 @@ func Login(ctx context.Context, cfg *pgconn.Config, accept time.Duration) (conn 
 	dial := cfg.DialFunc
 	cfg.DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if ctx.Value(loginKey{}) == nil {
-			return nil, errors.New("queries of probes are not cancelled")
+			return nil, errors.New("cancel requests are disabled for probe connections")
 		}
 		ctx, cancel := context.WithTimeout(ctx, accept)
 		defer cancel()

@@ -102,7 +102,7 @@ func checkMode(info os.FileInfo) error {
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
-		return errors.New("has no owner that the system would tell")
+		return errors.New("has an owner that cannot be determined")
 	}
 	if st.Uid == 0 && mode.Perm()&0o037 != 0 {
 		return fmt.Errorf("has mode %04o; it must be 0640 or less", mode.Perm())

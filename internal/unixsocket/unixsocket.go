@@ -18,7 +18,7 @@ func Listen(ctx context.Context, path string, mode os.FileMode) (net.Listener, e
 	switch {
 	case err == nil:
 		_ = conn.Close()
-		return nil, fmt.Errorf("listen on %s: another server has it", path)
+		return nil, fmt.Errorf("listen on %s: another process is listening on this socket", path)
 	case errors.Is(err, syscall.ECONNREFUSED):
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("remove stale socket: %w", err)

@@ -61,7 +61,7 @@ func Open(name string) (*Lab, error) {
 	l.mu.hosts = map[string]*Host{}
 	found, err := filepath.Glob(filepath.Join(namespaces, name+"-*"))
 	if err != nil || len(found) == 0 {
-		return nil, fmt.Errorf("open lab %s: it does not run", name)
+		return nil, fmt.Errorf("open simulated network %s: it no longer exists", name)
 	}
 	for _, path := range found {
 		host := strings.TrimPrefix(filepath.Base(path), name+"-")
@@ -193,7 +193,7 @@ func (l *Lab) AddRoot(name, address string) error {
 	}
 	l.root = name
 	if err := l.connect("p-root", name, ""); err != nil {
-		return fmt.Errorf("link this machine to the lab: %w", err)
+		return fmt.Errorf("connect this machine to the simulated network: %w", err)
 	}
 	return configure(name, []string{address})
 }
@@ -216,7 +216,7 @@ func NetworkFree(address string) error {
 		bits, _ := r.Dst.Mask.Size()
 		ip, ok := netip.AddrFromSlice(r.Dst.IP)
 		if ok && bits > 0 && netip.PrefixFrom(ip.Unmap(), bits).Overlaps(want.Masked()) {
-			return fmt.Errorf("link this machine to the lab: it has a route to %s, which overlaps %s", r.Dst, want.Masked())
+			return fmt.Errorf("connect this machine to the simulated network: its existing route to %s overlaps %s", r.Dst, want.Masked())
 		}
 	}
 	return nil

@@ -21,7 +21,7 @@ func SharedDir() (string, error) {
 		return "", fmt.Errorf("make directory: %w", err)
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); !ok || !info.IsDir() || int(st.Uid) != os.Geteuid() {
-		return "", fmt.Errorf("make directory %s: it belongs to somebody else", dir)
+		return "", fmt.Errorf("make directory %s: the path exists, but is not a directory owned by the current user", dir)
 	}
 	if err := os.Chmod(dir, 0o711); err != nil { // Mkdir applied the umask
 		return "", fmt.Errorf("make directory: %w", err)

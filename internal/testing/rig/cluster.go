@@ -280,7 +280,7 @@ func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 	return Poll(ctx, "every standby streams", func(ctx context.Context) error {
 		value, err := primary.Query(ctx, q)
 		if err == nil && value != "t" {
-			err = errors.New("not all of them")
+			err = errors.New("some standbys are not streaming")
 		}
 		return err
 	})

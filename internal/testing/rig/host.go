@@ -81,7 +81,7 @@ func (h *Host) Holds() (bool, error) { return h.Net.Has(h.c.VIP) }
 // of its log files.
 func (h *Host) report(ctx context.Context, b *strings.Builder, lines int) {
 	if holds, err := h.Holds(); holds {
-		fmt.Fprintf(b, "holds the virtual address\n")
+		fmt.Fprintf(b, "holds the virtual IP\n")
 	} else if err != nil {
 		fmt.Fprintf(b, "%v\n", err)
 	}

@@ -186,7 +186,7 @@ func frozen(pid int) bool {
 func (h *Host) signalMember(sig syscall.Signal) error {
 	pids := h.MemberProcesses()
 	if len(pids) == 0 {
-		return fmt.Errorf("send %v to pgproxy on %s: it does not run", sig, h.Name)
+		return fmt.Errorf("send %v to pgproxy on %s: it is not running", sig, h.Name)
 	}
 	return pgserver.Signal(pids, sig)
 }

@@ -234,7 +234,7 @@ func (h *Host) postmaster() (int, error) {
 			return pid, nil // its children have titles such as "postgres: checkpointer"
 		}
 	}
-	return 0, fmt.Errorf("find the postmaster of %s: it does not run", h.Name)
+	return 0, fmt.Errorf("find the postmaster of %s: it is not running", h.Name)
 }
 
 func parentOf(pid int) (int, error) {
