@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgproxy/pgproxy/test/document"
+	manual "github.com/pgproxy/pgproxy/test/document"
 )
 
 // TestParameterReferencePage checks that the manual's list of parameters is generated from the importer's rules.
@@ -52,7 +52,7 @@ func TestParameterReferencePage(t *testing.T) {
 			}
 		}
 	}
-	if err := document.Check("../../docs/migrate-parameters.md", b.String()); err != nil {
+	if err := manual.Check("../../docs/migrate-parameters.md", b.String()); err != nil {
 		t.Error(err)
 	}
 }
