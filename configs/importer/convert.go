@@ -7,36 +7,39 @@ import (
 	"time"
 )
 
-// The functions below make what rule.take wants: each puts one value at a path.
+// duration returns a rule.convert function that stores the setting as a duration under the given key. number,
+// boolean and path do the same for other types.
 
 func duration(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.span(s), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.durationValue(s), s, "") }
 }
 
 func number(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.number(s), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.intValue(s), s, "") }
 }
 
 func boolean(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.on(s.name), s, "") }
+	return func(t *translation, s setting) { t.doc.set(path, t.boolValue(s.name), s, "") }
 }
 
 func path(key string) func(*translation, setting) {
 	return func(t *translation, s setting) { t.doc.set(key, t.absolute(s.value), s, "") }
 }
 
-// idleLimit ends sessions of all users that do nothing, whether in a transaction or not.
+// idleLimit converts client_idle_limit to an idle timeout for all users, both inside and outside
+// transactions.
 func idleLimit(t *translation, s setting) {
-	if d := t.span(s); d > 0 {
+	if d := t.durationValue(s); d > 0 {
 		t.doc.set("limits[0].idle", d, s, "")
 		t.doc.set("limits[0].idle_in_transaction", d, s, "")
 	}
 }
 
-// keepalive has the system's own value for 0.
+// keepalive returns a rule.convert function for a key of listen.keepalive. It is not called for PgBouncer's
+// default of 0, which selects the operating system's value.
 func keepalive(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
-		if n := t.number(s); key == "count" {
+		if n := t.intValue(s); key == "count" {
 			t.doc.set("listen.keepalive.count", n, s, "")
 		} else {
 			t.doc.set("listen.keepalive."+key, time.Duration(n)*time.Second, s, "")
@@ -44,25 +47,28 @@ func keepalive(key string) func(*translation, setting) {
 	}
 }
 
-// unixSocket takes the first of several directories.
+// unixSocket converts a list of socket directories. pgproxy has only one socket, so it uses the first
+// directory.
 func unixSocket(t *translation, s setting) {
 	first, rest, _ := strings.Cut(s.value, ",")
 	switch first = strings.TrimSpace(first); {
 	case first == "":
 		return
 	case first[0] == '@':
-		t.note(Unsupported, s, "sockets have a file: listen.unix_socket_dir is its directory")
+		t.addNote(Unsupported, s, "abstract Unix sockets are not supported; set listen.unix_socket_dir to a directory")
 		return
 	case strings.TrimSpace(rest) != "":
-		t.note(Unsupported, s, "there is one socket only: clients of the other directories use "+first)
+		t.addNote(Unsupported, s, "pgproxy has only one Unix socket, so all clients must use the one in "+first)
 	}
 	t.doc.set("listen.unix_socket_dir", t.absolute(first), s, "")
 }
 
-// functionName is what balance.read_functions takes; a schema is not part of it.
+// functionName matches a function name with an optional schema. It captures only the name, because
+// balance.read_functions and write_functions take no schemas.
 var functionName = regexp.MustCompile(`^(?:[A-Za-z_][\w$]*\.)?([A-Za-z_][\w$]*)$`)
 
-// functions takes a list of names; pgpool-II has regular expressions there.
+// functions returns a rule.convert function for a list of function names. pgpool-II also allows regular
+// expressions in the list; those are reported as unsupported.
 func functions(key string) func(*translation, setting) {
 	return func(t *translation, s setting) {
 		var names []string
@@ -71,7 +77,7 @@ func functions(key string) func(*translation, setting) {
 			if m := functionName.FindStringSubmatch(item); m != nil {
 				names = append(names, strings.ToLower(m[1]))
 			} else if item != "" {
-				t.note(Unsupported, s, "the list has names, not regular expressions: write those that "+item+" stands for")
+				t.addNote(Unsupported, s, "pgproxy accepts only function names, not regular expressions; list the functions that "+item+" matches")
 			}
 		}
 		if len(names) > 0 {
@@ -80,8 +86,9 @@ func functions(key string) func(*translation, setting) {
 	}
 }
 
-// patterns takes regular expressions, which match the whole statement in either case.
-func patterns(t *translation, s setting) {
+// primaryPatterns converts pgpool-II's semicolon-separated regular expressions. As in pgpool-II, each one
+// must match the whole statement, ignoring case.
+func primaryPatterns(t *translation, s setting) {
 	var all []string
 	for _, item := range strings.Split(strings.ReplaceAll(s.value, `\;`, "\x00"), ";") {
 		if item = strings.TrimSpace(strings.ReplaceAll(item, "\x00", ";")); item != "" {
@@ -95,17 +102,17 @@ func patterns(t *translation, s setting) {
 }
 
 func balancing(t *translation, s setting) {
-	if !t.on(s.name) {
+	if !t.boolValue(s.name) {
 		t.doc.set("balance.mode", "off", s, "")
 	}
 }
 
-// clustering reports servers that are no streaming replicas of each other.
+// clustering warns if the servers use a replication mode other than PostgreSQL's streaming replication.
 func clustering(t *translation, s setting) {
-	if s.value == "raw" || s.name == "replication_mode" && !t.on(s.name) {
+	if s.value == "raw" || s.name == "replication_mode" && !t.boolValue(s.name) {
 		return
 	}
-	t.warn(s, "pgproxy needs PostgreSQL's streaming replication between the servers: set that up first (docs/operations.md)")
+	t.addFirstNote(s, "pgproxy requires PostgreSQL's streaming replication between the servers; set it up before you migrate (docs/installation.md)")
 }
 
 func logLevel(t *translation, s setting) {
@@ -117,7 +124,8 @@ func logLevel(t *translation, s setting) {
 	}
 }
 
-// consoleUsers takes both lists of those who may look at PgBouncer's console. They give no orders there.
+// consoleUsers merges PgBouncer's admin_users and stats_users into auth.stats_users. In pgproxy's console,
+// these roles can run only SHOW commands.
 func consoleUsers(t *translation, s setting) {
 	var names []string
 	for _, name := range strings.Split(t.get("admin_users").value+","+t.get("stats_users").value, ",") {
@@ -126,15 +134,15 @@ func consoleUsers(t *translation, s setting) {
 		}
 	}
 	if len(names) > 0 {
-		t.doc.set("auth.stats_users", names, s, "roles of the servers, for SHOW in the database pgbouncer")
+		t.doc.set("auth.stats_users", names, s, "PostgreSQL roles that may run SHOW commands in the database pgbouncer")
 	}
 	if s.name == "admin_users" && s.value != "" {
-		t.note(Unsupported, s, `the console has only SHOW: root and pgproxy's user give orders with "pgproxy"; others need a token (pcp.token_file)`)
+		t.addNote(Unsupported, s, `the console supports only SHOW commands; for administration, run "pgproxy" as root, as pgproxy's user, or with a token (pcp.token_file)`)
 	}
 }
 
 func verbose(t *translation, s setting) {
-	if t.number(s) > 0 {
+	if t.intValue(s) > 0 {
 		t.doc.set("log.level", "debug", s, "")
 	}
 }

@@ -13,10 +13,11 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// source is the directory of the files in these tests.
+// source is the simulated directory of the input files.
 const source = "/etc/old"
 
-// read imports files, of which the first one is named, and fails unless all that comes out can be used.
+// read imports the file called name from files, and returns the result with each host's parsed configuration.
+// It fails the test if a generated pgproxy.yaml or hba.conf is invalid.
 func read(t *testing.T, name string, files map[string]string) (*Result, []*configs.Config) {
 	t.Helper()
 	result, err := importFiles(name, files)
@@ -57,7 +58,7 @@ func importFiles(name string, files map[string]string) (*Result, error) {
 	})
 }
 
-// file returns a file of the first host.
+// file returns the content of the named output file of the first host.
 func file(r *Result, name string) string {
 	for _, f := range r.Hosts[0].Files {
 		if f.Name == name {
@@ -67,15 +68,15 @@ func file(r *Result, name string) string {
 	return ""
 }
 
-// says reports whether a note of that verdict has the text.
-func says(r *Result, v Verdict, text string) bool {
+// hasNote reports whether r has a note with verdict v that contains text.
+func hasNote(r *Result, v Verdict, text string) bool {
 	return slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Verdict == v && strings.Contains(n.Place+": "+n.Short(), text) })
 }
 
-// oneServer is the least that pgpool.conf says.
+// oneServer is the smallest pgpool.conf that can be imported.
 const oneServer = "backend_hostname0 = 'db1'\n"
 
-// threeHosts is a cluster as pgpool-II's manual sets it up.
+// threeHosts is a cluster like the example in pgpool-II's manual.
 const threeHosts = `
 listen_addresses = '*'
 backend_clustering_mode = 'streaming_replication'
@@ -128,12 +129,13 @@ func TestPgpoolCluster(t *testing.T) {
 	if a := members[2].Agent; a.DataDirectory != "/data" || a.BinDirectory != "" {
 		t.Errorf("the server elsewhere is %+v", a)
 	}
-	if !says(result, Unsupported, "example.net is not an address there") {
+	if !hasNote(result, Unsupported, "so example.net was left out") {
 		t.Errorf("nothing about the gateway that has no address: %v", result.Notes)
 	}
 }
 
-// TestPgpoolFileOfOneHost: before 4.2 each host had itself apart from the others.
+// TestPgpoolFileOfOneHost checks the import of pgpool-II 4.1 files, which name the local host separately from
+// the others.
 func TestPgpoolFileOfOneHost(t *testing.T) {
 	const common = "use_watchdog = on\nbackend_hostname0 = 'a'\nbackend_hostname1 = 'b'\nmaster_slave_mode = on\n"
 	result, ofA := read(t, "pgpool.conf", map[string]string{"pgpool.conf": common + "wd_hostname = 'a'\nother_pgpool_hostname0 = 'b'\nother_wd_port0 = 9000\n"})
@@ -148,7 +150,8 @@ func TestPgpoolFileOfOneHost(t *testing.T) {
 	}
 }
 
-// TestNobodyPromotes: a failover that pgpool-II's script did must not be lost in silence.
+// TestNobodyPromotes checks that the import warns if pgpool-II had a failover script and pgproxy cannot take
+// over its job.
 func TestNobodyPromotes(t *testing.T) {
 	elsewhere := strings.ReplaceAll(threeHosts, "backend_hostname2 = 'server3'", "backend_hostname2 = '10.0.0.13'")
 	for text, promotes := range map[string]bool{
@@ -164,13 +167,14 @@ func TestNobodyPromotes(t *testing.T) {
 			t.Errorf("failover.mode is %s, the agent %+v:\n%s", members[0].Failover.Mode, members[0].Agent, text)
 		}
 		lost := !promotes && strings.Contains(text, "failover_command") && !strings.Contains(text, "backend_flag")
-		if says(result, Unsupported, "NOBODY PROMOTES") != lost {
+		if hasNote(result, Unsupported, "NOBODY PROMOTES") != lost {
 			t.Errorf("the notes are %v\n%s", result.Notes, text)
 		}
 	}
 }
 
-// TestPgpoolValues has the files as people save them.
+// TestPgpoolValues checks that the parser accepts the spellings, encodings and line endings that occur in
+// real files.
 func TestPgpoolValues(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"client_idle_limit = 300":                              5 * time.Minute,
@@ -208,18 +212,18 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgpool.conf", oneServer + "ssl = \"on\"", `pgpool.conf:2: want name = value`},
 		{"pgpool.conf", oneServer + "include = 'none.conf'", `pgpool.conf:2: include: open /etc/old/none.conf`},
 		{"pgpool.conf", oneServer + "include = 'pgpool.conf'", `pgpool.conf:2: include: files include each other`},
-		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: enable_pool_hba is on, and the file is missing`},
-		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: a zero byte`},
+		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: the file is missing, but enable_pool_hba is on`},
+		{"pgpool.conf", "port = 1\x00", `pgpool.conf:1: the line contains a NUL byte`},
 		{"pgpool.conf", "\xff\xfep\x00", `pgpool.conf: the file is in UTF-16`},
 		{"pgpool.conf", strings.ReplaceAll(threeHosts, "backend_data_directory2", "#"), `pgpool.conf: backend_data_directory2: missing`},
 		{"pgpool.conf", "port = 9999", `backend_hostname0 is missing`},
 		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer]\npool_mode = transaction ; all", `pgbouncer.ini:4: pool_mode: want session, transaction or statement, got "transaction ; all"`},
-		{"pgbouncer.ini", "x = 1\n[databases]\na = host=x", `pgbouncer.ini:1: x: stands in front of the first section`},
+		{"pgbouncer.ini", "x = 1\n[databases]\na = host=x", `pgbouncer.ini:1: x: the setting comes before the first section`},
 		{"pgbouncer.ini", "[databases]\na = host='x", `pgbouncer.ini:2: a: a quote is not closed`},
-		{"pgbouncer.ini", "[databases]\na = hots=x", `pgbouncer.ini:2: a hots: PgBouncer has no such key here`},
-		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer", `pgbouncer.ini:3: line: the section has no ]`},
+		{"pgbouncer.ini", "[databases]\na = hots=x", `pgbouncer.ini:2: a hots: not a valid key for a database or user`},
+		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer", `pgbouncer.ini:3: line: the section header has no closing ]`},
 		{"pgbouncer.ini", "[databases]\n%include no.ini", `pgbouncer.ini:2: %include: open /etc/old/no.ini`},
-		{"pgbouncer.ini", "[pgbouncer]\n", `names no database`},
+		{"pgbouncer.ini", "[pgbouncer]\n", `section is missing or empty`},
 	} {
 		if _, err := importFiles(c.name, map[string]string{c.name: c.text}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: %v, want %s", c.text, err, c.want)
@@ -227,13 +231,13 @@ func TestFaultsNameTheLine(t *testing.T) {
 	}
 }
 
-// TestRefusedValueIsLeftOut: pgproxy's bounds are narrower in places.
+// TestRefusedValueIsLeftOut checks that a value outside pgproxy's range is omitted and reported.
 func TestRefusedValueIsLeftOut(t *testing.T) {
 	result, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + "authentication_timeout = 1h\nconnection_life_time = 60"})
 	if members[0].Listen.Startup.Timeout != configs.Default().Listen.Startup.Timeout || members[0].Pool.Idle != time.Minute {
 		t.Errorf("the timeout is %s, the idle time %s", members[0].Listen.Startup.Timeout, members[0].Pool.Idle)
 	}
-	if !says(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; its default holds") {
+	if !hasNote(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; the default is used instead") {
 		t.Errorf("the notes are %v", result.Notes)
 	}
 }
@@ -252,7 +256,7 @@ func TestPoolHBA(t *testing.T) {
 			t.Errorf("%q is missing:\n%s", want, rules)
 		}
 	}
-	if !says(result, Unsupported, "pool_hba.conf:4: host all all 0.0.0.0/0 pam pgpool: method not supported: pam") {
+	if !hasNote(result, Unsupported, "pool_hba.conf:4: host all all 0.0.0.0/0 pam pgpool: method not supported: pam") {
 		t.Errorf("the notes are %v", result.Notes)
 	}
 	if !slices.ContainsFunc(result.Notes, func(n Note) bool { return strings.Contains(n.Text, "pcp.pgpool") }) {
@@ -283,7 +287,7 @@ query_timeout = 30
 func TestPgBouncer(t *testing.T) {
 	result, all := read(t, "pgbouncer.ini", map[string]string{"pgbouncer.ini": bouncer, "userlist.txt": "\"app\" \"pass\"\n\"o\"\"x\" \"\" ; none\n"})
 	c := all[0]
-	// What PgBouncer has without being told, and clients would notice, stays.
+	// PgBouncer's defaults are kept if clients would notice a change.
 	if c.Listen.Address != "*:6432" || c.Pool.Size != 20 || c.Pool.Wait != 2*time.Minute || c.Pool.Mode != "transaction" {
 		t.Errorf("clients at %s, the pool is %+v", c.Listen.Address, c.Pool)
 	}
@@ -299,7 +303,7 @@ func TestPgBouncer(t *testing.T) {
 	}
 }
 
-// TestConsoleUsers: those who could use PgBouncer's console can ask there.
+// TestConsoleUsers checks that the users of PgBouncer's console get access to pgproxy's console.
 func TestConsoleUsers(t *testing.T) {
 	for text, want := range map[string][]string{
 		"":                         nil,
@@ -313,7 +317,8 @@ func TestConsoleUsers(t *testing.T) {
 	}
 }
 
-// TestSecondSection: PgBouncer forgets what an earlier section of that name has set.
+// TestSecondSection checks that a second [pgbouncer] section discards the settings of the first, as in
+// PgBouncer.
 func TestSecondSection(t *testing.T) {
 	_, all := read(t, "pgbouncer.ini", map[string]string{
 		"pgbouncer.ini": "[databases]\na =\n[pgbouncer]\npool_mode = transaction\ndefault_pool_size = 5\n%include more.ini\n",
@@ -339,7 +344,7 @@ func TestListeners(t *testing.T) {
 		if got := all[0].Listen; got.Address != want || (got.UnixSocketDir != "") != (want == "") {
 			t.Errorf("%q: %+v, want %q", text, got, want)
 		}
-		if says(result, Unsupported, "now it is all") != strings.Contains(text, ",") {
+		if hasNote(result, Unsupported, "it will listen on all") != strings.Contains(text, ",") {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
 	}
@@ -364,7 +369,7 @@ func TestPgBouncerServers(t *testing.T) {
 		if strings.Join(got, " ") != want {
 			t.Errorf("%q: %v, want %s", text, got, want)
 		}
-		if says(result, Unsupported, "must be one primary and its standbys") != (len(got) > 1) {
+		if hasNote(result, Unsupported, "must be one primary and its standbys") != (len(got) > 1) {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
 	}

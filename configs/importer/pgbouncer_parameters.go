@@ -1,31 +1,32 @@
 package importer
 
-// pgbouncerRules has every parameter of PgBouncer 1.18 to 1.26: those of the section [pgbouncer] of pgbouncer.ini.
+// pgbouncerRules covers every parameter in the [pgbouncer] section of pgbouncer.ini, for PgBouncer 1.18 to
+// 1.26.
 var pgbouncerRules = []rule{
-	// Clients.
+	// Client connections.
 	{Taken, "listen.address", nil, []string{"listen_addr=", "listen_port=6432"}},
 	{Taken, "listen.unix_socket_dir", unixSocket, []string{"unix_socket_dir=/tmp"}},
-	{Unsupported, "everybody on the host may connect to the socket, and then proves who he is", nil, []string{"unix_socket_mode=0777"}},
-	{Unsupported, "the socket belongs to the group of pgproxy's user; roles still prove who they are", nil, []string{"unix_socket_group="}},
+	{Unsupported, "every user of the host can connect to the socket, but must still authenticate", nil, []string{"unix_socket_mode=0777"}},
+	{Unsupported, "the socket always has the group of the user that runs pgproxy; use the HBA rules to restrict access", nil, []string{"unix_socket_group="}},
 	{Taken, "listen.max_clients", number("listen.max_clients"), []string{"max_client_conn=100"}},
 	{Taken, "listen.startup.timeout", duration("listen.startup.timeout"), []string{"client_login_timeout=60s"}},
-	{NotNeeded, "connections are always probed (listen.keepalive)", nil, []string{"tcp_keepalive=1"}},
+	{NotNeeded, "TCP keepalives are always enabled (listen.keepalive)", nil, []string{"tcp_keepalive=1"}},
 	{Taken, "listen.keepalive.idle", keepalive("idle"), []string{"tcp_keepidle=0"}},
 	{Taken, "listen.keepalive.interval", keepalive("interval"), []string{"tcp_keepintvl=0"}},
 	{Taken, "listen.keepalive.count", keepalive("count"), []string{"tcp_keepcnt=0"}},
-	{Unsupported, "listen.keepalive finds lost clients, limits[].stalled those that read nothing", nil, []string{"tcp_user_timeout=0"}},
-	{NotNeeded, "the system's own values do", nil, []string{"tcp_defer_accept=0", "tcp_socket_buffer=0", "listen_backlog=128"}},
-	{NotNeeded, "buffers grow and shrink with what they hold", nil, []string{"pkt_buf=4096", "max_packet_size=2147483647", "sbuf_loopcnt=5"}},
-	{Unsupported, "clients cannot tell pgproxy from PostgreSQL", nil, []string{"login_notify_message="}},
+	{Unsupported, "use listen.keepalive to detect unreachable clients, and limits[].stalled for clients that stop reading", nil, []string{"tcp_user_timeout=0"}},
+	{NotNeeded, "pgproxy uses the operating system's defaults", nil, []string{"tcp_defer_accept=0", "tcp_socket_buffer=0", "listen_backlog=128"}},
+	{NotNeeded, "pgproxy sizes its buffers automatically", nil, []string{"pkt_buf=4096", "max_packet_size=2147483647", "sbuf_loopcnt=5"}},
+	{Unsupported, "pgproxy sends no message of its own at login", nil, []string{"login_notify_message="}},
 	// Passwords and TLS.
 	{Taken, "auth.hba_file", nil, []string{"auth_type=md5", "auth_hba_file=", "auth_ldap_options="}},
 	{Taken, "auth.ident_file", path("auth.ident_file"), []string{"auth_ident_file="}},
-	{NotNeeded, "clients log in with the servers' passwords, which pgproxy looks up there", nil, []string{"auth_file="}},
-	{NotNeeded, `"pgproxy setup-sql" makes the function that looks up passwords`, nil, []string{
+	{NotNeeded, "clients log in with their PostgreSQL passwords, and pgproxy looks up the password verifiers on the primary", nil, []string{"auth_file="}},
+	{NotNeeded, `the SQL from "pgproxy setup-sql" creates the function that looks up passwords`, nil, []string{
 		"auth_query=SELECT rolname, CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END FROM pg_authid WHERE rolname=$1 AND rolcanlogin",
 		"auth_user=", "auth_dbname=",
 	}},
-	{NotNeeded, "the servers' password verifiers are used as they are", nil, []string{"scram_iterations=4096"}},
+	{NotNeeded, "pgproxy uses the password verifiers from the servers unchanged", nil, []string{"scram_iterations=4096"}},
 	{Taken, "listen.tls.mode", clientTLS, []string{"client_tls_sslmode=disable"}},
 	{Taken, "listen.tls.cert_file", path("listen.tls.cert_file"), []string{"client_tls_cert_file="}},
 	{Taken, "listen.tls.key_file", path("listen.tls.key_file"), []string{"client_tls_key_file="}},
@@ -34,56 +35,56 @@ var pgbouncerRules = []rule{
 	{Taken, "backend_tls.cert_file", path("backend_tls.cert_file"), []string{"server_tls_cert_file="}},
 	{Taken, "backend_tls.key_file", path("backend_tls.key_file"), []string{"server_tls_key_file="}},
 	{Taken, "backend_tls.ca_file", path("backend_tls.ca_file"), []string{"server_tls_ca_file="}},
-	{NotNeeded, "TLS 1.2 and 1.3 with their safe ciphers only", nil, []string{
+	{NotNeeded, "pgproxy always uses TLS 1.2 or 1.3, with secure ciphers only", nil, []string{
 		"client_tls_protocols=secure", "client_tls_ciphers=default", "client_tls13_ciphers=", "client_tls_dheparams=auto",
 		"client_tls_ecdhcurve=auto", "server_tls_protocols=secure", "server_tls_ciphers=default", "server_tls13_ciphers=",
 	}},
-	// Pools.
+	// Connection pools.
 	{Taken, "pool.mode", poolMode, []string{"pool_mode=session"}},
 	{Taken, "pool.size", nil, []string{"default_pool_size=20"}},
 	{Taken, "pool.min", number("pool.min"), []string{"min_pool_size=0"}},
-	{Unsupported, "pool.size is the whole: add these to it if they were in use", nil, []string{"reserve_pool_size=0", "reserve_pool_timeout=5s"}},
+	{Unsupported, "there is no reserve pool; if you relied on it, add its size to pool.size", nil, []string{"reserve_pool_size=0", "reserve_pool_timeout=5s"}},
 	{Taken, "limits[].max_connections", nil, []string{"max_db_connections=0", "max_user_connections=0"}},
 	{Taken, "limits[].max_clients", nil, []string{"max_db_client_connections=0", "max_user_client_connections=0"}},
 	{Taken, "pool.wait", nil, []string{"query_wait_timeout=120s"}},
-	{NotNeeded, `"pgproxy pools" shows who waits`, nil, []string{"query_wait_notify=5"}},
+	{NotNeeded, `"pgproxy pools" shows how many clients are waiting`, nil, []string{"query_wait_notify=5"}},
 	{Taken, "pool.idle", nil, []string{"server_idle_timeout=600s"}},
 	{Taken, "pool.lifetime", nil, []string{"server_lifetime=3600s"}},
-	{NotNeeded, "idle pools cost nothing", nil, []string{"pool_idle_timeout=0s", "autodb_idle_timeout=3600s"}},
+	{NotNeeded, "an unused pool has no significant cost", nil, []string{"pool_idle_timeout=0s", "autodb_idle_timeout=3600s"}},
 	{Taken, "pool.statements", nil, []string{"max_prepared_statements=200"}},
-	{NotNeeded, "pgproxy resets what a client has left, and keeps nothing back", nil, []string{"server_reset_query=DISCARD ALL", "server_reset_query_always=0"}},
-	{NotNeeded, "all settings of a client follow it", nil, []string{"track_extra_parameters=IntervalStyle"}},
-	{NotNeeded, "all parameters that PostgreSQL takes are taken", nil, []string{"ignore_startup_parameters="}},
-	{Unsupported, "texts with several statements are always taken", nil, []string{"disable_pqexec=0"}},
-	{NotNeeded, "the connection used last is taken first", nil, []string{"server_round_robin=0"}},
-	{NotNeeded, "each server is asked every second (health)", nil, []string{"server_check_query=<empty>", "server_check_delay=30s"}},
-	{NotNeeded, "health.timeout bounds it", nil, []string{"server_connect_timeout=15s"}},
-	{NotNeeded, "clients wait for a lost server up to hold.timeout", nil, []string{"server_login_retry=15s"}},
-	{NotNeeded, "connections to servers that changed are closed when their transaction ends", nil, []string{"server_fast_close=0"}},
+	{NotNeeded, "pgproxy resets the session state itself before another client uses a server connection", nil, []string{"server_reset_query=DISCARD ALL", "server_reset_query_always=0"}},
+	{NotNeeded, "pgproxy restores all of a session's settings on each server connection", nil, []string{"track_extra_parameters=IntervalStyle"}},
+	{NotNeeded, "pgproxy accepts every startup parameter that PostgreSQL accepts", nil, []string{"ignore_startup_parameters="}},
+	{Unsupported, "pgproxy always allows simple queries, including those with several statements", nil, []string{"disable_pqexec=0"}},
+	{NotNeeded, "pgproxy reuses the most recently used server connection first", nil, []string{"server_round_robin=0"}},
+	{NotNeeded, "pgproxy probes each server every second by default (health.interval)", nil, []string{"server_check_query=<empty>", "server_check_delay=30s"}},
+	{NotNeeded, "health.timeout applies to probes, and connections for clients have a fixed timeout of 15 s", nil, []string{"server_connect_timeout=15s"}},
+	{NotNeeded, "while there is no primary, clients wait for up to hold.timeout", nil, []string{"server_login_retry=15s"}},
+	{NotNeeded, "if a server changes, pgproxy closes the connections to it when their transactions end", nil, []string{"server_fast_close=0"}},
 	{Taken, "pool.application_name_add_host", boolean("pool.application_name_add_host"), []string{"application_name_add_host=0"}},
-	// Limits.
+	// Timeouts.
 	{Taken, "limits[].query", nil, []string{"query_timeout=0s"}},
 	{Taken, "limits[].idle_in_transaction", nil, []string{"idle_transaction_timeout=0s"}},
 	{Taken, "limits[].transaction", nil, []string{"transaction_timeout=0s"}},
 	{Taken, "limits[].idle", nil, []string{"client_idle_timeout=0s"}},
-	{NotNeeded, "a request to cancel does not wait for a connection", nil, []string{"cancel_wait_timeout=10s"}},
-	{NotNeeded, "systemd restarts pgproxy; clients have listen.drain to end", nil, []string{"suspend_timeout=10s"}},
-	// Operators, log, process.
+	{NotNeeded, "a cancel request does not have to wait for a pooled connection", nil, []string{"cancel_wait_timeout=10s"}},
+	{NotNeeded, "there is no SUSPEND command; during a restart, listen.drain sets how long busy sessions get to finish", nil, []string{"suspend_timeout=10s"}},
+	// Administration, logging and process settings.
 	{Taken, "auth.stats_users", consoleUsers, []string{"admin_users=", "stats_users="}},
-	{NotNeeded, "/metrics has counters, which Prometheus turns into averages", nil, []string{"stats_period=60", "log_stats=1"}},
+	{NotNeeded, "/metrics provides counters, from which Prometheus computes averages", nil, []string{"stats_period=60", "log_stats=1"}},
 	{Taken, "log.connections", boolean("log.connections"), []string{"log_connections=1"}},
-	{NotNeeded, "log.connections stands for both", nil, []string{"log_disconnections=1"}},
-	{NotNeeded, "the log has them always", nil, []string{"log_pooler_errors=1"}},
+	{NotNeeded, "log.connections covers both connections and disconnections", nil, []string{"log_disconnections=1"}},
+	{NotNeeded, "pgproxy always logs its errors", nil, []string{"log_pooler_errors=1"}},
 	{Taken, "log.level", verbose, []string{"verbose=0"}},
-	{NotNeeded, "the log goes to standard error, and so to the journal", nil, []string{
+	{NotNeeded, "pgproxy logs to standard error, which systemd sends to the journal", nil, []string{
 		"logfile=", "syslog=0", "syslog_facility=daemon", "syslog_ident=pgbouncer",
 	}},
-	{NotNeeded, "systemd knows the process", nil, []string{"pidfile="}},
-	{NotNeeded, "the unit says as whom pgproxy runs", nil, []string{"user="}},
-	{NotNeeded, "the unit has a name", nil, []string{"job_name=pgbouncer", "service_name="}},
-	{NotNeeded, `"pgproxy run" is told its file`, nil, []string{"conffile="}},
-	{NotNeeded, "names are looked up as the system does", nil, []string{
+	{NotNeeded, "systemd tracks the process without a PID file", nil, []string{"pidfile="}},
+	{NotNeeded, "the systemd unit sets the user that runs pgproxy", nil, []string{"user="}},
+	{NotNeeded, "pgproxy runs as a systemd service, which is named after its unit file", nil, []string{"job_name=pgbouncer", "service_name="}},
+	{NotNeeded, `pass the configuration file to "pgproxy run" with -c`, nil, []string{"conffile="}},
+	{NotNeeded, "pgproxy resolves host names with the system's DNS configuration", nil, []string{
 		"resolv_conf=", "dns_max_ttl=15s", "dns_nxdomain_ttl=15s", "dns_zone_check_period=0s",
 	}},
-	{NotNeeded, "one process uses several processors (listen.loops)", nil, []string{"so_reuseport=0", "peer_id=0"}},
+	{NotNeeded, "one pgproxy process uses several CPUs (listen.loops)", nil, []string{"so_reuseport=0", "peer_id=0"}},
 }

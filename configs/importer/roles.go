@@ -14,30 +14,31 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// login is a role with its password, or what the servers keep of it.
+// login is a role name with its password or password hash.
 type login struct{ user, password string }
 
-// verifier returns what the servers keep of a password, "" for one that cannot be read.
+// verifier returns the password in the hashed form that PostgreSQL stores. It returns "" if the password is
+// empty or encrypted with AES.
 func (l login) verifier() string {
 	switch {
 	case l.password == "" || strings.HasPrefix(l.password, "AES"):
 		return ""
-	case l.hashed():
+	case l.isHashed():
 		return l.password
 	}
 	return scramVerifier(l.password)
 }
 
-// hashed reports that the password itself is not known.
-func (l login) hashed() bool {
+// isHashed reports whether the password is an MD5 hash or a SCRAM verifier instead of plain text.
+func (l login) isHashed() bool {
 	return strings.HasPrefix(l.password, "SCRAM-SHA-256$") || len(l.password) == len("md5")+32 && strings.HasPrefix(l.password, "md5")
 }
 
-// rolesSQL returns the SQL that gives pgproxy's own roles their passwords, and as a comment
-// that for those whose passwords the old product had in a file.
+// rolesSQL returns the SQL that sets the passwords of pgproxy's own roles. It adds commented-out statements
+// for the roles in known, which come from the old product's password file.
 func rolesSQL(own, known []login) string {
 	var b strings.Builder
-	b.WriteString("-- The passwords of pgproxy's own roles. A superuser runs this on the primary, after pgproxy setup-sql.\n")
+	b.WriteString("-- This script sets the passwords of pgproxy's own roles. Run it on the primary as a superuser, after the SQL from pgproxy setup-sql.\n")
 	for _, l := range own {
 		b.WriteString(setPassword(l))
 	}
@@ -47,8 +48,8 @@ func rolesSQL(own, known []login) string {
 			continue
 		}
 		if first {
-			b.WriteString("\n-- Clients need the passwords that the servers have. Where the servers let the old proxy in without one (trust),\n" +
-				"-- a role may have none, or another one. These lines give it the one that its clients use.\n")
+			b.WriteString("\n-- pgproxy checks clients against the passwords stored on the servers. If the servers trusted the old proxy, a role may\n" +
+				"-- have no password there, or a different one. Uncomment a line below to give the role the password that its clients use.\n")
 			first = false
 		}
 		b.WriteString("-- " + setPassword(l))
@@ -60,16 +61,17 @@ func setPassword(l login) string {
 	return fmt.Sprintf("ALTER ROLE %s PASSWORD %s;\n", pgx.Identifier{l.user}.Sanitize(), sqlquote.Literal(l.verifier()))
 }
 
-// iterations are those that PostgreSQL uses for new passwords (scram_iterations).
+// iterations is the SCRAM iteration count that PostgreSQL uses by default (scram_iterations).
 const iterations = 4096
 
-// scramVerifier returns what psql's \password sends, so that the password is in no log (RFC 5803).
+// scramVerifier returns a SCRAM verifier (RFC 5803) for password. As with psql's \password, sending the
+// verifier keeps the plain-text password out of the server log.
 func scramVerifier(password string) string {
 	salt := make([]byte, 16)
-	rand.Read(salt) // never fails; it ends the program instead (crypto/rand)
+	rand.Read(salt) // crypto/rand never returns an error
 	key, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
 	if err != nil {
-		panic("BUG: SCRAM's own parameters are refused: " + err.Error())
+		panic("BUG: PBKDF2 rejected the SCRAM parameters: " + err.Error())
 	}
 	keyed := func(text string) []byte {
 		mac := hmac.New(sha256.New, key)
@@ -81,16 +83,17 @@ func scramVerifier(password string) string {
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, text(salt), text(stored[:]), text(keyed("Server Key")))
 }
 
-// passwords returns the known passwords in the syntax of .pgpass, when a rule lets clients
-// in who show none.
+// passwords returns the plain-text passwords from the input in .pgpass syntax. pgproxy needs them to log in
+// to the servers for clients that send no password, so the result is empty unless an HBA rule admits such
+// clients.
 func (t *translation) passwords() string {
-	if !promptless.Match(t.rules) {
+	if !passwordlessRule.Match(t.hba) {
 		return ""
 	}
 	var b strings.Builder
 	escape := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
-	for _, l := range t.known {
-		if l.password == "" || l.hashed() || strings.HasPrefix(l.password, "AES") {
+	for _, l := range t.knownLogins {
+		if l.password == "" || l.isHashed() || strings.HasPrefix(l.password, "AES") {
 			continue
 		}
 		fmt.Fprintf(&b, "*:*:*:%s:%s\n", escape.Replace(l.user), escape.Replace(l.password))

@@ -1,4 +1,4 @@
-// Package manpage writes the help of a program as a manual page.
+// Package manpage generates a manual page from the help texts of a cobra command tree.
 package manpage
 
 import (
@@ -10,12 +10,12 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// Command returns the command `man` of a program.
+// Command returns the `man` subcommand, which prints the manual page of its root command.
 func Command() *cobra.Command {
 	return &cobra.Command{
 		Use:   "man",
 		Short: "Print the manual page of all commands",
-		Long:  "Print the manual page of all commands, for man(1). It says what --help says.",
+		Long:  "Print a manual page for man(1) that describes all commands. It has the same content as --help.",
 		Example: `  pgproxy man | man -l -
   pgproxy man | sudo install -D -m 644 /dev/stdin /usr/local/share/man/man1/pgproxy.1`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -27,7 +27,7 @@ func Command() *cobra.Command {
 	}
 }
 
-// page writes the help of a program as man(7) wants it.
+// page formats the help of root and all its subcommands in man(7) syntax.
 func page(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, ".TH %s 1 \"\" \"%s\"\n.SH NAME\n%s \\- %s\n", strings.ToUpper(root.Name()), roff(root.Version), root.Name(), roff(root.Short))
@@ -43,7 +43,7 @@ func page(root *cobra.Command) string {
 	return b.String()
 }
 
-// command writes a command and those below it.
+// command writes the help of cmd and of its subcommands.
 func command(b *strings.Builder, cmd *cobra.Command) {
 	if !cmd.IsAvailableCommand() {
 		return
@@ -55,7 +55,7 @@ func command(b *strings.Builder, cmd *cobra.Command) {
 	}
 	b.WriteString(roff(text) + "\n")
 	if len(cmd.Aliases) > 0 {
-		fmt.Fprintf(b, ".PP\nAlso: %s\n", roff(strings.Join(cmd.Aliases, ", ")))
+		fmt.Fprintf(b, ".PP\nAliases: %s\n", roff(strings.Join(cmd.Aliases, ", ")))
 	}
 	options(b, cmd)
 	if cmd.Example != "" {
@@ -66,7 +66,7 @@ func command(b *strings.Builder, cmd *cobra.Command) {
 	}
 }
 
-// options writes the flags of a command.
+// options writes the flags that cmd itself defines.
 func options(b *strings.Builder, cmd *cobra.Command) {
 	cmd.NonInheritedFlags().VisitAll(func(f *pflag.Flag) {
 		name := "--" + f.Name
@@ -78,7 +78,7 @@ func options(b *strings.Builder, cmd *cobra.Command) {
 	})
 }
 
-// roff keeps a text from being taken for requests (groff(7)).
+// roff escapes text so that groff(7) does not interpret it as markup. Blank lines become paragraph breaks.
 func roff(text string) string {
 	text = strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n\n", "\n.PP\n").Replace(text)
 	lines := strings.Split(text, "\n")

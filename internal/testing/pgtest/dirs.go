@@ -12,15 +12,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
-// makeRunDir makes the directory of one cluster, and removes those of processes
-// that are gone. Its name is short because Unix sockets lie in it (their paths
-// have at most 107 bytes) and starts with the process id of its owner.
+// makeRunDir creates the directory of one cluster, after removing the directories of dead processes. The name
+// contains the owner's process ID. It is short because the paths of the Unix sockets inside are limited to
+// 107 bytes.
 func makeRunDir() (string, error) {
 	root, err := pgserver.SharedDir()
 	if err != nil {
 		return "", err
 	}
-	if err := sweep(root); err != nil {
+	if err := removeStaleRuns(root); err != nil {
 		return "", err
 	}
 	dir, err := os.MkdirTemp(root, fmt.Sprintf("run-%d-", os.Getpid()))
@@ -33,9 +33,9 @@ func makeRunDir() (string, error) {
 	return dir, nil
 }
 
-// sweep removes what killed processes have left: their servers (those that were
-// stopped by SIGSTOP outlive their parent) and then their files.
-func sweep(root string) error {
+// removeStaleRuns kills the servers that dead test processes left behind, and removes their files. A server
+// outlives its parent if it was stopped with SIGSTOP.
+func removeStaleRuns(root string) error {
 	left, err := filepath.Glob(filepath.Join(root, "run-*"))
 	if err != nil {
 		return fmt.Errorf("look for old directories: %w", err)
@@ -56,7 +56,7 @@ func sweep(root string) error {
 				return err
 			}
 			for _, p := range pids {
-				_ = syscall.Kill(p, syscall.SIGKILL) // it may have ended by itself
+				_ = syscall.Kill(p, syscall.SIGKILL) // the process may have exited already
 			}
 			pgproc.FreeMemory(data)
 		}
