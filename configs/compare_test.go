@@ -14,7 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-// atOnce are the keys that a reload puts in force. "[]" stands for every item of a list.
+// atOnce lists the keys that a reload applies. "[]" stands for every item of a list.
 var atOnce = strings.Fields(`
 	listen.max_clients listen.tls.cert_file listen.tls.key_file listen.tls.client_ca_file listen.tls.mode
 	listen.startup.timeout listen.startup.max_half_open listen.keepalive.idle listen.keepalive.interval
@@ -38,7 +38,8 @@ var atOnce = strings.Fields(`
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
 	log.level log.connections`)
 
-// TestEveryKeyIsDecided: whoever adds a key has to say when it counts.
+// TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
+// restart.
 func TestEveryKeyIsDecided(t *testing.T) {
 	all := keys(reflect.TypeFor[Config](), "")
 	for _, path := range all {
@@ -56,7 +57,7 @@ func TestEveryKeyIsDecided(t *testing.T) {
 	}
 }
 
-// written returns the reference with everything switched on, after replacing text.
+// written returns the reference file with all optional settings enabled, after replacing text in it.
 func written(t *testing.T, replace ...string) *Config {
 	t.Helper()
 	text := uncommented()
@@ -106,8 +107,8 @@ func TestCompare(t *testing.T) {
 		if got := strings.Join(restart, " "); got != tt.restart {
 			t.Errorf("%q: restart for %q, want %q", tt.replace, got, tt.restart)
 		}
-		// What is in force then differs from the file in what needs a restart, and from
-		// before in the rest.
+		// After the reload, the configuration in effect must differ from the file only in keys that need a
+		// restart, and from the previous configuration only in the other keys.
 		in := AfterReload(old, next)
 		if later, _ := compare(in, next); !slices.Contains(restart, "agent") && !slices.Equal(later, restart) {
 			t.Errorf("%q: in force, and not as the file has it: %q", tt.replace, later)
@@ -118,7 +119,7 @@ func TestCompare(t *testing.T) {
 	}
 }
 
-// TestExplain: short values stand beside their key, whole lists and sections do not.
+// TestExplain checks that a change shows short values next to the key, but not whole lists or sections.
 func TestExplain(t *testing.T) {
 	old := written(t)
 	next := *old
@@ -139,7 +140,7 @@ func TestExplain(t *testing.T) {
 	}
 }
 
-// TestCompareSections: one that is left out is a difference as a whole.
+// TestCompareSections checks that an omitted section counts as a single difference.
 func TestCompareSections(t *testing.T) {
 	old, next := written(t), written(t)
 	next.Watchdog, next.VIP = nil, nil
@@ -152,7 +153,7 @@ func TestCompareSections(t *testing.T) {
 	}
 }
 
-// TestDocumentedRestarts: the table of docs/configuration.md is that of the program.
+// TestDocumentedRestarts checks that docs/configuration.md lists exactly the keys that need a restart.
 func TestDocumentedRestarts(t *testing.T) {
 	page, err := os.ReadFile("../docs/configuration.md")
 	if err != nil {

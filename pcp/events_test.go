@@ -9,15 +9,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestManualEvents: the manual explains every event, and promises none that there is not.
+// TestManualEvents checks that the manual explains every kind of event and quotes its current text.
 func TestManualEvents(t *testing.T) {
-	manual, err := os.ReadFile("../docs/operations.md")
+	manual, err := os.ReadFile("../docs/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, table, ok := strings.Cut(string(manual), "\n| event | meaning |\n|---|---|\n")
+	_, table, ok := strings.Cut(string(manual), "\n| event | kind | meaning |\n|---|---|---|\n")
 	table, _, _ = strings.Cut(table, "\n\n")
-	explained := map[string]bool{"unknown": true, "trouble": true} // the text behind the table is about trouble
+	explained := map[string]bool{"unknown": true, "trouble": true, "trouble_over": true} // explained below the table
 	example := strings.NewReplacer("address A", "address 10.77.0.100/24", " M", " h1", "N", "3", "...", "h2")
 	for row := range strings.Lines(table) {
 		events, _, _ := strings.Cut(strings.TrimPrefix(row, "| "), " | ")
@@ -38,14 +38,14 @@ func TestManualEvents(t *testing.T) {
 	}
 }
 
-// TestManualProblems: the manual says of each problem what to do.
+// TestManualProblems checks that the manual explains every kind of problem.
 func TestManualProblems(t *testing.T) {
-	manual, err := os.ReadFile("../docs/operations.md")
+	manual, err := os.ReadFile("../docs/monitoring.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, ok := strings.Cut(string(manual), "### What is wrong")
-	section, _, _ = strings.Cut(section, "In the log (")
+	_, section, ok := strings.Cut(string(manual), "\n## Problems\n")
+	section, _, _ = strings.Cut(section, "\n## Events\n")
 	if !ok {
 		t.Fatal("the manual has no list of problems")
 	}
@@ -56,7 +56,8 @@ func TestManualProblems(t *testing.T) {
 	}
 }
 
-// TestEventFields: programs read fields, also where a member of the first release has sent a text alone.
+// TestEventFields checks that the structured fields of an event are filled in even if a member of the first
+// release sent only its text.
 func TestEventFields(t *testing.T) {
 	for text, want := range map[string]Event{
 		"switchover begins: ordered by anna":           {Kind: "switchover_begins", Reason: "ordered by anna", By: "anna"},
@@ -72,7 +73,7 @@ func TestEventFields(t *testing.T) {
 	}
 }
 
-// TestHistory: a change of the primary is one item, with who and what it cost.
+// TestHistory checks that a switchover is one history entry, with the operator and the amount of lost data.
 func TestHistory(t *testing.T) {
 	f := newFixture(t)
 	f.apply(cluster.Command{Kind: cluster.KindBegin, Backend: "h1", Operation: cluster.Switchover, Target: "h2", Reason: "ordered by anna"})

@@ -8,7 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// The README's configuration is what new users copy.
+// This test checks that the configuration in the README, which new users copy, is valid.
 func TestReadmeConfigurationLoads(t *testing.T) {
 	readme, err := os.ReadFile("../../README.md")
 	if err != nil {

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestDocumentedRules: the example of docs/security.md decides as the built-in rules do, but for those whom it is
-// to let in from elsewhere.
+// TestDocumentedRules checks that the example in docs/security.md makes the same decisions as the built-in
+// rules, except for the remote clients that it is meant to admit.
 func TestDocumentedRules(t *testing.T) {
 	page, err := os.ReadFile("../../docs/security.md")
 	if err != nil {

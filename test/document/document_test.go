@@ -8,7 +8,7 @@ import (
 
 func TestFill(t *testing.T) {
 	const begin, end = "<!-- bench: begin -->\n", "<!-- bench: end -->\n"
-	file := filepath.Join(t.TempDir(), "performance.md")
+	file := filepath.Join(t.TempDir(), "benchmarks.md")
 	for _, old := range []string{"", "what was measured before\n"} {
 		if err := os.WriteFile(file, []byte("above\n"+begin+old+end+"below\n"), 0o600); err != nil {
 			t.Fatal(err)

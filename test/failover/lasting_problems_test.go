@@ -113,7 +113,7 @@ func TestLastingProblems(t *testing.T) {
 		"login_refused h1", "unprepared h1 note", "writes_fail h1", "disk_filling h2", "no_readers h1 note")
 	awaitProblems(ctx, t, h2, false, "not_replaying h2", "not_streaming h3")
 	status, _ := h2.PCP(ctx, "status") // status exits with 1 because there are problems
-	for _, text := range []string{"is read-only", "it waits for ", "log has waited for more than 5 minutes"} {
+	for _, text := range []string{"is read-only", "replay is blocked by these sessions: ", "WAL has been waiting to be archived for more than 5 minutes"} {
 		if !strings.Contains(status, text) {
 			t.Errorf("no %q in\n%s", text, status)
 		}

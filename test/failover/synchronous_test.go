@@ -131,7 +131,7 @@ func TestStrict(t *testing.T) {
 	case <-ctx.Done():
 		late.Fatal(t, errors.New("the client is not told why its write waits"))
 	}
-	await("status says so", says("status", "; COMMITS WAIT for a synchronous standby;"))
+	await("status says so", says("status", "; COMMITS WAIT"))
 	if _, err := h1.Query(ctx, "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'"); err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +184,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	says(h1, "events", "synchronous: first 1 of [h2]")
 	write(1)
 	must(errors.Join(h2.FreezeMember(), h2.KillServer())) // a suspended agent cannot restart the server
-	says(h1, "events", "writes go on without a synchronous standby")
+	says(h1, "events", "writes continue without a synchronous standby")
 	write(2)
 	must(errors.Join(h1.KillMember(), h1.KillServer(), h2.ThawMember()))
 

@@ -158,7 +158,7 @@ func code(err error) string {
 func TestReload(t *testing.T) {
 	r := startRunning(t)
 	old := r.mustConnect()
-	if got := r.check(r.Config); got != "test runs with it\n" {
+	if got := r.check(r.Config); got != "test is running with this configuration\n" {
 		t.Errorf("check: %q", got)
 	}
 
@@ -197,15 +197,15 @@ func TestReload(t *testing.T) {
 	// What needs a restart is said and not done.
 	r.edit("max_clients: 0, levitate: 1", "max_clients: 100", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
 	got, err := r.pcp.Reload(t.Context())
-	const restart = "; only a restart puts in force: pool.mode"
-	want := "test has read its configuration; changed: listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
+	const restart = "; a restart is needed for: pool.mode"
+	want := "test reloaded its configuration; changed: listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
 	// After a second or two pgproxy has taken all but the last one by itself.
-	if late := "test has read its configuration; changed: pool.mode session -> transaction" + restart; err != nil || got != want && got != late {
+	if late := "test reloaded its configuration; changed: pool.mode session -> transaction" + restart; err != nil || got != want && got != late {
 		t.Errorf("%q, %v; want %q", got, err, want)
 	}
 	r.awaitEvent("file_mended", "")
 	r.mustConnect()
-	if got, want := r.check(r.Config), "test runs with another configuration; what differs counts after\n  a restart  pool.mode\n"; got != want {
+	if got, want := r.check(r.Config), "test is running with a different configuration; the changed keys take effect after:\n  a restart  pool.mode\n"; got != want {
 		t.Errorf("check: %q, want %q", got, want)
 	}
 	// In a file of its own: pgproxy itself takes a change of the other one within two seconds.

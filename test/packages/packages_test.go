@@ -163,7 +163,7 @@ func TestInstallAndRemove(t *testing.T) {
 	if log := m.run("journalctl --no-pager -u pgproxy"); !strings.Contains(log, "accepting clients") || strings.Contains(log, "pcp.listen") {
 		t.Errorf("want a log that does not complain of a port which the README's file does not ask for:\n%s", log)
 	}
-	if out := m.run("sudo pgproxy check"); !strings.Contains(out, "/etc/pgproxy/pgproxy.yaml: ok\nh1 runs with it\n") {
+	if out := m.run("sudo pgproxy check"); !strings.Contains(out, "/etc/pgproxy/pgproxy.yaml: ok\nh1 is running with this configuration\n") {
 		t.Errorf("check without a file answers %q", out)
 	}
 	m.run("echo 'nonsense: 1' >>/etc/pgproxy/pgproxy.yaml")

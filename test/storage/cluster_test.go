@@ -196,7 +196,7 @@ func (c *cluster) holder() (holder, other string) {
 
 // disksInSync reports whether pgproxy shows both disks as up to date.
 func (c *cluster) disksInSync() bool {
-	return strings.Contains(c.pcp("nodes"), "up to date") && !strings.Contains(c.pcp("status"), "its disk lacks")
+	return strings.Contains(c.pcp("nodes"), "up to date") && !strings.Contains(c.pcp("status"), "its DRBD disk lacks")
 }
 
 // awaitPrimary waits until host runs the primary. If both is true, it also waits until both disks are up to
@@ -225,7 +225,7 @@ func (c *cluster) await(what string, is func() bool) {
 func (c *cluster) cutDisks(behind string) {
 	c.t.Helper()
 	c.lab("disks")
-	c.await("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.pcp("status"), behind+": its disk lacks") })
+	c.await("the disk of "+behind+" is behind", func() bool { return strings.Contains(c.pcp("status"), behind+": its DRBD disk lacks") })
 }
 
 // awaitMissingCommits waits until status reports that the host's disk is missing commits, and checks that

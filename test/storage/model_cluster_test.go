@@ -292,7 +292,7 @@ func (s *modelCluster) awaitDisksInSync() {
 	s.must(rig.Poll(ctx, "both disks have everything", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
 		events, err := s.Hosts[2].PCP(ctx, "events")
-		if last := strings.LastIndex(events, "its disk does not get what is written"); err == nil && strings.LastIndex(events, "its disk has everything") <= last {
+		if last := strings.LastIndex(events, "its DRBD disk no longer receives writes"); err == nil && strings.LastIndex(events, "its DRBD disk is up to date") <= last {
 			err = errors.New("they do not")
 		}
 		return err
@@ -347,7 +347,7 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	t.Log("the link between the disks is cut, and then the host is lost: nobody has all that was acknowledged")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
 	w.awaitWrite(t)
-	s.awaitProblem("disk_behind", "h2", "h2: its disk lacks what was written")
+	s.awaitProblem("disk_behind", "h2", "h2: its DRBD disk lacks recent commits")
 	s.powerOff(0)
 	s.awaitProblem("not_replaced", "h1", "the disk of h2 lacks commits")
 	if s.Servers()[1].ServerRuns() {

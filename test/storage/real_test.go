@@ -183,7 +183,7 @@ func TestRealPowerCut(t *testing.T) {
 
 	t.Log("it comes back after all: nothing is thrown away until somebody has typed what status says")
 	c.powerOn(holder)
-	command := regexp.MustCompile("split brain: .* To throw away what " + holder + " wrote, run there: (.*)")
+	command := regexp.MustCompile("split brain: .* To discard the writes of " + holder + ", run on that host: (.*)")
 	c.await("both have written without each other", func() bool { return command.MatchString(c.pcp("status")) })
 	t.Log(c.pcp("status"))
 	c.must(holder, command.FindStringSubmatch(c.pcp("status"))[1])

@@ -113,7 +113,7 @@ func TestRealMaintenance(t *testing.T) {
 
 	t.Log("the kernel loses its fencing, and the files keep it")
 	c.must("h1", "drbdsetup disk-options 0 --fencing=dont-care")
-	c.await("the disk of h2 does not count", func() bool { return strings.Contains(c.pcp("status"), "h2: its disk lacks") })
+	c.await("the disk of h2 does not count", func() bool { return strings.Contains(c.pcp("status"), "h2: its DRBD disk lacks") })
 	if events := c.pcp("events"); !strings.Contains(events, "fencing dont-care") {
 		t.Errorf("no event names the option:\n%s", events)
 	}

@@ -86,7 +86,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 
 	t.Log("the host is lost while the other disk is behind: only an order has the standby take over")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-	s.awaitProblem("disk_behind", "h1", "h1: its disk lacks what was written")
+	s.awaitProblem("disk_behind", "h1", "h1: its DRBD disk lacks recent commits")
 	s.until("h2 writes again", func(context.Context) error {
 		if s.Host("h2").ServerFrozen() {
 			return errors.New("it is frozen")
@@ -107,7 +107,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	t.Log("the host is back: the disks become the same, and nobody mounts them")
 	s.with((*drbdpair.Pair).Join)
 	s.must(s.Host("h2").StartMember())
-	s.awaitProblem("disk_aside", "h2", "h2: a standby has taken its place")
+	s.awaitProblem("disk_aside", "h2", "h2: a standby has replaced the server")
 	s.until("both disks are up to date", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
 		nodes, err := s.Hosts[2].PCP(ctx, "nodes")

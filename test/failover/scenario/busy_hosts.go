@@ -122,7 +122,7 @@ func quietLog(h *rig.Host, from int64) error {
 	}
 	var errs []error
 	for line := range bytes.Lines(text[min(from, int64(len(text))):]) {
-		for _, bad := range []string{"has run out", "virtual address given up", "virtual address taken"} {
+		for _, bad := range []string{"has run out", "virtual IP released", "virtual IP acquired"} {
 			if strings.Contains(string(line), bad) {
 				errs = append(errs, fmt.Errorf("%s: %s", h.Name, bytes.TrimSpace(line)))
 			}
