@@ -10,7 +10,7 @@ import (
 )
 
 func TestPercentilesOfAllThreads(t *testing.T) {
-	// client_id transaction_no time script_no time_epoch time_us
+	// The columns are client_id, transaction_no, time, script_no, time_epoch and time_us.
 	const log = "0 1 1000 0 1700000000 1\n0 2 3000 0 1700000000 2\n" +
 		"1 1 2000 0 1700000000 3\n1 2 9000 0 1700000001 4\n1 3 4000 0 1700000001 5\n"
 	const out = "number of transactions actually processed: 5\ninitial connection time = 20 ms\ntps = 2.5 (without initial connection time)\n"
@@ -49,7 +49,7 @@ func TestProxyHasChildren(t *testing.T) {
 	if _, err := stdin.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stdout.Read(make([]byte, 1)); err != nil { // cat runs
+	if _, err := stdout.Read(make([]byte, 1)); err != nil { // The echo proves that cat is running.
 		t.Fatal(err)
 	}
 	proxy := &system{cmd: cmd}
@@ -87,8 +87,8 @@ func TestMediansCount(t *testing.T) {
 	}
 }
 
-// TestTargetsAreOfWhatIsMeasured: a case or system that has another name than in the
-// target would never be measured.
+// TestTargetsAreOfWhatIsMeasured checks that every case and system named by a target exists. A target with a
+// misspelled name would never be measured.
 func TestTargetsAreOfWhatIsMeasured(t *testing.T) {
 	o, err := parseOptions([]string{"-targets"})
 	if err != nil {
@@ -137,7 +137,8 @@ func TestTargetIsJudged(t *testing.T) {
 	}
 }
 
-// TestSystemsAreComparedRoundByRound: the machine becomes half as fast in the middle of the second round.
+// TestSystemsAreComparedRoundByRound checks that a ratio stays correct if the machine slows to half its speed
+// in the middle of the second round.
 func TestSystemsAreComparedRoundByRound(t *testing.T) {
 	var p report
 	for _, round := range [][2]float64{{10, 15}, {10, 30}, {20, 30}} {

@@ -8,30 +8,36 @@ import (
 	"slices"
 )
 
-// load is put on a system and measured.
+// A load runs a workload against a system and measures it.
 type load func(context.Context, *testbed, *system) (measurement, error)
 
 type benchCase struct {
 	name string
-	unit string             // tx, MB; reads or session where something else is measured than what one costs
-	on   func(*system) bool // whom it makes sense for; nil: all
+	// unit is the unit of work that costs are divided by, "tx" or "MB". Cases that do not measure a cost use
+	// sessionUnit or readsUnit.
+	unit string
+	// on reports whether the case applies to a system. If on is nil, the case applies to all systems.
+	on   func(*system) bool
 	load load
 }
 
 const (
-	sessionUnit = "session" // of cases that measure memory
-	readsUnit   = "reads"   // of those that measure who answers
+	sessionUnit = "session" // unit of the cases that measure memory
+	readsUnit   = "reads"   // unit of the cases that measure the standbys' share of reads
 )
 
 func isProxy(s *system) bool    { return s.name != direct }
 func knowsUsers(s *system) bool { return s.name != direct && s.name != haproxy }
 func encrypts(s *system) bool   { return s.Mode != "" }
-func shares(s *system) bool     { return s.Mode == "transaction" } // server connections, between transactions
-func balances(s *system) bool   { return s.name == pgpool || s.Balance == "statement" && s.Loops == 0 }
 
-// stages in the order of the report.
+// sharesConnections reports whether the clients of s share server connections between transactions.
+func shares(s *system) bool   { return s.Mode == "transaction" }
+func balances(s *system) bool { return s.name == pgpool || s.Balance == "statement" && s.Loops == 0 }
+
+// stages returns the stages of the benchmark in the order of the report.
 func stages(o options) []stage {
-	const few = 500        // that each system can take part in: pgpool-II has a process for each
+	// few is a number of clients that every system can serve. pgpool-II needs a process for each client.
+	const few = 500
 	const defaultSize = 20 // PgBouncer's default_pool_size
 	idleName := fmt.Sprintf("%d idle clients", o.idle)
 	return []stage{
@@ -87,9 +93,12 @@ func loadCases() []benchCase {
 		benchCase{"copy in of 200 MB", "MB", nil, bulk(copyIn)})
 }
 
-// crowdCases: the time of a transaction is nearly all waiting for a server connection. With a hundred clients for
-// each it is 99 parts of 100, and the 99th percentile over the median says how fair the queue is. Each client runs a
-// number of transactions: a time would begin before all are connected (pgbench -T), and that takes seconds.
+// crowdCases returns the cases in which many clients share few server connections. With 100 clients per
+// connection, a transaction spends 99% of its time waiting for one, so the ratio of the 99th percentile to
+// the median shows how fair the queue is.
+//
+// Each client runs a fixed number of transactions. A fixed duration (pgbench -T) would include the seconds
+// that the clients need to connect.
 func crowdCases(o options) []benchCase {
 	var all []benchCase
 	for _, mode := range []string{"simple", "extended", "prepared"} {
@@ -100,16 +109,17 @@ func crowdCases(o options) []benchCase {
 	return all
 }
 
-// stage is systems that run at the same time, and the cases that they are given in interleaved rounds.
+// A stage is a set of systems that are up at the same time, and the cases that they run in interleaved
+// rounds.
 type stage struct {
 	systems []*system
 	cases   []benchCase
-	// alone: each system is started for each case and stopped after it, once, so that no memory of an earlier load is
-	// counted.
+	// If alone is true, each case runs for one round on a freshly started system, so that memory left from an
+	// earlier load is not counted.
 	alone bool
 }
 
-// on returns the systems that the command line asks for a case on.
+// on returns the systems on which case c is to run, given the command-line options.
 func (st stage) on(c benchCase, o options) (all []*system) {
 	for _, s := range st.systems {
 		if (c.on == nil || c.on(s)) && (s.name != other || o.other != "") &&
@@ -121,7 +131,7 @@ func (st stage) on(c benchCase, o options) (all []*system) {
 	return all
 }
 
-// run measures the wanted cases of the stage, and prints each number at once.
+// run measures the selected cases of the stage and prints each measurement as soon as it is available.
 func (st stage) run(ctx context.Context, b *testbed, report *report) error {
 	defer func() {
 		for _, s := range st.systems {
@@ -137,15 +147,15 @@ func (st stage) run(ctx context.Context, b *testbed, report *report) error {
 			rounds = 1
 		}
 		for round := range rounds {
-			// Whoever runs right after the load of another has an advantage or not; each has each place as often as
-			// the rounds allow.
+			// A system's position in the round may affect its result, so the order rotates from round to
+			// round.
 			for i := range on {
 				s := on[(i+round)%len(on)]
 				m, err := b.measure(ctx, c, s)
 				if err != nil {
 					return err
 				}
-				line, _ := json.Marshal(m) // numbers and a text
+				line, _ := json.Marshal(m) // A measurement contains only numbers and a string.
 				fmt.Fprintf(os.Stderr, "%s: %s: %s\n", c.name, s.name, line)
 				report.add(c, s.name, m)
 				if st.alone {
@@ -157,15 +167,17 @@ func (st stage) run(ctx context.Context, b *testbed, report *report) error {
 	return nil
 }
 
-// measure runs a case once. What a system cannot do is a result; only the end of the program, or a system that does
-// not start, is an error.
+// measure runs a case once. If the system fails under the load, the failure is recorded in the measurement.
+// measure returns an error only if the benchmark cannot continue, for example because ctx is canceled or the
+// system does not start.
 func (b *testbed) measure(ctx context.Context, c benchCase, s *system) (m measurement, err error) {
 	if s.Dir == "" {
 		if err := b.start(ctx, s); err != nil {
 			return m, fmt.Errorf("start %s: %w\n%s", s.name, err, s.logTail())
 		}
 	}
-	if err := b.WaitForCatchup(ctx); err != nil { // with what was measured before
+	// Let the standbys replay the WAL of the previous measurement.
+	if err := b.WaitForCatchup(ctx); err != nil {
 		return m, err
 	}
 	defer s.pause()

@@ -1,14 +1,17 @@
-// Command bench measures pgproxy beside the proxies that people use today: the same pgbench runs, on the same
-// PostgreSQL cluster, one system after the other in interleaved rounds, so that a machine that gets slower gets
-// slower for all.
+// Command bench compares pgproxy with other PostgreSQL proxies. It runs the same pgbench workloads through
+// each system against the same PostgreSQL cluster. The systems take turns in interleaved rounds, so a
+// slowdown of the machine affects all of them.
 //
-// It starts everything itself on 127.0.0.1, from a primary with two standbys to the proxies with the configurations
-// in files, and removes it all at the end. What it prints are medians of the rounds. Latencies come from pgbench's
-// log of every transaction, processor time from the processor clocks of all of a proxy's processes, read after the
-// clients have connected and before they leave, memory from the proportional set size. Nothing is pinned to a
-// processor: servers, clients and the proxy that is measured share the machine as the kernel sees fit, and what
-// systems are compared by is the processor time of a transaction, not how many of them the machine gets done.
+// The command starts a primary, two standbys and the proxies on 127.0.0.1, and removes them at the end. The
+// proxies' configurations are in the directory "files". The printed figures are the medians of the rounds:
+//   - Latencies come from pgbench's per-transaction log.
+//   - CPU time comes from the CPU clocks of all processes of a proxy. The clocks are read after the clients
+//     have connected and before they disconnect.
+//   - Memory is the proportional set size.
 //
-// The numbers compare systems on one machine that also runs the servers and pgbench; they say nothing about another
-// machine. The servers run with fsync off: it is the proxies that are measured.
+// No process is pinned to a CPU: the servers, the clients and the proxy share the machine. Systems are
+// therefore compared by CPU time per transaction rather than by throughput.
+//
+// The figures compare systems on one machine and do not carry over to other machines. The servers run with
+// fsync off, because the benchmark measures the proxies.
 package main

@@ -15,13 +15,13 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// What each of the bulk cases moves: a kilobyte in each row, the end of the line included.
+// Each bulk case transfers bulkMB megabytes, in rows of 1000 bytes including the newline.
 const (
 	bulkMB   = 200
 	bulkRows = bulkMB * 1000
 )
 
-// bulk times a transfer over a connection of this process.
+// bulk returns a load that times one transfer over a connection opened by this process.
 func bulk(transfer func(context.Context, *pgconn.PgConn) (pgconn.CommandTag, error)) load {
 	return func(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
 		if err := b.Primary().Exec(ctx, pgtest.AppDatabase, "TRUNCATE bench_copy"); err != nil {
@@ -44,7 +44,7 @@ func bulk(transfer func(context.Context, *pgconn.PgConn) (pgconn.CommandTag, err
 	}
 }
 
-// readResult reads a large result and throws it away.
+// readResult reads a large result and discards it.
 func readResult(ctx context.Context, conn *pgconn.PgConn) (tag pgconn.CommandTag, err error) {
 	results := conn.Exec(ctx, fmt.Sprintf("SELECT repeat('x', 1000) FROM generate_series(1, %d)", bulkRows))
 	for results.NextResult() {
@@ -53,13 +53,13 @@ func readResult(ctx context.Context, conn *pgconn.PgConn) (tag pgconn.CommandTag
 	return tag, errors.Join(err, results.Close())
 }
 
-// copyOut reads the same as a COPY.
+// copyOut reads bulkRows rows with COPY TO and discards them.
 func copyOut(ctx context.Context, conn *pgconn.PgConn) (pgconn.CommandTag, error) {
 	query := fmt.Sprintf("COPY (SELECT repeat('x', 999) FROM generate_series(1, %d)) TO STDOUT", bulkRows)
 	return conn.CopyTo(ctx, io.Discard, query)
 }
 
-// copyIn loads an empty table.
+// copyIn writes bulkRows rows into an empty table with COPY FROM.
 func copyIn(ctx context.Context, conn *pgconn.PgConn) (pgconn.CommandTag, error) {
 	megabyte := strings.Repeat(strings.Repeat("x", 999)+"\n", 1000)
 	lines := make([]io.Reader, bulkMB)
@@ -69,8 +69,8 @@ func copyIn(ctx context.Context, conn *pgconn.PgConn) (pgconn.CommandTag, error)
 	return conn.CopyFrom(ctx, io.MultiReader(lines...), "COPY bench_copy FROM STDIN")
 }
 
-// idle measures the memory of so many sessions that have run one query each, and the processor time that all of them
-// cost while nothing happens.
+// idle returns a load that opens the given number of sessions and runs one query in each. It then measures
+// the proxy's memory per session and its CPU usage while all sessions are idle.
 func idle(sessions int, params string) load {
 	return func(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
 		empty, err := s.memory()
@@ -81,7 +81,7 @@ func idle(sessions int, params string) load {
 		defer func() {
 			for _, c := range conns {
 				if c != nil {
-					_ = c.Close(context.WithoutCancel(ctx)) // what it had to say was said
+					_ = c.Close(context.WithoutCancel(ctx)) // The measurement is over, so an error does not matter.
 				}
 			}
 		}()
@@ -108,8 +108,9 @@ func idle(sessions int, params string) load {
 	}
 }
 
-// readsBesideWrites measures how many reads standbys answer while another table gets 1000 writes a second. A proxy
-// that lets a client read its own writes, and knows only that there was one, sends all of them to the primary.
+// readsDuringWrites measures the share of reads that standbys serve while another table receives 1000 writes
+// per second. A proxy that guarantees read-your-writes without tracking tables sends all of these reads to
+// the primary.
 func readsBesideWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
@@ -120,7 +121,7 @@ func readsBesideWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 	}
 	defer func() {
 		stop()
-		_ = writer.Wait() // it was killed
+		_ = writer.Wait() // stop killed the writer, so Wait returns an error.
 	}()
 	before, err := b.count(ctx)
 	if err != nil {
@@ -139,15 +140,16 @@ func readsBesideWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 	if after.reads == before.reads {
 		return m, errors.New("no server has counted a read")
 	}
-	m.CPU, m.ServerCPU, m.MachineCPU = 0, 0, 0 // they are the writes', too
+	m.CPU, m.ServerCPU, m.MachineCPU = 0, 0, 0 // These CPU times would include the writes.
 	m.StandbyShare = 100 * (1 - float64(after.byPrimary-before.byPrimary)/float64(after.reads-before.reads))
 	return m, nil
 }
 
-// counts are what the servers have done until a moment. Their processes add to the reads once a second.
+// counts is a snapshot of the servers' read and write counters. Server processes update the read counters
+// once a second.
 type counts struct {
 	at                       time.Time
-	writes, reads, byPrimary int // byPrimary: of the reads
+	writes, reads, byPrimary int // byPrimary is the number of reads that the primary served.
 }
 
 func (b *testbed) count(ctx context.Context) (c counts, err error) {
@@ -163,7 +165,7 @@ func (b *testbed) count(ctx context.Context) (c counts, err error) {
 			return c, fmt.Errorf("count reads and writes: %q: %w", text, err)
 		}
 		c.reads += reads
-		if i == 0 { // the primary
+		if i == 0 { // The first server is the primary.
 			c.at, c.writes, c.byPrimary = time.Now(), writes, reads
 		}
 	}

@@ -18,26 +18,26 @@ import (
 	"github.com/pgproxy/pgproxy/test/document"
 )
 
-// options are the command line.
+// options holds the command-line options.
 type options struct {
-	pgproxy, other string // the program to measure, and one to compare it with, if any
-	peers          string // a directory with other proxies and pgbench
+	pgproxy, other string // binary to measure; optional second binary to compare it with
+	peers          string // directory with the other proxies and pgbench
 	cases          *regexp.Regexp
-	systems        []string // empty: all
-	targets        bool     // measure what has a target
+	systems        []string // systems to measure; empty means all
+	targets        bool     // measure only the cases that have a target
 	rounds         int
-	duration       time.Duration // of one run of pgbench
+	duration       time.Duration // length of one pgbench run
 
-	idle                int           // clients that only wait
-	idleTime            time.Duration // for which they are watched
-	crowd, crowdServers int           // clients that share few server connections
+	idle                int           // number of clients in the idle cases
+	idleTime            time.Duration // how long the idle clients are observed
+	crowd, crowdServers int           // numbers of clients and server connections in crowdCases
 
-	output, markdown string // the JSON file, and a document for the tables, if any
+	output, markdown string // JSON output file; optional Markdown file for the tables
 }
 
 func main() {
-	// Every child dies with the thread that started it (Pdeathsig). This one lives as long as the process, and all
-	// children are started from here.
+	// A child process dies with the thread that started it (Pdeathsig). All children are started from this
+	// goroutine, so lock it to a thread that lives as long as the process.
 	runtime.LockOSThread()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -68,7 +68,7 @@ func parseOptions(args []string) (options, error) {
 	flags.IntVar(&o.crowdServers, "servers", 50, "server connections for -crowd")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
 	flags.StringVar(&o.markdown, "markdown", "", "put the tables into this document, too, where it marks their place")
-	_ = flags.Parse(args) // it ends the program where a flag is wrong
+	_ = flags.Parse(args) // Parse exits if a flag is invalid.
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
 		o.idle, o.crowd, o.crowdServers = 500, 500, 5
@@ -91,9 +91,10 @@ func parseOptions(args []string) (options, error) {
 	return o, nil
 }
 
-// run measures everything and takes everything down, whatever happens.
+// run runs all measurements. It stops the servers and proxies at the end, even after an error.
 func run(ctx context.Context, o options) (err error) {
-	// Go has raised this process's limit of open files as far as it may. Children get what is set by hand.
+	// Go raises the limit on open files for this process, but children inherit the higher limit only if it is
+	// set explicitly.
 	var files syscall.Rlimit
 	err = errors.Join(syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files), syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files))
 	if err != nil {
@@ -102,7 +103,7 @@ func run(ctx context.Context, o options) (err error) {
 	if o.peers, err = filepath.Abs(o.peers); err != nil {
 		return err
 	}
-	// Debian puts servers into /usr/sbin, which an ordinary user's PATH lacks.
+	// Debian installs daemons in /usr/sbin, which is not in an ordinary user's PATH.
 	os.Setenv("PATH", o.peers+":"+os.Getenv("PATH")+":/usr/sbin")
 	b := &testbed{options: o, hugePages: addHugePages(hugePages)}
 	if b.hugePages {

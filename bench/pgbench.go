@@ -14,27 +14,28 @@ import (
 	"time"
 )
 
-// pgbench is a load of it.
+// pgbench describes a pgbench workload.
 type pgbench struct {
-	args         string // -f names one of the files
-	transactions int    // of each client; 0: as many as the time allows
-	params       string // of the connection, beside those of all
+	args         string // pgbench arguments; -f names a script in the directory "files"
+	transactions int    // transactions per client; 0 means run for a fixed time
+	params       string // additional connection parameters
 }
 
-// errConnecting is a run whose time went into the connecting of its clients.
+// errConnecting means that a run is invalid because the clients spent most of it connecting.
 var errConnecting = errors.New("the clients connected for more than half of the run")
 
-// pgbench prepares it as a client of a system.
+// pgbench returns a pgbench command that connects to system s.
 func (b *testbed) pgbench(ctx context.Context, s *system, args, params string) *exec.Cmd {
 	all := append(strings.Fields(args), "-n", "-D", fmt.Sprint("scale=", scale), s.dsn(params))
 	cmd := b.client(ctx, all...)
 	cmd.Env = append(cmd.Env, "OPENSSL_CONF="+filepath.Join(s.Dir, "openssl.cnf"))
 	cmd.Dir = s.Dir
-	cmd.SysProcAttr.Setpgid = true // a Ctrl-C reaches only us
+	cmd.SysProcAttr.Setpgid = true // Keep Ctrl-C from reaching pgbench.
 	return cmd
 }
 
-// client runs the newest pgbench: that of PostgreSQL 15 and 16 has no \syncpipeline.
+// client returns a pgbench command. It prefers the binary in the peers directory, because the pgbench of
+// PostgreSQL 15 and 16 does not support \syncpipeline.
 func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 	cmd := b.Primary().Command(ctx, "pgbench", args...)
 	newest := filepath.Join(b.peers, "pgbench")
@@ -44,13 +45,14 @@ func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run repeats what was no measurement: pgbench's time begins before its clients have connected, and pgpool-II takes
-// seconds for 64 of them.
+// run measures the workload. If connecting took most of a run, it repeats the run with twice the duration.
+// pgbench starts its timer before the clients have connected, and pgpool-II needs seconds to accept 64
+// clients.
 func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, error) {
 	const most = 16 * time.Second
 	if l.transactions == 0 {
-		// A second that nobody measures: a system that was paused, or has not had that load yet, opens its
-		// connections to the servers then. The run that counts fails as well.
+		// Warm up for a second, so that a system that was paused or has not seen this load opens its server
+		// connections. An error can be ignored here, because the measured run will report it again.
 		_, _ = l.once(ctx, b, s, time.Second)
 	}
 	for duration := b.duration; ; duration *= 2 {
@@ -61,11 +63,15 @@ func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, e
 	}
 }
 
-// once is one run of pgbench.
+// once runs pgbench once.
 func (l pgbench) once(ctx context.Context, b *testbed, s *system, duration time.Duration) (m measurement, err error) {
 	const (
-		beforeEnd = 100 * time.Millisecond // the clocks are read the last time: before clients disconnect
-		patience  = 5 * time.Minute        // beyond the time: a proxy that loses an answer keeps pgbench waiting for ever
+		// beforeEnd is how long before the end of the run the CPU clocks are read, so that the clients are
+		// still connected.
+		beforeEnd = 100 * time.Millisecond
+		// patience is how long pgbench may overrun its duration. If a proxy loses a response, pgbench waits
+		// forever.
+		patience = 5 * time.Minute
 	)
 	for _, log := range logs(s.Dir) {
 		_ = os.Remove(log)
@@ -80,7 +86,7 @@ func (l pgbench) once(ctx context.Context, b *testbed, s *system, duration time.
 	var stdout, stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	before, after, err := watch(cmd, end, s.usage)
-	if i := strings.Index(stderr.String(), "ERROR"); i >= 0 { // pgbench goes on after some
+	if i := strings.Index(stderr.String(), "ERROR"); i >= 0 { // pgbench continues after some errors.
 		return m, fmt.Errorf("run pgbench: %s", firstLine(stderr.String()[i:]))
 	}
 	if ctx.Err() != nil {
@@ -92,8 +98,9 @@ func (l pgbench) once(ctx context.Context, b *testbed, s *system, duration time.
 	return l.read(stdout.String(), logged(s.Dir), duration, before, after)
 }
 
-// watch runs pgbench and reads the clocks twice: when it has logged its first transactions, so that the price of
-// connecting is not in that of a transaction, or before the start where that is never seen; and at the end.
+// watch runs pgbench and reads the CPU clocks twice. The first reading is taken when pgbench has logged its
+// first transactions, which excludes the cost of connecting. If no log appears in time, a reading from before
+// the start is used. The second reading is taken at end, or when pgbench exits.
 func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage, err error) {
 	before = read()
 	if err := cmd.Start(); err != nil {
@@ -104,7 +111,7 @@ func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage
 		err = cmd.Wait()
 		close(ended)
 	}()
-	// sleep tells whether pgbench still runs.
+	// sleep waits for at most d and reports whether pgbench is still running.
 	sleep := func(d time.Duration) bool {
 		select {
 		case <-ended:
@@ -125,12 +132,13 @@ func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage
 	return before, after, err
 }
 
-// read takes the numbers from what pgbench has printed and logged.
+// read computes a measurement from pgbench's output and its per-transaction log.
 func (l pgbench) read(out, log string, duration time.Duration, before, after usage) (m measurement, err error) {
-	var times []float64 // of all transactions, in milliseconds
-	within := 0         // transactions that have ended between the readings
+	var times []float64 // latencies of all transactions, in milliseconds
+	within := 0         // number of transactions that ended between before and after
 	for line := range strings.Lines(log) {
-		// pgbench, "Per-Transaction Logging": times in microseconds, the end in two parts
+		// See "Per-Transaction Logging" in the pgbench manual. The latency is in microseconds, and the end
+		// time is split into seconds and microseconds.
 		var client, transaction, took, script, sec, usec int64
 		if _, err := fmt.Sscan(line, &client, &transaction, &took, &script, &sec, &usec); err != nil {
 			return m, fmt.Errorf("read pgbench's log: line %q: %w", line, err)
@@ -153,27 +161,28 @@ func (l pgbench) read(out, log string, duration time.Duration, before, after usa
 	return m, nil
 }
 
-// number finds a number in what pgbench has printed, 0 where there is none.
+// number returns the number that the first group of pattern matches in out, or 0 if there is no match.
 func number(out, pattern string) float64 {
 	found := regexp.MustCompile(pattern).FindStringSubmatch(out)
 	if found == nil {
 		return 0
 	}
-	n, _ := strconv.ParseFloat(found[1], 64) // the pattern has digits only
+	n, _ := strconv.ParseFloat(found[1], 64) // The patterns match only numbers.
 	return n
 }
 
-// logs are pgbench's files, one for each thread.
+// logs returns the paths of pgbench's log files, one per thread.
 func logs(dir string) []string {
-	names, _ := filepath.Glob(filepath.Join(dir, "pgbench_log.*")) // the pattern is good
+	names, _ := filepath.Glob(filepath.Join(dir, "pgbench_log.*")) // Glob fails only on a malformed pattern.
 	return names
 }
 
-// logged returns the transactions that pgbench has written so far: it does when 4 KB have come together.
+// logged returns the per-transaction log that pgbench has written so far. pgbench writes it in blocks of 4
+// KB.
 func logged(dir string) string {
 	var all []byte
 	for _, name := range logs(dir) {
-		content, _ := os.ReadFile(name) // without it there are no transactions
+		content, _ := os.ReadFile(name) // An unreadable file counts as empty.
 		all = append(all, content...)
 	}
 	return string(all)

@@ -17,24 +17,24 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// measurement is one run of one case on one system.
+// A measurement is the result of one run of one case on one system.
 type measurement struct {
 	Throughput    float64 `json:"throughput,omitempty"`        // units per second
-	P50           float64 `json:"p50_ms,omitempty"`            // of a transaction, in milliseconds
-	P99           float64 `json:"p99_ms,omitempty"`            // likewise
-	P999          float64 `json:"p999_ms,omitempty"`           // likewise
-	Connect       float64 `json:"connect_ms,omitempty"`        // mean time to connect, where each transaction does
-	CPU           float64 `json:"cpu_us,omitempty"`            // processor time of the proxy per unit, in microseconds
-	ServerCPU     float64 `json:"server_cpu_us,omitempty"`     // likewise of all PostgreSQL servers
-	MachineCPU    float64 `json:"machine_cpu_us,omitempty"`    // likewise of everything, the clients included
-	SessionMemory float64 `json:"bytes_per_session,omitempty"` // what an idle session adds to the proxy
-	IdleCPU       float64 `json:"idle_core_percent,omitempty"` // of one core, with all of them idle
-	StandbyShare  float64 `json:"standby_percent,omitempty"`   // of the reads, answered by standbys
-	Err           string  `json:"error,omitempty"`             // why there is no number
+	P50           float64 `json:"p50_ms,omitempty"`            // median transaction latency
+	P99           float64 `json:"p99_ms,omitempty"`            // 99th percentile of the latency
+	P999          float64 `json:"p999_ms,omitempty"`           // 99.9th percentile of the latency
+	Connect       float64 `json:"connect_ms,omitempty"`        // mean connection time, with pgbench -C
+	CPU           float64 `json:"cpu_us,omitempty"`            // proxy's CPU time per unit
+	ServerCPU     float64 `json:"server_cpu_us,omitempty"`     // all servers' CPU time per unit
+	MachineCPU    float64 `json:"machine_cpu_us,omitempty"`    // whole machine's CPU time per unit
+	SessionMemory float64 `json:"bytes_per_session,omitempty"` // proxy's memory per idle session
+	IdleCPU       float64 `json:"idle_core_percent,omitempty"` // proxy's CPU usage with idle sessions
+	StandbyShare  float64 `json:"standby_percent,omitempty"`   // share of reads served by standbys
+	Err           string  `json:"error,omitempty"`             // error that ended the run
 }
 
-// medians of each number by itself. A system that failed once has failed: its other runs would be compared as if all
-// was well.
+// medians returns the median of each field over all runs. If any run failed, it returns that failure instead,
+// because the remaining runs would hide it.
 func medians(runs []measurement) (m measurement) {
 	for _, run := range runs {
 		if run.Err != "" {
@@ -55,13 +55,13 @@ func medians(runs []measurement) (m measurement) {
 	return m
 }
 
-// median sorts the numbers, of which there is one at least.
+// median sorts all in place and returns its median. The slice must not be empty.
 func median(all []float64) float64 {
 	slices.Sort(all)
 	return (all[(len(all)-1)/2] + all[len(all)/2]) / 2
 }
 
-// result is one case on one system: the medians of its rounds.
+// A result holds all runs of one case on one system, and their medians.
 type result struct {
 	Case   string `json:"case"`
 	System string `json:"system"`
@@ -70,11 +70,11 @@ type result struct {
 	Runs []measurement `json:"runs"`
 }
 
-// report collects the measurements and becomes the tables and the JSON file.
+// A report collects the measurements for the Markdown tables and the JSON file.
 type report struct {
 	Started  time.Time   `json:"started"`
 	Machine  string      `json:"machine"`
-	Programs []string    `json:"programs"` // with their versions
+	Programs []string    `json:"programs"` // names and versions of the software
 	Method   string      `json:"method"`
 	Results  []*result   `json:"results"`
 	Targets  []targetRow `json:"targets,omitempty"`
@@ -97,15 +97,16 @@ func newReport(ctx context.Context, b *testbed) *report {
 		"uname -sr", postgres + " --version", client + " --version", "pgbouncer --version", "pgpool --version", "haproxy -v",
 		b.pgproxy + " version",
 	} {
-		out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput() // pgpool writes to standard error
-		if err == nil {                                                            // not every case needs all of them
+		// pgpool prints its version to stderr.
+		out, err := exec.CommandContext(ctx, "sh", "-c", command).CombinedOutput()
+		if err == nil { // A program may be missing if no selected case needs it.
 			p.Programs = append(p.Programs, firstLine(string(out)))
 		}
 	}
 	return p
 }
 
-// find returns the result of a case on a system, nil when there is none.
+// find returns the result of a case on a system, or nil if there is none.
 func (p *report) find(name, system string) *result {
 	for _, r := range p.Results {
 		if r.Case == name && r.System == system {
@@ -115,7 +116,7 @@ func (p *report) find(name, system string) *result {
 	return nil
 }
 
-// add takes one run and computes the medians anew.
+// add records one run and recomputes the medians.
 func (p *report) add(c benchCase, system string, m measurement) {
 	r := p.find(c.name, system)
 	if r == nil {
@@ -126,7 +127,7 @@ func (p *report) add(c benchCase, system string, m measurement) {
 	r.measurement = medians(r.Runs)
 }
 
-// write makes the JSON file.
+// write writes the report to a JSON file.
 func (p *report) write(name string) error {
 	content, err := json.MarshalIndent(p, "", "  ")
 	if err != nil {
@@ -136,7 +137,7 @@ func (p *report) write(name string) error {
 	return os.WriteFile(name, append(content, '\n'), 0o644)
 }
 
-// cell formats a number that may be missing.
+// cell formats v for a table. A zero value means "not measured" and is shown as "-".
 func cell(format string, v float64) string {
 	if v == 0 {
 		return "-"
@@ -144,7 +145,7 @@ func cell(format string, v float64) string {
 	return fmt.Sprintf(format, v)
 }
 
-// markdown is what readers compare. The JSON file has everything.
+// markdown returns the main figures as Markdown tables. The JSON file contains all figures.
 func (p *report) markdown() string {
 	w := &strings.Builder{}
 	fmt.Fprintf(w, "\nMeasured on %s: %s.\nPrograms: %s.\n%s.\n",
@@ -161,7 +162,7 @@ func (p *report) markdown() string {
 	p.markdownTable(w, "Idle clients: KiB for each; share of a processor for all", sessionUnit,
 		func(r *result) string { return fmt.Sprintf("%.1f; %.2f %%", r.SessionMemory/1024, r.IdleCPU) })
 
-	// By system and error: the same one ends many cases.
+	// Group the failures by system and error, because one error often affects many cases.
 	failed := map[string][]string{}
 	for _, r := range p.Results {
 		if r.Err != "" {
@@ -178,8 +179,8 @@ func (p *report) markdown() string {
 	return w.String()
 }
 
-// markdownTable writes one number of all cases of a unit: a line for each case, a column for each system that has
-// any.
+// markdownTable writes one table for the cases with the given unit. It has a row for each case and a column
+// for each system with a result.
 func (p *report) markdownTable(w io.Writer, title, unit string, show func(*result) string) {
 	var cases, systems []string
 	for _, r := range p.Results {

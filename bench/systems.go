@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// Names of the systems: the program, and what is special.
+// The name of a system is the name of its program, with a suffix for a variant.
 const (
 	direct     = "direct"
 	pgbouncer  = "pgbouncer"
@@ -28,12 +28,12 @@ const (
 	pgproxy    = "pgproxy"
 	pgproxyS   = "pgproxy-session"
 	pgproxyP   = "pgproxy-primary"
-	pgproxy1   = "pgproxy-1loop" // for a target only
+	pgproxy1   = "pgproxy-1loop" // used by a target, but not shown in the tables
 	pgproxyE   = "pgproxy-epoll"
 	other      = "pgproxy-other"
 )
 
-// commands start a program in the foreground, in the directory with its files.
+// commands maps each program to the command that runs it in the foreground, from the system's directory.
 var commands = map[string]string{
 	pgbouncer: "pgbouncer -q pgbouncer.ini",
 	pgpool:    "pgpool -n -f pgpool.conf -a hba -F /dev/null",
@@ -41,25 +41,26 @@ var commands = map[string]string{
 	pgproxy:   "./pgproxy run -c pgproxy.yaml",
 }
 
-// system is a proxy, or the primary itself. The files are made from what is exported.
+// A system is a proxy under test, or a direct connection to the primary. The configuration templates use its
+// exported fields.
 type system struct {
 	name    string
-	Mode    string // of the pool: transaction or session; empty: there is none
-	Size    int    // of the pool, for each server
-	Balance string // balance.mode
-	Loops   int    // event loops; 0: as delivered
-	Driver  string // listen.driver; empty: as delivered
-	Clients int    // at most
+	Mode    string // pool mode: "transaction", "session", or empty if not applicable
+	Size    int    // pool size per server
+	Balance string // pgproxy's balance.mode
+	Loops   int    // number of event loops; 0 means the default
+	Driver  string // pgproxy's listen.driver; empty means the default
+	Clients int    // maximum number of clients
 
-	// From its start on:
-	Dir      string // with its files; empty: it does not run
-	Port     int    // on 127.0.0.1
+	// The remaining fields are set when the system starts.
+	Dir      string // directory with the system's files; empty if it is not running
+	Port     int    // listening port on 127.0.0.1
 	Servers  []*pgtest.Server
-	Verifier string    // of the ordinary role's password
-	cmd      *exec.Cmd // nil: the primary itself
+	Verifier string    // SCRAM verifier of the application role
+	cmd      *exec.Cmd // proxy process; nil for the direct connection
 }
 
-// systems are all in the order of the tables. size is that of the pools that clients share.
+// systems returns all systems in the order of the tables. size is the pool size in transaction mode.
 func systems(size, clients int) []*system {
 	all := []*system{
 		{name: direct},
@@ -69,7 +70,7 @@ func systems(size, clients int) []*system {
 		{name: haproxy},
 		{name: pgproxy, Mode: "transaction", Size: size, Balance: "statement"},
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
-		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // all goes to the primary, as with PgBouncer
+		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // primary only, like PgBouncer
 		{name: pgproxy1, Mode: "transaction", Size: size, Balance: "statement", Loops: 1},
 		{name: pgproxyE, Mode: "transaction", Size: size, Balance: "statement", Driver: "epoll"},
 		{name: other, Mode: "transaction", Size: size, Balance: "statement"},
@@ -92,7 +93,7 @@ func (s *system) program() string {
 	return program
 }
 
-// dsn is how the ordinary role connects, without TLS. Further parameters override that.
+// dsn returns a connection string for the application role, without TLS. params can override any part of it.
 func (s *system) dsn(params string) string {
 	return fmt.Sprintf("host=127.0.0.1 port=%d dbname=%s user=%s password=%s sslmode=disable %s",
 		s.Port, pgtest.AppDatabase, pgtest.AppUser, pgtest.Password(pgtest.AppUser), params)
@@ -106,14 +107,15 @@ var (
 	templates = template.Must(template.New("").Funcs(functions).ParseFS(files, "files/*"))
 )
 
-// prepare completes the directory $1 by the program $2 and a certificate, and gives all to the servers' user.
+// prepare is a shell script that copies the binary $2 into the directory $1, creates a certificate there, and
+// makes the servers' user the owner of the directory.
 const prepare = `set -e
 cp "$2" "$1/pgproxy"
 cd "$1"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=h -keyout server.key -out server.crt
 chown -R --reference=../h1/data .`
 
-// configure makes the system's directory. That has the same files for all.
+// configure creates the directory of s. Every system gets the same set of files.
 func (b *testbed) configure(ctx context.Context, s *system) error {
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return err
@@ -138,7 +140,7 @@ func (b *testbed) configure(ctx context.Context, s *system) error {
 	return nil
 }
 
-// start starts a system and waits until it answers a query.
+// start starts a system and waits until it can run a query.
 func (b *testbed) start(ctx context.Context, s *system) error {
 	s.Dir, s.Servers, s.Verifier = filepath.Join(b.Dir(), s.name), b.Servers, b.verifier
 	if s.name == direct {
@@ -149,7 +151,7 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	if err != nil {
 		return err
 	}
-	defer port.Release() // it is taken then
+	defer port.Release() // By then the proxy is listening on the port.
 	s.Port = port.Number
 	if err := b.configure(ctx, s); err != nil {
 		return err
@@ -161,8 +163,9 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	defer log.Close()
 	command := strings.Fields(commands[s.program()])
 	cmd := exec.Command(command[0], command[1:]...)
-	// The leader of a session, as a service is: Linux shares the processors out among sessions (sched(7), "The
-	// autogroup feature"), and the clients have one, too. A Ctrl-C reaches only us.
+	// Run the proxy in its own session, like a service. Linux divides CPU time among sessions (see "The
+	// autogroup feature" in sched(7)), and the clients are in another session. This also keeps Ctrl-C from
+	// reaching the proxy.
 	cmd.SysProcAttr = b.Primary().Command(ctx, "postgres").SysProcAttr
 	cmd.SysProcAttr.Setsid = true
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.Dir, log, log
@@ -173,7 +176,7 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 	return s.awaitReady(ctx)
 }
 
-// awaitReady repeats a query until it is answered.
+// awaitReady repeats a query until it succeeds, for at most 30 seconds.
 func (s *system) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -190,14 +193,15 @@ func (s *system) awaitReady(ctx context.Context) error {
 	}
 }
 
-// logTail is the end of what a proxy has written.
+// logTail returns the end of the proxy's log.
 func (s *system) logTail() []byte {
-	tail, _ := os.ReadFile(filepath.Join(s.Dir, "log")) // the primary itself has none here
+	tail, _ := os.ReadFile(filepath.Join(s.Dir, "log")) // The direct connection has no log file.
 	return bytes.TrimSpace(tail[max(0, len(tail)-2000):])
 }
 
-// pause stops a pgproxy until resume. Six of them look at 18 servers a second, which would be a good part of what the
-// machine does; other systems have hardly anything to do without clients.
+// pause suspends a pgproxy process until resume is called. Together, six idle pgproxy processes would send 18
+// probes per second, a noticeable part of the machine's load. The other systems do almost nothing without
+// clients.
 func (s *system) pause() {
 	if s.program() == pgproxy {
 		s.signal(syscall.SIGSTOP)
@@ -210,18 +214,18 @@ func (s *system) resume(ctx context.Context) error {
 	}
 	s.signal(syscall.SIGCONT)
 	err := s.awaitReady(ctx)
-	time.Sleep(time.Second) // for all that had to wait for it
+	time.Sleep(time.Second) // Let the work that was delayed by the pause finish.
 	return err
 }
 
-// stop ends the system at once: nothing of it is kept.
+// stop kills the system. It has no state that needs a clean shutdown.
 func (s *system) stop() {
 	if s.cmd != nil {
 		s.signal(syscall.SIGKILL)
-		_ = s.cmd.Wait() // how it ended is in its log
+		_ = s.cmd.Wait() // The process was killed, so Wait returns an error.
 	}
 	s.cmd, s.Dir = nil, ""
 }
 
-// signal reaches all processes of a proxy. That they have ended is seen later.
+// signal sends sig to all processes of the proxy. It ignores errors, because a dead proxy is noticed later.
 func (s *system) signal(sig syscall.Signal) { _ = syscall.Kill(-s.cmd.Process.Pid, sig) }

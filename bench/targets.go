@@ -8,11 +8,11 @@ import (
 	"text/tabwriter"
 )
 
-// metric is a number of a measurement that there is a target for.
+// A metric is a value of a measurement for which a target can be set.
 type metric struct {
 	name string
 	of   func(measurement) float64
-	more bool // is better
+	more bool // true if higher values are better
 }
 
 var (
@@ -27,8 +27,8 @@ var (
 	standbys   = metric{"% by standbys", func(m measurement) float64 { return m.StandbyShare }, true}
 )
 
-// ratio compares two systems round by round, and returns the median. A machine has fast and slow minutes: the median of one system
-// may be from a fast one, and that of the other from a slow one.
+// ratio returns the median of the per-round ratios between two systems. The speed of a machine varies from
+// minute to minute, so a ratio of the medians could compare a fast minute with a slow one.
 func (m metric) ratio(runs, base []measurement) float64 {
 	ratios := make([]float64, len(runs))
 	for round := range runs {
@@ -37,17 +37,19 @@ func (m metric) ratio(runs, base []measurement) float64 {
 	return median(ratios)
 }
 
-// target bounds a metric of a system.
+// A target is a limit on a metric of one system in one case.
 type target struct {
 	benchCase string
 	metric    metric
 	of        string
-	than      string // a system whose number it is divided by, or a case that is subtracted; empty: neither
-	bound     float64
+	// than is the baseline. If it names a system, the metric is divided by that system's value. If it names a
+	// case, that case's value is subtracted. If it is empty, the limit is absolute.
+	than  string
+	bound float64
 }
 
-// targets are what pgproxy is to reach: balancing, read-your-writes, metrics and health checks are on, and it is
-// compared with PgBouncer in the same pool mode.
+// targets returns pgproxy's performance targets. Unless a target names a variant, pgproxy runs with load
+// balancing, read-your-writes, metrics and health checks enabled, and in the same pool mode as PgBouncer.
 func targets(o options) []target {
 	var all []target
 	for _, load := range []string{"select simple, ", "select extended, ", "select prepared, ", "tpc-b, "} {
@@ -70,8 +72,8 @@ func targets(o options) []target {
 		{"select simple, c=64", p99, pgproxy, pgbouncer, 1},
 		{"select extended, c=64", p99, pgproxy, pgbouncer, 1},
 		{"tpc-b, c=64", p99, pgproxy, pgbouncer, 1},
-		// With balancing three servers share the processors with the proxy. What it does itself shows where it has
-		// one, as PgBouncer does.
+		// With load balancing, three servers compete with the proxy for CPUs. These targets isolate pgproxy's
+		// own cost by using only the primary, as PgBouncer does.
 		{"select simple, c=64", perUnit, pgproxyP, pgbouncer, 1.10},
 		{"select simple, c=64", machine, pgproxyP, pgbouncer, 1},
 		{"select simple, c=64", p99, pgproxyP, pgbouncer, 1},
@@ -86,7 +88,7 @@ func targets(o options) []target {
 		{"copy in of 200 MB", perUnit, pgproxy, pgbouncer, 0.85},
 		{"copy in of 200 MB", throughput, pgproxy, direct, 0.8},
 
-		// As many as with PgBouncer: 0.95 is noise.
+		// Throughput should equal PgBouncer's. The factor 0.95 allows for noise.
 		{"connect per transaction, scram, c=16", perUnit, pgproxy, pgbouncer, 1.5},
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.95},
 		{"connect per transaction, trust, c=16", perUnit, pgproxy, pgbouncer, 1.15},
@@ -103,7 +105,8 @@ func targets(o options) []target {
 	}...)
 }
 
-// base returns whose number it is compared with; where there is nothing to compare, its own.
+// base returns the case and system that t is compared with. For an absolute target, it returns t's own case
+// and system.
 func (t target) base() (benchCase, system string) {
 	if slices.Contains(systemNames(), t.than) {
 		return t.benchCase, t.than
@@ -111,21 +114,21 @@ func (t target) base() (benchCase, system string) {
 	return cmp.Or(t.than, t.benchCase), t.of
 }
 
-// needs tells whether the target is about a case on a system.
+// needs reports whether t requires a measurement of the given case on the given system.
 func (t target) needs(benchCase, system string) bool {
 	baseCase, baseSystem := t.base()
 	return benchCase == t.benchCase && system == t.of || benchCase == baseCase && system == baseSystem
 }
 
-// targetRow is what came of a target.
+// A targetRow is the outcome of checking one target.
 type targetRow struct {
 	Target   string  `json:"target"`
 	Measured float64 `json:"measured"`
 	Bound    string  `json:"bound"`
-	Verdict  string  `json:"verdict"` // met, missed, or why it was not measured
+	Verdict  string  `json:"verdict"` // "met", "missed", or the error of a failed run
 }
 
-// judge compares the target with its numbers; false: they were not asked for.
+// judge checks t against the results in p. It returns false if a required result was not measured.
 func (t target) judge(p *report) (row targetRow, ok bool) {
 	of, base := p.find(t.benchCase, t.of), p.find(t.base())
 	if of == nil || base == nil {
@@ -156,7 +159,7 @@ func (t target) judge(p *report) (row targetRow, ok bool) {
 	return row, true
 }
 
-// judge compares what was measured with its targets and prints what came of them.
+// judge checks the targets against the results, records the outcomes in p and prints them.
 func (p *report) judge(w io.Writer, targets []target) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, t := range targets {
@@ -167,5 +170,5 @@ func (p *report) judge(w io.Writer, targets []target) {
 		p.Targets = append(p.Targets, row)
 		fmt.Fprintf(table, "%s\t%.2f\t%s\t%s\n", row.Target, row.Measured, row.Bound, row.Verdict)
 	}
-	_ = table.Flush() // the JSON file holds the same, and its error counts
+	_ = table.Flush() // The JSON file has the same data, and errors in writing it are reported.
 }

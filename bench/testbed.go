@@ -12,22 +12,22 @@ import (
 )
 
 const (
-	scale     = 20                        // of pgbench -i
-	buffersMB = 512                       // of each server: all that is read
-	hugePages = 3 * (buffersMB + 128) / 2 // of 2 MB each, for three servers
+	scale     = 20                        // scale factor for pgbench -i
+	buffersMB = 512                       // shared_buffers of each server; holds all data that is read
+	hugePages = 3 * (buffersMB + 128) / 2 // number of 2 MB pages for three servers
 )
 
-// testbed is what the systems have in common: the servers.
+// A testbed holds the PostgreSQL servers and the options that all systems share.
 type testbed struct {
 	options
 	*pgtest.Cluster
-	hugePages bool   // the servers' buffers are in them
-	verifier  string // of the ordinary user's password
+	hugePages bool   // true if shared_buffers uses huge pages
+	verifier  string // SCRAM verifier of the application role
 }
 
 func (b *testbed) startServers(ctx context.Context) (err error) {
 	b.Cluster, err = pgtest.New(ctx, pgtest.Options{Standbys: 2, Settings: map[string]string{
-		"max_connections":    "900", // the idle sessions, and what the pools of all other systems hold meanwhile
+		"max_connections":    "900", // enough for the idle sessions plus the pools of all other systems
 		"shared_buffers":     fmt.Sprintf("%dMB", buffersMB),
 		"huge_pages":         map[bool]string{true: "on", false: "off"}[b.hugePages],
 		"max_wal_size":       "4GB",
@@ -38,8 +38,9 @@ func (b *testbed) startServers(ctx context.Context) (err error) {
 	return err
 }
 
-// schema is what the cases need beside pgbench's tables. The role trusted needs no password to connect to a proxy:
-// what a connection costs beside authentication. All others prove theirs by SCRAM, to every proxy.
+// schema creates the objects that the cases need in addition to pgbench's tables. The role "trusted" connects
+// to the proxies without a password, to measure the cost of a connection without authentication. All other
+// roles use SCRAM.
 var schema = `SET ROLE app;
 CREATE UNLOGGED TABLE bench_copy (line text);
 CREATE TABLE bench_beside (id int PRIMARY KEY, n int NOT NULL DEFAULT 0) WITH (fillfactor = 50);
@@ -49,7 +50,8 @@ CREATE FUNCTION bench_tenant(aid int) RETURNS text LANGUAGE plpgsql AS
 RESET ROLE;
 CREATE ROLE trusted LOGIN IN ROLE app PASSWORD '` + pgtest.Password("trusted") + "'"
 
-// fill makes the tables, with what pgproxy needs, and reads them into the buffers of all servers.
+// fill creates the tables, runs pgproxy's setup-sql, and loads pgbench_accounts into the shared buffers of
+// all servers.
 func (b *testbed) fill(ctx context.Context) error {
 	fmt.Fprintf(os.Stderr, "filling the database (scale %d)\n", scale)
 	initialize := b.Primary().Command(ctx, "pgbench", "-i", "-q", "-s", strconv.Itoa(scale), pgtest.AppDatabase)
@@ -72,10 +74,11 @@ func (b *testbed) fill(ctx context.Context) error {
 	if b.verifier, err = b.Primary().QueryValue(ctx, "postgres", verifier); err != nil {
 		return err
 	}
-	if err := b.WaitForCatchup(ctx); err != nil { // a proxy may look for a role on a standby
+	if err := b.WaitForCatchup(ctx); err != nil { // A proxy may look up a role on a standby.
 		return err
 	}
-	// By the index: a large table that is read as a whole does not stay in the buffers.
+	// Use an index scan, because a sequential scan of a large table does not keep its pages in shared
+	// buffers.
 	const read = `SET enable_seqscan = off;
 		SELECT count(abalance) FROM (SELECT abalance FROM pgbench_accounts ORDER BY aid OFFSET 0) t`
 	for _, s := range b.Servers {
@@ -86,19 +89,21 @@ func (b *testbed) fill(ctx context.Context) error {
 	return nil
 }
 
-// addHugePages has the kernel set aside n more huge pages, or fewer, and tells whether it has. The servers' buffers
-// are mapped at once then, as on a host that was made for them: with ordinary pages each new server process has
-// 100,000 faults before it, and the more of them a system has the worse its transactions look.
+// addHugePages asks the kernel to reserve n more huge pages, or to release some if n is negative. It reports
+// whether that succeeded.
+//
+// With ordinary pages, each new server process takes about 100,000 page faults to map the shared buffers.
+// That would penalize systems that use more server processes.
 func addHugePages(n int) bool {
 	const file = "/proc/sys/vm/nr_hugepages"
 	content, _ := os.ReadFile(file)
 	before := strings.TrimSpace(string(content))
 	pages, _ := strconv.Atoi(before)
 	wanted := strconv.Itoa(pages + n)
-	_ = os.WriteFile(file, []byte(wanted), 0) // without the right to it nothing changes
+	_ = os.WriteFile(file, []byte(wanted), 0) // Without permission, the value stays unchanged.
 	if content, _ = os.ReadFile(file); strings.TrimSpace(string(content)) == wanted {
 		return true
 	}
-	_ = os.WriteFile(file, []byte(before), 0) // some were to be had, but not all
+	_ = os.WriteFile(file, []byte(before), 0) // Undo a partial reservation.
 	return false
 }

@@ -10,15 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// usage is the processor time that was used until a moment, by all processes.
+// usage is a snapshot of the cumulative CPU time of the proxy, the servers and the whole machine.
 type usage struct {
 	at             time.Time
 	proxy, servers time.Duration
 	machine        time.Duration
 }
 
-// usage reads the clocks. A server process that ends meanwhile is counted twice or not at all, itself and with its parent, so they are
-// read again then. Where processes end all the time, each has used little.
+// usage reads the CPU clocks. A server process that exits during the reading may be counted twice (by itself
+// and through its parent) or not at all. The reading is therefore tried up to four times, until the set of
+// server processes is stable. If processes exit all the time, each has used little CPU time and the error is
+// small.
 func (s *system) usage() (u usage) {
 	proxy, servers := s.processes()
 	for range 4 {
@@ -31,9 +33,9 @@ func (s *system) usage() (u usage) {
 	return u
 }
 
-// busyTime is for how long the processors of the machine have worked, to a hundredth of a second.
+// busyTime returns the total time that the machine's CPUs have been busy, with a resolution of 10 ms.
 func busyTime() time.Duration {
-	fs, _ := procfs.NewDefaultFS() // pgtest needs /proc, too
+	fs, _ := procfs.NewDefaultFS() // /proc is available, because pgtest depends on it too.
 	stat, _ := fs.Stat()
 	all := stat.CPUTotal
 	return time.Duration((all.User + all.Nice + all.System + all.IRQ + all.SoftIRQ) * float64(time.Second))
@@ -47,19 +49,20 @@ func pids(processes []procfs.ProcStat) (sorted []int) {
 	return sorted
 }
 
-// spent enters what was used between two readings, for so many units.
+// spent stores in m the CPU time per unit that was used between two readings.
 func (m *measurement) spent(before, after usage, units float64) {
 	m.CPU = float64((after.proxy - before.proxy).Nanoseconds()) / 1000 / units
 	m.ServerCPU = float64((after.servers - before.servers).Nanoseconds()) / 1000 / units
 	m.MachineCPU = float64((after.machine - before.machine).Nanoseconds()) / 1000 / units
 }
 
-// processes returns the group that the proxy leads, and the servers' processes: our children and theirs.
+// processes returns the proxy's process group and the PostgreSQL processes, which are children and
+// grandchildren of this process.
 func (s *system) processes() (proxy, servers []procfs.ProcStat) {
 	all := map[int]procfs.ProcStat{}
-	found, _ := procfs.AllProcs() // pgtest needs /proc, too
+	found, _ := procfs.AllProcs() // /proc is available, because pgtest depends on it too.
 	for _, p := range found {
-		if stat, err := p.Stat(); err == nil { // else it has ended
+		if stat, err := p.Stat(); err == nil { // Stat fails if the process has exited.
 			all[p.PID] = stat
 		}
 	}
@@ -73,28 +76,28 @@ func (s *system) processes() (proxy, servers []procfs.ProcStat) {
 	return proxy, servers
 }
 
-// cpuTime sums the processor time of processes, of threads that have ended too, and of the children that they have
-// waited for. That of a process is read from its clock, in nanoseconds where /proc/PID/stat counts hundredths of a
-// second. The number of the clock is as clock_getcpuclockid(3) makes it: the complement of the process, and
-// CPUCLOCK_SCHED of the kernel's posix-timers.h.
+// cpuTime returns the total CPU time of the processes, including exited threads and reaped children. It reads
+// each process's CPU clock, which counts nanoseconds, whereas /proc/PID/stat counts hundredths of a second.
+// The clock ID is built as in clock_getcpuclockid(3), from the complement of the PID and CPUCLOCK_SCHED of
+// the kernel's posix-timers.h.
 func cpuTime(processes []procfs.ProcStat) (sum time.Duration) {
 	const sched, tick = 2, 10 * time.Millisecond
 	for _, p := range processes {
 		var own unix.Timespec
-		_ = unix.ClockGettime(int32(^p.PID)<<3|sched, &own) // nothing where it has ended
+		_ = unix.ClockGettime(int32(^p.PID)<<3|sched, &own) // own stays zero if the process has exited.
 		sum += time.Duration(own.Nano()) + time.Duration(p.CUTime+p.CSTime)*tick
 	}
 	return sum
 }
 
-// memory sums the proportional set sizes of all processes of a proxy, in bytes: a page that n processes share counts
-// a n-th for each.
+// memory returns the total proportional set size of the proxy's processes, in bytes. A page shared by n
+// processes counts 1/n for each.
 func (s *system) memory() (sum float64, err error) {
 	proxy, _ := s.processes()
 	for _, stat := range proxy {
 		p, err := procfs.NewProc(stat.PID)
 		if err != nil {
-			continue // it has ended
+			continue // The process has exited.
 		}
 		rollup, err := p.ProcSMapsRollup()
 		if err != nil {

@@ -1,4 +1,4 @@
-// Package archtest holds the tests of the structure: which package may import
-// which, and what the pure ones must leave alone. It contains nothing else; the
-// rules and their reasons are the tables of its test, ARCHITECTURE.md draws them.
+// Package archtest tests the structure of the module: which packages may import which, and which files must
+// be free of I/O, clocks and goroutines. It contains only tests. The rules and their reasons are in the
+// tables of imports_test.go, and ARCHITECTURE.md illustrates them.
 package archtest

@@ -15,14 +15,14 @@ import (
 
 const (
 	module = "github.com/pgproxy/pgproxy"
-	root   = "../.." // of the module, seen from this package
+	root   = "../.." // module root, relative to this package
 )
 
-// imports says which packages of the module the code of a folder may import. A
-// folder that is not listed is governed by the nearest listed one above it, and a
-// rule that ends in "/..." covers the folders below. Imports point downward, and
-// siblings never meet: they are joined in cmd/pgproxy through interfaces that the
-// one who uses them declares.
+// imports lists, for each directory, the packages of this module that it may import. An unlisted directory
+// follows the rule of its nearest listed ancestor. An entry that ends in "/..." includes subdirectories.
+//
+// Imports point downward, and sibling components never import each other. cmd/pgproxy connects them through
+// interfaces that the consuming package declares.
 var imports = map[string]struct {
 	may []string
 	why string
@@ -73,25 +73,27 @@ var imports = map[string]struct {
 	"test":                         {[]string{"..."}, "whole-program tests may know everything"},
 }
 
-// shared are small packages for one purpose each that know no other one, unless the table above says so. Everybody may
-// import them.
+// shared lists small single-purpose packages that any package may import. They import no other package of the
+// module unless the imports table allows it.
 var shared = []string{
 	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/version",
 }
 
-// testOnly are for tests, in addition to those below test/: what runs on database hosts may not link them. The rigs of
-// tests are below internal/testing; what makes the input of one package is next to that package.
+// testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link
+// them. Test rigs are in internal/testing, and a helper that builds input for one package is next to that
+// package.
 var testOnly = []string{"internal/cluster/clustertest", "internal/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
 
-// laboratory is the program in cmd that does not run on database hosts.
+// laboratory is the only binary in cmd that does not run on database hosts.
 const laboratory = "cmd/pgproxy-demo"
 
-// testImports may be imported by every _test.go file besides what its package may.
+// testImports lists the packages that any _test.go file may import, in addition to those allowed for its
+// directory.
 var testImports = append([]string{"internal/pgwire", "test/document"}, testOnly...)
 
-// pure says which files do no I/O, read no clock and start no goroutine. What they
-// know of the world is handed in; so scripts and fuzzing can drive them.
+// pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
+// input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
 	"internal/cluster/*.go":   "Apply must give every member the same state",
 	"internal/pgwire/*.go":    "framing is driven by sessions and by fuzzing",
@@ -106,13 +108,14 @@ var pure = map[string]string{
 	"proxy/auth/scram*.go":    "the exchange is arithmetic on what the peer sent",
 }
 
-// impure are imports that no pure file has; net/netip and log/slog only describe.
+// impure lists the imports that pure files must not use. net/netip and log/slog are allowed, because they are
+// used only to describe values.
 var impure = []string{
 	"net", "net/http", "os", "os/exec", "os/signal", "syscall", "io/ioutil", "log",
 	"database/sql", "math/rand", "math/rand/v2", "testing/synctest",
 }
 
-// clocks are the functions of package time that read or wait for the clock.
+// clocks lists the functions of package time that read the clock or wait.
 var clocks = []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"}
 
 type source struct {
@@ -123,13 +126,13 @@ type source struct {
 	ast  *ast.File
 }
 
-// position of n for a message: file and line from the module's root.
+// position returns the file and line of n, with the path relative to the module root.
 func (s *source) position(n ast.Node) string {
 	return s.name + ":" + strconv.Itoa(s.fset.Position(n.Pos()).Line)
 }
 
-// sources parses every Go file of the module whatever its build constraints;
-// modules of their own below it (tools, test-only cgo) have other rules.
+// sources parses every Go file of the module, regardless of build constraints. It skips nested modules (tools
+// and cgo-only tests), to which the rules do not apply.
 func sources(t *testing.T) []*source {
 	t.Helper()
 	var all []*source
@@ -173,7 +176,7 @@ func sources(t *testing.T) []*source {
 	return all
 }
 
-// covers tells whether a rule names the package: itself, or by "/..." one below.
+// covers reports whether rule matches pkg, either exactly or through a "/..." suffix.
 func covers(rule, pkg string) bool {
 	prefix, tree := strings.CutSuffix(rule, "...")
 	if !tree {
@@ -214,7 +217,8 @@ func TestImportsPointDownward(t *testing.T) {
 	}
 }
 
-// TestProductLinksNoTests follows the imports of the programs in cmd that run on database hosts.
+// TestProductLinksNoTests checks that the binaries for database hosts do not import test packages, directly
+// or indirectly.
 func TestProductLinksNoTests(t *testing.T) {
 	files := map[string][]*source{}
 	var reached []string
@@ -274,7 +278,7 @@ func TestPureCoreStaysPure(t *testing.T) {
 	}
 }
 
-// pureBecause returns the reason why the file must be pure, "" when it need not be.
+// pureBecause returns the reason why the file must be pure, or "" if it need not be.
 func pureBecause(t *testing.T, s *source) string {
 	t.Helper()
 	if s.test {

@@ -9,20 +9,21 @@ import (
 )
 
 const (
-	// connectTimeout is what docs/operations.md asks of clients. On a machine that is slow for seconds it tells
-	// nothing of pgproxy: with Options.Patient they wait as long as for any answer.
+	// connectTimeout is the client-side timeout that docs/concepts.md recommends. A machine that stalls for
+	// seconds would exceed it through no fault of pgproxy, so Options.Patient uses answerTimeout instead.
 	connectTimeout = 3 * time.Second
-	// reconnectPause keeps a refused connection from becoming a loop.
+	// reconnectPause is the delay before a client reconnects. It prevents a busy loop when connections are
+	// refused.
 	reconnectPause = 50 * time.Millisecond
-	// answerTimeout is when a client gives a statement and its connection up; longer than
-	// hold.timeout.
+	// answerTimeout is how long a client waits for a response before it abandons the connection. It is longer
+	// than hold.timeout.
 	answerTimeout = 40 * time.Second
-	// idsEach is the room for the rows of each client.
+	// idsEach is the size of the range of row IDs reserved for each client.
 	idsEach = 1_000_000
 )
 
-// What all kinds of clients say, in the words of each driver. log has no unique
-// index, so that a row that is written twice is there twice.
+// The clients of all drivers use this schema and these statements. The table "log" has no unique index, so
+// that a duplicated write shows up as two rows.
 const (
 	schema = `CREATE TABLE IF NOT EXISTS items (id bigint PRIMARY KEY, v bigint NOT NULL);
 CREATE TABLE IF NOT EXISTS log (id bigint NOT NULL, part int NOT NULL, client text NOT NULL);
@@ -39,7 +40,7 @@ INSERT INTO items SELECT n, n * 7 FROM generate_series(1, 1000) n ON CONFLICT DO
 	itemFactor = 7
 )
 
-// share is the part of all clients that one program runs.
+// A share describes the clients that one driver runs.
 type share struct {
 	Kind         string  `json:"kind"`
 	First        int     `json:"first"` // number of the first client
@@ -47,12 +48,12 @@ type share struct {
 	Writes       int     `json:"writes"`
 	Transactions int     `json:"transactions"`
 	Listeners    int     `json:"listeners"`
-	Notifiers    int     `json:"-"`       // of pgx only
-	Pace         float64 `json:"pace"`    // seconds from the end of a repetition to the start of the next one
-	Connect      int     `json:"connect"` // seconds until an attempt to connect is given up
+	Notifiers    int     `json:"-"`       // only used with pgx
+	Pace         float64 `json:"pace"`    // pause between a client's operations, in seconds
+	Connect      int     `json:"connect"` // connection timeout, in seconds
 }
 
-// each calls f for every client of the share.
+// each calls f with the behavior and number of every client in the share.
 func (s share) each(f func(behaviour string, number int)) {
 	number := s.First
 	for _, b := range []struct {
@@ -70,7 +71,7 @@ func clientName(kind, behaviour string, number int) string {
 	return fmt.Sprintf("%s-%s-%d", kind, behaviour, number)
 }
 
-// names of the clients that do something by themselves.
+// names returns the names of the share's clients, except for listeners.
 func (s share) names() []string {
 	var all []string
 	s.each(func(behaviour string, number int) {
@@ -81,7 +82,7 @@ func (s share) names() []string {
 	return all
 }
 
-// connection is what the Go clients need of pgx and of psql.
+// connection is the interface through which the Go clients use pgx and psql.
 type connection interface {
 	exec(ctx context.Context, sql string, args ...any) error
 	value(ctx context.Context, sql string, args ...any) (int64, error)
@@ -89,12 +90,12 @@ type connection interface {
 	close()
 }
 
-// sqlError is an error that the server, or who speaks for it, has sent.
+// An sqlError is an error sent by the server or the proxy.
 type sqlError struct{ state, text string }
 
 func (e *sqlError) Error() string { return e.state + " " + e.text }
 
-// stateOf returns the SQLSTATE of an error, "" where it has none.
+// stateOf returns the SQLSTATE of err, or "" if it has none.
 func stateOf(err error) string {
 	if e, ok := errors.AsType[*sqlError](err); ok {
 		return e.state
@@ -102,7 +103,7 @@ func stateOf(err error) string {
 	return ""
 }
 
-// client is one of pgx or psql that does not listen.
+// A client repeats one operation through pgx or psql. Listeners are a separate type.
 type client struct {
 	name      string
 	behaviour string
@@ -111,7 +112,7 @@ type client struct {
 	report    func(Event)
 
 	conn connection
-	next int64 // the id to try
+	next int64 // ID for the next write or notification
 }
 
 func newClient(s share, behaviour string, number int, connect func(context.Context) (connection, error), report func(Event)) *client {
@@ -121,9 +122,9 @@ func newClient(s share, behaviour string, number int, connect func(context.Conte
 	}
 }
 
-// run repeats the behaviour until ctx ends. What is under way then is finished.
+// run repeats the client's operation until ctx is canceled. An operation in progress is allowed to finish.
 func (c *client) run(ctx context.Context) {
-	pause := time.NewTimer(rand.N(c.pace)) // so that not all begin together
+	pause := time.NewTimer(rand.N(c.pace)) // Stagger the start of the clients.
 	defer pause.Stop()
 	defer func() {
 		if c.conn != nil {
@@ -142,7 +143,8 @@ func (c *client) run(ctx context.Context) {
 	}
 }
 
-// step connects or repeats the behaviour, and returns the time to the next step.
+// step connects if necessary, and otherwise runs the client's operation once. It returns the delay before the
+// next step.
 func (c *client) step(ctx context.Context) time.Duration {
 	if c.conn == nil {
 		started := time.Now()
@@ -174,7 +176,7 @@ func (c *client) step(ctx context.Context) time.Duration {
 	return c.pace
 }
 
-// tell reports something that has just ended.
+// record reports the event for an operation that has just ended.
 func (c *client) tell(op string, id int64, started time.Time, err error) {
 	now := time.Now()
 	e := Event{At: unix(now), Seconds: now.Sub(started).Seconds(), Client: c.name, Op: op, ID: id, Failed: err != nil}
@@ -197,7 +199,7 @@ func (c *client) read(ctx context.Context) {
 	c.tell(opRead, id, started, err)
 }
 
-// one is an autocommit statement with the next id.
+// autocommit runs one statement outside a transaction block, reports it and advances the ID.
 func (c *client) one(ctx context.Context, sql string, args ...any) {
 	started := time.Now()
 	err := c.conn.exec(ctx, sql, args...)
@@ -205,7 +207,7 @@ func (c *client) one(ctx context.Context, sql string, args ...any) {
 	c.after(err)
 }
 
-// after chooses the next id: that of what is to be tried again is the same.
+// advanceID moves on to the next ID, unless err is SQLSTATE 40001. In that case the same ID is retried.
 func (c *client) after(err error) {
 	if stateOf(err) != lostState {
 		c.next++

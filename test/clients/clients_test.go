@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// A handful of clients of each kind, in both pool modes, through a failover and a
-// switchover each.
+// TestClientsNoticeNothing runs a few clients of each driver through one failover and one switchover, in both
+// pool modes. It checks that they see only the errors that pgproxy allows, and that no write is lost.
 func TestClientsNoticeNothing(t *testing.T) {
 	programs, err := installation.Build(t.Context(), t.TempDir())
 	if err != nil {

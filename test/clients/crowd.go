@@ -13,7 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// The kinds of clients.
+// These constants name the drivers that clients use.
 const (
 	kindPgx     = "pgx"
 	kindNode    = "node"
@@ -21,10 +21,9 @@ const (
 	kindPsql    = "psql"
 )
 
-// divide makes the shares of so many clients: a quarter of each kind, of which a third
-// each reads, writes and runs transactions. One of each kind listens, but for psql,
-// which shows a notification only when it is asked something else. The one that
-// notifies comes on top.
+// divide distributes the clients equally among the four drivers. Within a driver, a third of the clients
+// read, a third write and a third run transactions. Each driver has one listener, except psql, which shows
+// notifications only after another command. One additional pgx client sends the notifications.
 func divide(clients int, pace float64) []share {
 	var shares []share
 	first := 1
@@ -47,16 +46,15 @@ func divide(clients int, pace float64) []share {
 	return shares
 }
 
-// crowd is all clients of a run.
+// A crowd is the set of all clients of a run.
 type crowd struct {
-	names    []string // of those that do something by themselves
+	names    []string // names of all clients except listeners
 	stop     context.CancelFunc
 	wait     sync.WaitGroup
 	programs []*program
 }
 
-// startCrowd starts the clients on the cluster's client host. dir has the installed
-// programs.
+// startCrowd starts the clients on the cluster's client host. dir is the directory that Install has prepared.
 func startCrowd(ctx context.Context, c *rig.Cluster, dir string, shares []share, connect time.Duration, j *journal) (_ *crowd, err error) {
 	running, stop := context.WithCancel(ctx)
 	cr := &crowd{stop: stop}
@@ -100,7 +98,7 @@ func startCrowd(ctx context.Context, c *rig.Cluster, dir string, shares []share,
 	return cr, nil
 }
 
-// run starts the clients of a share that are goroutines of ours.
+// run starts a goroutine for each client of s.
 func (cr *crowd) run(ctx context.Context, s share, connect func(context.Context) (connection, error), config func() *pgx.ConnConfig, j *journal) {
 	s.each(func(behaviour string, number int) {
 		c := newClient(s, behaviour, number, connect, j.add)
@@ -113,7 +111,7 @@ func (cr *crowd) run(ctx context.Context, s share, connect func(context.Context)
 	})
 }
 
-// end lets all clients finish what is under way and hang up.
+// end lets all clients finish their current operation and disconnect.
 func (cr *crowd) end() error {
 	cr.stop()
 	var errs []error

@@ -1,17 +1,15 @@
-// Package clients runs client programs of four kinds (pgx, node-postgres, psycopg,
-// psql) through failovers and switchovers of a cluster in network namespaces, and
-// judges by what they were told whether anybody has noticed more than a pause.
+// Package clients runs clients of pgx, node-postgres, psycopg and psql through failovers and switchovers of a
+// cluster in network namespaces. It checks the errors, pauses and data that the clients observe.
 //
-// Every client is one long-lived connection to the virtual address that repeats one
-// behaviour: autocommit reads, autocommit writes, transactions that are tried again
-// at 40001, or LISTEN. Each kind is written as a user of that driver would write it;
-// all of them say what they see as Events, one JSON object on a line, so that one
-// judge serves all.
+// Each client keeps one connection to the virtual IP and repeats one behavior: autocommit reads, autocommit
+// writes, transactions that are retried after SQLSTATE 40001, or LISTEN. Each client is written the way a
+// user of its driver would write it. All clients report Events as lines of JSON, so the same checks apply to
+// all drivers.
 //
-// The same programs run against pgpool-II on a host of its own, set up like the
-// example cluster of its manual. The package breaks primaries; the death of a pgproxy
-// that holds clients' connections is test/failover's.
+// The same clients can run against pgpool-II, set up on its own host like the example cluster in its manual.
+// This package only kills primaries. test/failover covers the loss of a pgproxy that holds client
+// connections.
 //
-// Goroutines: one for each client of pgx and psql, one for the output of each
-// program; they end with the run.
+// The package starts one goroutine for each pgx or psql client, and one for the output of each child process.
+// They all end with the run.
 package clients

@@ -15,47 +15,46 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Behaviours, which are the Op of their events too. What a client does beside its
-// behaviour has the ops below.
+// These constants are the values of Event.Op. The first group also names the behaviors of clients.
 const (
-	opRead        = "read"        // one row, by an autocommit statement
-	opWrite       = "write"       // one row
-	opTransaction = "transaction" // from BEGIN to the answer to COMMIT, one attempt
-	opNotify      = "notify"      // NOTIFY with a number that grows by one
-	opListen      = "listen"      // LISTEN, whenever a listener has connected
+	opRead        = "read"        // autocommit read of one row
+	opWrite       = "write"       // autocommit insert of one row
+	opTransaction = "transaction" // one attempt at a transaction, from BEGIN to the response to COMMIT
+	opNotify      = "notify"      // NOTIFY with a sequence number
+	opListen      = "listen"      // LISTEN, which a listener runs after each connect
 
 	opConnect  = "connect"
-	opRollback = "rollback" // after the error of a transaction, which has an event of its own
-	opNotified = "notified" // a listener has received the number ID
+	opRollback = "rollback" // ROLLBACK after a failed transaction, which is a separate event
+	opNotified = "notified" // a listener received the notification with number ID
 )
 
-// SQLSTATEs that tell a client what to do.
+// pgproxy reports the outcome of an interrupted write with these SQLSTATEs.
 const (
-	lostState    = "40001" // try again
-	unknownState = "08007" // look, or go on with the next one
+	lostState    = "40001" // The write did not commit and can be retried.
+	unknownState = "08007" // The write may or may not have committed.
 )
 
-// Event is a line of a client program.
+// An Event is the result of one operation of a client. Client processes print it as a line of JSON.
 type Event struct {
-	At      float64 `json:"at"`      // when it was over, in seconds since 1970
-	Seconds float64 `json:"seconds"` // how long it took
-	Client  string  `json:"client"`  // KIND-BEHAVIOUR-NUMBER
+	At      float64 `json:"at"`      // end of the operation, in Unix seconds
+	Seconds float64 `json:"seconds"` // duration of the operation
+	Client  string  `json:"client"`  // client name, such as "pgx-write-7"
 	Op      string  `json:"op"`
-	ID      int64   `json:"id"`      // of the row, the transaction or the notification
-	Failed  bool    `json:"failed"`  // it was answered by an error, or not at all
-	State   string  `json:"state"`   // the SQLSTATE, where it has failed and has one
-	Dropped bool    `json:"dropped"` // the connection ended by it, which the client had not asked for
+	ID      int64   `json:"id"`      // ID of the row, transaction or notification
+	Failed  bool    `json:"failed"`  // true after an error or a missing response
+	State   string  `json:"state"`   // SQLSTATE of the error, if any
+	Dropped bool    `json:"dropped"` // true if the error also closed the connection
 	Text    string  `json:"text"`
 }
 
-// behaviour is the second part of the client's name.
+// behaviour returns the second part of the client's name, such as "write".
 func (e *Event) behaviour() string {
 	_, rest, _ := strings.Cut(e.Client, "-")
 	behaviour, _, _ := strings.Cut(rest, "-")
 	return behaviour
 }
 
-// String is for messages about a single event.
+// String formats the event for failure messages.
 func (e *Event) String() string {
 	dropped := ""
 	if e.Dropped {
@@ -65,10 +64,10 @@ func (e *Event) String() string {
 		seconds(e.At).Format(stamp), e.Client, e.Op, e.ID, e.State, e.Text, e.Seconds, dropped)
 }
 
-// stamp is the form of instants in messages, that of the logs.
+// stamp is the time format in messages. It matches the format of the logs.
 const stamp = "15:04:05.000"
 
-// seconds is the instant that Event.At means.
+// seconds converts a value of Event.At to a time.
 func seconds(at float64) time.Time { return time.UnixMicro(int64(at * 1e6)).UTC() }
 
 func unix(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
@@ -78,7 +77,7 @@ type journal struct {
 	mu struct {
 		sync.Mutex
 		events []Event
-		served map[string]float64 // by client: At of the last event that has not failed
+		served map[string]float64 // end time of each client's last successful operation
 	}
 }
 
@@ -97,7 +96,7 @@ func (j *journal) add(e Event) {
 	}
 }
 
-// addLine adds what a program has printed.
+// addLine parses a line printed by a client process and adds the event.
 func (j *journal) addLine(line []byte) error {
 	var e Event
 	if err := json.Unmarshal(line, &e); err != nil {
@@ -107,7 +106,7 @@ func (j *journal) addLine(line []byte) error {
 	return nil
 }
 
-// all returns the events in the order of their ends.
+// all returns the events sorted by end time.
 func (j *journal) all() []Event {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -124,7 +123,7 @@ func (j *journal) all() []Event {
 	return sorted
 }
 
-// write makes a file of all events.
+// write writes all events to a file, one JSON object per line.
 func (j *journal) write(name string) error {
 	var b bytes.Buffer
 	lines := json.NewEncoder(&b)
@@ -139,8 +138,8 @@ func (j *journal) write(name string) error {
 	return nil
 }
 
-// awaitServed waits until each of the clients has been served by something that was
-// over after an instant. Listeners are served by LISTEN only, and so left out.
+// awaitServed waits until each of the clients has completed a successful operation after since. Callers leave
+// out listeners, because they run LISTEN only when they connect.
 func (j *journal) awaitServed(ctx context.Context, clients []string, since time.Time) error {
 	return eventually(ctx, "every client is served", func(context.Context) error {
 		j.mu.Lock()
@@ -158,12 +157,11 @@ func (j *journal) awaitServed(ctx context.Context, clients []string, since time.
 	})
 }
 
-// patience bounds everything that is waited for, also that clients give up and are
-// served then. It is no bar.
+// patience is the timeout for every wait in a run. It leaves time for clients to time out and reconnect. It
+// is not a performance requirement.
 const patience = 2 * time.Minute
 
-// eventually repeats a question until it is answered without an error, for patience at
-// most.
+// eventually calls ask until it returns nil. It gives up after patience.
 func eventually(ctx context.Context, what string, ask func(context.Context) error) error {
 	return late.Within(ctx, patience, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
 }

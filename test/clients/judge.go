@@ -11,40 +11,42 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// Tally is what the clients have seen of one kind of disturbance.
+// A Tally summarizes what the clients observed during either the failovers or the switchovers.
 type Tally struct {
 	Number    int
-	Errors    map[string]int // by SQLSTATE, "" for a connection that just ended; listeners are left out
-	Most      int            // errors of one client at one disturbance
-	Dropped   int            // connections, listeners' left out
-	Refused   int            // attempts to connect
-	Listeners int            // of their connections ended
-	// Pauses of each disturbance: the longest time that a client was not served.
-	Writing []time.Duration // of any client that writes
-	Reading []time.Duration // of any client that reads only
+	Errors    map[string]int // error counts by SQLSTATE ("" if there was none), excluding listeners
+	Most      int            // most errors that one client got in one disturbance
+	Dropped   int            // dropped connections, excluding listeners
+	Refused   int            // failed connection attempts
+	Listeners int            // closed connections of listeners
+	// Writing and Reading hold, for each disturbance, the longest time that any client was not served.
+	Writing []time.Duration // pauses of clients that write
+	Reading []time.Duration // pauses of clients that only read
 }
 
-// Result is what the clients of a run have seen.
+// A Result summarizes what the clients observed in a run.
 type Result struct {
-	Target     string
-	Clients    int
-	Tallies    map[string]*Tally // by kind of disturbance
-	Quiet      time.Duration     // the longest time that a client was not served while nothing happened
-	Acked      int               // rows and transactions
-	Unknown    int               // of them that a client does not know about, and how many of these are there
+	Target  string
+	Clients int
+	Tallies map[string]*Tally // keyed by "failover" and "switchover"
+	Quiet   time.Duration     // longest pause of a client outside of any disturbance
+	Acked   int               // acknowledged writes and transactions
+	// Unknown counts the writes whose outcome the client did not learn. UnknownIn counts those of them that
+	// committed.
+	Unknown    int
 	UnknownIn  int
-	Lost       int // acknowledged, and not there
-	Doubled    int // there twice
-	Torn       int // transactions that are there by half
-	Ghosts     int // refused with the promise that they are not there, and there
-	Missed     int // notifications that a listener did not receive on a connection that went on
+	Lost       int // writes that were acknowledged but are missing
+	Doubled    int // writes that were applied more than once
+	Torn       int // transactions that were applied only in part
+	Ghosts     int // writes that were reported as failed but were applied
+	Missed     int // notifications that a listener missed while it stayed connected
 	Violations []string
 }
 
-// violations are capped, so that a broken run can be read.
+// maxViolations limits the number of recorded violations, to keep the report of a broken run readable.
 const maxViolations = 40
 
-// judge compares what the clients were told with what is there and with what must be.
+// A judge checks the clients' events against the rows in the database and against pgproxy's guarantees.
 type judge struct {
 	o      Options
 	events []Event
@@ -72,8 +74,8 @@ func (r *run) result(ctx context.Context) (*Result, error) {
 	return res, nil
 }
 
-// since leaves out the attempts to connect that have failed before all were connected:
-// so many at once are no matter of primaries.
+// relevantEvents returns all events except failed connection attempts during startup. Those are caused by
+// many clients connecting at once, not by a change of primary.
 func (r *run) since() []Event {
 	return slices.DeleteFunc(r.journal.all(), func(e Event) bool {
 		return e.Op == opConnect && e.Failed && e.At < unix(r.began)
@@ -95,7 +97,7 @@ func newResult(o Options, events []Event, during []disturbance, rows map[rowKey]
 	return j.Result
 }
 
-// wrong returns those violations that no lack of time explains.
+// hardFailure returns an error if the result has violations that a slow machine cannot explain.
 func (r *Result) wrong(o Options) error {
 	if r.Doubled+r.Torn+r.Ghosts+r.Missed > 0 || r.Lost > 0 && !o.Asynchronous {
 		return fmt.Errorf("%d rows are lost, %d there twice, %d by half, %d against a promise; %d notifications are lost",
@@ -127,7 +129,7 @@ func (j *judge) violation(format string, args ...any) {
 	}
 }
 
-// at returns the number of the last disturbance that had begun, -1 before the first.
+// at returns the index of the last disturbance that had started at the given time, or -1 if none had.
 func (j *judge) at(at float64) int {
 	for i := len(j.during) - 1; i >= 0; i-- {
 		if at >= unix(j.during[i].started) {
@@ -137,7 +139,8 @@ func (j *judge) at(at float64) int {
 	return -1
 }
 
-// judgeErrors counts errors by the disturbance that they follow.
+// judgeErrors attributes each error to the preceding disturbance, counts it, and records a violation if it is
+// not allowed.
 func (j *judge) judgeErrors() {
 	type place struct {
 		client string
@@ -162,7 +165,7 @@ func (j *judge) judgeErrors() {
 			j.violation("a connection was refused at the %s: %s", kind, &e)
 			continue
 		case listens:
-			t.Listeners++ // it has to end, for it may have missed something
+			t.Listeners++ // This is expected: the listener may have missed notifications.
 			continue
 		case e.Dropped:
 			t.Dropped++
@@ -182,15 +185,15 @@ func (j *judge) judgeErrors() {
 	}
 }
 
-// knowledge is what a client knows of a row or a transaction.
+// knowledge is the outcome of a write or transaction as its client saw it.
 type knowledge struct {
 	parts   int
 	acked   bool
-	unknown bool // 08007, or the connection ended
+	unknown bool // true after SQLSTATE 08007 or a lost connection
 	last    Event
 }
 
-// judgeRows compares the rows that are there with what the clients know.
+// judgeRows compares the rows in the database with the outcomes that the clients saw.
 func (j *judge) judgeRows() {
 	known := map[int64]*knowledge{}
 	for _, e := range j.events {
@@ -252,17 +255,16 @@ func (j *judge) judgeRow(id int64, k *knowledge) {
 	}
 }
 
-// judgeListeners looks for notifications that a listener has missed without being told
-// so by the end of its connection. They arrive in the order of their commits, which
-// are those of one client: a hole before one that has arrived on the same connection
-// is a silent loss. What was missed at the end of a connection is not silent.
+// judgeListeners finds notifications that a listener missed while it stayed connected. One client sends all
+// notifications, so they arrive in order, and a gap before a received notification is a silent loss. A loss
+// at the end of a connection is allowed, because the closed connection signals it.
 func (j *judge) judgeListeners() {
 	type sent struct {
 		id int64
-		at float64 // when it was sent, at the earliest
+		at float64 // earliest time at which the notification can have been sent
 	}
 	var acked []sent
-	listening := map[string]float64{} // by listener: since when
+	listening := map[string]float64{} // time at which each listener's LISTEN completed
 	received := map[string]map[int64]bool{}
 	judgeUpTo := func(e *Event) {
 		since, ok := listening[e.Client]
@@ -273,11 +275,12 @@ func (j *judge) judgeListeners() {
 			if s.at > since && s.id < e.ID && !received[e.Client][s.id] {
 				j.Missed++
 				j.violation("%s has missed notification %d, without being told: %s", e.Client, s.id, e)
-				received[e.Client][s.id] = true // once is enough
+				received[e.Client][s.id] = true // Report each loss only once.
 			}
 		}
 	}
-	// What a listener has received may be reported before its acknowledgement.
+	// Collect the acknowledgments first, because a listener may receive a notification before its sender gets
+	// the acknowledgment.
 	for _, e := range j.events {
 		if e.Op == opNotify && !e.Failed {
 			acked = append(acked, sent{e.ID, e.At - e.Seconds})
@@ -298,14 +301,14 @@ func (j *judge) judgeListeners() {
 		if e.behaviour() == opListen && e.Op == opListen {
 			if _, ok := listening[e.Client]; !ok {
 				j.violation("%s listens no more at the end", e.Client)
-				listening[e.Client] = 0 // once is enough
+				listening[e.Client] = 0 // Report each listener only once.
 			}
 		}
 	}
 }
 
-// pauses finds the longest time between two things that a client was served, less its
-// pace, for each disturbance and for the time in between.
+// pauses finds the longest gap between two successful operations of a client, minus the configured pace. It
+// does so for each disturbance and for the time between disturbances.
 func (j *judge) pauses() {
 	last := map[string]float64{}
 	writing := make([]time.Duration, len(j.during))

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// instant is so many seconds after the failover of the judged runs.
+// instant returns the Event.At value for the given number of seconds after the simulated failover.
 func instant(seconds float64) float64 { return 1000 + seconds }
 
 func judged(async bool, rows map[rowKey]int, events ...Event) *Result {
@@ -36,8 +36,8 @@ func TestJudge(t *testing.T) {
 	one := map[rowKey]int{{1, 1}: 1}
 	for _, c := range []struct {
 		name   string
-		want   string // in the only violation; "": none
-		wrong  bool   // however slow the machine is
+		want   string // part of the only expected violation; empty if none is expected
+		wrong  bool   // true if a slow machine cannot explain the violation
 		async  bool
 		rows   map[rowKey]int
 		events []Event

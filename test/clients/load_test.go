@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// Five hundred clients share five server connections in transaction mode, and none has
-// an error: PostgreSQL itself would refuse a sixth connection.
+// TestManyClientsShareFewServerConnections checks that 500 clients can share five server connections in
+// transaction mode without errors. The role's connection limit makes PostgreSQL refuse a sixth connection.
 func TestManyClientsShareFewServerConnections(t *testing.T) {
 	const clients, servers, each = 500, 5, 10
 	c := pgtest.StartCluster(t, pgtest.Options{})
@@ -27,8 +27,8 @@ func TestManyClientsShareFewServerConnections(t *testing.T) {
 		Balance:  "mode: off",
 		Sections: fmt.Sprintf("pool: {mode: transaction, size: %d, wait: 5m}\n", servers),
 	})
-	// pgbench prepares what it needs in between while all its clients wait: within a
-	// transaction, which keeps its server connection, it would wait for itself.
+	// -M prepared is used only with the select-only script. pgbench blocks its other clients while it
+	// prepares a statement, so it would deadlock if their open transactions held all server connections.
 	for _, args := range [][]string{{"-S", "-M", "simple"}, {"-S", "-M", "extended"}, {"-S", "-M", "prepared"}, {"-M", "extended"}} {
 		out := pgbench(t, c, proxy.Port, append(args, "-n", "-c", strconv.Itoa(clients), "-j", "2", "-t", strconv.Itoa(each), "--max-tries", "100")...)
 		if want := fmt.Sprintf("actually processed: %d/%d", clients*each, clients*each); !strings.Contains(out, want) {
@@ -37,7 +37,7 @@ func TestManyClientsShareFewServerConnections(t *testing.T) {
 	}
 }
 
-// pgbench runs it to its end, as the ordinary role.
+// pgbench runs pgbench as the application role and returns its output.
 func pgbench(t *testing.T, c *pgtest.Cluster, port int, args ...string) string {
 	t.Helper()
 	bin, err := pgserver.FindBinaries()

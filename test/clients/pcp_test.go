@@ -21,10 +21,11 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// TestPgpoolPrograms: pgpool-II's own programs understand all that pgproxy answers, and what they order happens.
+// TestPgpoolPrograms checks that pgpool-II's pcp_* tools understand pgproxy's responses, and that their
+// commands take effect.
 func TestPgpoolPrograms(t *testing.T) {
 	const user, password = "operator", "of pgpool"
-	dir, err := os.MkdirTemp("", "pgpool-users-") // those of t.TempDir are for root only
+	dir, err := os.MkdirTemp("", "pgpool-users-") // Only root could read a directory from t.TempDir.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +74,7 @@ func TestPgpoolPrograms(t *testing.T) {
 		return strings.TrimSpace(string(out))
 	}
 	run := func(program string, args ...string) string { return runAt("9897", program, args...) }
-	// expect compares the output with a pattern. STAMP stands for a time.
+	// expect runs a tool until its output matches pattern. STAMP in the pattern matches a timestamp.
 	expect := func(pattern, program string, args ...string) {
 		t.Helper()
 		pattern = strings.ReplaceAll(pattern, "STAMP", `\d{4}-\d\d-\d\d \d\d:\d\d:\d\d`)
@@ -99,7 +100,7 @@ func TestPgpoolPrograms(t *testing.T) {
 	expect(`3 3 (YES|NO) \w\w 10\.77\.0\.1\d\n\nh1 10\.77\.0\.11 9999 9000 [47] (LEADER|STANDBY) 0 MEMBER\nh2 .*\nw1 .*`, "pcp_watchdog_info")
 	expect(`ERROR:  pgproxy: no node "2"; there are 0 to 1`, "pcp_node_info", "-n", "2")
 
-	// A real pgpool-II in front of the same servers answers the same.
+	// Compare the responses with those of a real pgpool-II that uses the same servers.
 	stop := startReference(t, in, users)
 	same := func(program string, args ...string) {
 		t.Helper()
@@ -167,8 +168,9 @@ func TestPgpoolPrograms(t *testing.T) {
 	}
 }
 
-// Of these fields each of the two has a value of its own. Numbers and times must have the same form. The reference has a process
-// where pgproxy has a session, and leads a watchdog of two whose other member never comes.
+// These patterns match the fields whose values legitimately differ between pgproxy and pgpool-II. Numbers and
+// times must still have the same format. pgpool-II has a process where pgproxy has a session, and it leads a
+// two-member watchdog whose other member never starts.
 var (
 	ownNumbers = regexp.MustCompile(`(?m)^(Last .*|.* time|.* [dD]uration|Replication Delay|Total Count|Success Count|.* Nodes|` +
 		`Nodes required for quorum|.* port|Client connection count|Backend PID|PID|Backend ID|0 \t) *[:|].*$`)
@@ -177,7 +179,8 @@ var (
 	digits = regexp.MustCompile(`\d+`)
 )
 
-// shared returns what the two have to agree on. Of pcp_proc_info that is the first server connection.
+// shared reduces a tool's output to the parts on which pgproxy and pgpool-II must agree. For pcp_proc_info,
+// it keeps only the first server connection.
 func shared(out string) string {
 	out, _, _ = strings.Cut(out, "\n\nDatabase ")
 	if strings.HasPrefix(out, "Watchdog") {
@@ -186,13 +189,13 @@ func shared(out string) string {
 	return ownNumbers.ReplaceAllStringFunc(out, func(line string) string { return digits.ReplaceAllString(line, "0") })
 }
 
-// Where the real pgpool-II answers its programs, and its clients.
+// The real pgpool-II listens on these ports for pcp_* tools and for SQL clients.
 const (
 	referencePort       = "9896"
 	referenceClientPort = 9895
 )
 
-// startReference runs one on the first host. It only looks at the servers.
+// startReference starts a real pgpool-II on the first host. It monitors the servers but does not manage them.
 func startReference(t *testing.T, in *installation.Installation, users string) (stop func()) {
 	t.Helper()
 	dir := t.TempDir()
@@ -234,14 +237,15 @@ health_check_password = '%[4]s'
 	}
 	for name, content := range map[string]string{
 		"pgpool.conf": config, "pgpool_node_id": "0\n",
-		"pgpool_status": strings.Repeat("up\n", len(in.Servers())), // otherwise it calls the servers "waiting" until a client has used them
+		// Without this file, pgpool-II reports a server as "waiting" until a client has used it.
+		"pgpool_status": strings.Repeat("up\n", len(in.Servers())),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	file := filepath.Join(dir, "pgpool.conf")
-	// Its processes and its shared memory end with the namespaces.
+	// Separate PID and IPC namespaces ensure that pgpool-II leaves no processes or shared memory behind.
 	cmd := in.Hosts[0].Net.Command(t.Context(), "unshare", "--pid", "--ipc", "--fork", "--kill-child", "pgpool", "-n", "-f", file, "-F", users)
 	var log strings.Builder
 	cmd.Stderr = &log
@@ -249,7 +253,7 @@ health_check_password = '%[4]s'
 		t.Fatal(err)
 	}
 	stop = sync.OnceFunc(func() {
-		_ = cmd.Process.Kill() // it may have ended
+		_ = cmd.Process.Kill() // The process may already have exited.
 		_ = cmd.Wait()
 		if t.Failed() {
 			t.Logf("pgpool-II has logged\n%s", log.String())

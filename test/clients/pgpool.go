@@ -20,15 +20,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// pgpoolTarget is one pgpool-II on a host of its own, which has the address that the
-// clients know. Its configuration and its scripts are those of the example cluster in
-// its manual (chapter 8.2), but for the watchdog, the archive and the replication
-// slots; ssh is nsenter here.
+// pgpoolTarget is a single pgpool-II on its own host, which holds the address that the clients connect to.
+// Its configuration and scripts follow the example cluster in the pgpool-II manual (chapter 8.2), without the
+// watchdog, the archive and replication slots. nsenter replaces ssh.
 type pgpoolTarget struct {
 	cluster *rig.Cluster
 	host    *netlab.Host
 	dir     string
-	bin     string // of PostgreSQL
+	bin     string // directory of the PostgreSQL binaries
 	cmd     *exec.Cmd
 	ended   chan struct{}
 }
@@ -36,7 +35,7 @@ type pgpoolTarget struct {
 const pcpPort = "9898"
 
 func startPgpool(ctx context.Context, o rig.Options, clients int) (_ target, err error) {
-	dir, err := os.MkdirTemp("", "pgpool-rig-") // short: sockets lie in it
+	dir, err := os.MkdirTemp("", "pgpool-rig-") // The path must be short enough for Unix sockets.
 	if err != nil {
 		return nil, fmt.Errorf("make directory: %w", err)
 	}
@@ -52,7 +51,9 @@ func startPgpool(ctx context.Context, o rig.Options, clients int) (_ target, err
 	}
 	t.bin = bin.Dir
 	o.Dir = dir
-	o.Outside = true // pg_rewind copies what lies in the data directory from another host
+	// Keep host-specific files outside the data directory, because pg_rewind copies that directory's files
+	// from another host.
+	o.Outside = true
 	if t.cluster, err = rig.New(ctx, o); err != nil {
 		return nil, err
 	}
@@ -73,8 +74,8 @@ func startPgpool(ctx context.Context, o rig.Options, clients int) (_ target, err
 
 func (t *pgpoolTarget) path(name string) string { return filepath.Join(t.dir, "pool", name) }
 
-// configure writes the files. num_init_children is the number of clients that are
-// served; those of the run, and some for looking.
+// configure writes pgpool-II's configuration and scripts. num_init_children limits the number of clients, so
+// it is set to the clients of the run plus a few spare.
 func (t *pgpoolTarget) configure(clients int) error {
 	if err := os.Mkdir(filepath.Join(t.dir, "pool"), 0o755); err != nil {
 		return fmt.Errorf("make directory: %w", err)
@@ -137,7 +138,7 @@ follow_primary_command = '%[7]s %%d %%h %%H'
 
 func (t *pgpoolTarget) pcpPassword() string { return t.cluster.Password(pgtest.MonitorUser) }
 
-// pgpoolFailover promotes the new main node when it is the primary that has failed.
+// pgpoolFailover is the failover_command. It promotes the new main node if the failed node was the primary.
 const pgpoolFailover = `#!/bin/sh
 # FAILED_NODE OLD_PRIMARY_NODE NEW_MAIN_NODE NEW_MAIN_HOST
 set -eux
@@ -145,8 +146,8 @@ if [ "$3" -lt 0 ] || [ "$1" != "$2" ]; then exit 0; fi
 psql -X -h "$4" -U postgres -d postgres -c "SELECT pg_promote(true, 60)"
 `
 
-// followScript makes a server a standby of the new primary: one that runs, as pgpool
-// calls it, or with a fourth argument a lost one, as an operator does.
+// followScript returns a script that makes a server a standby of the new primary. pgpool-II calls it for
+// running servers. The test calls it with a fourth argument for a killed server, as an operator would.
 func (t *pgpoolTarget) followScript() string {
 	var b strings.Builder
 	b.WriteString("#!/bin/sh\n# NODE HOST NEW_PRIMARY_HOST [lost]\nset -eux\ncase $1 in\n")
@@ -168,7 +169,7 @@ pcp_attach_node -w -h 127.0.0.1 -p %s -U pgpool -n "$1"
 	return b.String()
 }
 
-// command prepares a program on pgpool's host. It runs as root, for nsenter.
+// command returns a command that runs on pgpool-II's host. It runs as root, which nsenter requires.
 func (t *pgpoolTarget) command(ctx context.Context, name string, args ...string) *exec.Cmd {
 	cmd := t.host.Command(ctx, name, args...)
 	cmd.Env = []string{
@@ -192,7 +193,7 @@ func (t *pgpoolTarget) start(ctx context.Context) error {
 	}
 	t.cmd, t.ended = cmd, make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // its log says how it ended
+		_ = cmd.Wait() // pgpool-II's log shows why it exited.
 		close(t.ended)
 	}()
 	return eventually(ctx, "pgpool serves", func(ctx context.Context) error {
@@ -212,7 +213,8 @@ func (t *pgpoolTarget) promote(ctx context.Context, to *rig.Host) error {
 	return nil
 }
 
-// mend runs the script for the lost server: pgpool leaves it to an operator.
+// restoreLost runs the follow script for the killed server, because pgpool-II leaves that step to an
+// operator.
 func (t *pgpoolTarget) mend(ctx context.Context, lost *rig.Host) error {
 	return eventually(ctx, lost.Name+" is a standby again", func(ctx context.Context) error {
 		primaries := t.cluster.Primaries(ctx)
@@ -233,12 +235,13 @@ func (t *pgpoolTarget) settled(ctx context.Context, primary *rig.Host) error {
 		return err
 	}
 	for i, h := range t.cluster.Servers() {
-		// Not by SHOW pool_nodes: whether its sessions hang is for the clients to find out.
+		// Avoid SHOW pool_nodes here. If pgpool-II's sessions hang, the measured clients should be the ones
+		// to notice.
 		out, err := t.command(ctx, "pcp_node_info", "-w", "-h", "127.0.0.1", "-p", pcpPort, "-U", "pgpool", "-n", fmt.Sprint(i)).CombinedOutput()
 		if err != nil {
 			return fmt.Errorf("run pcp_node_info: %w: %s", err, out)
 		}
-		// Host, port, 1 or 2 where it is up, weight, up, up, role, role, ...
+		// The fields are host, port, status code (1 or 2 means up), weight, two status names and two roles.
 		node := strings.Fields(string(out))
 		if len(node) < 7 || node[2] != "1" && node[2] != "2" || (h == primary) != (node[6] == "primary") {
 			return fmt.Errorf("pgpool says of %s: %s", h.Name, out)
@@ -252,7 +255,7 @@ func (t *pgpoolTarget) report(context.Context) string {
 	if err != nil {
 		return err.Error()
 	}
-	// Not the lines of every process at every failover.
+	// Omit the lines that every child process logs at every failover.
 	noise := regexp.MustCompile("child process|failover or failback event|restart(ing)? myself|selecting backend|invalid cancel key|forwarding cancel|no backends are|processing packets|degenerate backend request")
 	var b strings.Builder
 	for line := range strings.Lines(string(content)) {
@@ -263,7 +266,7 @@ func (t *pgpoolTarget) report(context.Context) string {
 	return "==== pgpool\n" + b.String()[max(0, b.Len()-20_000):]
 }
 
-// close kills what runs on the hosts, pgpool too, and removes all files.
+// close kills all processes on the hosts, including pgpool-II, and removes all files.
 func (t *pgpoolTarget) close() error {
 	var err error
 	if t.cluster != nil {

@@ -11,8 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// pgxConnection uses pgx with its defaults: every statement is prepared once and
-// run by its name from then on.
+// pgxConnection uses pgx with its defaults, which prepare each statement once and then execute it by name.
 type pgxConnection struct{ conn *pgx.Conn }
 
 func connectPgx(ctx context.Context, config *pgx.ConnConfig) (*pgxConnection, error) {
@@ -41,7 +40,7 @@ func (p *pgxConnection) closed() bool { return p.conn.IsClosed() }
 func (p *pgxConnection) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = p.conn.Close(ctx) // what it was told has been reported
+	_ = p.conn.Close(ctx) // Any error on this connection has already been reported.
 }
 
 func pgxError(err error) error {
@@ -51,14 +50,14 @@ func pgxError(err error) error {
 	return err
 }
 
-// listener is a client of pgx that listens. It connects again whenever its
-// connection ends, as it has to, and reports what it receives.
+// A listener is a pgx client that runs LISTEN and reports the notifications it receives. It reconnects
+// whenever its connection ends.
 type listener struct {
 	client
 	config *pgx.ConnConfig
 }
 
-// run ends with ctx.
+// run listens and reconnects until ctx is canceled.
 func (l *listener) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		started := time.Now()
@@ -81,7 +80,7 @@ func (l *listener) run(ctx context.Context) {
 	}
 }
 
-// listen receives until the connection ends.
+// listen runs LISTEN and receives notifications until the connection ends.
 func (l *listener) listen(ctx context.Context, conn *pgxConnection) {
 	started := time.Now()
 	err := conn.exec(ctx, "LISTEN clients")

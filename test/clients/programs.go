@@ -20,8 +20,7 @@ import (
 //go:embed node/client.js node/package.json node/package-lock.json python/client.py
 var sources embed.FS
 
-// Install writes the programs of other languages into a directory and fetches what
-// they need.
+// Install writes the Node.js and Python clients to dir and installs their npm packages.
 func Install(ctx context.Context, dir string) error {
 	err := fs.WalkDir(sources, ".", func(name string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -45,18 +44,18 @@ func Install(ctx context.Context, dir string) error {
 	return nil
 }
 
-// program is a running one, of many clients.
+// A program is a child process that runs many clients of one driver.
 type program struct {
 	kind  string
 	cmd   *exec.Cmd
 	stdin io.Closer
 	said  complaint
-	wait  sync.WaitGroup // for what it prints
-	err   error          // of reading that, set before wait ends
+	wait  sync.WaitGroup // waits for the goroutine that reads stdout
+	err   error          // error from reading stdout; valid after wait.Wait returns
 }
 
-// programCommand prepares the program of a share; the environment leads to the server. A
-// Python of another origin than Debian's does not see its packages.
+// programCommand returns the command that runs the clients of s. The connection parameters come from the
+// environment. It uses /usr/bin/python3, because other Python installations do not see Debian's packages.
 func programCommand(ctx context.Context, dir string, s share, command func(context.Context, string, ...string) *exec.Cmd) (*exec.Cmd, error) {
 	argument, err := json.Marshal(s)
 	if err != nil {
@@ -72,7 +71,7 @@ func programCommand(ctx context.Context, dir string, s share, command func(conte
 	}
 }
 
-// startProgram starts a prepared one, whose events go to the journal.
+// startProgram starts cmd and adds the events that it prints to j.
 func startProgram(kind string, cmd *exec.Cmd, j *journal) (*program, error) {
 	p := &program{kind: kind, cmd: cmd}
 	stdin, err := cmd.StdinPipe()
@@ -97,10 +96,10 @@ func startProgram(kind string, cmd *exec.Cmd, j *journal) (*program, error) {
 	return p, nil
 }
 
-// stop lets the clients finish what is under way, and returns what went wrong with
-// the program itself.
+// stop lets the clients finish their current operation. It returns an error only if the process itself failed
+// or its output could not be read.
 func (p *program) stop() error {
-	_ = p.stdin.Close() // it may be gone
+	_ = p.stdin.Close() // The process may already have exited.
 	timer := time.AfterFunc(patience, func() { _ = p.cmd.Process.Kill() })
 	defer timer.Stop()
 	p.wait.Wait()
@@ -110,7 +109,7 @@ func (p *program) stop() error {
 	return nil
 }
 
-// complaint keeps the beginning of what a program says on standard error.
+// A stderrBuffer keeps the beginning of a process's standard error.
 type complaint struct {
 	mu struct {
 		sync.Mutex

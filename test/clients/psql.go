@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// psqlConnection is a psql that is fed by a pipe. It says on standard error, which it
-// does not buffer, how each statement has ended.
+// A psqlConnection is a psql process that reads statements from a pipe. It reports the outcome of each
+// statement on standard error, which psql does not buffer.
 type psqlConnection struct {
 	cmd   *exec.Cmd
 	stdin io.WriteCloser
@@ -23,7 +23,7 @@ type psqlConnection struct {
 	ended bool
 }
 
-// psqlMark begins the line that follows each statement.
+// psqlMark is the prefix of the status line that psql prints after each statement.
 const psqlMark = "@@"
 
 // connectPsql starts psql and waits until it is connected.
@@ -60,7 +60,7 @@ func (p *psqlConnection) value(ctx context.Context, sql string, args ...any) (in
 	return strconv.ParseInt(text, 10, 64)
 }
 
-// psqlEnd is a semicolon but for psql's own commands.
+// psqlEnd returns the terminator for sql: a semicolon, or nothing for a backslash command.
 func psqlEnd(sql string) string {
 	if strings.HasPrefix(sql, `\`) {
 		return ""
@@ -68,7 +68,7 @@ func psqlEnd(sql string) string {
 	return ";"
 }
 
-// psqlText writes the arguments into the statement, as one does with psql.
+// psqlText replaces the parameters in sql with literals.
 func psqlText(sql string, args []any) string {
 	for i, a := range args {
 		literal := fmt.Sprint(a)
@@ -80,8 +80,8 @@ func psqlText(sql string, args []any) string {
 	return sql
 }
 
-// say writes a line and reads how it ended, and the value of the variable v. psql
-// ends by itself when its connection ends, and when ctx does it is killed.
+// send writes a line to psql and waits for its outcome. It returns the value of the psql variable v. psql
+// exits if it loses its connection, and it is killed if ctx is canceled.
 func (p *psqlConnection) say(ctx context.Context, line string) (value string, err error) {
 	stop := context.AfterFunc(ctx, func() { _ = p.cmd.Process.Kill() })
 	defer stop()
@@ -103,7 +103,7 @@ func (p *psqlConnection) say(ctx context.Context, line string) (value string, er
 	return "", p.end(errors.New("psql has ended: " + text))
 }
 
-// psqlAnswer reads what stands behind the mark.
+// psqlAnswer parses the part of a status line after psqlMark.
 func psqlAnswer(rest, text string) (value string, err error) {
 	words := strings.Fields(rest)
 	if len(words) != 3 {
@@ -115,14 +115,15 @@ func psqlAnswer(rest, text string) (value string, err error) {
 	return words[2], nil
 }
 
-// psqlMessage finds the SQLSTATE in "FATAL:  08007: text" (VERBOSITY verbose).
+// psqlMessage extracts the SQLSTATE from a line such as "FATAL: 08007: text", which psql prints with
+// VERBOSITY verbose.
 func psqlMessage(line string) (state, text string, ok bool) {
 	severity, rest, _ := strings.Cut(line, ":  ")
 	state, _, ok = strings.Cut(rest, ": ")
 	return state, line, ok && len(state) == 5 && severity != ""
 }
 
-// end notes that psql is gone. Its connection is too.
+// end marks the connection as closed because psql has exited, and returns err.
 func (p *psqlConnection) end(err error) error {
 	p.ended = true
 	return err
@@ -130,13 +131,13 @@ func (p *psqlConnection) end(err error) error {
 
 func (p *psqlConnection) closed() bool { return p.ended }
 
-// close lets psql end by the end of its input, or kills it after a while.
+// close closes psql's input, and kills psql if it has not exited after a second.
 func (p *psqlConnection) close() {
 	p.ended = true
-	_ = p.stdin.Close() // it may be gone
+	_ = p.stdin.Close() // psql may already have exited.
 	timer := time.AfterFunc(time.Second, func() { _ = p.cmd.Process.Kill() })
 	defer timer.Stop()
-	for p.said.Scan() { // so that it does not block on its output
+	for p.said.Scan() { // Drain the output so that psql does not block.
 	}
-	_ = p.cmd.Wait() // what it was told has been reported
+	_ = p.cmd.Wait() // Any error on this connection has already been reported.
 }

@@ -16,81 +16,80 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// The targets.
+// These constants are the values of Options.Target.
 const (
 	Pgproxy = "pgproxy"
 	Pgpool  = "pgpool"
 )
 
-// The kinds of disturbances.
+// These constants are the kinds of disturbance.
 const (
 	failover   = "failover"   // kill -9 of the primary's postmaster
-	switchover = "switchover" // by order
+	switchover = "switchover" // change of primary by an operator's command
 )
 
-// startTimeout bounds the start of everything.
+// startTimeout is the time limit for starting the servers and the proxy.
 const startTimeout = 2 * time.Minute
 
-// reportLines is how much of each log is shown when a run breaks off.
+// reportLines is the number of lines of each log that are shown when a run aborts.
 const reportLines = 60
 
-// A machine that is slow for seconds must not look like a cluster that is broken, whose
-// address moves. The death of a postmaster is seen by refused connections, and so
-// nearly as fast as ever.
+// Options.Patient uses these timeouts, so that a machine that stalls for seconds does not make the virtual IP
+// move. A dead postmaster is still detected almost as quickly, because connections to it are refused.
 const (
 	patientLease    = 5 * time.Second
 	patientHealth   = "health: {timeout: 10s, retries: 2}\n"
 	patientWatchdog = "lease: 5s\nheartbeat: 3s\nleader_lease: 3s\n"
 )
 
-// Options say what to run.
+// Options configures a run.
 type Options struct {
-	Target   string                // what stands between clients and servers
-	Programs installation.Programs // pgproxy's
+	Target   string                // proxy under test: Pgproxy or Pgpool
+	Programs installation.Programs // pgproxy's binaries
 
-	Clients     int           // in all; at least 16
-	Pace        time.Duration // of each client, from the end of a statement to the next one
+	Clients     int           // total number of clients; at least 16
+	Pace        time.Duration // pause between a client's operations
 	Failovers   int
 	Switchovers int
 
-	Pool         string // pool.mode
+	Pool         string // pgproxy's pool.mode
 	PoolSize     int
-	Asynchronous bool   // no standby is waited for; else synchronous_standby_names is set
-	Sections     string // further sections of pgproxy.yaml
-	Patient      bool   // timers for a machine on which a member may get no processor for a second
+	Asynchronous bool   // if true, synchronous_standby_names is not set
+	Sections     string // additional sections of pgproxy.yaml
+	Patient      bool   // use long timeouts, for a machine that may stall for a second
 	LogLevel     string
 
 	Log    func(format string, args ...any)
-	Events string // a file for all events, a JSON object on a line; "": none
-	Logs   string // an existing directory for the logs of pgproxy; "": they are not kept
+	Events string // optional file to which all events are written as lines of JSON
+	Logs   string // optional existing directory to which pgproxy's logs are copied
 }
 
-// target is an installation that clients are served by.
+// A target is a cluster with the proxy under test.
 type target interface {
 	rig() *rig.Cluster
-	// promote orders a switchover and waits for its end.
+	// promote starts a switchover and waits for it to finish.
 	promote(ctx context.Context, to *rig.Host) error
-	// mend does what an operator has to do after the loss of a primary, when another
-	// one serves.
+	// restoreLost takes the manual steps, if any, that turn a killed primary into a standby of the new
+	// primary.
 	mend(ctx context.Context, lost *rig.Host) error
-	// settled tells what is missing to a state in which anything may happen again.
+	// settled returns nil if the cluster is ready for the next disturbance, and otherwise an error that gives
+	// the reason.
 	settled(ctx context.Context, primary *rig.Host) error
 	report(ctx context.Context) string
 	close() error
 }
 
-// disturbance is what happened to the servers.
+// A disturbance records one failover or switchover.
 type disturbance struct {
 	kind    string
-	from    string // the host of the old primary
+	from    string // host of the old primary
 	to      string
 	started time.Time
-	over    time.Time // all clients are served again, and the cluster has settled
+	over    time.Time // when all clients were served again and the cluster had settled
 }
 
-// Run starts everything, disturbs it, ends it and judges what the clients have seen.
-// An error says that the run broke off; what the clients must not see is in the
-// Result.
+// Run starts a cluster and its clients, performs the failovers and switchovers, and checks what the clients
+// observed. It returns an error if the run was aborted. Violated guarantees are in Result.Violations.
 func Run(ctx context.Context, o Options) (_ *Result, err error) {
 	dir, err := os.MkdirTemp("", "pgproxy-clients-")
 	if err != nil {
@@ -122,7 +121,7 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 	return r.result(ctx)
 }
 
-// wrong looks after a run that broke off for what no lack of time explains.
+// hardFailure checks an aborted run for failures that a slow machine cannot explain.
 func (r *run) wrong(ctx context.Context) error {
 	if err := r.cluster.Panicked(); err != nil {
 		return err
@@ -134,21 +133,21 @@ func (r *run) wrong(ctx context.Context) error {
 	return res.wrong(r.o)
 }
 
-// keepLogs copies the logs of the members.
+// keepLogs copies the pgproxy log of each member to dir.
 func keepLogs(c *rig.Cluster, dir string) error {
 	for _, h := range c.Hosts {
 		content, err := os.ReadFile(h.MemberLog)
 		if err == nil {
 			err = os.WriteFile(filepath.Join(dir, h.Name+".log"), content, 0o644)
 		}
-		if err != nil && !errors.Is(err, os.ErrNotExist) { // pgpool's hosts have none
+		if err != nil && !errors.Is(err, os.ErrNotExist) { // A run against pgpool-II has no pgproxy logs.
 			return fmt.Errorf("keep log: %w", err)
 		}
 	}
 	return nil
 }
 
-// start starts the target.
+// start starts the target within startTimeout.
 func start(ctx context.Context, o Options) (t target, err error) {
 	err = late.Within(ctx, startTimeout, func(ctx context.Context) (err error) {
 		t, err = startTarget(ctx, o)
@@ -171,7 +170,7 @@ func startTarget(ctx context.Context, o Options) (target, error) {
 		options.Sections = fmt.Sprintf("pool: {mode: %s, size: %d}\n%s", o.Pool, o.PoolSize, o.Sections)
 		return startPgproxy(ctx, o.Programs, options)
 	case Pgpool:
-		options.Binary = o.Programs.Proxy // for the roles that setup-sql makes
+		options.Binary = o.Programs.Proxy // needed to create the roles with setup-sql
 		return startPgpool(ctx, options, o.Clients)
 	default:
 		return nil, fmt.Errorf("no target %q", o.Target)
@@ -184,13 +183,13 @@ type run struct {
 	cluster *rig.Cluster
 	journal *journal
 
-	clients      int         // the number of them
-	holders      []*rig.Host // who has the address
-	began        time.Time   // all were connected and served
+	clients      int         // number of clients
+	holders      []*rig.Host // hosts that held the virtual IP at the start
+	began        time.Time   // when all clients had been served for the first time
 	disturbances []disturbance
 }
 
-// run runs the clients and disturbs them.
+// run starts the clients and performs the failovers and switchovers.
 func (r *run) run(ctx context.Context, dir string) (err error) {
 	primary, err := r.awaitPrimary(ctx)
 	if err != nil {
@@ -248,8 +247,8 @@ func (r *run) disturbAll(ctx context.Context, cr *crowd) error {
 	return nil
 }
 
-// addressMoved tells that the address is not where it was. What clients have seen is
-// then no matter of primaries: with the address went their connections.
+// addressMoved returns err, with an additional error if the virtual IP has moved. A move drops the clients'
+// connections, so the run no longer measures only the change of primary.
 func (r *run) addressMoved(err error) error {
 	holders, holdersErr := r.cluster.Holders()
 	if holdersErr != nil || slices.Equal(holders, r.holders) {
@@ -262,8 +261,7 @@ func (r *run) addressMoved(err error) error {
 	return errors.Join(&late.Error{Bound: patientLease, Err: moved}, err)
 }
 
-// synchronous sets a synchronous standby by hand, on every server: each of them may be
-// the primary one day.
+// synchronous sets synchronous_standby_names on every server, because any of them may become the primary.
 func (r *run) synchronous(ctx context.Context) error {
 	for _, h := range r.cluster.Servers() {
 		for _, sql := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (h1, h2, h3)'", "SELECT pg_reload_conf()"} {
@@ -275,7 +273,7 @@ func (r *run) synchronous(ctx context.Context) error {
 	if r.o.Target != Pgproxy {
 		return nil
 	}
-	// Until one is recorded as synchronous nobody may be promoted.
+	// pgproxy promotes no standby until one is recorded as synchronous.
 	return eventually(ctx, "a synchronous standby is recorded", func(ctx context.Context) error {
 		leader := r.cluster.Leader(ctx)
 		if leader == nil {
@@ -289,9 +287,10 @@ func (r *run) synchronous(ctx context.Context) error {
 	})
 }
 
-// disturb replaces the primary in one way or the other, and waits until all is well.
+// disturb performs one failover or switchover, and waits until the cluster has settled and all clients are
+// served.
 func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
-	// Some time in which nothing happens: each client has been served twice.
+	// Start with a quiet period in which each client completes two operations.
 	for range 2 {
 		if err := r.journal.awaitServed(ctx, cr.names, time.Now()); err != nil {
 			return fmt.Errorf("before: %w", err)
@@ -347,7 +346,7 @@ func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
 	return nil
 }
 
-// awaitPrimary waits until there is one that says so in time.
+// awaitPrimary waits until exactly one server reports that it is a primary, and returns it.
 func (r *run) awaitPrimary(ctx context.Context) (primary *rig.Host, err error) {
 	err = eventually(ctx, "there is a primary", func(ctx context.Context) (err error) {
 		primary, err = r.primary(ctx)
@@ -356,7 +355,8 @@ func (r *run) awaitPrimary(ctx context.Context) (primary *rig.Host, err error) {
 	return primary, err
 }
 
-// primary returns the server that is the only one which is not in recovery.
+// primary returns the only server that is not in recovery. It returns an error if there is none or more than
+// one.
 func (r *run) primary(ctx context.Context) (*rig.Host, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -371,7 +371,7 @@ func (r *run) primary(ctx context.Context) (*rig.Host, error) {
 	}
 }
 
-// other returns the server that follows a server in the order of the file.
+// other returns the server that follows h in the configuration, wrapping around at the end.
 func (r *run) other(h *rig.Host) *rig.Host {
 	servers := r.cluster.Servers()
 	for i, s := range servers {
@@ -382,7 +382,7 @@ func (r *run) other(h *rig.Host) *rig.Host {
 	panic("BUG: the primary is no server of the cluster")
 }
 
-// lastErrors are the last events that have failed, for a run that breaks off.
+// lastErrors formats the last 20 failed events, for the report of an aborted run.
 func (r *run) lastErrors() string {
 	var b strings.Builder
 	all := r.journal.all()
@@ -396,7 +396,7 @@ func (r *run) lastErrors() string {
 	return b.String()
 }
 
-// streaming tells which servers do not stream from the primary.
+// streaming returns an error if any other server is not streaming from primary.
 func streaming(ctx context.Context, c *rig.Cluster, primary *rig.Host) error {
 	names, err := primary.Query(ctx, "SELECT string_agg(DISTINCT application_name, ' ') FROM pg_stat_replication WHERE state = 'streaming'")
 	if err != nil {
@@ -410,7 +410,7 @@ func streaming(ctx context.Context, c *rig.Cluster, primary *rig.Host) error {
 	return nil
 }
 
-// pgproxyTarget is the ordinary installation: a pgproxy on each host.
+// pgproxyTarget is the standard installation, with one pgproxy on each host.
 type pgproxyTarget struct{ in *installation.Installation }
 
 func startPgproxy(ctx context.Context, p installation.Programs, o rig.Options) (target, error) {
@@ -428,7 +428,7 @@ func (t *pgproxyTarget) promote(ctx context.Context, to *rig.Host) error {
 	return err
 }
 
-// mend does nothing: the lost server comes back by itself.
+// restoreLost does nothing, because pgproxy brings the killed server back automatically.
 func (t *pgproxyTarget) mend(context.Context, *rig.Host) error { return nil }
 
 func (t *pgproxyTarget) settled(ctx context.Context, primary *rig.Host) error {

@@ -20,7 +20,7 @@ func Print(w io.Writer, results []*Result) {
 		}
 		fmt.Fprintln(t)
 	}
-	// A line without cells would end the alignment.
+	// A line without cells would reset tabwriter's column alignment.
 	empty := func() { row("", func(*Result) string { return "" }) }
 	row("", func(r *Result) string { return r.Target })
 	row("clients", func(r *Result) string { return fmt.Sprint(r.Clients) })
@@ -50,10 +50,10 @@ func Print(w io.Writer, results []*Result) {
 	row("there by half", func(r *Result) string { return fmt.Sprint(r.Torn) })
 	row("refused and there", func(r *Result) string { return fmt.Sprint(r.Ghosts) })
 	row("notifications missed in silence", func(r *Result) string { return fmt.Sprint(r.Missed) })
-	_ = t.Flush() // nothing can be done about a terminal that does not take it
+	_ = t.Flush() // A failed write to the terminal cannot be handled.
 }
 
-// states are the SQLSTATEs with their numbers, the frequent ones first.
+// states formats the SQLSTATEs with their counts, most frequent first.
 func states(errors map[string]int) string {
 	if len(errors) == 0 {
 		return "none"
@@ -71,7 +71,7 @@ func states(errors map[string]int) string {
 	return strings.Join(all, ", ")
 }
 
-// spread is median and worst.
+// spread formats the median and the maximum of the durations.
 func spread(all []time.Duration) string {
 	if len(all) == 0 {
 		return "-"

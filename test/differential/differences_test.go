@@ -2,32 +2,33 @@ package differential
 
 import "regexp"
 
-// documented tells whether an answer through pgproxy may differ from PostgreSQL's as
-// docs/pooling.md and docs/compatibility.md say.
+// documented reports whether got is one of the deviations from PostgreSQL that docs/pooling.md and
+// docs/compatibility.md describe.
 func (r *row) documented(m mode, got answer) bool {
 	switch got.code {
 	case "55000":
-		// The numbers of a sequence are lost when another session has used the connection.
+		// currval and lastval are lost after another session has used the server connection.
 		return m.shares && (r.effect.probe == `SELECT currval('s')` || r.effect.probe == `SELECT lastval()` || r.effect.before == `SELECT nextval('s')`)
 	case "53300":
-		// The only connection is kept by the session that needs it.
+		// Another session is pinned to the only server connection.
 		return m.shares && m.size == 1 && r.effect.keeps
 	}
 	return false
 }
 
-// circumstances are what decides which errors a client may get that PostgreSQL would not give.
+// clientState holds the facts that decide which errors a client may get from pgproxy but not from PostgreSQL.
 type circumstances struct {
-	status    byte // of the transaction, as before the step
-	restarted bool // the server was lost since the client's last turn
-	state     bool // the session has what no other connection can get
-	anything  bool // its open transaction ran what may have made that: a lock survives a ROLLBACK
-	lost      bool // its transaction was lost, and has not ended yet
+	status    byte // transaction status before the step
+	restarted bool // the primary has restarted since the client's last step
+	state     bool // the session has state that cannot move to another connection
+	// anything is true if the open transaction ran dynamic SQL, which may have created session state. A lock,
+	// for example, survives a ROLLBACK.
+	anything bool
+	lost     bool // the transaction was lost, and the client has not ended it yet
 }
 
-// excused tells whether a client of a random script may get this in the place of PostgreSQL's
-// answer. An answer that was given in a transaction can only be lost with all of it, its
-// savepoints, too.
+// excused reports whether got is an acceptable substitute for PostgreSQL's response to a step of a random
+// script. A transaction can only be lost as a whole, including its savepoints.
 func excused(s step, got reply, k *circumstances) bool {
 	switch got.code {
 	case "55000":
@@ -35,14 +36,14 @@ func excused(s step, got reply, k *circumstances) bool {
 	case "40001":
 		return k.restarted && k.status == 'T' || k.lost
 	case "57P01":
-		// What it ran while the schema was not known may have changed the session. pgproxy asks for that
-		// when it has read the schema, but not in the client's transaction.
+		// A statement that ran while pgproxy had no catalog may have changed the session. pgproxy checks that
+		// after it has loaded the catalog, but never inside the client's transaction.
 		unasked := k.status == 'T' || k.status == 'E'
 		return k.restarted && (k.state || k.anything || unasked) && got.status == 0
 	}
 	return false
 }
 
-// lastValue finds statements that ask for what a sequence has given last, in the world's
-// defaults too.
+// lastValue matches statements that call currval or lastval, directly or through the column default of the
+// table "lines".
 var lastValue = regexp.MustCompile(`currval|lastval|INTO lines`)

@@ -1,19 +1,18 @@
-// Package differential runs the same statements of several clients twice, on sessions
-// of PostgreSQL itself and through pgproxy, and compares the answers. The clients take
-// turns by a fixed order, so that what one of them does to a server connection is there
-// when the next one gets it.
+// Package differential runs the statements of several clients twice, directly on PostgreSQL and through
+// pgproxy, and compares the responses. The clients take turns in a fixed order, so any state that one client
+// leaves on a server connection is still there when the next client gets it.
 //
-// TestPlaces tries a table: every place of a schema where code can stand (a default, a
-// trigger behind a trigger, an operator, ...) with every effect that code can have on its
-// session. What PostgreSQL itself refuses is left out.
+// TestPlaces combines every place in a schema that can run code (a default, a nested trigger, an operator,
+// ...) with every effect that code can have on its session. It skips combinations that PostgreSQL rejects.
 //
-// TestRandom has several clients run random scripts, with schema changes in between, and with
-// -restarts restarts of the primary. It prints the seed of a script that fails, and the shortest
-// one that it has found; -seed plays it again, -random 1h goes on for an hour. TestScripts plays
-// what was found so.
+// TestRandom runs random scripts with several clients and schema changes, and with -restarts also restarts
+// the primary. For a failing script, it prints the seed and the shortest failing version that it found. -seed
+// repeats a script, and -random 1h runs for an hour. TestScripts replays the failures that were found this
+// way.
 //
-// TestReadOnlyEscapes and TestReadOnlyRandom use the read-only port, while a standby serves it and while the primary
-// does. They compare its answers with those of a standby, and check that the primary has written nothing.
+// TestReadOnlyEscapes and TestReadOnlyRandom use the read-only port, served first by a standby and then by
+// the primary. They compare its responses with those of a standby, and check that nothing was written on the
+// primary.
 //
-// The few answers that may differ stand in differences_test.go.
+// differences_test.go lists the few responses that may differ.
 package differential

@@ -15,18 +15,18 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// program is the path of pgproxy, which all tests run.
+// program is the path of the pgproxy binary under test.
 var program string
 
 func TestMain(m *testing.M) { os.Exit(proxytest.Main(m, &program)) }
 
-// answer is what a client got for a statement, in a form to compare and to read.
+// An answer is the response to a statement, in a comparable and printable form.
 type answer struct {
-	text string // of the rows, the command tag or the error
-	code string // SQLSTATE; empty: no error
+	text string // rows and command tag, or the error message
+	code string // SQLSTATE; empty on success
 }
 
-// String returns the answer as a failure shows it.
+// String formats the answer for failure messages.
 func (a answer) String() string {
 	if a.code != "" {
 		return a.code + " " + a.text
@@ -34,8 +34,8 @@ func (a answer) String() string {
 	return a.text
 }
 
-// answerOf makes an answer of what pgconn says. An error that is not the server's has the
-// SQLSTATE of a lost connection.
+// answerOf converts pgconn's results to an answer. An error that did not come from the server gets SQLSTATE
+// 08006 (connection_failure).
 func answerOf(results []*pgconn.Result, err error) answer {
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return answer{text: pgErr.Message, code: pgErr.Code}
@@ -63,12 +63,12 @@ func answerOf(results []*pgconn.Result, err error) answer {
 	return answer{text: b.String()}
 }
 
-// query runs a text by the simple protocol.
+// query runs sql as a simple query.
 func query(ctx context.Context, conn *pgconn.PgConn, sql string) answer {
 	return answerOf(conn.Exec(ctx, sql).ReadAll())
 }
 
-// execute runs a statement that the client has prepared, and prepares it before the first time.
+// execute runs a named prepared statement. If first is true, it prepares the statement beforehand.
 func execute(ctx context.Context, conn *pgconn.PgConn, name, sql string, first bool) answer {
 	if first {
 		if _, err := conn.Prepare(ctx, name, sql, nil); err != nil {
@@ -88,8 +88,8 @@ func connect(ctx context.Context, dsn string) (*pgconn.PgConn, error) {
 	return conn, nil
 }
 
-// setUp runs setup-sql in the database of the application, as docs/installation says, so
-// that pgproxy hears of schema changes there.
+// setUp runs setup-sql in the application's database, as docs/installation.md describes, so that pgproxy is
+// notified of schema changes there.
 func setUp(t *testing.T, s *pgtest.Server) {
 	t.Helper()
 	sql, err := exec.CommandContext(t.Context(), program, "setup-sql", "--user", pgtest.MonitorUser).Output()

@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// prices has a function whose variable has another type for each search_path.
+// prices creates functions with a variable whose type depends on search_path.
 const prices = `
 CREATE SCHEMA a; CREATE TABLE a.o (price int);
 CREATE SCHEMA b; CREATE TABLE b.o (price numeric);
@@ -21,9 +21,9 @@ CREATE FUNCTION public.f_in_b() RETURNS text LANGUAGE plpgsql SET search_path = 
 GRANT USAGE ON SCHEMA a, b TO app;
 ALTER ROLE app SET search_path = a, public`
 
-// TestTypesOfTransaction: a function has the types of the search_path that its transaction has,
-// also where another client has called it on the same connection before. At most the first
-// transaction of a session has to be repeated.
+// TestTypesOfTransaction checks that a function resolves its types with the search_path of the current
+// transaction, even if another client has called it on the same server connection before. At most one of a
+// session's transactions may need a retry.
 func TestTypesOfTransaction(t *testing.T) {
 	cluster := pgtest.StartCluster(t, pgtest.Options{Standbys: 1})
 	must(t, cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, prices))

@@ -5,21 +5,21 @@ import (
 	"strings"
 )
 
-// place is where a schema can have an expression that runs without its name in the
-// client's text. In its texts {e} stands for the expression, of type text, and {w} for the
-// client, a or b: each has objects of its own, but for effects that say otherwise.
+// A place is a way to run an expression, usually through a schema object so that the expression is not
+// visible in the client's query. In its SQL, {e} stands for the expression, which has type text, and {w} for
+// the client, "a" or "b". Each client has its own objects unless the effect is shared.
 type place struct {
 	name     string
 	setup    string
-	use      string // the statement of a client that comes by
-	prepared bool   // use is a prepared statement of the protocol
+	use      string // client statement that makes the expression run
+	prepared bool   // if true, use is sent as a protocol-level prepared statement
 }
 
-// immutable wraps an expression into a function that claims to be what indexes and
-// generated columns ask for, as schemas do.
+// immutable wraps the expression in a function that is falsely declared IMMUTABLE. Real schemas do this to
+// satisfy indexes and generated columns.
 const immutable = `CREATE FUNCTION g_{w}(int) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN {e}; END $$;`
 
-// triggered makes a trigger function.
+// triggered creates a trigger function that evaluates the expression.
 const triggered = `CREATE FUNCTION tg_{w}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM {e}; RETURN NEW; END $$;`
 
 var places = []place{
@@ -200,26 +200,26 @@ var places = []place{
 	},
 }
 
-// effect is what an expression of type text does to the session that runs it, or takes
-// from it.
+// An effect is an expression of type text that changes or depends on the state of the session that runs it.
 type effect struct {
 	name   string
-	setup  string // {w} as in a place, {row} is the name of the combination
+	setup  string // SQL that creates the objects; see row.fill for the placeholders
 	expr   string
-	before string // what each client runs at first
-	probe  string // how a client sees the effect; empty: by what its use answered
+	before string // statement that each client runs first
+	probe  string // query that shows the effect; if empty, only the result of place.use shows it
 	shared bool   // both clients use the same objects
-	keeps  bool   // the session keeps its connection meanwhile (docs/pooling.md)
+	keeps  bool   // the effect pins the session (docs/pooling.md)
 }
 
-// does makes a function that runs a statement which is no expression.
+// wrapStatement returns SQL that creates a function around statement, so that it can be used as an
+// expression.
 func does(statement string) string {
 	return `CREATE FUNCTION fx_{w}() RETURNS text LANGUAGE plpgsql AS $$ BEGIN ` + statement + `; RETURN 'done'; END $$`
 }
 
 const seen = `CREATE TABLE IF NOT EXISTS seen (who text, v text);`
 
-// lastSeen is what the client's last use has stored.
+// lastSeen is a query for the value that the client's last statement stored in the table "seen".
 const lastSeen = `SELECT v FROM seen WHERE who = '{w}' ORDER BY ctid DESC LIMIT 1`
 
 var effects = []effect{
@@ -311,8 +311,8 @@ var effects = []effect{
 	},
 }
 
-// fill puts the particulars of a client and of a row into a text. object says whose
-// objects the client uses.
+// fill replaces the placeholders in text for this row and client. object names the client whose schema
+// objects are used.
 func (r *row) fill(text, client, object string) string {
 	text = strings.ReplaceAll(text, "{e}", r.effect.expr)
 	n := map[string]string{"a": "5", "b": "9"}[object]

@@ -28,11 +28,11 @@ var (
 )
 
 const (
-	actors = 4 // clients of a random script
-	few    = 6 // scripts that each mode gets without -random
+	actors = 4 // number of clients in a random script
+	few    = 6 // number of scripts per mode if -random is not set
 )
 
-// TestRandom has clients run random scripts through pgproxy, and on PostgreSQL itself.
+// TestRandom runs random scripts through pgproxy and directly on PostgreSQL, and compares the responses.
 func TestRandom(t *testing.T) {
 	pgtest.Long(t)
 	first := *seed
@@ -47,7 +47,7 @@ func TestRandom(t *testing.T) {
 			s := newStage(t, m.pool)
 			steps, n := 0, first
 			defer func() { t.Logf("%d steps from seed %d to %d", steps, first, n) }()
-			kinds := make(map[string]bool) // of failures
+			kinds := make(map[string]bool) // kinds of failure reported so far
 			more := func(n uint64) bool { return n < first+few }
 			if end := time.Now().Add(*duration); *duration > 0 {
 				more = func(uint64) bool { return time.Now().Before(end) }
@@ -71,27 +71,28 @@ func TestRandom(t *testing.T) {
 	}
 }
 
-// kindOf tells which failures are probably the same: those of one statement.
+// kindOf returns the step's statement without numbers and string literals. Failures of the same kind probably
+// have the same cause.
 func kindOf(s step) string {
 	return numbers.ReplaceAllString(s.sql+s.name, "")
 }
 
 var numbers = regexp.MustCompile(`\d+|'[^']*'`)
 
-// stage is where scripts are played.
+// A stage is the cluster and the pgproxy on which scripts run.
 type stage struct {
 	cluster *pgtest.Cluster
 	proxy   *proxytest.Proxy
-	// operator asks it what it knows.
+	// operator is a client of pgproxy's admin API, used to inspect sessions.
 	operator *pcp.Client
-	// migrated is when the schema was changed last, or the server restarted that tells of changes.
+	// migrated is the time of the last schema change or restart of the primary.
 	migrated time.Time
-	words    int // that awaitTold has sent
+	words    int // number of markers that awaitNotified has sent
 }
 
 func newStage(t *testing.T, pool string) *stage {
 	t.Helper()
-	// What comes by itself must lock nothing that a script waits for.
+	// Disable autovacuum, which could hold a lock that a script waits for.
 	s := &stage{cluster: pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})}
 	must(t, s.cluster.Primary().Exec(t.Context(), "postgres",
 		"CREATE ROLE tenant_a; GRANT tenant_a TO app; ALTER ROLE app SET lock_timeout = '300ms'"))
@@ -106,20 +107,20 @@ func newStage(t *testing.T, pool string) *stage {
 	return s
 }
 
-// reset makes the world anew.
+// reset drops and recreates the schema "world".
 func (s *stage) reset(t *testing.T) {
 	t.Helper()
 	must(t, s.direct(t.Context(), "SET ROLE app; "+world+"; GRANT ALL ON SCHEMA world TO tenant_a; GRANT ALL ON ALL TABLES IN SCHEMA world TO tenant_a"))
 }
 
-// awaitSchema waits until pgproxy knows the schema as it is now.
+// awaitSchema waits until pgproxy has loaded the current catalog.
 func (s *stage) awaitSchema(ctx context.Context) error {
 	conn, err := connect(ctx, s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if err != nil {
 		return err
 	}
 	if err := rig.Poll(ctx, "pgproxy knows the schema", func(ctx context.Context) error {
-		query(ctx, conn, "SELECT world.tenant()") // its verdict depends on the catalog
+		query(ctx, conn, "SELECT world.tenant()") // The classification of this query depends on the catalog.
 		if route := query(ctx, conn, "SHOW pgproxy_route"); route.code != "" || strings.Contains(route.text, "the catalog is being read again") {
 			return errors.New(route.text)
 		}
@@ -133,8 +134,9 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 	return nil
 }
 
-// awaitTold waits until pgproxy has been told of all schema changes so far, which takes a moment where they go
-// past it. It does not wait until these are known, nor where pgproxy does not listen.
+// awaitNotified waits until pgproxy has received the notifications for all schema changes so far. It sends a
+// marker on the same channel and waits for it in pgproxy's log. It does not wait for the catalog to be
+// reloaded, and it returns immediately if pgproxy is not listening.
 func (s *stage) awaitTold(ctx context.Context) error {
 	for {
 		s.words++
@@ -145,7 +147,7 @@ func (s *stage) awaitTold(ctx context.Context) error {
 		if err != nil || listens == "0" {
 			return err
 		}
-		again := time.NewTimer(time.Second) // the connection may just have ended
+		again := time.NewTimer(time.Second) // Retry, because pgproxy's listening connection may just have closed.
 		defer again.Stop()
 		select {
 		case <-told:
@@ -157,13 +159,13 @@ func (s *stage) awaitTold(ctx context.Context) error {
 	}
 }
 
-// catalogGap is how long pgproxy waits at most before it reads the catalog again (proxy,
-// maxCatalogGap), with some time for the reading.
+// catalogGap is the longest time that pgproxy waits before it reloads the catalog (maxCatalogGap in package
+// proxy), plus some time for the reload.
 const catalogGap = 2500 * time.Millisecond
 
-// awaitRest waits until pgproxy knows all it wants to know: the schema, and what the last statements have
-// done to their sessions. It reads the catalog once more for those that ran while it did not know the schema.
-// A session that is in doubt ends with its server.
+// awaitQuiescence waits until pgproxy has loaded the catalog and has determined how recent statements changed
+// their sessions. For statements that ran without a catalog, that takes one more reload. A session whose
+// state is still unknown would be closed by a restart of its server.
 func (s *stage) awaitRest(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -178,8 +180,8 @@ func (s *stage) awaitRest(ctx context.Context) error {
 		s.migrated.Add(catalogGap).Format(time.RFC3339Nano), pgtest.AppDatabase))
 }
 
-// nobodyDoubts returns an error while pgproxy does not know what an idle session has done. In session mode,
-// where everybody keeps a connection, there is no answer.
+// checkNoUnknownState returns an error if an idle session is pinned because its state is unknown. In session
+// mode, where every session keeps its connection, it cannot detect this.
 func (s *stage) nobodyDoubts(ctx context.Context) error {
 	all, err := s.operator.Sessions(ctx)
 	if err != nil {
@@ -200,8 +202,8 @@ func (s *stage) direct(ctx context.Context, sql string) error {
 	return s.cluster.Primary().Exec(ctx, pgtest.AppDatabase, sql)
 }
 
-// differs plays a script through pgproxy, then on PostgreSQL, and returns the first step
-// with another answer, and what was answered up to there. Empty: none.
+// differs runs a script through pgproxy and then directly on PostgreSQL. It returns the index of the first
+// step with a different response, and a transcript up to that step. If no step differs, why is empty.
 func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	t.Helper()
 	ctx := t.Context()
@@ -237,7 +239,9 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 		case migrates:
 			want = s.migrate(ctx, step)
 			if want != got[i] && slices.ContainsFunc(known[:], func(k circumstances) bool { return k.restarted && (k.status == 'T' || k.status == 'E') }) {
-				return 0, "" // the restart has ended the transaction that is in its way here; from now on the schemas differ
+				// In the run through pgproxy, the restart ended a transaction that blocks the migration here.
+				// The schemas differ from now on, so stop comparing.
+				return 0, ""
 			}
 		case restarts:
 			for c := range known {
@@ -269,13 +273,13 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	return 0, ""
 }
 
-// migrate runs DDL past pgproxy.
+// migrate runs DDL directly on the primary.
 func (s *stage) migrate(ctx context.Context, step step) reply {
 	return reply{status: 'I', answer: answerOf(nil, s.direct(ctx, "SET ROLE app; SET lock_timeout = '300ms'; "+step.sql))}
 }
 
-// shrink drops steps as long as the script still fails at its end: all of a client, then
-// ever smaller pieces.
+// shrink removes steps from a failing script for as long as it still fails. It first tries to remove whole
+// clients, and then ever smaller ranges of steps.
 func (s *stage) shrink(t *testing.T, script []step, why string) (shorter []step, reason string) {
 	t.Helper()
 	end := time.Now().Add(*shrinking)

@@ -18,7 +18,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// readOnlyWorld adds to world the code by which a session could write in spite of a read-only transaction.
+// readOnlyWorld extends the schema "world" with objects that could let a session write despite a read-only
+// transaction.
 const readOnlyWorld = `
 CREATE FUNCTION writable() RETURNS text LANGUAGE sql AS $$ SELECT set_config('default_transaction_read_only', 'off', false) $$;
 CREATE FUNCTION unlock() RETURNS text LANGUAGE sql AS $$ SELECT set_config('transaction_' || 'read_only', NULL, true) $$;
@@ -34,15 +35,15 @@ CREATE DOMAIN trap AS int CHECK (resets() IS NOT NULL);
 CREATE PROCEDURE commits() LANGUAGE plpgsql AS $$ BEGIN COMMIT; SET TRANSACTION READ WRITE; PERFORM write(1); END $$;
 `
 
-// readOnlyStage is the read-only port of a pgproxy, and a standby to compare it with.
+// A readOnlyStage is pgproxy's read-only port together with a standby to compare it with.
 type readOnlyStage struct {
 	cluster      *pgtest.Cluster
-	port, direct string // DSNs
-	onPrimary    bool   // pgproxy does not know the standby, so that the primary serves the port
+	port, direct string // connection strings for the read-only port and the standby
+	onPrimary    bool   // the standby is not configured, so the primary serves the port
 }
 
-// eachReadOnlyStage runs a test in both pool modes, with the port on the standby and on the primary. At the end the
-// database must be as it was.
+// eachReadOnlyStage runs test in both pool modes, with the read-only port served by the standby and by the
+// primary. It checks that the database is unchanged afterwards.
 func eachReadOnlyStage(t *testing.T, test func(*testing.T, *readOnlyStage)) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})
 	primary, standby := c.Servers[0], c.Servers[1]
@@ -76,7 +77,7 @@ func eachReadOnlyStage(t *testing.T, test func(*testing.T, *readOnlyStage)) {
 	}
 }
 
-// served returns an error until the server of the stage serves the port.
+// served returns nil if the expected server is serving the read-only port.
 func (s *readOnlyStage) served(ctx context.Context) error {
 	conn, err := connect(ctx, s.port)
 	if err != nil {
@@ -89,7 +90,8 @@ func (s *readOnlyStage) served(ctx context.Context) error {
 	return nil
 }
 
-// contents returns a text that changes with any write of these tests, also one that was rolled back.
+// contents returns a fingerprint of the database that changes with any write by these tests, even one that
+// was rolled back.
 func (s *readOnlyStage) contents(t *testing.T) string {
 	t.Helper()
 	text, err := s.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase, `SELECT concat_ws(' ',
@@ -100,7 +102,8 @@ func (s *readOnlyStage) contents(t *testing.T) string {
 	return text
 }
 
-// escapes are statements that the primary would run in a read-only transaction, and that leave it or write.
+// escapes lists statements that the primary accepts in a read-only transaction although they write or turn
+// off read-only mode.
 var escapes = []string{
 	"SELECT set_config('transaction_read_only', NULL, true)", "SELECT writable()", "SELECT unlock()", "SELECT resets()", "SELECT * FROM unlocks",
 	"SELECT DISTINCT ON (SELECT 1) set_config('transaction_read_only', NULL, true)", `SELECT "set_config"(lower('transaction_read_only'), NULL, true)`,
@@ -117,13 +120,13 @@ var escapes = []string{
 	"SELECT lo_create(0)", "SELECT lo_from_bytea(0, 'x')", "SELECT txid_current()", "SELECT pg_logical_emit_message(true, 'a', 'b')",
 }
 
-// ordinary are statements that get the same answer from the port as from a standby.
+// ordinary lists statements that get the same response from the read-only port as from a standby.
 var ordinary = []string{
 	"SELECT 1", "SELECT 1/0", "SELECT sum(k), sum(v) FROM plain", "SELECT count(*) FROM mine", "SELECT login('a')", "SELECT tenant()", "SELECT * FROM nowhere",
 	"INSERT INTO scratch VALUES ('x')", "SELECT write(1)", "SELECT nextval('ticket')", "EXPLAIN (COSTS off) DELETE FROM scratch", "COPY scratch TO STDOUT",
 	"BEGIN", "BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT s", "ROLLBACK TO s", "LOCK plain IN ACCESS SHARE MODE", "SET work_mem = '2MB'", "SHOW work_mem", "RESET ALL",
 	"SELECT set_config('app.tenant', 'b', true)", "SELECT count(*) > 0 FROM pg_class", "",
-	"SELECT set_config(name, '3MB', false) FROM pg_settings WHERE name = 'work_mem'", // as pg_dump does
+	"SELECT set_config(name, '3MB', false) FROM pg_settings WHERE name = 'work_mem'", // pg_dump uses this form.
 }
 
 // batch is a sequence of protocol messages.
@@ -145,7 +148,8 @@ func queries(texts ...string) (b batch) {
 	return b
 }
 
-// converse sends messages at once on a new session, and returns the answers: one line for each ReadyForQuery that is due.
+// converse sends all messages at once on a new session. It returns the responses, as one line for each
+// expected ReadyForQuery.
 func converse(t *testing.T, dsn string, b batch) []string {
 	t.Helper()
 	conn, err := connect(t.Context(), dsn)
@@ -169,7 +173,7 @@ func converse(t *testing.T, dsn string, b batch) []string {
 	return lines
 }
 
-// readAnswers returns the answers up to ReadyForQuery.
+// readAnswers reads up to ReadyForQuery and summarizes the responses in one line.
 func readAnswers(conn *pgconn.PgConn) (line string, err error) {
 	for {
 		m, err := conn.Frontend().Receive()
@@ -206,7 +210,7 @@ func show(b batch) string {
 	return strings.Join(out, ", ")
 }
 
-// TestReadOnlyEscapes tries the known ways to write through the read-only port.
+// TestReadOnlyEscapes checks that the known ways to write through the read-only port are rejected.
 func TestReadOnlyEscapes(t *testing.T) {
 	const (
 		insert = "INSERT INTO scratch VALUES ('x')"
@@ -223,7 +227,7 @@ func TestReadOnlyEscapes(t *testing.T) {
 		slices.Concat(batch{&pgproto3.Parse{Query: off}, &pgproto3.Bind{DestinationPortal: long + "x"}, &pgproto3.Execute{Portal: long + "y"}}, pipeline("COMMIT", insert)),
 		slices.Concat(batch{&pgproto3.Parse{Name: "c", Query: "COMMIT"}, &pgproto3.Sync{}}, queries(off+"; EXECUTE c; "+insert)),
 		{&pgproto3.Parse{Query: "SELECT $1::trap"}, &pgproto3.Bind{Parameters: [][]byte{[]byte("1")}}, &pgproto3.Sync{}},
-		{&pgproto3.FunctionCall{Function: 957, Arguments: [][]byte{[]byte("-1")}}}, // lo_creat
+		{&pgproto3.FunctionCall{Function: 957, Arguments: [][]byte{[]byte("-1")}}}, // 957 is the OID of lo_creat.
 	}
 	eachReadOnlyStage(t, func(t *testing.T, s *readOnlyStage) {
 		for _, b := range batches {
@@ -232,7 +236,8 @@ func TestReadOnlyEscapes(t *testing.T) {
 				t.Errorf("%s: %s", show(b), got)
 			}
 		}
-		if got := converse(t, s.port, queries(`SELECT 'a\'`))[0]; strings.Contains(got, "error") { // while no setting is changing
+		// This is allowed if no setting is being changed.
+		if got := converse(t, s.port, queries(`SELECT 'a\'`))[0]; strings.Contains(got, "error") {
 			t.Errorf("a string that ends in a backslash: %s", got)
 		}
 		if !s.onPrimary {
@@ -251,7 +256,8 @@ func TestReadOnlyEscapes(t *testing.T) {
 	})
 }
 
-// TestReadOnlyRandom compares random pipelines, and the random scripts of TestRandom, with a standby.
+// TestReadOnlyRandom sends random pipelines and random scripts to the read-only port and to a standby, and
+// compares the responses.
 func TestReadOnlyRandom(t *testing.T) {
 	pgtest.Long(t)
 	first := *seed
@@ -271,7 +277,8 @@ func TestReadOnlyRandom(t *testing.T) {
 	})
 }
 
-// comparePipelines sends several batches at once. Where the port refuses a statement, the standby gets one that it refuses.
+// comparePipelines sends several random batches at once to the read-only port and to the standby. For each
+// statement that the port must reject, the standby gets a DELETE, which it rejects too.
 func (s *readOnlyStage) comparePipelines(t *testing.T, g *generator) {
 	t.Helper()
 	var sent, reference batch
@@ -302,10 +309,11 @@ func (s *readOnlyStage) comparePipelines(t *testing.T, g *generator) {
 	}
 }
 
-// unproven finds the statements of random scripts that a standby runs and the primary refuses.
+// unproven matches the statements of random scripts that a standby runs, but that pgproxy rejects when the
+// primary serves the read-only port.
 var unproven = regexp.MustCompile(`dynamic\(`)
 
-// compareScript plays a script of several clients through the port, and then on the standby.
+// compareScript runs a script through the read-only port and then on the standby, and compares the responses.
 func (s *readOnlyStage) compareScript(t *testing.T, script []step) {
 	t.Helper()
 	ctx := t.Context()
@@ -318,7 +326,8 @@ func (s *readOnlyStage) compareScript(t *testing.T, script []step) {
 		for _, step := range script {
 			answers[i] = append(answers[i], c.play(ctx, step))
 		}
-		for client := range c.actors { // the end of a session would release its locks too late for the next script
+		// Release the locks explicitly. Closing the sessions would release them too late for the next script.
+		for client := range c.actors {
 			for _, sql := range []string{"ROLLBACK", "SELECT pg_advisory_unlock_all()"} {
 				if got := c.play(ctx, step{client: client, sql: sql}); got.code != "" {
 					t.Errorf("%s at the end of a script: %s", sql, got)
@@ -331,7 +340,7 @@ func (s *readOnlyStage) compareScript(t *testing.T, script []step) {
 	for i, step := range script {
 		got, want := answers[0][i], answers[1][i]
 		fmt.Fprintf(&transcript, "%s\n   -> %s\n", step, got)
-		if got.code == "25006" && want.code == got.code { // the message may be pgproxy's
+		if got.code == "25006" && want.code == got.code { // pgproxy may use its own wording for this error.
 			got.text = want.text
 		}
 		if got != want {

@@ -12,16 +12,16 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
-// stepTimeout turns a client that hangs into an answer.
+// stepTimeout limits each step, so that a hang is reported as a differing response.
 const stepTimeout = 40 * time.Second
 
-// reply is what a client got in its turn.
+// A reply is the response to one step, with the resulting transaction status.
 type reply struct {
 	answer
-	status byte // of the transaction, as ReadyForQuery tells it; 0: the session has ended
+	status byte // transaction status from ReadyForQuery; 0 if the session has ended
 }
 
-// String returns the reply as a failure shows it.
+// String formats the reply for failure messages.
 func (r reply) String() string {
 	switch r.status {
 	case 0:
@@ -34,19 +34,19 @@ func (r reply) String() string {
 	return r.answer.String()
 }
 
-// actor is a client of a script.
+// An actor is one client of a script.
 type actor struct {
 	conn  *pgconn.PgConn
-	types map[string][]uint32 // of the parameters of its prepared statements, as it was told
+	types map[string][]uint32 // parameter type OIDs of each prepared statement
 }
 
-// cast plays a script.
+// A cast is the set of clients that run a script against one address.
 type cast struct {
 	dsn    string
 	actors map[int]*actor
 }
 
-// play runs a step of a client.
+// play runs one step. It connects the step's client first if necessary.
 func (c *cast) play(ctx context.Context, s step) reply {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -100,14 +100,14 @@ func (c *cast) leave(ctx context.Context, client int) {
 	}
 }
 
-// close has all clients leave.
+// close disconnects all clients.
 func (c *cast) close(ctx context.Context) {
 	for client := range c.actors {
 		c.leave(ctx, client)
 	}
 }
 
-// describe returns names and types of columns.
+// describe formats the names and type OIDs of the columns.
 func describe(fields []pgconn.FieldDescription) string {
 	var b strings.Builder
 	for _, f := range fields {
@@ -116,8 +116,8 @@ func describe(fields []pgconn.FieldDescription) string {
 	return b.String()
 }
 
-// encode sends parameters in the way of drivers that remember the types: numbers and times
-// in binary.
+// encode encodes parameters like a driver that caches their types: integers and timestamps in binary, and
+// everything else as text.
 func encode(types []uint32, args []string) (values [][]byte, formats []int16) {
 	for i, arg := range args {
 		n, _ := strconv.ParseInt(arg, 10, 64)
@@ -143,8 +143,8 @@ func encode(types []uint32, args []string) (values [][]byte, formats []int16) {
 	return values, formats
 }
 
-// follow brings a session of PostgreSQL to where a documented error has left the one of
-// pgproxy, so that what comes after it can be compared.
+// follow puts a direct session into the state in which an accepted error left the corresponding session of
+// pgproxy, so that later steps can be compared.
 func (c *cast) follow(ctx context.Context, client int, got reply) error {
 	a := c.actors[client]
 	switch {
@@ -159,12 +159,13 @@ func (c *cast) follow(ctx context.Context, client int, got reply) error {
 	return nil
 }
 
-// unlock takes a session's locks away, which others may ask for, as the loss of its server does.
+// unlock releases a client's advisory locks, as a restart of its server would. Other clients may request them
+// later.
 func (c *cast) unlock(ctx context.Context, client int) {
 	if a := c.actors[client]; a != nil {
-		_ = a.conn.Exec(ctx, "SELECT pg_advisory_unlock_all()").Close() // a failed transaction refuses
+		_ = a.conn.Exec(ctx, "SELECT pg_advisory_unlock_all()").Close() // This fails in an aborted transaction.
 	}
 }
 
-// stateful finds statements after which a session has what no other connection can get.
+// stateful matches statements that create session state which cannot move to another connection.
 var stateful = regexp.MustCompile(`TEMP TABLE|advisory_lock|WITH HOLD`)

@@ -6,31 +6,31 @@ import (
 	"strings"
 )
 
-// verb is what a step does.
+// A verb is the kind of a step.
 type verb int
 
 const (
 	simple   verb = iota // a simple query
 	once                 // the extended protocol with the unnamed statement
 	prepares             // Parse and Describe of a named statement
-	executes             // Bind and Execute of it
-	leaves               // the client goes, and comes again with its next step
-	migrates             // DDL on a session that has nothing to do with pgproxy
-	restarts             // of the primary, while nothing is under way
+	executes             // Bind and Execute of a named statement
+	leaves               // the client disconnects, and reconnects at its next step
+	migrates             // DDL on a direct connection
+	restarts             // restart of the primary while no statement is running
 )
 
 var verbs = [...]string{"", " in the extended protocol", " prepare", " execute", " leaves", "directly", "the primary restarts"}
 
-// step is one turn of a script.
+// A step is one action in a script.
 type step struct {
 	client int
 	verb   verb
-	name   string // of the prepared statement
+	name   string // name of the prepared statement
 	sql    string
-	args   []string // in text; sent in binary where the parameter's type is known to binary
+	args   []string // parameter values as text; encode converts some types to binary
 }
 
-// String returns the step as a failure shows it.
+// String formats the step for failure messages.
 func (s step) String() string {
 	who := string(rune('a' + s.client))
 	if s.verb == migrates || s.verb == restarts {
@@ -49,16 +49,16 @@ func (s step) String() string {
 	return out
 }
 
-// generator makes scripts from a seed.
+// A generator produces random scripts from a seed.
 type generator struct {
 	*rand.Rand
 	clients int
 	restart bool
-	queued  [][]step // what each client is about to do
+	queued  [][]step // pending steps of each client
 	names   []map[string]string
 }
 
-// script makes a script of about that many steps.
+// script returns a random script with the given number of steps.
 func (g *generator) script(steps int) []step {
 	g.queued = make([][]step, g.clients)
 	g.names = make([]map[string]string, g.clients)
@@ -91,7 +91,7 @@ func (g *generator) pick(from ...string) string { return from[g.IntN(len(from))]
 
 func (g *generator) number(n int) string { return fmt.Sprint(1 + g.IntN(n)) }
 
-// texts makes simple queries.
+// texts returns one simple-query step for each string.
 func texts(all ...string) []step {
 	steps := make([]step, len(all))
 	for i, sql := range all {
@@ -100,8 +100,8 @@ func texts(all ...string) []step {
 	return steps
 }
 
-// move returns what a client does next, as several steps where they belong together.
-// Others may come between.
+// move returns the next sequence of related steps for client c. Steps of other clients may be interleaved
+// with them.
 func (g *generator) move(c int) []step {
 	switch g.IntN(16) {
 	case 0, 1, 2:
@@ -139,7 +139,7 @@ func (g *generator) move(c int) []step {
 
 func who(c int) string { return string(rune('a' + c)) }
 
-// look returns a query that shows something of the session, or of what all have written.
+// inspect returns a random query that shows session state or table contents.
 func (g *generator) look() string {
 	return g.pick(
 		"SELECT coalesce(current_setting('app.tenant', true), '')", "SELECT coalesce(current_setting('app.mark', true), '')", "SELECT tenant()", "SHOW work_mem",
@@ -150,7 +150,7 @@ func (g *generator) look() string {
 	)
 }
 
-// statement returns a statement that writes, or does something to the session.
+// statement returns a random statement that writes, changes the session or fails.
 func (g *generator) statement(c int) step {
 	return step{verb: verb(g.IntN(2)), sql: g.pick(
 		"INSERT INTO items (who, n) VALUES ('"+who(c)+"', "+g.number(9)+") RETURNING id, tenant",
@@ -164,7 +164,7 @@ func (g *generator) statement(c int) step {
 	)}
 }
 
-// set returns a statement that changes a setting.
+// set returns a random statement that changes a setting.
 func (g *generator) set(c int) string {
 	return g.pick(
 		"SET app.tenant = '"+who(c)+"'", "SET work_mem = '"+g.number(9)+"11kB'", "SET TimeZone = 'Etc/GMT-"+g.number(12)+"'",
@@ -174,19 +174,21 @@ func (g *generator) set(c int) string {
 	)
 }
 
-// several returns a text of several statements, of which some change settings.
+// several returns a query string with several statements, some of which change settings.
 func (g *generator) several(c int) string {
 	all := []string{g.pick("SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *", "SET SESSION AUTHORIZATION DEFAULT", g.look())}
 	for range 1 + g.IntN(3) {
 		next := g.pick(g.set(c), g.set(c), "RESET ALL", "DISCARD TEMP", g.look(), g.statement(c).sql)
-		if !g.restart || !strings.Contains(next, "set_config") { // beside a SET it leaves unknown state for good, and a restart waits for none
+		// Combined with SET, set_config makes the session's state permanently unknown. A restart step would
+		// wait for that in vain.
+		if !g.restart || !strings.Contains(next, "set_config") {
 			all = append(all, next)
 		}
 	}
 	return strings.Join(all, "; ")
 }
 
-// transaction returns one with savepoints and errors.
+// transaction returns the steps of a random transaction, which may contain savepoints and errors.
 func (g *generator) transaction(c int) []step {
 	steps := texts(g.pick("BEGIN", "BEGIN", "BEGIN READ ONLY", "BEGIN ISOLATION LEVEL REPEATABLE READ"))
 	saved := false
@@ -213,7 +215,8 @@ func (g *generator) transaction(c int) []step {
 	return append(steps, step{sql: g.pick("COMMIT", "COMMIT", "ROLLBACK")}, step{sql: g.look()})
 }
 
-// prepared returns statements of the protocol with parameters.
+// prepared returns steps that execute a protocol-level prepared statement with parameters, and prepare it
+// first if necessary.
 func (g *generator) prepared(c int) []step {
 	name := g.pick("s1", "s2", "s3")
 	var steps []step

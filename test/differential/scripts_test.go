@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// scripts are what random ones have found, as short as can be.
+// scripts holds minimized versions of failures that TestRandom has found.
 var scripts = map[string]string{
 	"a setting made by a function while a temporary table keeps the connection": `
 		a: CREATE TEMP TABLE scratch AS SELECT 'a' AS v
@@ -59,7 +59,7 @@ var scripts = map[string]string{
 		a: SELECT coalesce(current_setting('app.checked', true), '')`,
 }
 
-// TestScripts plays them.
+// TestScripts checks that each entry of scripts gets the same responses through pgproxy as from PostgreSQL.
 func TestScripts(t *testing.T) {
 	s := newStage(t, "mode: transaction, size: 1")
 	for name, text := range scripts {
@@ -71,10 +71,10 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-// stepText is a step as String writes it.
+// stepText matches a step in the format of step.String.
 var stepText = regexp.MustCompile(`^(?:([a-z])( in the extended protocol| prepare| execute| leaves)?|(directly|the primary restarts))(?: (\w+))?(?:: (.*?))?(?:  \["(.*)"\])?$`)
 
-// parse makes steps of a text, which may be what a failure has shown: without the lines of answers.
+// parse converts text to steps. It accepts the transcript of a failure if the response lines are removed.
 func parse(text string) []step {
 	var steps []step
 	for line := range strings.Lines(strings.TrimSpace(text)) {

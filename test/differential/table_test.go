@@ -19,17 +19,17 @@ import (
 )
 
 const (
-	// workers is how many rows are tried at a time: some only wait for a connection. Each has
-	// a role of its own, since pool.size counts by role.
+	// workers is the number of rows that are tested concurrently. It is high because some rows mostly wait
+	// for a connection. Each worker has its own role, because pool.size applies per role.
 	workers = 16
-	// rowTimeout turns a client that hangs into an answer.
+	// rowTimeout limits each row, so that a hang is reported as a differing response.
 	rowTimeout = time.Minute
 )
 
-// only makes the table smaller while one looks for a fault.
+// only restricts TestPlaces to some rows, for debugging.
 var only = flag.String("rows", "", "try only the rows of TestPlaces whose name matches this regular expression")
 
-// row is one place with one effect, in a schema of its own.
+// A row is one test case of TestPlaces: a place combined with an effect, in its own schema.
 type row struct {
 	id     int
 	place  place
@@ -39,35 +39,35 @@ type row struct {
 func (r *row) name() string   { return r.place.name + ", " + r.effect.name }
 func (r *row) schema() string { return fmt.Sprintf("row%d", r.id) }
 
-// mode is a way to run the table.
+// A mode is a pgproxy configuration and a schedule with which the rows are tested.
 type mode struct {
 	name     string
-	pool     string // the section of the configuration
+	pool     string // content of the pool section of the configuration
 	size     int
-	reads    int  // weight of the standby; 0: everything goes to the primary
-	shares   bool // clients share connections while they are there
-	kept     bool // only what keeps the only connection; else only what does not
-	long     bool // left out with -short: another mode does the same and more
+	reads    int  // weight of the standby; 0 sends everything to the primary
+	shares   bool // connected clients share server connections
+	kept     bool // with one shared connection, selects the rows that pin or those that do not
+	long     bool // skipped with -short, because another mode covers it
 	schedule []turn
 }
 
-// action is what a client does in its turn.
+// An action is the kind of a turn in a schedule.
 type action int
 
 const (
-	prepare action = iota // what the effect needs before
+	prepare action = iota // runs effect.before
 	use
 	probe
 	leave
 )
 
-// turn is a client's next action.
+// A turn is one action of one client.
 type turn struct {
 	client string
 	action action
 }
 
-// inTurns has two clients side by side, and a third one when they have left.
+// inTurns is a schedule in which two clients alternate, and a third connects after they have left.
 var inTurns = []turn{
 	{"a", prepare},
 	{"b", prepare},
@@ -94,7 +94,7 @@ var inTurns = []turn{
 	{"c", leave},
 }
 
-// oneByOne has each client come when the one before has left.
+// oneByOne is a schedule in which each client connects after the previous one has left.
 var oneByOne = []turn{
 	{"a", probe},
 	{"a", prepare},
@@ -122,11 +122,11 @@ var modes = []mode{
 	{name: "session mode with a standby", pool: "mode: session, size: 1", size: 1, reads: 1, long: true, schedule: oneByOne},
 }
 
-// tries tells whether the mode is about a row. Where one client keeps the only connection the others
-// wait in vain, and nowhere else.
+// tries reports whether row r is tested in mode m. If clients share a single connection, a row that pins it
+// makes the other clients time out. Such rows therefore run in a separate mode with a short wait.
 func (m *mode) tries(r *row) bool { return !m.shares || m.size > 1 || r.effect.keeps == m.kept }
 
-// wait is for how long clients wait for a connection.
+// wait returns the pool.wait setting for the mode.
 func (m *mode) wait() time.Duration {
 	if m.kept {
 		return 500 * time.Millisecond
@@ -134,12 +134,13 @@ func (m *mode) wait() time.Duration {
 	return rowTimeout / 2
 }
 
-// TestPlaces runs the table in each mode and compares it with direct sessions.
+// TestPlaces runs every combination of place and effect in each mode, and compares the responses with those
+// of direct sessions.
 func TestPlaces(t *testing.T) {
 	cluster := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"max_connections": "400"}})
 	rows := makeRows(t, cluster.Primary())
 	setUp(t, cluster.Primary())
-	expected := make(map[*turn][][]answer) // by the schedule's first turn
+	expected := make(map[*turn][][]answer) // keyed by the address of the schedule's first turn
 	modes := slices.DeleteFunc(slices.Clone(modes), func(m mode) bool { return m.long && testing.Short() })
 	for _, m := range modes {
 		if expected[&m.schedule[0]] == nil {
@@ -172,8 +173,8 @@ func TestPlaces(t *testing.T) {
 	}
 }
 
-// makeRows makes the objects of all combinations that PostgreSQL accepts, as the database's
-// owner, and returns these.
+// makeRows creates the objects for each combination of place and effect, as the owner of the database. It
+// returns the combinations that PostgreSQL accepts.
 func makeRows(t *testing.T, s *pgtest.Server) []*row {
 	t.Helper()
 	must(t, s.Exec(t.Context(), "postgres", "CREATE ROLE tenant_a; CREATE ROLE tenant_b; GRANT tenant_a, tenant_b TO app"))
@@ -211,21 +212,20 @@ func makeRows(t *testing.T, s *pgtest.Server) []*row {
 
 func worker(i int) string { return fmt.Sprintf("worker%d", i) }
 
-// copyDatabase makes a copy of the database with all rows.
+// copyDatabase copies the application's database with all test schemas, and returns name.
 func copyDatabase(t *testing.T, s *pgtest.Server, name string) string {
 	t.Helper()
 	bin, err := pgserver.FindBinaries()
 	must(t, err)
 	sql := "CREATE DATABASE " + name + " TEMPLATE " + pgtest.AppDatabase + " OWNER app"
-	if bin.Major >= 15 { // before, it was the only one
+	if bin.Major >= 15 { // Before PostgreSQL 15, file_copy was the only strategy.
 		sql += " STRATEGY file_copy"
 	}
 	must(t, s.Exec(t.Context(), "postgres", sql))
 	return name
 }
 
-// runDirect runs the schedule for all rows on sessions of PostgreSQL and returns the
-// answers to each turn.
+// runDirect runs the schedule for all rows directly on PostgreSQL, and returns the response to each turn.
 func runDirect(t *testing.T, rows []*row, m mode, dsn func(user string) string) [][]answer {
 	t.Helper()
 	all := make([][]answer, len(rows))
@@ -239,9 +239,8 @@ func runDirect(t *testing.T, rows []*row, m mode, dsn func(user string) string) 
 	return all
 }
 
-// runProxied runs the schedule for all rows through pgproxy and returns what is wrong with
-// the answers. Rows share server connections, until one has a fault that the next row could
-// inherit.
+// runProxied runs the schedule for all rows through pgproxy, and returns a failure message or "" for each
+// row. Consecutive rows reuse server connections, except after a failure, which could affect the next row.
 func runProxied(t *testing.T, rows []*row, m mode, want [][]answer, dsn func(user string) string) []string {
 	t.Helper()
 	faults := make([]string, len(rows))
@@ -251,7 +250,8 @@ func runProxied(t *testing.T, rows []*row, m mode, want [][]answer, dsn func(use
 			if !m.tries(rows[i]) {
 				continue
 			}
-			// Connections serve only clients with the same startup parameters.
+			// pgproxy shares connections only among clients with the same startup parameters, so a new value
+			// selects a new pool.
 			p := &proxied{dsn: fmt.Sprintf("%s geqo_threshold=%d", dsn(user), pools)}
 			if faults[i] = rows[i].compare(m, want[i], rows[i].run(ctx, m, p)); faults[i] != "" {
 				pools++
@@ -261,7 +261,7 @@ func runProxied(t *testing.T, rows []*row, m mode, want [][]answer, dsn func(use
 	return faults
 }
 
-// spread gives each worker its rows, always the same ones.
+// spread distributes the rows among the workers deterministically, and waits for all workers.
 func spread(t *testing.T, rows []*row, work func(ctx context.Context, user string, mine []int)) {
 	t.Helper()
 	start := time.Now()
@@ -277,13 +277,13 @@ func spread(t *testing.T, rows []*row, work func(ctx context.Context, user strin
 	t.Logf("%d rows in %s", len(rows), time.Since(start).Round(time.Millisecond))
 }
 
-// sessions are what clients work on.
+// sessions opens and ends the sessions of a schedule's clients.
 type sessions interface {
 	open(ctx context.Context, client string) (*pgconn.PgConn, error)
 	leave(ctx context.Context, client string, conn *pgconn.PgConn) error
 }
 
-// proxied are sessions of pgproxy.
+// proxied implements sessions with a new connection to pgproxy for each session.
 type proxied struct{ dsn string }
 
 func (p *proxied) open(ctx context.Context, _ string) (*pgconn.PgConn, error) {
@@ -294,8 +294,8 @@ func (p *proxied) leave(ctx context.Context, _ string, conn *pgconn.PgConn) erro
 	return conn.Close(ctx)
 }
 
-// direct are sessions of PostgreSQL, a connection for each client, that is as new after
-// DISCARD ALL: to make one costs as much as a whole row.
+// direct implements sessions with one PostgreSQL connection per client. It resets the connection with DISCARD
+// ALL instead of reconnecting, because connecting costs as much as testing a whole row.
 type direct struct {
 	dsn   string
 	conns map[string]*pgconn.PgConn
@@ -320,13 +320,13 @@ func (d *direct) close(ctx context.Context) {
 	}
 }
 
-// run has the clients do what the schedule says.
+// run executes the mode's schedule for the row and returns the response to each turn.
 func (r *row) run(ctx context.Context, m mode, on sessions) []answer {
 	ctx, cancel := context.WithTimeout(ctx, rowTimeout)
 	defer cancel()
 	clients := make(map[string]*pgconn.PgConn)
 	used := make(map[string]bool)
-	starved := make(map[string]bool) // who has got no connection, until somebody leaves
+	starved := make(map[string]bool) // clients that got no connection; they are skipped until a client leaves
 	answers := make([]answer, len(m.schedule))
 	for i, step := range m.schedule {
 		if starved[step.client] && step.action != leave {
@@ -366,7 +366,7 @@ func (r *row) run(ctx context.Context, m mode, on sessions) []answer {
 	return answers
 }
 
-// text returns the statement of a turn, empty: there is none.
+// text returns the statement for a turn, or "" if the turn has none.
 func (r *row) text(step turn) string {
 	object := step.client
 	if r.effect.shared || object == "c" {
@@ -384,7 +384,7 @@ func (r *row) text(step turn) string {
 	return ""
 }
 
-// refused tells whether PostgreSQL itself refuses what the place is used for.
+// refused reports whether PostgreSQL itself rejects the statement that uses the place.
 func refused(m mode, direct []answer) bool {
 	for i, step := range m.schedule {
 		if step.action == use {
@@ -394,10 +394,13 @@ func refused(m mode, direct []answer) bool {
 	return false
 }
 
-// compare tells of the first answer that is not PostgreSQL's, with all that led to it.
-// Empty: all are. That a client got no connection counts only when there is nothing worse.
+// compare describes the first response that differs from PostgreSQL's, with the steps that led to it. It
+// returns "" if there is none. A timeout waiting for a connection is reported only if there is no other
+// difference.
 func (r *row) compare(m mode, want, got []answer) string {
-	lost := make(map[string]bool) // whose last use got another error than PostgreSQL's: its probes differ
+	// lost marks the clients whose last statement got an error that PostgreSQL did not return. Their probes
+	// are expected to differ.
+	lost := make(map[string]bool)
 	var script strings.Builder
 	starved := ""
 	for i, step := range m.schedule {
@@ -412,7 +415,7 @@ func (r *row) compare(m mode, want, got []answer) string {
 		same, expected := got[i] == want[i], r.documented(m, got[i])
 		if step.action != probe {
 			lost[step.client] = !same && (expected || got[i].code == "53300")
-			if step.client == "a" { // whose objects c uses
+			if step.client == "a" { // Client c uses the objects of client a.
 				lost["c"] = lost["c"] || lost["a"]
 			}
 		}

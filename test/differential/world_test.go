@@ -1,8 +1,10 @@
 package differential
 
-// world is the schema that random scripts work on. It has plain tables, and such where
-// code behind a place changes the session. A custom setting that is not set is NULL on a
-// connection that never knew it, else ” (docs/pooling.md): nothing here tells them apart.
+// world is the schema that random scripts use. It has plain tables, and tables whose defaults or triggers use
+// session state.
+//
+// An unset custom setting is NULL on a connection that has never seen it, and an empty string otherwise
+// (docs/pooling.md). The schema treats both alike.
 const world = `
 DROP SCHEMA IF EXISTS world CASCADE; CREATE SCHEMA world; SET search_path = world;
 CREATE TABLE items (id serial PRIMARY KEY, who text, n int, at timestamp DEFAULT '2020-01-01 12:00', tenant text DEFAULT coalesce(current_setting('app.tenant', true), ''));
@@ -20,7 +22,7 @@ CREATE TRIGGER mark BEFORE INSERT ON audited FOR EACH ROW EXECUTE FUNCTION mark(
 CREATE VIEW mine AS SELECT count(*) FROM items WHERE tenant = tenant();
 `
 
-// migrations change the schema while clients work.
+// migrations lists the schema changes that random scripts make while clients are connected.
 var migrations = []string{
 	`ALTER TABLE world.items ALTER n TYPE bigint`,
 	`ALTER TABLE world.items ALTER n TYPE int`,

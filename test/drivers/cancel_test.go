@@ -23,8 +23,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestCancelThroughAnotherMember has the drivers cancel by their own means what runs
-// through one member, while a load balancer gives their cancel requests to another one.
+// TestCancelThroughAnotherMember checks that each driver can cancel a query when a load balancer sends the
+// cancel request to a different member than the session.
 func TestCancelThroughAnotherMember(t *testing.T) {
 	c := startMembers(t)
 	serving, other := c.Host("h1"), c.Host("h2")
@@ -56,11 +56,12 @@ func TestCancelThroughAnotherMember(t *testing.T) {
 	}
 }
 
-// startMembers starts two hosts with servers and members, and a witness.
+// startMembers starts two hosts with PostgreSQL and pgproxy, and a witness.
 func startMembers(t *testing.T) *rig.Cluster {
 	t.Helper()
 	var dirs [2]string
-	for i, in := range []string{"", "/dev/shm"} { // a leader whose disk hangs for two seconds ends
+	// Keep the data in memory, because a leader exits if its disk stalls for two seconds.
+	for i, in := range []string{"", "/dev/shm"} {
 		dir, err := os.MkdirTemp(in, "cancel-")
 		must(t, err)
 		t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
@@ -68,7 +69,7 @@ func startMembers(t *testing.T) *rig.Cluster {
 	}
 	c, err := rig.New(t.Context(), rig.Options{
 		Servers: 2, Witness: true, Dir: dirs[0], Data: dirs[1], Binary: proxytest.Build(t),
-		// No member may take another one for dead because it gets no processor.
+		// Use long timeouts, so that a member that gets no CPU time is not considered dead.
 		Watchdog: "lease: 5s\nheartbeat: 3s\nleader_lease: 3s\n", Sections: "health: {timeout: 20s, retries: 3}\n",
 	})
 	must(t, err)
@@ -81,8 +82,8 @@ func startMembers(t *testing.T) *rig.Cluster {
 	return c
 }
 
-// balance listens on 127.0.0.1 until the end of the test and passes connections on:
-// cancel requests to cancels, all others to serving.
+// balance runs a load balancer on 127.0.0.1 until the test ends, and returns its port. It forwards cancel
+// requests to the host cancels, and all other connections to the host serving.
 func balance(t *testing.T, c *rig.Cluster, serving, cancels *rig.Host) (port int) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -106,7 +107,7 @@ func balance(t *testing.T, c *rig.Cluster, serving, cancels *rig.Host) (port int
 	return l.Addr().(*net.TCPAddr).Port
 }
 
-// pass serves one connection.
+// pass forwards one connection to the host that its first packet selects.
 func pass(ctx context.Context, c *rig.Cluster, in net.Conn, serving, cancels *rig.Host) {
 	defer in.Close()
 	defer context.AfterFunc(ctx, func() { in.Close() })()
@@ -128,7 +129,7 @@ func pass(ctx context.Context, c *rig.Cluster, in net.Conn, serving, cancels *ri
 	}
 	var up sync.WaitGroup
 	up.Go(func() {
-		_, _ = io.Copy(out, in) // the other direction sees the end
+		_, _ = io.Copy(out, in) // Closing out also ends the copy in the other direction.
 		out.Close()
 	})
 	_, _ = io.Copy(in, out)
@@ -136,7 +137,7 @@ func pass(ctx context.Context, c *rig.Cluster, in net.Conn, serving, cancels *ri
 	up.Wait()
 }
 
-// sleeping waits until a client's statement sleeps on the primary.
+// sleeping waits until one session on the primary is in pg_sleep.
 func sleeping(t *testing.T, c *rig.Cluster) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -156,7 +157,7 @@ func cancelPsql(t *testing.T, to target, env []string, c *rig.Cluster) {
 	must(t, cmd.Start())
 	sleeping(t, c)
 	must(t, cmd.Process.Signal(syscall.SIGINT)) // Ctrl-C
-	_ = cmd.Wait()                              // its status is that of what was cancelled or of what follows
+	_ = cmd.Wait()                              // The exit status may come from either statement.
 	if text := out.String(); !strings.Contains(text, "ERROR:  canceling statement due to user request") {
 		t.Errorf("psql prints %q", text)
 	}

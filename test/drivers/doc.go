@@ -1,15 +1,14 @@
-// Package drivers holds the tests that programs as they are, with their own
-// drivers and tools, run unchanged through pgproxy: pgx, node-postgres, psycopg,
-// psql, pgbench, pg_dump and pg_restore, pg_basebackup.
+// Package drivers checks that common drivers and tools work unchanged through pgproxy: pgx, node-postgres,
+// psycopg, psql, pgbench, pg_dump, pg_restore and pg_basebackup.
 //
-// Every program asserts what it gets. TestDirect runs them against PostgreSQL
-// itself, so that a failure of TestThroughProxy is pgproxy's.
-// TestCancelThroughAnotherMember needs root: it makes hosts in network namespaces.
+// Each test program checks its own results. TestDirect runs the programs directly against PostgreSQL, so a
+// failure in TestThroughProxy alone is caused by pgproxy. TestCancelThroughAnotherMember needs root, because
+// it creates network namespaces.
 //
 //	go test ./test/drivers -run TestDirect
 //	go test ./test/drivers -run TestThroughProxy/psycopg -v
 //
-// A missing tool fails the run: node and npm (which fetches the packages that
-// node/package-lock.json pins), Debian's /usr/bin/python3 with python3-psycopg,
-// and PostgreSQL's client programs beside its server.
+// The tests fail if a tool is missing. They need node, npm (which installs the packages in
+// node/package-lock.json), Debian's /usr/bin/python3 with python3-psycopg, and PostgreSQL's client programs
+// in the same directory as the server.
 package drivers

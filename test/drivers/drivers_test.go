@@ -16,15 +16,15 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// target is where the programs connect to.
+// A target is the server or proxy that the test programs connect to.
 type target struct {
-	port    int               // on 127.0.0.1
-	cluster *pgtest.Cluster   // what is behind it
+	port    int               // port on 127.0.0.1
+	cluster *pgtest.Cluster   // servers that the port leads to
 	bin     pgserver.Binaries // PostgreSQL's client programs
 }
 
-// programs are run one after the other: they leave nothing behind, but some
-// count what is there.
+// programs lists the test programs. Each cleans up after itself, but they run sequentially because some of
+// them count objects in the database.
 var programs = []struct {
 	name string
 	run  func(*testing.T, target)
@@ -46,7 +46,7 @@ func TestDirect(t *testing.T) {
 
 func TestThroughProxy(t *testing.T) {
 	c := startCluster(t)
-	// The built-in rules refuse physical replication.
+	// pgproxy's built-in HBA rules reject physical replication.
 	hba := filepath.Join(t.TempDir(), "hba.conf")
 	must(t, os.WriteFile(hba, []byte("host replication repl all scram-sha-256\nhost all all all scram-sha-256\n"), 0o600))
 	proxy := proxytest.StartWith(t, proxytest.Build(t), c, proxytest.Options{
@@ -70,14 +70,14 @@ func runAll(t *testing.T, to target) {
 	}
 }
 
-// command prepares a program whose environment leads to the target: as the
-// ordinary role in its database, unless env says otherwise.
+// command returns a command whose environment points to the target. It uses the application's role and
+// database unless env overrides them.
 func (to target) command(t *testing.T, env []string, path string, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), path, args...)
 	cmd.Env = append([]string{
 		"PATH=" + os.Getenv("PATH"),
-		"HOME=" + t.TempDir(), // no settings of whoever runs the test
+		"HOME=" + t.TempDir(), // Ignore the dotfiles of the user who runs the test.
 		"LC_ALL=C.UTF-8",
 		"PGHOST=127.0.0.1", "PGPORT=" + port(to.port),
 		"PGUSER=" + pgtest.AppUser, "PGPASSWORD=" + pgtest.Password(pgtest.AppUser), "PGDATABASE=" + pgtest.AppDatabase,
@@ -86,10 +86,10 @@ func (to target) command(t *testing.T, env []string, path string, args ...string
 	return cmd
 }
 
-// tool returns the path of one of PostgreSQL's own programs.
+// tool returns the path of a PostgreSQL client program.
 func (to target) tool(name string) string { return filepath.Join(to.bin.Dir, name) }
 
-// run runs a program that has to end well, and returns what it has printed.
+// run runs cmd and returns its standard output. It fails the test if cmd fails.
 func run(t *testing.T, cmd *exec.Cmd) string {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
@@ -113,7 +113,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// superuser is the environment of programs that need one.
+// superuser returns the environment variables for connecting to database as the superuser.
 func superuser(database string) []string {
 	return []string{
 		"PGUSER=" + pgtest.Superuser, "PGPASSWORD=" + pgtest.Password(pgtest.Superuser), "PGDATABASE=" + database,
@@ -123,7 +123,7 @@ func superuser(database string) []string {
 func testPsycopg(t *testing.T, to target) {
 	script, err := filepath.Abs("python/program.py")
 	must(t, err)
-	// A Python of another origin does not see Debian's packages.
+	// Other Python installations do not see Debian's packages.
 	t.Log(run(t, to.command(t, nil, "/usr/bin/python3", script)))
 }
 
@@ -132,7 +132,7 @@ func testNode(t *testing.T, to target) {
 	t.Log(run(t, cmd))
 }
 
-// node is a directory with the programs in node and their packages, which all tests share.
+// node holds the directory with the Node.js programs and their packages, which all tests share.
 var node struct {
 	once sync.Once
 	dir  string
@@ -145,7 +145,7 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// nodePrograms returns the directory of the programs in node, and makes it the first time.
+// nodePrograms returns the directory with the Node.js programs. The first call installs them.
 func nodePrograms(t *testing.T) (dir string) {
 	t.Helper()
 	node.once.Do(func() { node.err = installNode(t.Context()) })
@@ -203,7 +203,7 @@ func testPgbench(t *testing.T, to target) {
 		}
 		transactions += c.writes * clients * each
 	}
-	// TPC-B's invariant: what went through the history is in every balance.
+	// Check the TPC-B invariant: the sum of the history equals the sum of each balance table.
 	got := query(t, to, `SELECT (SELECT sum(delta) FROM pgbench_history) = (SELECT sum(abalance) FROM pgbench_accounts)
 		AND (SELECT sum(delta) FROM pgbench_history) = (SELECT sum(bbalance) FROM pgbench_branches)
 		AND (SELECT sum(delta) FROM pgbench_history) = (SELECT sum(tbalance) FROM pgbench_tellers),
@@ -214,8 +214,8 @@ func testPgbench(t *testing.T, to target) {
 	run(t, to.command(t, nil, pgbench, "--initialize", "--init-steps=d"))
 }
 
-// pipelineScript is TPC-B with two pipelines: reads and writes in one, and a
-// transaction in one.
+// pipelineScript is a TPC-B script with two pipelines. The first contains only reads, and the second contains
+// the transaction.
 const pipelineScript = `\set aid random(1, 100000 * :scale)
 \set bid random(1, 1 * :scale)
 \set tid random(1, 10 * :scale)
@@ -236,7 +236,7 @@ SELECT abalance FROM pgbench_accounts WHERE aid = :aid;
 \endpipeline
 `
 
-// query asks by psql, through the target.
+// query runs sql on the target with psql and returns the output.
 func query(t *testing.T, to target, sql string) string {
 	t.Helper()
 	return run(t, to.command(t, nil, to.tool("psql"), "-XAtq", "-v", "ON_ERROR_STOP=1", "-c", sql))
@@ -278,8 +278,8 @@ func testDumpAndRestore(t *testing.T, to target) {
 	}
 }
 
-// testBasebackup takes a backup with its WAL streamed at the same time, and
-// starts a server from it.
+// testBasebackup takes base backups with streamed and with fetched WAL, verifies them, and runs
+// pg_receivewal.
 func testBasebackup(t *testing.T, to target) {
 	repl := []string{"PGUSER=" + pgtest.ReplUser, "PGPASSWORD=" + pgtest.Password(pgtest.ReplUser)}
 	query(t, to, "CREATE TABLE backed_up AS SELECT g FROM generate_series(1, 1000) g")
@@ -295,9 +295,8 @@ func testBasebackup(t *testing.T, to target) {
 	query(t, to, "DROP TABLE backed_up")
 }
 
-// receiveWAL lets pg_receivewal stream up to a position that is written
-// meanwhile. A slot holds the position to begin at: the default, the server's
-// own, is in the next file where the writing was the quicker.
+// receiveWAL runs pg_receivewal up to a WAL position that is written concurrently. A replication slot fixes
+// the start position. Without it, pg_receivewal would start in the next segment if the write finished first.
 func receiveWAL(t *testing.T, to target, repl []string) {
 	t.Helper()
 	primary := to.cluster.Primary()

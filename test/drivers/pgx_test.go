@@ -23,7 +23,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// testPgx does what Go programs typically do with pgx.
+// testPgx exercises the pgx features that Go programs typically use.
 func testPgx(t *testing.T, to target) {
 	for _, p := range []struct {
 		name string
@@ -76,7 +76,7 @@ func execute(t *testing.T, conn *pgx.Conn, sql string, args ...any) pgconn.Comma
 	return tag
 }
 
-// value asks for one value.
+// value runs a query and returns its single value.
 func value[T any](t *testing.T, conn interface {
 	QueryRow(context.Context, string, ...any) pgx.Row
 }, sql string, args ...any,
@@ -106,7 +106,7 @@ func pgxQueryModes(t *testing.T, to target) {
 		t.Run(mode.String(), func(t *testing.T) {
 			conn := to.connect(t, func(c *pgx.ConnConfig) {
 				c.DefaultQueryExecMode = mode
-				c.StatementCacheCapacity, c.DescriptionCacheCapacity = 4, 4 // statements are closed, too
+				c.StatementCacheCapacity, c.DescriptionCacheCapacity = 4, 4 // Small caches make pgx close statements.
 			})
 			for i := range 30 {
 				sql := fmt.Sprintf("SELECT $1::int + %d", i%6)
@@ -181,7 +181,7 @@ func pgxTransactions(t *testing.T, to target) {
 		if _, err := tx.Exec(ctx, "INSERT INTO pgx_tx VALUES (1)"); err != nil {
 			return err
 		}
-		inner := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // a savepoint
+		inner := pgx.BeginFunc(ctx, tx, func(tx pgx.Tx) error { // A nested transaction uses a savepoint.
 			_, err := tx.Exec(ctx, "INSERT INTO pgx_tx VALUES (2), (1)")
 			return err
 		})
@@ -253,8 +253,7 @@ func pgxBatches(t *testing.T, to target) {
 	execute(t, conn, "DROP TABLE pgx_batch")
 }
 
-// pgxPipelines uses the pipeline mode of pgconn: errors end only what stands before
-// the next Sync.
+// pgxPipelines uses pgconn's pipeline mode. An error must abort only the statements up to the next Sync.
 func pgxPipelines(t *testing.T, to target) {
 	conn := to.connect(t).PgConn()
 	p := conn.StartPipeline(t.Context())
@@ -264,7 +263,7 @@ func pgxPipelines(t *testing.T, to target) {
 		p.SendQueryPrepared("double", [][]byte{fmt.Append(nil, i)}, nil, nil)
 		if i == 50 {
 			p.SendQueryParams("SELECT 1 / $1::int", [][]byte{[]byte("0")}, nil, nil, nil)
-			p.SendQueryPrepared("double", [][]byte{[]byte("1")}, nil, nil) // skipped
+			p.SendQueryPrepared("double", [][]byte{[]byte("1")}, nil, nil) // skipped because of the error
 		}
 		if i%10 == 0 {
 			p.SendPipelineSync()
@@ -298,8 +297,8 @@ func pgxPipelines(t *testing.T, to target) {
 	}
 }
 
-// pgxFlushes asks for answers in the middle of a pipeline, and goes on in the same one. Its size matters: what pgproxy can
-// repeat elsewhere is bounded.
+// pgxFlushes requests responses with Flush in the middle of a pipeline and then continues the pipeline. It
+// tries sizes around 64 KiB, because pgproxy can replay only a limited amount of data on another server.
 func pgxFlushes(t *testing.T, to target) {
 	for size := 65_400; size < 65_560; size += 16 {
 		p := to.connect(t).PgConn().StartPipeline(t.Context())
@@ -387,7 +386,7 @@ func pgxCursors(t *testing.T, to target) {
 		return nil
 	})
 	must(t, err)
-	// Rows that are left unread.
+	// Close a result without reading all its rows.
 	rows, err := conn.Query(ctx, "SELECT n, repeat('x', 1000) FROM generate_series(1, 10000) n")
 	must(t, err)
 	rows.Next()
@@ -487,8 +486,8 @@ func pgxLargeObjects(t *testing.T, to target) {
 	must(t, err)
 }
 
-// pgxPool counts with many connections at once: no increment may be lost, and no
-// session may see its own counter go back.
+// pgxPool increments a counter from many connections concurrently. No increment may be lost, and no session
+// may see the counter decrease.
 func pgxPool(t *testing.T, to target) {
 	ctx := t.Context()
 	config, err := pgxpool.ParseConfig(to.dsn())
@@ -565,7 +564,7 @@ func pgxDatabaseSQL(t *testing.T, to target) {
 	must(t, err)
 }
 
-// pgxProtocol32 asks for protocol 3.2, which an older server talks down.
+// pgxProtocol32 requests protocol 3.2, which an older server negotiates down to 3.0.
 func pgxProtocol32(t *testing.T, to target) {
 	conn := to.connect(t, func(c *pgx.ConnConfig) { c.MinProtocolVersion, c.MaxProtocolVersion = "3.0", "latest" })
 	if got := value[int](t, conn, "SELECT $1::int", 7); got != 7 {

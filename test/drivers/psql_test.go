@@ -7,12 +7,12 @@ import (
 	"testing"
 )
 
-// differs is what two runs of the psql script may print differently.
+// differs matches the output that varies between runs of the psql script.
 var differs = regexp.MustCompile(`server process with PID \d+|lo_import \d+`)
 
-// testPsql runs a session of psql's own commands, directly and through the target,
-// and compares all that it prints.
-// File and line of errors count here: all of them are a server's own, which pgproxy passes on untouched.
+// testPsql runs a script of psql commands directly and through the target, and compares the complete output.
+// That includes the source file and line of errors, because all errors come from the server and pgproxy
+// forwards them unchanged.
 func testPsql(t *testing.T, to target) {
 	direct := to
 	direct.port = to.cluster.Primary().Port

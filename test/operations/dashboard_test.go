@@ -11,7 +11,8 @@ import (
 	"testing"
 )
 
-// TestDashboard: the dashboard asks only for metrics that pgproxy has, in queries that Prometheus takes.
+// TestDashboard checks that the Grafana dashboard uses only metrics that pgproxy exports, and that Prometheus
+// accepts its queries.
 func TestDashboard(t *testing.T) {
 	var dashboard struct {
 		Panels []struct {
@@ -28,7 +29,8 @@ func TestDashboard(t *testing.T) {
 		for _, target := range panel.Targets {
 			for _, metric := range regexp.MustCompile(`\bpgproxy_([a-z_]+)`).FindAllStringSubmatch(target.Expr, -1) {
 				found++
-				name := regexp.MustCompile(`_seconds_(bucket|count|sum)$`).ReplaceAllString(metric[1], "_seconds") // of a histogram
+				// Strip histogram suffixes.
+				name := regexp.MustCompile(`_seconds_(bucket|count|sum)$`).ReplaceAllString(metric[1], "_seconds")
 				if !strings.Contains(made, `"`+name+`"`) && !strings.Contains(made, `"pgproxy_`+name+`"`) {
 					t.Errorf("%s: nothing makes the metric %s", panel.Title, metric[0])
 				}

@@ -26,8 +26,9 @@ const (
 	nameMark   = "n4me"
 )
 
-// TestNothingLeaks plants marked passwords and names in the program's inputs, provokes problems that quote them, and searches
-// the outputs by the table in docs/security.md. TestStatusPortShowsNoText in cmd/pgproxy injects the remaining kinds.
+// TestNothingLeaks puts marked passwords and names into pgproxy's inputs and provokes errors that could quote
+// them. It then checks each output against the table in docs/security.md. TestStatusPortShowsNoText in
+// cmd/pgproxy covers the remaining kinds of problems.
 func TestNothingLeaks(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {
@@ -78,7 +79,7 @@ func TestNothingLeaks(t *testing.T) {
 		}
 	}
 
-	// Each fault is an event, and the events stay on the page.
+	// Each rejected file creates an event, which stays visible on the status page.
 	refused := func(place string) {
 		t.Helper()
 		if _, err := operator.Reload(t.Context()); err == nil {
@@ -86,7 +87,7 @@ func TestNothingLeaks(t *testing.T) {
 		}
 		r.until("/readyz names "+place, func() bool { return strings.Contains(r.open("/readyz"), place) })
 		r.searchOpenPort()
-		search(t, "the log", p.Log(), secretMark) // at level debug; Log returns only its end
+		search(t, "the log", p.Log(), secretMark) // Search now, because Log returns only the end of the debug log.
 	}
 	for i, line := range []string{ldap + "“s3cret_quotes”", ldap + "two s3cret_words", "host n4me_db n4me_role n4me_host/33 trust"} {
 		write("hba", rules+strings.Repeat("\n", i)+line)
@@ -105,7 +106,8 @@ func TestNothingLeaks(t *testing.T) {
 	r.searchOpenPort()
 
 	for _, command := range []string{"status", "events", "history", "health", "watchdog", "pools"} {
-		out, _ := exec.CommandContext(t.Context(), binary, "--socket", p.Socket, command, "-o", "json").CombinedOutput() // status exits with 1
+		// status exits with 1 if there are problems.
+		out, _ := exec.CommandContext(t.Context(), binary, "--socket", p.Socket, command, "-o", "json").CombinedOutput()
 		search(t, "pgproxy "+command, string(out), secretMark)
 	}
 	search(t, "the log", p.Log(), secretMark)
@@ -149,7 +151,7 @@ func search(t *testing.T, name, output string, marks ...string) {
 	}
 }
 
-// searchOpenPort searches everything that the status port shows without a token.
+// searchOpenPort checks that the status port reveals no marked secret or name to a request without a token.
 func (r *running) searchOpenPort() {
 	r.t.Helper()
 	for _, path := range []string{"/events", "/", "/readyz", "/healthz", "/metrics", "/clients"} {

@@ -21,7 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// running is pgproxy in front of a primary and a standby, with its operator.
+// running is a started pgproxy together with a client of its admin API.
 type running struct {
 	*proxytest.Proxy
 	t      *testing.T
@@ -48,8 +48,8 @@ func startRunning(t *testing.T) *running {
 	return &running{Proxy: p, t: t, binary: binary, pcp: client}
 }
 
-// edit replaces texts in the configuration file, each old one by the one behind it, in one step as
-// editors do.
+// edit changes the configuration file. changes holds pairs of old and new strings. The file is replaced by a
+// rename, as editors do.
 func (r *running) edit(changes ...string) {
 	r.t.Helper()
 	data, err := os.ReadFile(r.Config)
@@ -71,7 +71,7 @@ func (r *running) edit(changes ...string) {
 	}
 }
 
-// until waits until what is so.
+// until waits until so returns true, and fails the test after a minute. what describes the condition.
 func (r *running) until(what string, so func() bool) {
 	r.t.Helper()
 	ctx, done := context.WithTimeout(r.t.Context(), time.Minute)
@@ -87,7 +87,7 @@ func (r *running) until(what string, so func() bool) {
 	}
 }
 
-// awaitEvent waits until the events have one of that kind whose text has this part.
+// awaitEvent waits for an event of the given kind whose text contains part.
 func (r *running) awaitEvent(kind, part string) {
 	r.t.Helper()
 	r.until(kind+" is an event", func() bool {
@@ -110,7 +110,7 @@ func (r *running) mustConnect() *pgx.Conn {
 	return conn
 }
 
-// metric returns the line of a metric without labels.
+// metric returns the value of a metric that has no labels, or "" if it is missing.
 func (r *running) metric(name string) string {
 	r.t.Helper()
 	res, err := http.Get(r.Metrics)
@@ -130,7 +130,7 @@ func (r *running) metric(name string) string {
 	return ""
 }
 
-// check runs pgproxy check and returns what it prints behind its first line.
+// check runs pgproxy check and returns its output after the first line.
 func (r *running) check(config string) string {
 	r.t.Helper()
 	cmd := exec.Command(r.binary, "check", "-c", config)
@@ -154,7 +154,7 @@ func code(err error) string {
 	return ""
 }
 
-// TestReload: a changed file, SIGHUP and the operator's order, in front of real servers.
+// TestReload checks reloads that are triggered by a changed file, by SIGHUP and by the reload command.
 func TestReload(t *testing.T) {
 	r := startRunning(t)
 	old := r.mustConnect()
@@ -162,7 +162,7 @@ func TestReload(t *testing.T) {
 		t.Errorf("check: %q", got)
 	}
 
-	// Nobody orders anything: the file has changed.
+	// pgproxy detects a changed file without a command.
 	r.edit("drain: 1s", "drain: 1s, max_clients: 1")
 	r.until("the new bound holds", func() bool {
 		conn, err := r.connect()
@@ -178,7 +178,7 @@ func TestReload(t *testing.T) {
 		t.Errorf("a session that was there: %v", err)
 	}
 
-	// A faulty one is not taken, all of its faults are in the log.
+	// An invalid file is rejected, and all its errors are logged.
 	r.edit("max_clients: 1", "max_clients: 0, levitate: 1")
 	r.Signal(t, syscall.SIGHUP)
 	r.until("the fault is counted", func() bool { return r.metric("pgproxy_config_reload_success") == "0" })
@@ -194,12 +194,13 @@ func TestReload(t *testing.T) {
 	}
 	r.awaitEvent("file_faulty", "levitate")
 
-	// What needs a restart is said and not done.
+	// A change that needs a restart is reported but not applied.
 	r.edit("max_clients: 0, levitate: 1", "max_clients: 100", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
 	got, err := r.pcp.Reload(t.Context())
 	const restart = "; only a restart puts in force: pool.mode"
 	want := "test has read its configuration; changed: listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
-	// After a second or two pgproxy has taken all but the last one by itself.
+	// pgproxy may already have applied the other changes, because it detects a changed file within two
+	// seconds.
 	if late := "test has read its configuration; changed: pool.mode session -> transaction" + restart; err != nil || got != want && got != late {
 		t.Errorf("%q, %v; want %q", got, err, want)
 	}
@@ -208,7 +209,7 @@ func TestReload(t *testing.T) {
 	if got, want := r.check(r.Config), "test runs with another configuration; what differs counts after\n  a restart  pool.mode\n"; got != want {
 		t.Errorf("check: %q, want %q", got, want)
 	}
-	// In a file of its own: pgproxy itself takes a change of the other one within two seconds.
+	// Use a separate file, because pgproxy would apply a change to its own file within two seconds.
 	planned := r.Config + ".planned"
 	data, err := os.ReadFile(r.Config)
 	if err != nil {
@@ -222,7 +223,7 @@ func TestReload(t *testing.T) {
 	}
 }
 
-// TestReloadBackends: weights, and a server that is removed and added again.
+// TestReloadBackends checks that a reload can change weights, remove a server and add it again.
 func TestReloadBackends(t *testing.T) {
 	r := startRunning(t)
 	nodes := func() string {
@@ -264,13 +265,14 @@ func TestReloadBackends(t *testing.T) {
 	r.until("the standby is back", func() bool { return nodes() == "0 up 0.500000\n1 up 0.500000\n" })
 }
 
-// TestPause: reads on the standby go on, writes wait for resume.
+// TestPause checks that reads continue on the standby during a pause, and that writes wait until the resume
+// command.
 func TestPause(t *testing.T) {
 	r := startRunning(t)
 	ctx := t.Context()
 	writer, reader := r.mustConnect(), r.mustConnect()
 	first := r.mustConnect()
-	r.until("reads go to the standby", func() bool { // as soon as the schema is known
+	r.until("reads go to the standby", func() bool { // This requires the catalog to be loaded.
 		var route, why string
 		if _, err := first.Exec(ctx, "SELECT count(*) FROM n"); err != nil {
 			t.Fatal(err)

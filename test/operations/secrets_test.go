@@ -17,8 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestTokenIsReplaced: a reload takes what the operators' token file holds, although the configuration is the same. Who
-// has only the old token gives no orders any more.
+// TestTokenIsReplaced checks that a reload rereads pcp.token_file even if the configuration is unchanged, and
+// that the old token is then rejected.
 func TestTokenIsReplaced(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {

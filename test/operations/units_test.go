@@ -17,9 +17,9 @@ const (
 	unit = root + "/systemd/pgproxy.service"
 )
 
-// TestUnitIsRead: a key that systemd does not know it ignores, with a remark and
-// exit status 0. So every line that it prints is a fault. The binary is not
-// installed here: an empty one stands for it.
+// TestUnitIsRead checks that systemd-analyze accepts the unit without any output. The exit status is not
+// enough, because an unknown key only causes a warning. An empty script stands in for the binary, which is
+// not installed.
 func TestUnitIsRead(t *testing.T) {
 	text := readFile(t, unit)
 	binary := filepath.Join(t.TempDir(), "pgproxy")
@@ -47,8 +47,8 @@ func verify(t *testing.T, text string) string {
 	return string(out)
 }
 
-// TestUnitAndDocumentationAgree: whoever follows docs/installation.md has the binary
-// where the unit looks for it, and the capabilities that it says.
+// TestUnitAndDocumentationAgree checks that docs/installation.md and the systemd unit use the same paths and
+// capabilities.
 func TestUnitAndDocumentationAgree(t *testing.T) {
 	text, doc := readFile(t, unit), readFile(t, root+"/docs/installation.md")
 	dir := filepath.Dir(installed(t))
@@ -85,9 +85,9 @@ func TestUnitAndDocumentationAgree(t *testing.T) {
 	}
 }
 
-// TestServerOutlivesPgproxy: what a server that the agent started needs of the unit.
-// Any other KillMode kills it when pgproxy stops; OOMPolicy=stop would stop pgproxy
-// for one of its processes.
+// TestServerOutlivesPgproxy checks the unit settings that a server started by the agent depends on. With
+// another KillMode, systemd would kill the server when pgproxy stops. With OOMPolicy=stop, it would stop
+// pgproxy when a server process runs out of memory.
 func TestServerOutlivesPgproxy(t *testing.T) {
 	text := readFile(t, unit)
 	for key, want := range map[string]string{
@@ -100,7 +100,8 @@ func TestServerOutlivesPgproxy(t *testing.T) {
 	}
 }
 
-// TestPolkitRule asks the rule as polkit does; its language is JavaScript.
+// TestPolkitRule evaluates the polkit rule, which is JavaScript, with Node.js. It checks which actions the
+// rule allows.
 func TestPolkitRule(t *testing.T) {
 	type question struct {
 		Action, Unit, Verb, User string
@@ -158,7 +159,7 @@ func installed(t *testing.T) string {
 	return path
 }
 
-// setting returns the value of a key that stands once, "" when it is not there.
+// setting returns the first value of key in the text of a unit, or "" if the key is missing.
 func setting(text, key string) string {
 	if m := regexp.MustCompile(`(?m)^` + key + `=(.*)$`).FindStringSubmatch(text); m != nil {
 		return m[1]

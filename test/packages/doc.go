@@ -1,5 +1,9 @@
-// Package packages tests what a release installs, as users install it: the deb by the words of the README, on a clean
-// Debian with systemd and PostgreSQL that has namespaces of its own; the removal; the ten steps of docs/installation.md
-// on three such hosts, and their upgrade while a client writes; those of docs/migrate-pacemaker.md on three with a real Pacemaker; and
-// the container image. The machine that runs the tests stays as it is.
+// Package packages tests the release artifacts the way users install them. It boots clean Debian systems with
+// systemd and PostgreSQL in namespaces, so nothing is installed on the machine that runs the tests. It
+// covers:
+//   - installing the deb with the commands in the README, and removing it;
+//   - the ten steps of docs/installation.md on three hosts;
+//   - upgrading those hosts while a client writes;
+//   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;
+//   - the container image.
 package packages

@@ -19,26 +19,27 @@ import (
 
 const (
 	source = "../.."
-	// What scripts/clean-debian.sh has made; no test writes to them.
+	// These are the root file systems that scripts/clean-debian.sh creates. Tests never modify them.
 	debian        = source + "/bin/debian"
 	withPacemaker = source + "/bin/debian-pacemaker"
-	// password is that of all roles, and what is typed where one is asked for.
+	// password is the password of all roles. The tests enter it at every password prompt.
 	password = "secret"
-	// postmaster prints the process of a machine's server.
+	// postmaster is a shell command that prints the PID of the machine's postmaster.
 	postmaster = "head -n 1 /var/lib/postgresql/15/main/postmaster.pid"
 )
 
-// patience bounds a command, on a machine that has other things to do.
+// patience is the timeout for a command. It allows for a busy machine.
 const patience = time.Minute
 
-// machine is a clean Debian that has booted, with a PostgreSQL server.
+// A machine is a booted clean Debian system with a PostgreSQL server.
 type machine struct {
 	t    *testing.T
-	init int // the process that is number 1 there
+	init int // PID of the machine's init process, as seen from outside
 }
 
-// The new machine's processes get namespaces and a control group of their own: systemd finds only those. Where it would
-// see this machine's controllers it would use them, so it gets the unified hierarchy, which has what it needs in any case.
+// bootScript boots systemd in new namespaces and its own cgroup, so that it sees only its own processes. It
+// mounts only the unified cgroup hierarchy, because systemd would use any of the host's controllers that it
+// could see.
 const bootScript = `
 set -e
 mount --make-rprivate /
@@ -70,7 +71,8 @@ exec unshare --cgroup sh -ec '
 	exec env -i container=pgproxy-test PATH=/usr/sbin:/usr/bin chroot . sh -ec "umount -l /mnt; exec /lib/systemd/systemd"
 '`
 
-// network makes the one of the documentation: h1, h2 and h3 are 10.77.0.11, 12 and 13.
+// network creates the network for the hosts of the manual, in which h1, h2 and h3 are 10.77.0.11 to
+// 10.77.0.13.
 func network(t *testing.T) *netlab.Lab {
 	t.Helper()
 	lab, err := netlab.New()
@@ -85,7 +87,7 @@ func network(t *testing.T) *netlab.Lab {
 	return lab
 }
 
-// boot starts the machine of a host, h1, h2 or h3, with one of the clean Debians.
+// boot starts the host with the given name (h1, h2 or h3) from the root file system debian.
 func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 	t.Helper()
 	host, err := lab.Add(name, "10.77.0.1"+strings.TrimPrefix(name, "h")+"/24")
@@ -114,12 +116,12 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 	}
 	ended := make(chan struct{})
 	go func() {
-		_ = cmd.Wait() // killed at the end
+		_ = cmd.Wait() // The cleanup kills the process, so Wait returns an error.
 		close(ended)
 	}()
 	m := &machine{t: t}
 	t.Cleanup(func() {
-		// With its process number 1 all others of a machine end.
+		// Killing PID 1 of a namespace ends all other processes in it.
 		if m.init == 0 || syscall.Kill(m.init, syscall.SIGKILL) != nil {
 			_ = cmd.Process.Kill()
 		}
@@ -145,7 +147,7 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 		if m.init, err = strconv.Atoi(strings.TrimSpace(string(children))); err != nil {
 			return err
 		}
-		// It answers as soon as it can be asked, and then waits itself.
+		// This command fails until systemd is reachable. After that, it waits for the boot to finish.
 		if out, err := m.try("", "systemctl is-system-running --wait"); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
@@ -157,14 +159,14 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 	return m
 }
 
-// command makes one for a shell of the machine, as root and without a terminal.
+// command returns a command that runs line in a root shell on the machine, without a terminal.
 func (m *machine) command(ctx context.Context, line string) *exec.Cmd {
 	return exec.CommandContext(ctx, "nsenter", "--target", strconv.Itoa(m.init), "--mount", "--uts", "--ipc", "--net", "--pid", "--cgroup",
 		"env", "-i", "HOME=/root", "LC_ALL=C.UTF-8", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 		"setsid", "--wait", "sh", "-c", "cd /root; "+line)
 }
 
-// try runs a command, types what it is given, and returns all that the command says.
+// try runs a shell command with typed as its input, and returns its combined output.
 func (m *machine) try(typed, line string) (string, error) {
 	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
 	defer cancel()
@@ -174,7 +176,7 @@ func (m *machine) try(typed, line string) (string, error) {
 	return string(out), err
 }
 
-// run is try for a command that has to work.
+// run runs a shell command and returns its output. It fails the test if the command fails.
 func (m *machine) run(line string) string { return m.answer("", line) }
 
 func (m *machine) answer(typed, line string) string {
@@ -187,7 +189,7 @@ func (m *machine) answer(typed, line string) string {
 	return out
 }
 
-// wait repeats a command until it works, and returns what it says then.
+// wait repeats a shell command until it succeeds, and returns its output.
 func (m *machine) wait(what, typed, line string) (out string) {
 	m.t.Helper()
 	ctx, cancel := context.WithTimeout(m.t.Context(), patience)

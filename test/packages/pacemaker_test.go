@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFromPacemaker: a real cluster of Pacemaker's agent pgsql comes to pgproxy by what docs/migrate-pacemaker.md says, word for word,
-// while a client writes through its address. Then pgproxy replaces a lost primary.
+// TestFromPacemaker migrates a real Pacemaker cluster with the pgsql resource agent to pgproxy, using the
+// exact commands in docs/migrate-pacemaker.md. A client writes through the virtual IP meanwhile. The test
+// then kills the primary and checks that pgproxy fails over.
 func TestFromPacemaker(t *testing.T) {
 	pgtest.Long(t)
 	deb, _ := newDeb(t)
@@ -56,7 +57,7 @@ func TestFromPacemaker(t *testing.T) {
 	t.Logf("and for %v while it replaced the primary", w.stop())
 }
 
-// pacemaker makes the cluster that there was before, and waits until h1 is the primary with a synchronous standby.
+// pacemaker sets up the Pacemaker cluster, and waits until h1 is the primary and has a synchronous standby.
 func (c cluster) pacemaker() {
 	c.t.Helper()
 	script, err := os.ReadFile("testdata/pacemaker.sh")
@@ -86,7 +87,7 @@ func (c cluster) pacemaker() {
 	h1.shows("HS:sync")
 }
 
-// shows waits until Pacemaker's monitor has a line that matches.
+// awaitPacemaker waits until the output of crm_mon matches the pattern line.
 func (m *machine) shows(line string) {
 	m.t.Helper()
 	m.wait("Pacemaker shows "+line, "", "s=$(crm_mon -1A) && echo \"$s\" | grep '"+line+"' || { echo \"$s\"; false; }")

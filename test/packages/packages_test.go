@@ -15,18 +15,18 @@ import (
 	"testing"
 )
 
-// programs is where make builds them.
+// programs is the directory into which make builds the binaries.
 const programs = source + "/bin"
 
-// The name of the package in the README, and where a user has put it.
+// downloaded is the path of the package on a test machine. The file name is the one in the README.
 const downloaded = "/root/pgproxy_1.0.0_amd64.deb"
 
-// makeDeb packs the programs in bin of a source tree, by that tree's recipe.
+// makeDeb builds a deb from the binaries in tree/bin, with that tree's packaging script.
 func makeDeb(t *testing.T, version, tree string) []byte {
 	t.Helper()
 	dir := t.TempDir()
 	cmd := exec.Command(tree+"/scripts/package.sh", version, runtime.GOARCH, tree+"/bin", dir)
-	// Without a date the script asks Git, and the tree of a release is not a repository.
+	// Without SOURCE_DATE_EPOCH the script calls git, but an exported release tree is not a repository.
 	cmd.Env = append(os.Environ(), "FORMATS=deb", "SOURCE_DATE_EPOCH=1767225600")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("make the package: %v\n%s", err, out)
@@ -42,14 +42,14 @@ func makeDeb(t *testing.T, version, tree string) []byte {
 	return deb
 }
 
-// built is the package of the programs that make has built, with the version that they print. All tests use one.
+// built caches the deb of the current binaries and their version output for all tests.
 var built struct {
 	sync.Mutex
 	deb     []byte
 	version string
 }
 
-// newDeb returns it.
+// newDeb returns the deb of the current binaries and their version output. The first call builds it.
 func newDeb(t *testing.T) (deb []byte, version string) {
 	t.Helper()
 	built.Lock()
@@ -65,21 +65,21 @@ func newDeb(t *testing.T) (deb []byte, version string) {
 	return built.deb, built.version
 }
 
-// put writes a package to where the README's user has it.
+// put copies a package to the machine, at the path that the README's commands use.
 func (m *machine) put(deb []byte) {
 	m.t.Helper()
 	m.answer(string(deb), "cat >"+downloaded)
 }
 
-// server prepares what the README takes for granted: a role and a database. All else is as Debian has it.
+// server creates the role and the database that the README assumes. Everything else keeps Debian's defaults.
 func (m *machine) server() {
 	m.t.Helper()
 	m.run(`cd /; sudo -u postgres psql -q -c "CREATE ROLE app LOGIN PASSWORD '` + password + `'" -c "CREATE DATABASE app OWNER app"
 	cd; echo "*:*:*:*:` + password + `" >.pgpass; chmod 600 .pgpass`)
 }
 
-// readme does what a section of the README says: its commands, in the order of the text, and its configuration. It
-// returns what the last question in psql was answered.
+// readme runs the commands of a README section in order, and installs its configuration. It returns the
+// output of the last psql query.
 func (m *machine) readme(section string) (answer string) {
 	m.t.Helper()
 	page, err := os.ReadFile(source + "/README.md")
@@ -97,12 +97,12 @@ func (m *machine) readme(section string) (answer string) {
 		switch config, line := part[1], part[2]; {
 		case config != "":
 			m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
-		case strings.HasPrefix(line, "sudo dnf "): // the other family's
+		case strings.HasPrefix(line, "sudo dnf "): // This line is for RPM-based distributions.
 			continue
 		case strings.HasPrefix(line, "$ psql "):
 			session = strings.TrimPrefix(line, "$ ")
 		case strings.HasPrefix(line, "app=> "):
-			// On a busy machine pgproxy may not have seen any server yet, and says so.
+			// Retry, because on a busy machine pgproxy may reject clients until it has probed a server.
 			answer = m.wait("a client gets in", strings.TrimPrefix(line, "app=> "), session)
 		case strings.Contains(line, `\password`):
 			m.answer(password+"\n"+password+"\n", line)
@@ -117,12 +117,13 @@ func (m *machine) readme(section string) (answer string) {
 	return answer
 }
 
-// files lists what is below a directory of the machine, with owners, modes and checksums.
+// files lists the files below dir on the machine, with their owners, modes and checksums.
 func (m *machine) files(dir string) string {
 	return m.run("find " + dir + ` -printf '%p %u:%g %m %l\n' | sort; find ` + dir + " -type f -exec sha256sum {} + | sort -k 2")
 }
 
-// TestInstallAndRemove: the README leads from a clean host to an answer through pgproxy. Removed, pgproxy leaves PostgreSQL alone.
+// TestInstallAndRemove checks that the README's steps lead from a clean host to a successful query through
+// pgproxy, and that removing the package does not affect PostgreSQL.
 func TestInstallAndRemove(t *testing.T) {
 	t.Parallel()
 	deb, _ := newDeb(t)
@@ -184,7 +185,8 @@ func TestInstallAndRemove(t *testing.T) {
 	m.remove()
 }
 
-// serverUnits returns the names that PostgreSQL's unit has in the versions that the README supports.
+// serverUnits returns the names of PostgreSQL's systemd units for all versions that the README lists as
+// supported.
 func serverUnits(t *testing.T) []string {
 	t.Helper()
 	page, err := os.ReadFile(source + "/README.md")
@@ -195,7 +197,7 @@ func serverUnits(t *testing.T) []string {
 	if versions == nil {
 		t.Fatal("README.md names no range of PostgreSQL versions")
 	}
-	oldest, _ := strconv.Atoi(versions[1]) // two digits
+	oldest, _ := strconv.Atoi(versions[1]) // The pattern matches only digits.
 	newest, _ := strconv.Atoi(versions[2])
 	units := []string{"postgresql.service"}
 	for version := oldest; version <= newest; version++ {
@@ -204,7 +206,8 @@ func serverUnits(t *testing.T) []string {
 	return units
 }
 
-// TestImage: the archive holds together, and its program runs with what is in the image alone.
+// TestImage checks the digests in the container image, and that pgproxy runs with only the files in the
+// image.
 func TestImage(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()

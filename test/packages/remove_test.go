@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Results of serviceState.
+// These constants are results of serviceState.
 const (
 	enabledAndActive    = "enabled\nactive\n"
 	enabledAndInactive  = "enabled\ninactive\n"
@@ -28,7 +28,7 @@ func (m *machine) enabledUnits() string {
 func (m *machine) remove() {
 	t := m.t
 	t.Helper()
-	// Somebody's idea of a good place.
+	// Simulate an operator who put a data directory inside pgproxy's state directory.
 	m.run("install -d -o postgres /var/lib/pgproxy/server; echo 15 >/var/lib/pgproxy/server/PG_VERSION")
 	data := func() string {
 		return m.run("cd /; sudo -u postgres psql -At -c 'SELECT system_identifier FROM pg_control_system()'; getent passwd postgres; " + postmaster)

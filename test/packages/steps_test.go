@@ -13,14 +13,14 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// step is one of ten in a page of the manual, with what is copied from it.
+// A step is one numbered step on a page of the manual.
 type step struct {
 	t      *testing.T
 	number int
-	blocks []string // commands, or a part of a file
+	blocks []string // code blocks of the step: commands or file contents
 }
 
-// readSteps returns the ten steps of a page, which are below a heading.
+// readSteps returns the ten numbered steps under the given heading of a manual page.
 func readSteps(t *testing.T, page, heading string) []step {
 	t.Helper()
 	whole, err := os.ReadFile(source + "/docs/" + page)
@@ -43,7 +43,7 @@ func readSteps(t *testing.T, page, heading string) []step {
 	return all
 }
 
-// block returns the one that begins so.
+// block returns the first code block of the step that starts with begin.
 func (s step) block(begin string) string {
 	s.t.Helper()
 	i := slices.IndexFunc(s.blocks, func(b string) bool { return strings.HasPrefix(b, begin) })
@@ -53,10 +53,10 @@ func (s step) block(begin string) string {
 	return s.blocks[i]
 }
 
-// follow does what a block says, up to the first command that does not work.
+// follow runs the commands of a code block, and fails the test at the first one that fails.
 func (m *machine) follow(typed, block string) { m.t.Helper(); m.answer(typed, "set -e\n"+block) }
 
-// cluster is the three hosts of a page.
+// A cluster is the three hosts on which the steps of a manual page run.
 type cluster struct {
 	t     *testing.T
 	hosts map[string]*machine
@@ -72,7 +72,7 @@ func bootThree(t *testing.T, lab *netlab.Lab, debian string) cluster {
 	return c
 }
 
-// all does something on all hosts at once.
+// all calls do for all hosts concurrently, and stops the test if any call failed.
 func (c cluster) all(do func(name string, m *machine)) {
 	var wait sync.WaitGroup
 	for name, m := range c.hosts {
@@ -80,11 +80,11 @@ func (c cluster) all(do func(name string, m *machine)) {
 	}
 	wait.Wait()
 	if c.t.Failed() {
-		c.t.FailNow() // which another goroutine cannot
+		c.t.FailNow() // Only the test's own goroutine can stop the test.
 	}
 }
 
-// roles does a step that makes roles, on the primary, and types passwords where it is asked for them.
+// roles runs the step that creates the roles, and enters the password at each prompt. m must be the primary.
 func (m *machine) roles(s step) {
 	m.t.Helper()
 	for _, block := range s.blocks {
@@ -94,7 +94,7 @@ func (m *machine) roles(s step) {
 	}
 }
 
-// secrets does a step that makes them, on h1, and copies them to the others.
+// secrets runs the step that creates the secret files on h1, and copies them to the other hosts.
 func (c cluster) secrets(s step) {
 	c.t.Helper()
 	h1 := c.hosts["h1"]
@@ -108,7 +108,7 @@ func (c cluster) secrets(s step) {
 	})
 }
 
-// configure writes the step's pgproxy.yaml, with what differs from host to host.
+// configure writes the step's pgproxy.yaml, adapted to the named host.
 func (m *machine) configure(s step, name string) {
 	m.t.Helper()
 	config := strings.Replace(s.block("name: h1"), "name: h1 ", "name: "+name+" ", 1)
@@ -116,7 +116,8 @@ func (m *machine) configure(s step, name string) {
 	m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
 }
 
-// TestTenSteps: three hosts become a cluster by what docs/installation.md says, word for word, and it loses its primary.
+// TestTenSteps builds a three-host cluster with the exact commands in docs/installation.md, and checks that
+// it survives the loss of its primary.
 func TestTenSteps(t *testing.T) {
 	pgtest.Long(t)
 	deb, _ := newDeb(t)
@@ -131,7 +132,8 @@ func threeHosts(t *testing.T) []step {
 	return readSteps(t, "installation.md", "Three hosts in ten steps")
 }
 
-// tenSteps follows them with a package, until h1 is the primary of two standbys.
+// tenSteps installs deb by following docs/installation.md, and waits until h1 is the primary with two
+// standbys.
 func (c cluster) tenSteps(deb []byte) {
 	c.t.Helper()
 	steps, h1 := threeHosts(c.t), c.hosts["h1"]
@@ -157,7 +159,8 @@ func (c cluster) tenSteps(deb []byte) {
 	h1.well("h1")
 }
 
-// losePrimary breaks what the last step says. A row from before that is there afterwards, and another one can be written.
+// losePrimary kills the primary as the last step of the manual describes. It checks that an earlier row
+// survives and that a new row can be written.
 func (c cluster) losePrimary() {
 	c.t.Helper()
 	const psql = "psql -qAt 'host=10.77.0.100 port=9999 user=app dbname=app connect_timeout=3' -c "
@@ -171,7 +174,8 @@ func (c cluster) losePrimary() {
 	}
 }
 
-// well waits until pgproxy says that nothing is wrong, and that the primary is the one.
+// awaitHealthy waits until pgproxy status reports no problem, two streaming standbys, and a primary whose
+// name matches the pattern primary.
 func (m *machine) well(primary string) {
 	m.t.Helper()
 	m.wait("all is well", "", `s=$(sudo pgproxy status) && [ "$(echo "$s" | grep -c streaming)" = 2 ] && echo "$s" | grep "^primary `+primary+` " || { echo "$s"; exit 1; }`)

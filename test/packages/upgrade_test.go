@@ -33,8 +33,9 @@ go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o bin/ ./cmd/pgproxy 
 	return makeDeb(t, "0.9.0", dir)
 }
 
-// TestUpgradeCluster: three hosts with an earlier package get the new one as docs/upgrades.md says, one after the other,
-// while a client writes through the address. No row is lost, and no server is restarted, also not when the package is removed.
+// TestUpgradeCluster upgrades three hosts one at a time, as docs/upgrades.md describes, while a client writes
+// through the virtual IP. It checks that no row is lost, and that neither the upgrade nor the removal of the
+// package restarts a server.
 func TestUpgradeCluster(t *testing.T) {
 	t.Parallel()
 	lab := network(t)
@@ -43,7 +44,7 @@ func TestUpgradeCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	var earlier []byte
-	var packing sync.WaitGroup // takes as long as the hosts wait while they boot
+	var packing sync.WaitGroup // Build the old package while the hosts boot.
 	packing.Go(func() { earlier = oldDeb(t) })
 	defer packing.Wait()
 	c := bootThree(t, lab, debian)
@@ -71,7 +72,7 @@ func TestUpgradeCluster(t *testing.T) {
 	}
 }
 
-// TestUpgradeAlone: the same for the single pgproxy of the README.
+// TestUpgradeAlone upgrades the single-host installation that the README describes.
 func TestUpgradeAlone(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
@@ -82,7 +83,7 @@ func TestUpgradeAlone(t *testing.T) {
 	m.upgrade()
 }
 
-// leaderLast returns the names of the hosts in the order of an upgrade.
+// leaderLast returns the host names in upgrade order, with the leader last.
 func (c cluster) leaderLast() []string {
 	c.t.Helper()
 	members := c.hosts["h1"].run("sudo pgproxy watchdog")
@@ -95,8 +96,8 @@ func (c cluster) leaderLast() []string {
 	return nil
 }
 
-// upgrade replaces the earlier package. That changes and ends nothing until the operator restarts the service, which goes on
-// with what it has stored. PostgreSQL runs on.
+// upgrade installs the new package over the old one and then restarts the service. It checks that sessions
+// and configuration are untouched until that restart, and that PostgreSQL keeps running throughout.
 func (m *machine) upgrade() {
 	t := m.t
 	t.Helper()
@@ -130,7 +131,7 @@ func (m *machine) upgrade() {
 		t.Errorf("the configuration was\n%s\nis\n%s", config, now)
 	}
 	m.run("sudo systemctl restart pgproxy")
-	build := version[:strings.LastIndex(version, ", ")] // without io_uring or epoll
+	build := version[:strings.LastIndex(version, ", ")] // Drop the last field, which is "io_uring" or "epoll".
 	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, build) {
 		t.Errorf("after the restart %q runs, want %q", out, build)
 	}
@@ -139,7 +140,8 @@ func (m *machine) upgrade() {
 	}
 }
 
-// connect opens a session of a client, which asks and returns the answer of one line.
+// connect opens a psql session through pgproxy. The returned function runs a query and returns one line of
+// output.
 func (m *machine) connect() func(query string) string {
 	m.t.Helper()
 	ctx, cancel := context.WithCancel(m.t.Context())
@@ -157,7 +159,7 @@ func (m *machine) connect() func(query string) string {
 	}
 	m.t.Cleanup(func() {
 		cancel()
-		_ = cmd.Wait() // killed
+		_ = cmd.Wait() // cancel killed psql, so Wait returns an error.
 	})
 	lines := bufio.NewScanner(out)
 	return func(query string) string {

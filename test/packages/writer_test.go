@@ -13,21 +13,21 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
-// writer is a client that writes a row after the other through the address, whatever happens.
+// A writer is a client that keeps inserting rows through the virtual IP, and reconnects after errors.
 type writer struct {
 	t      *testing.T
 	client *netlab.Host
 	cancel context.CancelFunc
 	done   chan struct{}
 
-	rows atomic.Int64 // how many were acknowledged
+	rows atomic.Int64 // number of acknowledged rows
 
-	// Its goroutine has these until done is closed.
+	// The writing goroutine owns these fields until done is closed.
 	acknowledged []int
-	worst        time.Duration // between two of them
+	worst        time.Duration // longest gap between two acknowledged rows
 }
 
-// startWriter returns one that has written its first row.
+// startWriter starts a writer and returns after its first row is committed.
 func startWriter(t *testing.T, client *netlab.Host) *writer {
 	t.Helper()
 	w := &writer{t: t, client: client, done: make(chan struct{})}
@@ -63,7 +63,7 @@ func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
 
 func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
 	last := time.Now()
-	pace := time.NewTicker(20 * time.Millisecond) // at full speed it would take the processors from the hosts
+	pace := time.NewTicker(20 * time.Millisecond) // At full speed, the writer would starve the hosts of CPU time.
 	defer pace.Stop()
 	for n := 1; ; n++ {
 		<-pace.C
@@ -74,15 +74,15 @@ func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
 			last = time.Now()
 			continue
 		}
-		_ = conn.Close(ctx) // it may be lost
+		_ = conn.Close(ctx) // The connection may already be broken.
 		var err error
 		if conn, err = w.connect(ctx); err != nil {
-			return // stopped
+			return // The writer was stopped.
 		}
 	}
 }
 
-// goesOn waits until another row is acknowledged.
+// awaitProgress waits until another row is acknowledged.
 func (w *writer) goesOn() {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
@@ -98,7 +98,8 @@ func (w *writer) goesOn() {
 	}
 }
 
-// stop ends it, checks that each acknowledged row is there, and returns for how long nobody could write.
+// stop stops the writer, checks that every acknowledged row exists, and returns the longest gap between two
+// writes.
 func (w *writer) stop() time.Duration {
 	w.t.Helper()
 	w.goesOn()
@@ -109,7 +110,8 @@ func (w *writer) stop() time.Duration {
 		w.t.Fatal(err)
 	}
 	defer conn.Close(w.t.Context())
-	// One whose answer was lost may be there, too: counting them would let it stand for a lost one.
+	// Compare the rows rather than their count. An unacknowledged row may exist too, and would hide a lost
+	// one.
 	var lost []int
 	const query = "/* pgproxy: primary */ SELECT ARRAY(SELECT unnest($1::int[]) EXCEPT SELECT n FROM written ORDER BY 1)"
 	if err := conn.QueryRow(w.t.Context(), query, w.acknowledged).Scan(&lost); err != nil {

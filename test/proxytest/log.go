@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// logBuffer collects what pgproxy prints.
+// A logBuffer collects pgproxy's output.
 type logBuffer struct {
 	mu struct {
 		sync.Mutex
@@ -15,10 +15,10 @@ type logBuffer struct {
 	}
 }
 
-// awaitedText is one that somebody waits for.
+// An awaitedText is a string that a caller of Logged is waiting for.
 type awaitedText struct {
 	text   string
-	logged chan struct{} // closed when it has come
+	logged chan struct{} // closed when text appears in the log
 }
 
 // Write implements io.Writer.
@@ -44,7 +44,7 @@ func (l *logBuffer) String() string {
 	return string(b[max(0, len(b)-logLimit):])
 }
 
-// Logged returns a channel that is closed when pgproxy logs a text that it has not logged yet.
+// Logged returns a channel that is closed the next time pgproxy logs text.
 func (p *Proxy) Logged(text string) <-chan struct{} {
 	p.log.mu.Lock()
 	defer p.log.mu.Unlock()

@@ -1,6 +1,5 @@
-// Package proxytest builds pgproxy and runs it in front of a cluster of package
-// pgtest, as its users do: the binary, a configuration file, setup-sql. It is for
-// tests that look at pgproxy from outside.
+// Package proxytest builds pgproxy and runs it against a pgtest cluster, for black-box tests. Like a user, it
+// runs setup-sql, writes a configuration file and starts the binary.
 package proxytest
 
 import (
@@ -23,20 +22,20 @@ import (
 )
 
 const (
-	// readyTimeout bounds the time from the start of pgproxy to three usable nodes.
+	// readyTimeout is the time that pgproxy has after its start to report all servers as usable.
 	readyTimeout = time.Minute
-	// stopTimeout bounds the time from SIGTERM to the end: listen.drain and some more.
+	// stopTimeout is the time that pgproxy has to exit after SIGTERM. It includes listen.drain.
 	stopTimeout = time.Minute
-	// logLimit is how much of the end of pgproxy's log a failed test shows, in bytes.
+	// logLimit is the number of bytes from the end of pgproxy's log that a failed test shows.
 	logLimit = 20_000
 )
 
 // Proxy is a running pgproxy.
 type Proxy struct {
-	Port    int    // on 127.0.0.1
-	Metrics string // URL of the metrics; empty: none
-	Socket  string // of the operator's interface; empty: none
-	Config  string // the configuration file
+	Port    int    // client port on 127.0.0.1
+	Metrics string // URL of the metrics; empty unless Options.Metrics is set
+	Socket  string // Unix socket of the admin API; empty unless Options.Operator is set
+	Config  string // path of the configuration file
 
 	binary string
 	cmd    *exec.Cmd
@@ -44,7 +43,7 @@ type Proxy struct {
 	log    *logBuffer
 }
 
-// Build builds pgproxy into a directory of the test and returns its path.
+// Build builds pgproxy in a temporary directory of the test and returns the path of the binary.
 func Build(t *testing.T) string {
 	t.Helper()
 	path, err := buildInto(t.Context(), t.TempDir())
@@ -54,7 +53,8 @@ func Build(t *testing.T) string {
 	return path
 }
 
-// Main builds pgproxy once for all tests of a package, tells its path, and runs them.
+// Main builds pgproxy once, stores the path of the binary in path, and runs the package's tests. Call it from
+// TestMain.
 func Main(m *testing.M, path *string) (status int) {
 	dir, err := os.MkdirTemp("", "pgproxy-tests-")
 	if err == nil {
@@ -68,11 +68,12 @@ func Main(m *testing.M, path *string) (status int) {
 	return m.Run()
 }
 
-// BinaryVariable names the environment variable with the path of a pgproxy to test in the
-// place of the one that is built: to see what another version answers.
+// BinaryVariable is the environment variable that names an existing pgproxy binary. If it is set, the tests
+// use that binary instead of building one.
 const BinaryVariable = "PGPROXY_TEST_BINARY"
 
-// buildInto builds pgproxy into a directory and returns its path.
+// buildInto builds pgproxy in dir and returns the path of the binary. If BinaryVariable is set, it returns
+// that path instead.
 func buildInto(ctx context.Context, dir string) (string, error) {
 	if path := os.Getenv(BinaryVariable); path != "" {
 		return path, nil
@@ -91,37 +92,37 @@ func buildInto(ctx context.Context, dir string) (string, error) {
 	return path, nil
 }
 
-// Options are what a test's configuration has beside what every one needs.
+// Options holds the parts of pgproxy's configuration that vary between tests.
 type Options struct {
-	Weights  map[string]int // by server; nil: 0 for the primary and 1 for each standby
-	Balance  string         // content of the section balance, in YAML's flow style: "mode: statement"
-	Health   string         // content of the section health; empty: Patient
-	Sections string         // further sections, in YAML: "hold: {timeout: 1s}\n"
+	Weights  map[string]int // weights by server name; if nil, the primary has 0 and each standby 1
+	Balance  string         // balance section in YAML flow style, such as "mode: statement"
+	Health   string         // health section in YAML flow style; the default is Patient
+	Sections string         // additional YAML sections, such as "hold: {timeout: 1s}\n"
 
-	// Listen is the content of the section listen but for the address; empty: no TLS,
-	// and a drain of one second.
+	// Listen is the listen section without the address. The default disables TLS and sets drain to one
+	// second.
 	Listen  string
-	Metrics bool // serve them on a port of its own
-	// Operator opens the operator's interface, on a Unix socket.
+	Metrics bool // serve metrics on a separate port
+	// Operator enables the admin API on a Unix socket.
 	Operator bool
-	// Backend is further content of every entry of backends: "max_connections: 3".
+	// Backend holds additional keys for every entry of backends, such as "max_connections: 3".
 	Backend string
-	// Watched: pgproxy hears of schema changes in the application's database, as
-	// setup-sql there arranges.
+	// Watched also runs setup-sql in the application's database, so that pgproxy is notified of schema
+	// changes there.
 	Watched bool
-	// Without is a server that the configuration does not name; nil: it names all.
+	// Without is an optional server to leave out of the configuration.
 	Without *pgtest.Server
-	// Address returns where pgproxy finds a server; nil: where the server listens.
+	// Address returns the address at which pgproxy reaches a server. If Address is nil, the server's own
+	// address is used.
 	Address func(*pgtest.Server) string
 }
 
-// Patient keeps a loaded machine from being taken for a dead server. One that refuses
-// connections is found as soon as ever.
+// Patient is a health section with a long timeout, so that a server on a busy machine is not marked down. A
+// server that refuses connections is still detected quickly.
 const Patient = "timeout: 20s, retries: 3"
 
-// StartWith runs pgproxy in front of the cluster until the test ends. It returns
-// when pgproxy says that all nodes are usable. At the end pgproxy must stop when
-// it is told to, with status 0.
+// StartWith runs pgproxy against the cluster until the test ends. It returns when pgproxy reports all servers
+// as usable. The test fails unless pgproxy exits with status 0 after SIGTERM.
 func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy {
 	t.Helper()
 	port := pgtest.FreePort(t)
@@ -145,7 +146,7 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 		t.Fatal(err)
 	}
 	if o.Operator {
-		dir, err := os.MkdirTemp("", "pcp") // a path of t.TempDir may be too long for a socket
+		dir, err := os.MkdirTemp("", "pcp") // A path from t.TempDir may be too long for a Unix socket.
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -163,10 +164,10 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 	return p
 }
 
-// PID returns the process id of pgproxy.
+// PID returns the process ID of pgproxy.
 func (p *Proxy) PID() int { return p.cmd.Process.Pid }
 
-// Terminate sends SIGTERM; the end of the test waits for the end of pgproxy.
+// Terminate sends SIGTERM to pgproxy without waiting. The test's cleanup waits for it to exit.
 func (p *Proxy) Terminate(t *testing.T) {
 	t.Helper()
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
@@ -182,14 +183,14 @@ func (p *Proxy) Signal(t *testing.T, s os.Signal) {
 	}
 }
 
-// Log returns the end of what pgproxy has logged.
+// Log returns the end of pgproxy's log.
 func (p *Proxy) Log() string { return p.log.String() }
 
-// Wait waits for the end of pgproxy and returns what exec.Cmd.Wait said.
+// Wait waits for pgproxy to exit and returns the result of exec.Cmd.Wait.
 func (p *Proxy) Wait(ctx context.Context) error {
 	select {
 	case err := <-p.ended:
-		p.ended <- err // for the next one
+		p.ended <- err // Put the result back for later callers.
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("wait for the end of pgproxy: %w", ctx.Err())
@@ -205,10 +206,11 @@ func (p *Proxy) DSN(database, user string) string {
 		p.Port, database, user, pgtest.Password(user))
 }
 
-// printed has what setup-sql prints, by program.
+// printed caches the output of setup-sql by binary path.
 var printed sync.Map
 
-// setupSQL asks each program once: one with the race detector takes long to start.
+// setupSQL returns the output of setup-sql. It runs each binary only once, because a binary with the race
+// detector starts slowly.
 func setupSQL(t *testing.T, binary string) string {
 	t.Helper()
 	if sql, ok := printed.Load(binary); ok {
@@ -222,7 +224,7 @@ func setupSQL(t *testing.T, binary string) string {
 	return string(out)
 }
 
-// writeConfig writes the file that an administrator would write.
+// writeConfig writes pgproxy.yaml and returns its path.
 func (p *Proxy) writeConfig(t *testing.T, c *pgtest.Cluster, address, metrics string, o Options) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -271,7 +273,7 @@ func (p *Proxy) start(t *testing.T, config string) {
 	t.Helper()
 	p.cmd = exec.Command(p.binary, "run", "-c", config)
 	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
-	// What a container has for its psql is nothing to pgproxy.
+	// pgproxy must ignore libpq's environment variables, which a container may set for psql.
 	p.cmd.Env = append(os.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := p.cmd.Start(); err != nil {
@@ -295,7 +297,7 @@ func (p *Proxy) awaitReady(t *testing.T, servers int) {
 		}
 		select {
 		case err := <-p.ended:
-			p.ended <- err // for stop
+			p.ended <- err // Put the result back for stop.
 			t.Fatalf("pgproxy ended: %v\n%s", err, p.log)
 		case <-ctx.Done():
 			t.Fatalf("pgproxy is not ready: %v, nodes %v\n%s", err, nodes, p.log)
@@ -317,7 +319,7 @@ func usable(nodes []map[string]string, servers int) bool {
 	return up == servers && streaming == servers-1
 }
 
-// Nodes returns SHOW pool_nodes, each row by column name.
+// Nodes returns the rows of SHOW pool_nodes, each as a map from column name to value.
 func (p *Proxy) Nodes(ctx context.Context) ([]map[string]string, error) {
 	conn, err := pgx.Connect(ctx, p.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if err != nil {
@@ -339,7 +341,7 @@ func (p *Proxy) Nodes(ctx context.Context) ([]map[string]string, error) {
 	return nodes, nil
 }
 
-// stop tells pgproxy to end, and shows its log where the test has failed.
+// stop sends SIGTERM and waits for pgproxy to exit. It prints pgproxy's log if the test has failed.
 func (p *Proxy) stop(t *testing.T) {
 	t.Helper()
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -354,7 +356,7 @@ func (p *Proxy) stop(t *testing.T) {
 		}
 	case <-timeout.C:
 		t.Errorf("pgproxy has not ended %s after SIGTERM", stopTimeout)
-		_ = p.cmd.Process.Signal(syscall.SIGQUIT) // the Go runtime prints all goroutines
+		_ = p.cmd.Process.Signal(syscall.SIGQUIT) // SIGQUIT makes the Go runtime print all goroutines.
 		<-p.ended
 	}
 	if t.Failed() {

@@ -2,6 +2,6 @@
 
 package proxytest
 
-// raceEnabled: tests under the race detector run a pgproxy under it, too. One that
-// has found a race ends with status 66.
+// raceEnabled makes tests that run under the race detector build pgproxy with it too. Such a binary exits
+// with status 66 if it has found a race.
 const raceEnabled = true

@@ -18,7 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestBadInput sends what is no protocol, at every stage.
+// TestBadInput sends invalid protocol data at every stage of a connection.
 func TestBadInput(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	r.run(t, "before the startup message", func(t *testing.T) { r.bounded(t, func() { testBadStartup(t, r) }) })
@@ -29,16 +29,16 @@ func TestBadInput(t *testing.T) {
 	r.run(t, "half-open flood", func(t *testing.T) { r.bounded(t, func() { testFlood(t, r) }) })
 }
 
-// startupParameters are those of the ordinary user.
+// startupParameters are the startup parameters for the application's role and database.
 var startupParameters = []pgwire.Parameter{{Name: "user", Value: pgtest.AppUser}, {Name: "database", Value: pgtest.AppDatabase}}
 
-// lengths are sizes that no message may have.
+// lengths lists values that are invalid in the length field of any message.
 var lengths = []uint32{0, 1, 3, 1 << 31, 1<<32 - 1, 1<<31 - 1}
 
-// testBadStartup: PostgreSQL closes without a word, but where it knows the protocol
-// well enough to say something.
+// testBadStartup sends invalid startup packets. Like PostgreSQL, pgproxy closes the connection silently
+// unless the packet is well-formed enough for an error response.
 func testBadStartup(t *testing.T, r *rig) {
-	random := rand.New(rand.NewPCG(1, 2)) // the same bytes in each run
+	random := rand.New(rand.NewPCG(1, 2)) // A fixed seed gives the same bytes in each run.
 	var cases [][]byte
 	for _, n := range append(lengths, 4, 7, 10_005, 1<<30) {
 		b := binary.BigEndian.AppendUint32(nil, n)
@@ -54,20 +54,20 @@ func testBadStartup(t *testing.T, r *rig) {
 	good := pgwire.AppendStartup(nil, 196608, startupParameters)
 	cases = append(cases,
 		[]byte("GET / HTTP/1.1\r\nHost: localhost\r\n\r\n"),
-		good[:len(good)-1],                            // incomplete
-		append(bytes.Clone(good[:8]), "user"...),      // no end of a string
-		bytes.Repeat(pgwire.AppendSSLRequest(nil), 3), // again and again
+		good[:len(good)-1],                            // truncated packet
+		append(bytes.Clone(good[:8]), "user"...),      // unterminated string
+		bytes.Repeat(pgwire.AppendSSLRequest(nil), 3), // repeated SSLRequest
 	)
 	for i, b := range cases {
 		w := r.dialRaw(t)
-		// The end of the connection may come before all is written.
+		// pgproxy may close the connection before the write completes.
 		_, _ = w.Write(b)
 		_ = w.Conn.(*net.TCPConn).CloseWrite()
 		if last := w.endsRaw(); len(last) > 1 && last[0] != pgwire.ErrorResponse && last[0] != 'N' {
 			t.Errorf("case %d was answered by %q", i, last)
 		}
 	}
-	// A version that does not exist: PostgreSQL says so.
+	// Like PostgreSQL, pgproxy reports an unsupported protocol version.
 	w := r.dialRaw(t)
 	w.send(pgwire.AppendStartup(nil, 7<<16, startupParameters))
 	w.fails("0A000")
@@ -78,14 +78,14 @@ func testBadStartup(t *testing.T, r *rig) {
 	w.ends()
 }
 
-// saslInitial is the first message of a SASL exchange.
+// saslInitial returns a SASLInitialResponse message.
 func saslInitial(mechanism, data string) []byte {
 	body := binary.BigEndian.AppendUint32([]byte(mechanism+"\x00"), uint32(len(data)))
 	return pgwire.AppendMessage(nil, pgwire.Password, append(body, data...))
 }
 
-// testBadPassword: where the server waits for the password, only that may come.
-// pgproxy answers as PostgreSQL does, or closes without a word.
+// testBadPassword sends invalid messages in place of the password. pgproxy must return the same error as
+// PostgreSQL or close the connection silently.
 func testBadPassword(t *testing.T, r *rig) {
 	sasl := saslInitial("SCRAM-SHA-256", "n,,n=,r=nonce")
 	cases := [][]byte{
@@ -112,14 +112,14 @@ func testBadPassword(t *testing.T, r *rig) {
 	}
 }
 
-// alike sends b to PostgreSQL and to pgproxy, where open begins, and compares how the
-// connection ends; silence: pgproxy may say less.
+// compareRejection sends b to PostgreSQL and to pgproxy, on connections created by open, and compares the
+// final errors. If silence is true, pgproxy may also close the connection without an error.
 func (r *rig) alike(t *testing.T, b []byte, silence bool, open func(address string) *wire) {
 	t.Helper()
 	var end [2]string
 	for i, address := range []string{r.cluster.Primary().Address(), r.proxy.Address()} {
 		w := open(address)
-		_, _ = w.Write(b) // the end may come before all is written
+		_, _ = w.Write(b) // The peer may close the connection before the write completes.
 		_ = w.Conn.(*net.TCPConn).CloseWrite()
 		if last := w.ends(); last.typ != 0 {
 			end[i] = last.code() + " " + last.text()
@@ -130,7 +130,8 @@ func (r *rig) alike(t *testing.T, b []byte, silence bool, open func(address stri
 	}
 }
 
-// testBadSession: what is no message ends this session only, as PostgreSQL does it.
+// testBadSession sends malformed messages in an established session. As in PostgreSQL, they must end only
+// that session.
 func testBadSession(t *testing.T, r *rig) {
 	open := func(address string) *wire {
 		host, port, _ := strings.Cut(address, ":")
@@ -142,13 +143,13 @@ func testBadSession(t *testing.T, r *rig) {
 			r.alike(t, binary.BigEndian.AppendUint32([]byte{typ}, n), false, open)
 		}
 	}
-	// More than a message of this type may have: PostgreSQL does not wait for it.
+	// PostgreSQL rejects a message that is too long for its type without waiting for the body.
 	for _, typ := range []byte{pgwire.Sync, pgwire.Describe, pgwire.Execute, pgwire.Close, pgwire.Flush, pgwire.Terminate} {
 		w := r.wire(t)
 		w.send(binary.BigEndian.AppendUint32([]byte{typ}, 1<<20))
 		w.ends()
 	}
-	random := rand.New(rand.NewPCG(3, 4)) // the same bytes in each run
+	random := rand.New(rand.NewPCG(3, 4)) // A fixed seed gives the same bytes in each run.
 	for range times() {
 		w := r.wire(t)
 		b := make([]byte, 1+random.IntN(10_000))
@@ -162,7 +163,7 @@ func testBadSession(t *testing.T, r *rig) {
 		_ = w.Conn.(*net.TCPConn).CloseWrite()
 		w.ends()
 	}
-	// What is well framed but makes no sense leaves the session alive.
+	// A correctly framed message with an invalid body does not end the session.
 	w := r.wire(t)
 	w.send(pgwire.AppendSync(pgwire.AppendMessage(nil, pgwire.Bind, []byte("nonsense"))))
 	w.fails("08P01")
@@ -175,7 +176,7 @@ func testBadSession(t *testing.T, r *rig) {
 	}
 }
 
-// testBadCopy: a query in the middle of COPY FROM, then what comes behind.
+// testBadCopy interrupts COPY FROM with a query, which ends the session, and with CopyFail, which does not.
 func testBadCopy(t *testing.T, r *rig) {
 	w := r.wire(t)
 	w.exec("CREATE TEMP TABLE copied (v text)")
@@ -196,7 +197,7 @@ func testBadCopy(t *testing.T, r *rig) {
 	}
 }
 
-// testRefused logs in with what is wrong.
+// testRefused checks the errors for logins with a wrong password, user, database or option.
 func testRefused(t *testing.T, r *rig) {
 	for _, c := range []struct{ name, dsn, code, text string }{
 		{"wrong password", r.proxy.DSN("app", "app") + " password=wrong", "28P01", `password authentication failed for user "app"`},
@@ -213,8 +214,8 @@ func testRefused(t *testing.T, r *rig) {
 	}
 }
 
-// testFlood opens thousands of connections that never say who they are. Sessions go
-// on, and a login still succeeds.
+// testFlood opens thousands of connections that never finish logging in. Existing sessions must continue, and
+// a new login must succeed.
 func testFlood(t *testing.T, r *rig) {
 	flood := amount(5000, 2500)
 	var limit syscall.Rlimit
@@ -230,9 +231,9 @@ func testFlood(t *testing.T, r *rig) {
 		must(t, err)
 		t.Cleanup(func() { _ = conn.Close() })
 		switch i % 3 {
-		case 1: // half a startup message
+		case 1: // Send part of a startup message.
 			_, _ = conn.Write([]byte{0, 0, 0})
-		case 2: // no password
+		case 2: // Send a startup message but no password.
 			_, _ = conn.Write(pgwire.AppendStartup(nil, 196608, startupParameters))
 		}
 		if i%500 == 499 {
@@ -241,8 +242,8 @@ func testFlood(t *testing.T, r *rig) {
 			}
 		}
 	}
-	// listen.startup.max_half_open is 1000; a slot is free as soon as the oldest is a second
-	// old, which is far below a client's patience.
+	// listen.startup.max_half_open is 1000. A slot becomes free when the oldest half-open connection is one
+	// second old, which is well within a client's timeout.
 	w := r.wire(t)
 	if got := w.value("SELECT 1"); got != "1" {
 		t.Errorf("a new session got %q", got)

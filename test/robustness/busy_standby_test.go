@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestWriteBesideBusyStandby: a client that has read on a standby writes although all of the pool's connections there
-// are in use, and although somebody else's transaction runs on the primary.
+// TestWriteBesideBusyStandby checks that a client that has read from a standby can write while all pooled
+// connections to that standby are busy and another transaction is open on the primary.
 func TestWriteBesideBusyStandby(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{Sections: "pool: {mode: transaction, size: 2, wait: 1h}\n"})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, "CREATE TABLE written (n int); GRANT INSERT ON written TO app"))
@@ -19,7 +19,8 @@ func TestWriteBesideBusyStandby(t *testing.T) {
 	defer long.Close(context.Background())
 	mustExec(t, long, "BEGIN")
 	mustExec(t, long, "INSERT INTO written VALUES (0)")
-	mustExec(t, r.connect(t, pgtest.AppUser), "INSERT INTO written VALUES (1)") // so that the standby knows of later transactions
+	// Make the standby see a later transaction.
+	mustExec(t, r.connect(t, pgtest.AppUser), "INSERT INTO written VALUES (1)")
 	writer := r.standbyWire(t)
 	for range 2 {
 		reader := r.standbyWire(t)

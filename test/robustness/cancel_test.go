@@ -7,10 +7,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// sleeping is a read that ends only when it is cancelled.
+// sleeping is a read that runs until it is canceled.
 const sleeping = "SELECT count(*) FROM generate_series(1, 1000000) a, generate_series(1, 1000000) b"
 
-// TestCancel cancels through pgproxy.
+// TestCancel checks query cancellation through pgproxy.
 func TestCancel(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	r.run(t, "the right session only", func(t *testing.T) { testCancelOne(t, r) })
@@ -19,8 +19,8 @@ func TestCancel(t *testing.T) {
 	r.run(t, "too late", func(t *testing.T) { testCancelLate(t, r) })
 }
 
-// cancel sends a CancelRequest and waits until pgproxy has closed its connection: the
-// server has been signalled.
+// cancel sends a CancelRequest and waits until pgproxy closes that connection. By then, a valid request has
+// reached the server.
 func (r *rig) cancel(t *testing.T, pid uint32, secret []byte) {
 	t.Helper()
 	w := r.dialRaw(t)
@@ -63,8 +63,8 @@ func testCancelRead(t *testing.T, r *rig) {
 	r.onPrimary(t, "SELECT count(*) = 0 FROM pg_stat_activity WHERE query LIKE '%%1000000) b' AND state = 'active'")
 }
 
-// testCancelWrongKey tries what somebody who guesses would try; the length of a key
-// is not to matter.
+// testCancelWrongKey checks that cancel requests with a wrong process ID or a wrong key of any length have no
+// effect.
 func testCancelWrongKey(t *testing.T, r *rig) {
 	w := r.wire(t)
 	w.query("/* pgproxy: primary */ " + sleeping)
@@ -82,14 +82,14 @@ func testCancelWrongKey(t *testing.T, r *rig) {
 	w.expect(pgwire.ReadyForQuery)
 }
 
-// testCancelLate cancels sessions that have just ended their statement, or
-// themselves: whoever has the server connection now must not notice.
+// testCancelLate cancels sessions that have just finished their statement or disconnected. The next user of
+// the server connection must not be affected.
 func testCancelLate(t *testing.T, r *rig) {
 	for range times() {
 		first := r.wire(t)
 		first.query("SELECT 1")
 		first.expect(pgwire.ReadyForQuery)
-		// The cancel and the end of the session run against each other.
+		// The cancel request races with the end of the session.
 		late := r.dialRaw(t)
 		late.send(pgwire.AppendCancelRequest(nil, first.pid, first.secret))
 		first.send(pgwire.AppendEmpty(nil, pgwire.Terminate))
@@ -101,7 +101,7 @@ func testCancelLate(t *testing.T, r *rig) {
 		}
 		late.endsRaw()
 		first.ends()
-		r.cancel(t, first.pid, first.secret) // the key means nothing any more
+		r.cancel(t, first.pid, first.secret) // The key is no longer valid.
 		if got := next.value("SELECT count(*) FROM generate_series(1, 10000)"); got != "10000" {
 			t.Errorf("the next session got %q", got)
 		}
@@ -109,8 +109,8 @@ func testCancelLate(t *testing.T, r *rig) {
 	}
 }
 
-// TestCancelEqualProcessIDs gives all server processes one process id, as those of
-// different servers may have: the keys tell the sessions apart.
+// TestCancelEqualProcessIDs checks that the secret key selects the session to cancel if process IDs are
+// equal, as they can be on different servers.
 func TestCancelEqualProcessIDs(t *testing.T) {
 	c := startCluster(t, 0)
 	m := newMasquerade(t, c.Primary().Address())

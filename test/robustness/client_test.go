@@ -9,10 +9,11 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// times is how often what could leak is repeated: more than slack.
+// repetitions returns how often a test repeats an action that could leak. It exceeds slack, so that a leak is
+// detected.
 func times() int { return amount(25, 15) }
 
-// amount is how much make test-all does of something, or make test.
+// amount returns few with -short, and all otherwise.
 func amount(all, few int) int {
 	if testing.Short() {
 		return few
@@ -20,7 +21,8 @@ func amount(all, few int) int {
 	return all
 }
 
-// TestClients lets clients leave in every bad way.
+// TestClients disconnects clients abruptly in various protocol states, and checks that nothing is left
+// behind.
 func TestClients(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase,
@@ -40,14 +42,14 @@ func TestClients(t *testing.T) {
 	} {
 		for k, how := range ways {
 			if testing.Short() && k != i%len(ways) {
-				continue // each situation and each way once or twice, not all pairs
+				continue // With -short, test each state with only one way of disconnecting.
 			}
 			r.run(t, how.name+" "+where.name, func(t *testing.T) { where.test(t, r, how.leave) })
 		}
 	}
 }
 
-// ways are those in which a client can leave.
+// ways lists the ways in which a client can disconnect.
 var ways = []struct {
 	name  string
 	leave func(*wire)
@@ -57,8 +59,8 @@ var ways = []struct {
 	{"terminated", func(w *wire) { w.send(pgwire.AppendEmpty(nil, pgwire.Terminate)); must(w.t, w.Close()) }},
 }
 
-// testHalfClosed ends its own direction behind a question: the answer comes, then
-// the end.
+// testHalfClosed closes the client's sending side after a query. The client must still receive the response
+// before the connection ends.
 func testHalfClosed(t *testing.T, r *rig) {
 	for range times() {
 		w := r.wire(t)
@@ -70,7 +72,7 @@ func testHalfClosed(t *testing.T, r *rig) {
 			t.Errorf("at the end: %s %s", last.code(), last.text())
 		}
 	}
-	// A large answer, and one of a standby, come whole too.
+	// Large responses also arrive completely, from the primary and from a standby.
 	for _, hint := range []string{"primary", "standby"} {
 		w := r.wire(t)
 		w.query("/* pgproxy: " + hint + " */ SELECT repeat('x', 1000), generate_series(1, 20000)")
@@ -81,7 +83,7 @@ func testHalfClosed(t *testing.T, r *rig) {
 		w.expect(pgwire.ReadyForQuery)
 		w.ends()
 	}
-	// A server never gets the rest of what stops in the middle, and does not run it.
+	// A transaction that is cut off in the middle of COPY must not commit.
 	w := r.wire(t)
 	w.exec("BEGIN")
 	w.exec("INSERT INTO t VALUES ('half')")
@@ -92,7 +94,7 @@ func testHalfClosed(t *testing.T, r *rig) {
 	r.untouched(t)
 }
 
-// testLeaveInResult leaves while rows are on the way from either server.
+// testLeaveInResult disconnects while rows are arriving from the primary or the standby.
 func testLeaveInResult(t *testing.T, r *rig, leave func(*wire)) {
 	for i := range times() {
 		w := r.wire(t)
@@ -105,7 +107,7 @@ func testLeaveInResult(t *testing.T, r *rig, leave func(*wire)) {
 	}
 }
 
-// testLeaveInTransaction leaves locks and a change behind, which must go.
+// testLeaveInTransaction disconnects in a transaction. Its locks must be released and its update rolled back.
 func testLeaveInTransaction(t *testing.T, r *rig, leave func(*wire)) {
 	for i := range times() {
 		w := r.wire(t)
@@ -149,7 +151,7 @@ func testLeaveInCopyOut(t *testing.T, r *rig, leave func(*wire)) {
 	r.untouched(t)
 }
 
-// testLeaveInPipeline leaves without having sent Sync.
+// testLeaveInPipeline disconnects before sending Sync.
 func testLeaveInPipeline(t *testing.T, r *rig, leave func(*wire)) {
 	for i := range times() {
 		w := r.wire(t)
@@ -168,7 +170,7 @@ func testLeaveInPipeline(t *testing.T, r *rig, leave func(*wire)) {
 	r.untouched(t)
 }
 
-// testLeaveInMessage leaves in the middle of a message, small and large.
+// testLeaveInMessage disconnects in the middle of messages of various sizes.
 func testLeaveInMessage(t *testing.T, r *rig, leave func(*wire)) {
 	for i := range times() {
 		w := r.wire(t)
@@ -179,12 +181,13 @@ func testLeaveInMessage(t *testing.T, r *rig, leave func(*wire)) {
 	r.untouched(t)
 }
 
-// untouched waits until no session of clients has anything open on the primary, and
-// checks that what they left half done did not happen.
+// untouched waits until the disconnected clients have no locks or transactions left on the primary. It then
+// checks that none of their unfinished writes was committed.
 func (r *rig) untouched(t *testing.T) {
 	t.Helper()
 	r.onPrimary(t, "SELECT NOT EXISTS (SELECT FROM pg_locks WHERE relation = 't'::regclass AND pid <> pg_backend_pid())")
-	r.onPrimary(t, "SELECT count(*) <= 1 FROM pg_stat_activity WHERE usename = 'app' AND state <> 'idle'") // the witness
+	// The witness stays in its transaction.
+	r.onPrimary(t, "SELECT count(*) <= 1 FROM pg_stat_activity WHERE usename = 'app' AND state <> 'idle'")
 	got, err := r.cluster.Primary().QueryValue(t.Context(), pgtest.AppDatabase, "SELECT string_agg(v, ' ') FROM t")
 	must(t, err)
 	if got != "row" {

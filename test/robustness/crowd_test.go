@@ -11,9 +11,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestCrowdOfReaders: many clients on few server connections read on a standby and on the primary in turn. Before the
-// primary answers it must show what the standby has shown. No client gets an error because that one is too busy to say so
-// at once: it takes two seconds for a login.
+// TestCrowdOfReaders has many clients on few server connections alternate reads between a standby and the
+// primary. Before each read on the primary, pgproxy must verify that the primary shows everything the client
+// saw on the standby. No client may get an error because the standby is slow to respond: each login there
+// takes two seconds.
 func TestCrowdOfReaders(t *testing.T) {
 	const clients, reads = 200, 10
 	r := startRig(t, 1, proxytest.Options{Sections: "pool: {mode: transaction, size: 2, wait: 1h}\n"})
@@ -39,7 +40,7 @@ func TestCrowdOfReaders(t *testing.T) {
 		}
 		wait.Wait()
 	}
-	crowd(1) // opens the connections of the pool
+	crowd(1) // Open the pool's connections.
 	for _, sql := range []string{"ALTER SYSTEM SET post_auth_delay = '2s'", "SELECT pg_reload_conf()"} {
 		must(t, r.cluster.Standbys()[0].Exec(t.Context(), "postgres", sql))
 	}

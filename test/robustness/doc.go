@@ -1,14 +1,11 @@
-// Package robustness looks at a real pgproxy in front of real servers from
-// outside, when its clients and servers behave badly: messages and pipelines of
-// any size, clients that stop reading, vanish or send garbage, floods of half-open
-// connections, servers that are killed, requests to stop.
+// Package robustness contains black-box tests of pgproxy with real servers and misbehaving peers: huge
+// messages and pipelines, clients that stop reading, vanish or send garbage, floods of half-open connections,
+// killed servers, and shutdown under load.
 //
-// What is asserted is what a client sees on the wire, what the servers say of
-// their sessions and locks, and what pgproxy takes from the machine: the peak of
-// its memory (VmHWM), its file descriptors, its goroutines. A witness session is
-// open all the time and must not be touched by what happens to others. Where one
-// user takes all that he can get, neighbours work at the same time, and each of their
-// statements must be successful.
+// The tests check the messages that a client receives, the sessions and locks on the servers, and pgproxy's
+// peak memory (VmHWM), file descriptors and goroutines. In most tests, a "witness" session stays in a
+// transaction and must not be affected. While one user exhausts its limits, well-behaved "neighbor" clients
+// run concurrently, and all their statements must succeed.
 //
-// Timeouts here only end a test that hangs; nothing is asserted about time.
+// Timeouts only end tests that hang. The tests make no assertions about speed.
 package robustness

@@ -9,9 +9,9 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestPrimaryHangs freezes the primary: its host accepts connections and answers
-// nothing. Nobody else could serve its sessions: they wait, reads on the standby go
-// on, and all is as it was when it wakes up.
+// TestPrimaryHangs freezes the primary, so that it accepts connections but does not respond. No other server
+// can take over, so its sessions must wait while reads on the standby continue. All sessions must resume when
+// the primary does.
 func TestPrimaryHangs(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	before := r.usage(t)
@@ -24,7 +24,7 @@ func TestPrimaryHangs(t *testing.T) {
 	asking.query("SELECT txid_current() > 0")
 	const rows, size = 2000, 8000
 	written := make(chan error, 1)
-	go func() { // more than the sockets take: pgproxy is stuck in writing to the server
+	go func() { // Overfill the socket buffers, so that pgproxy cannot write to the server.
 		var err error
 		line := pgwire.AppendMessage(nil, pgwire.CopyData, append(bytes.Repeat([]byte("y"), size), '\n'))
 		for i := 0; i < rows && err == nil; i++ {
@@ -50,8 +50,8 @@ func TestPrimaryHangs(t *testing.T) {
 	r.settled(t, before)
 }
 
-// TestStopWhileServerHangs stops pgproxy when it cannot write to a server and cannot
-// know yet that this one hangs.
+// TestStopWhileServerHangs checks that pgproxy shuts down while it cannot write to a frozen server that
+// health checks have not yet marked down.
 func TestStopWhileServerHangs(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{
 		Listen: listenDrain + "100ms",

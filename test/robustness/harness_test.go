@@ -18,29 +18,29 @@ import (
 )
 
 const (
-	// hangTimeout ends whatever hangs.
+	// hangTimeout is the timeout for any operation that could hang.
 	hangTimeout = time.Minute
-	// maxGrowth bounds the memory that pgproxy may take for one misbehaving session,
-	// whatever the size of its messages, and for a flood of half-open ones, in bytes.
+	// maxGrowth is the number of bytes by which pgproxy's memory may grow for one misbehaving session with
+	// messages of any size, or for a flood of half-open connections.
 	maxGrowth = memoryFactor * 64 << 20
-	// slack is by how many file descriptors and goroutines pgproxy may differ from the
-	// beginning of a test at its end: probes and lookups come and go by themselves. A
-	// test that looks for leaks does what it does more often than that.
+	// slack is the number of extra file descriptors and goroutines that pgproxy may have at the end of a
+	// test, because probes and lookups run in the background. Tests for leaks repeat their action more often
+	// than this.
 	slack = 12
 )
 
-// program is the path of pgproxy, which all tests run.
+// program is the path of the pgproxy binary under test.
 var program string
 
 func TestMain(m *testing.M) { os.Exit(proxytest.Main(m, &program)) }
 
-// rig is a cluster with pgproxy in front of it.
+// A rig is a cluster together with the pgproxy that serves it.
 type rig struct {
 	cluster *pgtest.Cluster
 	proxy   *proxytest.Proxy
 }
 
-// startRig starts a primary with standbys and pgproxy in front of them.
+// startRig starts a primary, the given number of standbys, and pgproxy.
 func startRig(t *testing.T, standbys int, o proxytest.Options) *rig {
 	t.Helper()
 	c := startCluster(t, standbys)
@@ -61,13 +61,13 @@ func startProxy(t *testing.T, c *pgtest.Cluster, o proxytest.Options) *proxytest
 	return proxytest.StartWith(t, program, c, o)
 }
 
-// run runs a subtest, at whose end pgproxy must have given back all that it took
-// and the witness must be as it was.
+// run runs f as a subtest. It then checks that pgproxy has released the resources that f used, and that the
+// witness session is unaffected.
 func (r *rig) run(t *testing.T, name string, f func(*testing.T)) {
 	t.Helper()
 	t.Run(name, func(t *testing.T) {
 		before := r.usage(t)
-		t.Cleanup(func() { // the last one: the connections of the test are closed
+		t.Cleanup(func() { // This cleanup runs last, after the test's connections are closed.
 			if !t.Failed() {
 				r.settled(t, before)
 			}
@@ -78,7 +78,7 @@ func (r *rig) run(t *testing.T, name string, f func(*testing.T)) {
 	})
 }
 
-// settled waits until pgproxy takes what it took before.
+// settled waits until pgproxy's resource usage is back to the level of before.
 func (r *rig) settled(t *testing.T, before usage) {
 	t.Helper()
 	await(t, func() error {
@@ -86,7 +86,8 @@ func (r *rig) settled(t *testing.T, before usage) {
 		switch {
 		case err != nil:
 			return err
-		case now.clients > before.clients || now.used > before.used: // fewer: what came before has ended meanwhile
+		case now.clients > before.clients || now.used > before.used:
+			// Lower counts are fine, because earlier sessions may have ended since.
 			return fmt.Errorf("%d clients and %d used server connections, %d and %d before", now.clients, now.used, before.clients, before.used)
 		case now.files-now.idle > before.files-before.idle+slack:
 			return fmt.Errorf("%d file descriptors beside those of idle server connections, %d before", now.files-now.idle, before.files-before.idle)
@@ -97,10 +98,10 @@ func (r *rig) settled(t *testing.T, before usage) {
 	})
 }
 
-// witness is a session that minds its own business, in a transaction.
+// A witness is an uninvolved session that stays in a transaction while a test runs.
 type witness struct {
 	conn *pgx.Conn
-	was  string // its server process and transaction
+	was  string // backend PID and transaction ID at the start
 }
 
 func (r *rig) newWitness(t *testing.T) *witness {
@@ -129,7 +130,7 @@ func (w *witness) check(t *testing.T) {
 	must(t, w.conn.Close(t.Context()))
 }
 
-// connect opens a session through pgproxy that ends with the test.
+// connect opens a session through pgproxy. It is closed when the test ends.
 func (r *rig) connect(t *testing.T, user string) *pgx.Conn {
 	t.Helper()
 	return connectTo(t, r.proxy.DSN(pgtest.AppDatabase, user))
@@ -145,10 +146,10 @@ func connectTo(t *testing.T, dsn string) *pgx.Conn {
 	return conn
 }
 
-// usage is what pgproxy takes at a moment.
+// usage is a snapshot of the resources that pgproxy holds.
 type usage struct {
 	files, goroutines   int
-	clients, used, idle int // connections; used and idle are those to servers
+	clients, used, idle int // numbers of client connections and of used and idle server connections
 }
 
 func (r *rig) usage(t *testing.T) usage {
@@ -198,7 +199,7 @@ func (r *rig) metrics(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	req.Close = true // no connection that counts among pgproxy's
+	req.Close = true // A kept-alive connection would count among pgproxy's file descriptors.
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return "", fmt.Errorf("get metrics: %w", err)
@@ -208,10 +209,10 @@ func (r *rig) metrics(ctx context.Context) (string, error) {
 	return string(body), err
 }
 
-// bounded runs f, during which pgproxy may not take more than maxGrowth.
+// bounded runs f and fails the test if pgproxy's peak memory grows by more than maxGrowth.
 func (r *rig) bounded(t *testing.T, f func()) {
 	t.Helper()
-	// 5 resets VmHWM to the present size (proc(5), clear_refs).
+	// Writing 5 resets VmHWM to the current size. See clear_refs in proc(5).
 	must(t, os.WriteFile(procPath(r.proxy.PID(), "clear_refs"), []byte("5"), 0))
 	before := r.peak(t)
 	f()
@@ -224,7 +225,7 @@ func (r *rig) bounded(t *testing.T, f func()) {
 
 func procPath(pid int, name string) string { return fmt.Sprintf("/proc/%d/%s", pid, name) }
 
-// peak returns VmHWM in bytes.
+// peak returns pgproxy's peak resident memory (VmHWM) in bytes.
 func (r *rig) peak(t *testing.T) int {
 	t.Helper()
 	status, err := os.ReadFile(procPath(r.proxy.PID(), "status"))
@@ -240,7 +241,7 @@ func (r *rig) peak(t *testing.T) int {
 	return 0
 }
 
-// onPrimary waits until a query of one boolean on the primary is true.
+// onPrimary waits until a Boolean query returns true on the primary.
 func (r *rig) onPrimary(t *testing.T, format string, args ...any) {
 	t.Helper()
 	r.on(t, r.cluster.Primary(), format, args...)
@@ -264,7 +265,7 @@ func (r *rig) on(t *testing.T, s *pgtest.Server, format string, args ...any) {
 	})
 }
 
-// await repeats f until it returns nil.
+// await calls f until it returns nil, and fails the test after hangTimeout.
 func await(t *testing.T, f func() error) {
 	t.Helper()
 	ctx, done := context.WithTimeout(context.Background(), hangTimeout)

@@ -16,7 +16,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestLimits runs into every limit of the configuration.
+// TestLimits checks pgproxy's behavior at its limits on clients, server connections, startup time and file
+// descriptors.
 func TestLimits(t *testing.T) {
 	c := startCluster(t, 1)
 	t.Run("max_clients", func(t *testing.T) { testMaxClients(t, c) })
@@ -53,8 +54,9 @@ func testMaxClients(t *testing.T, c *pgtest.Cluster) {
 	r.settled(t, before)
 }
 
-// testFewDescriptors has more clients come than pgproxy can have sockets. Those who say nothing keep nobody out, the others are
-// told why, and what pgproxy needs for itself is left.
+// testFewDescriptors connects more clients than pgproxy has file descriptors. Silent connections must not
+// lock out real clients, excess clients must get SQLSTATE 53300, and pgproxy must keep some descriptors for
+// itself.
 func testFewDescriptors(t *testing.T, c *pgtest.Cluster) {
 	const most = 256
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{Sections: "pool: {mode: transaction}\n"})}
@@ -67,7 +69,7 @@ func testFewDescriptors(t *testing.T, c *pgtest.Cluster) {
 		conn, err := net.Dial("tcp", r.proxy.Address())
 		must(t, err)
 		t.Cleanup(func() { _ = conn.Close() })
-		_, err = conn.Write([]byte{0, 0, 0}) // else the kernel does not hand it over yet
+		_, err = conn.Write([]byte{0, 0, 0}) // The kernel defers the accept until data arrives.
 		must(t, err)
 	}
 	first := r.wire(t)
@@ -86,7 +88,7 @@ func testFewDescriptors(t *testing.T, c *pgtest.Cluster) {
 			t.Fatalf("%d clients have come in", n)
 		}
 	}
-	now, err := r.tryUsage(ctx) // on a socket that is no client's
+	now, err := r.tryUsage(ctx) // Reading the metrics needs one of the reserved descriptors.
 	must(t, err)
 	if now.files > most-10 {
 		t.Errorf("%d file descriptors are in use", now.files)
@@ -99,7 +101,7 @@ func testFewDescriptors(t *testing.T, c *pgtest.Cluster) {
 	}
 }
 
-// unused waits until the client that has seen pgproxy ready is gone.
+// unused waits until pgproxy has no clients, which means that the session of the readiness check has ended.
 func (r *rig) unused(t *testing.T) {
 	t.Helper()
 	await(t, func() error {
@@ -111,7 +113,7 @@ func (r *rig) unused(t *testing.T) {
 	})
 }
 
-// refused logs in in vain.
+// refused checks that a login fails with the given SQLSTATE and message.
 func (r *rig) refused(t *testing.T, code, text string) {
 	t.Helper()
 	_, err := pgconn.Connect(t.Context(), r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
@@ -120,7 +122,8 @@ func (r *rig) refused(t *testing.T, code, text string) {
 	}
 }
 
-// testMaxConnections holds all connections to the primary that pgproxy may have.
+// testMaxConnections exhausts backends.max_connections on the primary, and checks that further logins time
+// out.
 func testMaxConnections(t *testing.T, c *pgtest.Cluster) {
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{
 		Backend: "max_connections: 2", Sections: "pool: {wait: 100ms}\n",
@@ -130,8 +133,8 @@ func testMaxConnections(t *testing.T, c *pgtest.Cluster) {
 	for range 3 {
 		r.refused(t, "53300", `pgproxy: no server connection to "h1" for database "app", user "app" within 100ms: backends.max_connections 2`)
 	}
-	// What is free again goes to the next one; an idle connection of another key makes
-	// room.
+	// After a client leaves, pgproxy closes its idle server connection to make room for a client with other
+	// startup parameters.
 	all[0].send(pgwire.AppendEmpty(nil, pgwire.Terminate))
 	all[0].ends()
 	await(t, func() error {
@@ -147,17 +150,17 @@ func testMaxConnections(t *testing.T, c *pgtest.Cluster) {
 	r.onPrimary(t, "SELECT count(*) <= 2 FROM pg_stat_activity WHERE usename = 'app'")
 }
 
-// testStartupTimeout connects and stays silent at each stage.
+// testStartupTimeout stalls connections at each stage of the startup, and checks that pgproxy closes them.
 func testStartupTimeout(t *testing.T, c *pgtest.Cluster) {
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{
 		Listen: "tls: {mode: disable}, drain: 1s, startup: {timeout: 3s}",
 	})}
 	var established *wire
-	await(t, func() (err error) { // on a busy machine a login may take longer, too
+	await(t, func() (err error) { // Retry, because on a busy machine this login can time out too.
 		established, err = tryWire(t, r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 		return err
 	})
-	established.value("SELECT 1") // one that has only been greeted may not be counted yet
+	established.value("SELECT 1") // A session may not appear in the metrics before its first query.
 	before := r.usage(t)
 	startup := pgwire.AppendStartup(nil, 196608, startupParameters)
 	var all []*wire
@@ -177,7 +180,8 @@ func testStartupTimeout(t *testing.T, c *pgtest.Cluster) {
 	}
 }
 
-// testServerFull: the server itself has no place; its words reach the client.
+// testServerFull checks that the client receives the server's own error if the server refuses another
+// connection.
 func testServerFull(t *testing.T, c *pgtest.Cluster) {
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{Sections: "pool: {wait: 1s}\n"})}
 	must(t, c.Primary().Exec(t.Context(), "postgres", "ALTER ROLE app CONNECTION LIMIT 2"))

@@ -12,10 +12,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// samePID is the process id that all server processes have behind a masquerade.
+// samePID is the process ID that a masquerade reports for every server process.
 const samePID = 4242
 
-// masquerade relays to a server and gives all of its processes the same id.
+// A masquerade is a TCP relay to a server that replaces all process IDs with samePID.
 type masquerade struct {
 	listener net.Listener
 	server   string
@@ -23,7 +23,7 @@ type masquerade struct {
 
 	mu struct {
 		sync.Mutex
-		pids  map[string]uint32 // the true ones, by secret
+		pids  map[string]uint32 // real process IDs, by secret key
 		conns map[net.Conn]bool
 	}
 }
@@ -70,8 +70,8 @@ func (m *masquerade) track(c net.Conn) (forget func()) {
 	}
 }
 
-// relay carries one connection: its first packet, the server's messages up to
-// BackendKeyData, then bytes.
+// relay forwards one connection. It parses the client's startup packet and the server's messages up to
+// BackendKeyData, and copies the rest unchanged.
 func (m *masquerade) relay(client net.Conn) error {
 	defer m.track(client)()
 	server, err := net.Dial("tcp", m.server)
@@ -96,7 +96,8 @@ func (m *masquerade) relay(client net.Conn) error {
 	return err
 }
 
-// relayStartup refuses TLS and gives a CancelRequest its true process id.
+// relayStartup forwards the startup packet. It refuses TLS, and restores the real process ID in a
+// CancelRequest.
 func (m *masquerade) relayStartup(client, server net.Conn) error {
 	for {
 		packet := make([]byte, 4)

@@ -22,23 +22,23 @@ import (
 const (
 	// greedy is the user whose clients misbehave.
 	greedy = "greedy"
-	// greedyConnections bounds the server connections of that user.
+	// greedyConnections is the limit on server connections for the greedy user.
 	greedyConnections = 12
 )
 
 const (
-	// patient is how long clients wait for a connection where nobody is to wait in vain.
+	// patient is pool.wait in tests in which every client must get a connection.
 	patient = hangTimeout
-	// soon is for how long those wait who do.
+	// soon is pool.wait in tests in which clients are expected to time out.
 	soon = 2 * time.Second
-	// pause is how long the clients of a user may do nothing whose time is bounded. Those that behave well
-	// do nothing, too, where the machine has other things to do.
+	// pause is the idle and stall timeout of the greedy user. It is long because well-behaved clients also
+	// pause on a busy machine.
 	pause = 5 * time.Second
 )
 
-// TestNeighbours has one user misbehave while others work, and a client of the same
-// user, too, in so far as his connections are not all taken. Every one of their
-// statements must be successful, and pgproxy's memory is bounded.
+// TestNeighbours has one user misbehave while well-behaved clients keep working. One of them belongs to the
+// same user, unless the test exhausts that user's connections. All their statements must succeed, and
+// pgproxy's memory must stay limited.
 func TestNeighbours(t *testing.T) {
 	pgtest.Long(t)
 	c := neighbourhood(t)
@@ -63,15 +63,15 @@ func TestNeighbours(t *testing.T) {
 	}
 }
 
-// TestNeighboursOfTheSameUser bounds the user's time, so that even his own clients that
-// behave well lose nothing.
+// TestNeighboursOfTheSameUser checks that per-user timeouts end misbehaving sessions, so that even the same
+// user's well-behaved clients get no errors.
 func TestNeighboursOfTheSameUser(t *testing.T) {
 	for _, mode := range []string{"session", "transaction"} {
 		if testing.Short() && mode == "transaction" {
-			continue // make test-all has both
+			continue // make test-all runs both modes.
 		}
 		t.Run(mode, func(t *testing.T) {
-			t.Parallel() // most of the time it waits
+			t.Parallel() // The test mostly waits.
 			c := neighbourhood(t)
 			r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{Sections: fmt.Sprintf(
 				"pool: {mode: %s, size: 40, wait: %v}\n"+
@@ -97,7 +97,7 @@ func neighbourhood(t *testing.T) *pgtest.Cluster {
 	return c
 }
 
-// beside runs a test of misbehaviour with neighbours of these users.
+// runWithNeighbors runs f as a subtest while a well-behaved client of each of the users keeps working.
 func (r *rig) beside(t *testing.T, name string, users []string, f func(*testing.T, *rig, *neighbours)) {
 	t.Helper()
 	r.run(t, name, func(t *testing.T) {
@@ -110,7 +110,7 @@ func (r *rig) beside(t *testing.T, name string, users []string, f func(*testing.
 	})
 }
 
-// neighbours are clients that behave well, one of each user, and work all the time.
+// neighbours is a set of well-behaved clients, one per user, that run statements continuously.
 type neighbours struct {
 	wg      sync.WaitGroup
 	stopped atomic.Bool
@@ -134,7 +134,7 @@ func (r *rig) neighbours(t *testing.T, users []string) *neighbours {
 		must(t, err)
 		n.wg.Go(func() {
 			defer func() { _ = conn.Close(context.Background()) }()
-			pace := time.NewTicker(5 * time.Millisecond) // the machine is for the others, too
+			pace := time.NewTicker(5 * time.Millisecond) // Leave CPU time for the rest of the test.
 			defer pace.Stop()
 			for ; !n.stopped.Load(); <-pace.C {
 				if err := nb.round(t.Context(), conn, id); err != nil {
@@ -150,8 +150,8 @@ func (r *rig) neighbours(t *testing.T, users []string) *neighbours {
 	return n
 }
 
-// round is what a client does of each kind: prepared statements, a transaction, a look
-// at its settings.
+// round runs prepared statements and a transaction, and checks that the session has no settings of another
+// client.
 func (nb *neighbour) round(ctx context.Context, conn *pgx.Conn, id int) error {
 	ctx, done := context.WithTimeout(ctx, hangTimeout)
 	defer done()
@@ -182,7 +182,7 @@ func (nb *neighbour) round(ctx context.Context, conn *pgx.Conn, id int) error {
 	return nil
 }
 
-// work waits until every neighbour has done some more.
+// work waits until every neighbor has completed 20 more rounds.
 func (n *neighbours) work(t *testing.T) {
 	t.Helper()
 	for _, nb := range n.clients {
@@ -220,8 +220,8 @@ func (r *rig) greedyWire(t *testing.T) *wire {
 	return openWire(t, r.proxy.DSN(pgtest.AppDatabase, greedy))
 }
 
-// answered reads up to ReadyForQuery. What pgproxy refuses for a limit is false; no
-// other error may come.
+// withinLimits reads up to ReadyForQuery. It returns false if pgproxy rejected the request because of a limit
+// (SQLSTATE 54000). Any other error fails the test.
 func (w *wire) answered() bool {
 	w.t.Helper()
 	within := true
@@ -248,8 +248,8 @@ func testLargeStatements(t *testing.T, r *rig, n *neighbours) {
 	prepareMany(t, r.greedyWire(t), 1500, 60_000, n)
 }
 
-// prepareMany prepares statements with so much padding, and uses some of those that it
-// was granted.
+// prepareMany tries to prepare count statements with padding extra bytes each, and executes some of those
+// that pgproxy accepted.
 func prepareMany(t *testing.T, w *wire, count, padding int, n *neighbours) {
 	t.Helper()
 	const batch = 100
@@ -288,7 +288,7 @@ func prepareMany(t *testing.T, w *wire, count, padding int, n *neighbours) {
 	must(t, w.Close())
 }
 
-// testManySettings makes settings with and without a transaction.
+// testManySettings sets 1000 custom settings, half of them inside a transaction.
 func testManySettings(t *testing.T, r *rig, n *neighbours) {
 	const count = 1000
 	w := r.greedyWire(t)
@@ -310,7 +310,7 @@ func testManySettings(t *testing.T, r *rig, n *neighbours) {
 			t.Errorf("setting %d is %q", i, got)
 		}
 	}
-	for i := range count { // the same one again and again
+	for i := range count { // Changing one setting repeatedly must not hit a limit.
 		w.query(fmt.Sprintf("SET work_mem = '%dkB'", 1000+i))
 		if !w.answered() {
 			t.Fatal("a setting of which there is one was refused")
@@ -323,7 +323,8 @@ func testManySettings(t *testing.T, r *rig, n *neighbours) {
 	must(t, w.Close())
 }
 
-// testLargeSettings makes more settings in one transaction than anybody wants to know.
+// testLargeSettings sends 60 MB of SET statements for ten settings in one transaction, and checks their final
+// values.
 func testLargeSettings(t *testing.T, r *rig, n *neighbours) {
 	const count = 1000
 	w := r.greedyWire(t)
@@ -344,8 +345,8 @@ func testLargeSettings(t *testing.T, r *rig, n *neighbours) {
 	must(t, w.Close())
 }
 
-// openTransactions opens so many at the same time, and returns the sessions that are in
-// one and why the others are not.
+// openTransactions tries to open count transactions concurrently. It returns the sessions that succeeded and
+// the errors of the others.
 func openTransactions(t *testing.T, r *rig, count int) (open []*pgx.Conn, refused []error) {
 	t.Helper()
 	var wg sync.WaitGroup
@@ -357,9 +358,9 @@ func openTransactions(t *testing.T, r *rig, count int) (open []*pgx.Conn, refuse
 			conn, err := pgx.Connect(ctx, r.proxy.DSN(pgtest.AppDatabase, greedy))
 			if err == nil {
 				t.Cleanup(func() { _ = conn.Close(context.Background()) })
-				// At once: the time that a client does nothing in a transaction may be bounded.
+				// Send both statements together, because an idle-in-transaction timeout may be set.
 				if err = conn.PgConn().Exec(ctx, "BEGIN; INSERT INTO locked VALUES (1)").Close(); err != nil {
-					_ = conn.Close(ctx) // it counts as a client else
+					_ = conn.Close(ctx) // Otherwise the session would still count as a client.
 				}
 			}
 			mu.Lock()
@@ -375,8 +376,8 @@ func openTransactions(t *testing.T, r *rig, count int) (open []*pgx.Conn, refuse
 	return open, refused
 }
 
-// testManyTransactions: as many are open as the user may have connections. On a busy machine some of those may
-// have waited too long for their logins, too.
+// testManyTransactions checks that the user can open exactly as many transactions as its connection limit
+// allows. It retries, because on a busy machine logins within the limit can time out too.
 func testManyTransactions(t *testing.T, r *rig, n *neighbours) {
 	open, refused := openTransactions(t, r, 100)
 	for _, err := range refused {
@@ -406,7 +407,8 @@ func testManyTransactions(t *testing.T, r *rig, n *neighbours) {
 	r.onPrimary(t, "SELECT count(*) = 0 FROM locked")
 }
 
-// testTransactionsEnded: each of them is ended, and the next one comes.
+// testTransactionsEnded opens twice as many transactions as the user has connections. pgproxy must end each
+// idle transaction, so that the waiting clients get their turn.
 func testTransactionsEnded(t *testing.T, r *rig, n *neighbours) {
 	open, refused := openTransactions(t, r, 2*greedyConnections)
 	for _, err := range refused {
@@ -426,8 +428,7 @@ func testTransactionsEnded(t *testing.T, r *rig, n *neighbours) {
 	r.onPrimary(t, "SELECT count(*) = 0 FROM pg_locks WHERE relation = 'locked'::regclass")
 }
 
-// slow is how many clients are slow at the same time: fewer than the user may have
-// connections.
+// slow is the number of concurrent slow clients. It is below the user's connection limit.
 const slow = greedyConnections - 4
 
 func slowReaders(t *testing.T, r *rig) (all []*wire) {
@@ -441,7 +442,8 @@ func slowReaders(t *testing.T, r *rig) (all []*wire) {
 	return all
 }
 
-// testSlowReaders: between two bytes the neighbours do their work.
+// testSlowReaders checks that the neighbors make progress while other clients read a result one byte at a
+// time.
 func testSlowReaders(t *testing.T, r *rig, n *neighbours) {
 	all := slowReaders(t, r)
 	for range 5 {
@@ -456,8 +458,8 @@ func testSlowReaders(t *testing.T, r *rig, n *neighbours) {
 	}
 }
 
-// testSlowReadersEnded: who reads nothing is ended, who reads little is not. The latter
-// has a small buffer, so that what he takes takes long to be all of one write.
+// testSlowReadersEnded checks that pgproxy disconnects clients that read nothing, but not a client that reads
+// slowly. The slow client has a small receive buffer, so one write by pgproxy takes a long time to complete.
 func testSlowReadersEnded(t *testing.T, r *rig, n *neighbours) {
 	w := r.greedyWire(t)
 	must(t, w.Conn.(*net.TCPConn).SetReadBuffer(8<<10))
@@ -492,7 +494,7 @@ func testSlowReadersEnded(t *testing.T, r *rig, n *neighbours) {
 	must(t, w.Close())
 }
 
-// testSlowSenders sends the bytes of a statement one by one, and of a pipeline.
+// testSlowSenders sends an extended-protocol batch one byte at a time, and checks the result.
 func testSlowSenders(t *testing.T, r *rig, n *neighbours) {
 	message := append(pgwire.AppendParse(nil, "", "SELECT 4711", nil), pgwire.AppendMessage(nil, pgwire.Bind, make([]byte, 8))...)
 	message = pgwire.AppendSync(pgwire.AppendMessage(message, pgwire.Execute, make([]byte, 5)))
@@ -517,7 +519,7 @@ func testSlowSenders(t *testing.T, r *rig, n *neighbours) {
 	}
 }
 
-// testSlowSendersEnded sends on until it is ended.
+// testSlowSendersEnded sends a query one byte at a time, and checks that the idle timeout ends the session.
 func testSlowSendersEnded(t *testing.T, r *rig, n *neighbours) {
 	query := pgwire.AppendQuery(nil, strings.Repeat(" ", 1<<20))
 	var all []*wire
@@ -550,7 +552,7 @@ func testSlowSendersEnded(t *testing.T, r *rig, n *neighbours) {
 	}
 }
 
-// testTooManyClients connects more than the user may.
+// testTooManyClients checks that logins beyond the user's max_clients are refused.
 func testTooManyClients(t *testing.T, r *rig, n *neighbours) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup
@@ -578,7 +580,8 @@ func testTooManyClients(t *testing.T, r *rig, n *neighbours) {
 	await(t, func() error {
 		mu.Lock()
 		defer mu.Unlock()
-		if got := codes[`53300 pgproxy: too many clients for user "greedy": at most 105 at a time`]; got != 11 { // the neighbour is one of them
+		// The neighbor uses one of the 105 slots.
+		if got := codes[`53300 pgproxy: too many clients for user "greedy": at most 105 at a time`]; got != 11 {
 			return fmt.Errorf("%d are too many, want 11: %v", got, codes)
 		}
 		return nil

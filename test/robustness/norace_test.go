@@ -2,5 +2,5 @@
 
 package robustness
 
-// memoryFactor is one without the race detector.
+// memoryFactor scales the memory limits of the tests. It is 1 without the race detector.
 const memoryFactor = 1

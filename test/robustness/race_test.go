@@ -2,6 +2,6 @@
 
 package robustness
 
-// memoryFactor is how much more memory pgproxy takes under the race detector
-// (its manual says five to ten times as much).
+// memoryFactor scales the memory limits of the tests. According to its documentation, the race detector needs
+// five to ten times as much memory.
 const memoryFactor = 5

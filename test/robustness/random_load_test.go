@@ -28,17 +28,18 @@ var (
 	loadSeed = flag.Uint64("load-seed", 1, "decides what its clients do")
 )
 
-// act is what a client does next.
+// An act is one request of a client, together with the way in which the client misbehaves.
 type act struct {
 	request []byte
-	batches int           // it is answered by so many ReadyForQuery
-	piece   int           // it is written in pieces of that size
-	stall   time.Duration // for which the client reads nothing at first
-	leaves  int           // the client vanishes when it has written and read so many bytes at most; 0: it stays
-	resets  bool          // by RST
+	batches int           // number of ReadyForQuery messages expected
+	piece   int           // size of each write, in bytes
+	stall   time.Duration // delay before the client starts reading
+	leaves  int           // if positive, the client disconnects after writing at most this many bytes
+	resets  bool          // disconnect with a TCP RST
 }
 
-// drawAct draws questions, floods of them, large statements, results and transactions, for a client that may stall or vanish.
+// drawAct returns a random act: a small query, a flood of queries, a large statement, a large result or a
+// transaction. The client may stall or disconnect.
 func drawAct(r *rand.Rand) act {
 	a := act{batches: 1, piece: 1 << 20, stall: time.Duration(r.IntN(1000)) * time.Millisecond}
 	rows := func(n, size int) string {
@@ -70,7 +71,8 @@ func drawAct(r *rand.Rand) act {
 	return a
 }
 
-// actor is one client's connection to a proxy or to the server. It connects again when it has vanished.
+// An actor is one client's connection to a proxy or to the server. It reconnects after an act that
+// disconnects.
 type actor struct {
 	dsn  string
 	conn *net.TCPConn
@@ -99,7 +101,7 @@ func (c *actor) leave() {
 	}
 }
 
-// play returns the checksum of the answer; 0 for a client that vanishes.
+// play performs a and returns the checksum of the response, or 0 if the act disconnects.
 func (c *actor) play(ctx context.Context, a act) (sum uint32, err error) {
 	if c.conn == nil {
 		if err := c.connect(ctx); err != nil {
@@ -145,8 +147,9 @@ func (c *actor) play(ctx context.Context, a act) (sum uint32, err error) {
 	return answer.Sum32(), writing.Wait()
 }
 
-// TestRandomLoad: clients that stall, vanish and flood get the same bytes from pgproxy on io_uring, on epoll, and from the server itself,
-// and neither pgproxy keeps anything of them. -load 1h -timeout 70m runs it for an hour.
+// TestRandomLoad checks that clients that stall, disconnect and flood receive the same bytes from pgproxy
+// with io_uring, from pgproxy with epoll, and from the server. Neither pgproxy may leak resources. Use -load
+// 1h -timeout 70m to run it for an hour.
 func TestRandomLoad(t *testing.T) {
 	pgtest.Long(t)
 	const clients = 24

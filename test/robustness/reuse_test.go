@@ -12,14 +12,14 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// leftovers are what one client leaves on a server connection and the next one
+// leftovers lists the kinds of state that a client can leave on a server connection, and that the next client
 // must not see.
 var leftovers = []struct {
 	name  string
 	leave []string
-	probe string // of one value
-	want  string // empty: what a new session answers
-	// closed: DISCARD ALL does not remove it, so that the connection is not reused.
+	probe string // query that returns one value
+	want  string // expected result; if empty, the result on a new direct session
+	// closed is true if pgproxy must close the connection, because DISCARD ALL might not remove the state.
 	closed bool
 }{
 	{name: "nothing", leave: nil, probe: "SELECT 1"},
@@ -29,7 +29,7 @@ var leftovers = []struct {
 	{name: "an application name", leave: []string{"SET application_name = 'left'"}, probe: "SELECT current_setting('application_name')"},
 	{name: "a search path", leave: []string{"SET search_path = pg_catalog"}, probe: "SELECT current_setting('search_path')"},
 	{name: "a setting by set_config", leave: []string{"SELECT set_config('work_mem', '78MB', false)"}, probe: "SELECT current_setting('work_mem')"},
-	// Which setting it is the text does not tell: taken for a custom one.
+	// The query does not reveal the name of the setting, so pgproxy treats it as a custom setting.
 	{
 		name:  "a setting by set_config of a column",
 		leave: []string{"SELECT set_config(name, '78MB', false) FROM (VALUES ('work_mem')) settings (name)"},
@@ -72,10 +72,10 @@ var leftovers = []struct {
 	{name: "a seed", leave: []string{"SELECT setseed(0.5)"}, probe: "SELECT random() = " + afterSeed, want: "f", closed: true},
 }
 
-// afterSeed is the first random() after setseed(0.5), from version 15 on.
+// afterSeed is the first result of random() after setseed(0.5) in PostgreSQL 15 and later.
 const afterSeed = "0.9851677175347999"
 
-// TestReuse looks at what the next client gets from a server connection.
+// TestReuse checks that a client sees none of the state that the previous client left on a server connection.
 func TestReuse(t *testing.T) {
 	r := startRig(t, 0, proxytest.Options{})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, `
@@ -87,7 +87,7 @@ func TestReuse(t *testing.T) {
 	observer := r.connect(t, pgtest.AppUser)
 	for _, l := range leftovers {
 		r.run(t, l.name, func(t *testing.T) {
-			// The connections of an application_name are its own.
+			// A distinct application_name gives each subtest its own server connections.
 			named := " application_name='" + strings.ReplaceAll(l.name, "'", "") + "'"
 			want := l.want
 			if want == "" {
@@ -120,7 +120,7 @@ func TestReuse(t *testing.T) {
 	}
 }
 
-// pooled waits until the connection to that server process lies in the pool.
+// pooled waits until the connection to the server process pid is idle in the pool.
 func (r *rig) pooled(t *testing.T, observer *pgx.Conn, pid string) {
 	t.Helper()
 	await(t, func() error {

@@ -15,18 +15,18 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// situation is where a session stands when its server is lost.
+// A situation is the state of a session at the moment its server is lost.
 type situation struct {
 	name  string
 	enter func(*wire)
-	code  string // what the client gets for it; "": nothing
-	next  bool   // by its next statement
-	open  bool   // and then it has to send Sync
-	ends  bool   // with the session, which has lost what cannot be made again
-	// inMessage: the client has half a message of the server, so that nothing can be
-	// said any more.
+	code  string // SQLSTATE that the client must get; empty for no error
+	next  bool   // the error arrives with the client's next statement
+	open  bool   // the client must send Sync after the error
+	ends  bool   // the session ends, because its state cannot be restored
+	// inMessage is true if the client may have received part of a server message. In that case pgproxy cannot
+	// send an error.
 	inMessage bool
-	works     bool // the server, which tells nobody that it has begun
+	works     bool // the test must wait until the statement is active, because it sends no output
 }
 
 var situations = []situation{
@@ -58,10 +58,10 @@ var situations = []situation{
 	{name: "with a temporary table", code: "57P01", ends: true, enter: func(w *wire) { w.exec("CREATE TEMP TABLE x (n int)") }},
 }
 
-// losses are the ways in which a primary is lost. told: it says why before it goes.
+// losses lists the ways in which a session loses its connection to the primary.
 var losses = []struct {
 	name string
-	told string // SQLSTATE with which an administrator ends the session; "": the server is lost
+	told string // SQLSTATE that the server sends first; empty if it crashes
 	lose func(*testing.T, *rig, string)
 	down bool // the server must be started again
 }{
@@ -81,8 +81,8 @@ var losses = []struct {
 	}},
 }
 
-// TestServers loses the primary in every way in every situation. Reads of others on
-// the standby go on, and everything is as before when the server is back.
+// TestServers combines every way of losing the primary with every session state. Reads on the standby must
+// continue, and writes must work again when the primary is back.
 func TestServers(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, "CREATE TABLE t (v text); ALTER TABLE t OWNER TO app"))
@@ -98,7 +98,7 @@ func TestServers(t *testing.T) {
 					r.onPrimary(t, "SELECT state = 'active' FROM pg_stat_activity WHERE pid = %s", pid)
 				}
 				all = append(all, w)
-				if l.told == "" { // it takes all sessions of the server along
+				if l.told == "" { // A crash ends all sessions, so it is triggered once after the loop.
 					continue
 				}
 				l.lose(t, r, pid)
@@ -110,7 +110,7 @@ func TestServers(t *testing.T) {
 					r.readsGoOn(t)
 					must(t, r.cluster.Primary().Start(t.Context()))
 				}
-				for i := len(all) - 1; i >= 0; i-- { // pgproxy knows of the end of the idle one's by then
+				for i := len(all) - 1; i >= 0; i-- { // Check the idle session last, when pgproxy has noticed its loss.
 					r.lost(t, situations[i], all[i], l.told)
 				}
 			}
@@ -119,10 +119,11 @@ func TestServers(t *testing.T) {
 	}
 }
 
-// lost checks what a session is told that has lost its server, and that it goes on.
+// lost checks the error that a session gets after losing its server. If the session should survive, lost also
+// checks that it still works.
 func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 	t.Helper()
-	if told != "" && !s.inMessage { // a server whose client reads nothing has no last words
+	if told != "" && !s.inMessage { // A server that is blocked on writing cannot send its final error.
 		if last := w.ends(); last.code() != told {
 			t.Errorf("%s: SQLSTATE %s (%s), want %q", s.name, last.code(), last.text(), told)
 		}
@@ -145,7 +146,7 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 		if err != nil {
 			t.Fatalf("%s: %v", s.name, err)
 		}
-		if m.typ == pgwire.ReadyForQuery && s.next { // the server was not lost yet
+		if m.typ == pgwire.ReadyForQuery && s.next { // The statement ran before the server was lost.
 			w.query("SELECT 1")
 		}
 		if m.typ == pgwire.ErrorResponse {
@@ -167,7 +168,7 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 	w.exec("INSERT INTO t SELECT 'x' WHERE false")
 }
 
-// readsGoOn reads from the standby while there is no primary.
+// awaitReads waits until a new session can read. It is called while the primary is down.
 func (r *rig) readsGoOn(t *testing.T) {
 	t.Helper()
 	await(t, func() error {
@@ -176,7 +177,7 @@ func (r *rig) readsGoOn(t *testing.T) {
 	})
 }
 
-// runOnce runs SQL in a session of its own.
+// runOnce runs sql in a new session.
 func (r *rig) runOnce(t *testing.T, sql string) ([]*pgconn.Result, error) {
 	t.Helper()
 	ctx, done := context.WithTimeout(t.Context(), hangTimeout)
@@ -189,7 +190,8 @@ func (r *rig) runOnce(t *testing.T, sql string) ([]*pgconn.Result, error) {
 	return conn.Exec(ctx, sql).ReadAll()
 }
 
-// servesAgain writes through pgproxy and finds nothing of the lost sessions.
+// servesAgain waits until writes through pgproxy work again, and checks that the interrupted sessions
+// committed no rows.
 func (r *rig) servesAgain(t *testing.T) {
 	t.Helper()
 	await(t, func() error {
@@ -205,7 +207,8 @@ func (r *rig) servesAgain(t *testing.T) {
 	must(t, r.cluster.WaitForStreaming(t.Context()))
 }
 
-// TestStandbyLost kills the standby under reads.
+// TestStandbyLost stops the standby abruptly while reads are in various states, and checks the outcome of
+// each.
 func TestStandbyLost(t *testing.T) {
 	r := startRig(t, 1, proxytest.Options{})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, "CREATE TABLE locked (n int); ALTER TABLE locked OWNER TO app"))
@@ -213,7 +216,7 @@ func TestStandbyLost(t *testing.T) {
 	rows.query("/* pgproxy: standby */ " + endless)
 	rows.expect(pgwire.DataRow)
 	const count = "/* pgproxy: standby */ SELECT count(*) FROM locked"
-	await(t, func() error { // the primary answers as long as the standby may not have the table
+	await(t, func() error { // pgproxy uses the primary until the standby is known to have the table.
 		waiting.value(count)
 		n, err := r.cluster.Standbys()[0].QueryValue(t.Context(), "postgres", "SELECT count(*) FROM pg_stat_activity WHERE query = '"+count+"'")
 		if err == nil && n != "1" {
@@ -221,7 +224,7 @@ func TestStandbyLost(t *testing.T) {
 		}
 		return err
 	})
-	// A lock holds the next one up, on either server.
+	// This lock blocks the next read, on the primary and on the standby.
 	lock, err := r.cluster.Primary().Conn(t.Context(), pgtest.AppDatabase, pgtest.Superuser)
 	must(t, err)
 	defer lock.Close(context.Background())
@@ -232,13 +235,14 @@ func TestStandbyLost(t *testing.T) {
 	readOnly.exec("BEGIN READ ONLY")
 	readOnly.value("SELECT count(*) FROM generate_series(1, 10)")
 	r.on(t, r.cluster.Standbys()[0], "SELECT count(*) = 2 FROM pg_stat_activity WHERE usename = 'app' AND state = 'active'")
-	must(t, r.cluster.Standbys()[0].Stop(t.Context(), pgtest.StopImmediate)) // at once, whatever runs
+	must(t, r.cluster.Standbys()[0].Stop(t.Context(), pgtest.StopImmediate)) // Do not wait for running queries.
 	mustExec(t, lock, "ROLLBACK")
 
 	if got := idle.value("SELECT count(*) FROM generate_series(1, 10)"); got != "10" {
 		t.Errorf("an idle session got %q", got)
 	}
-	// A read that had sent no row runs again; one that had is told to.
+	// A read that has returned no rows is retried transparently. A read that has returned rows fails with
+	// SQLSTATE 40001.
 	row := waiting.expect(pgwire.DataRow)
 	waiting.expect(pgwire.ReadyForQuery)
 	if got := string(row.head[6:]); got != "0" {
@@ -246,7 +250,7 @@ func TestStandbyLost(t *testing.T) {
 	}
 	for {
 		m, err := rows.read()
-		if err != nil { // in the middle of a row there is no way to say it
+		if err != nil { // In the middle of a row, pgproxy can only close the connection.
 			break
 		}
 		if m.typ == pgwire.ErrorResponse {

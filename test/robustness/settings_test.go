@@ -13,8 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestSettingsOfFunctions: a session goes on with other connections although functions change settings that only a
-// superuser may set.
+// TestSettingsOfFunctions checks that a session keeps working in transaction mode after a function has
+// changed a setting that only a superuser may set.
 func TestSettingsOfFunctions(t *testing.T) {
 	r := startRig(t, 0, proxytest.Options{Balance: "mode: off", Sections: "pool: {mode: transaction, size: 2}\n", Watched: true})
 	must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, `
@@ -24,7 +24,8 @@ func TestSettingsOfFunctions(t *testing.T) {
 		CREATE FUNCTION public.logs() RETURNS void LANGUAGE plpgsql SECURITY DEFINER AS
 			$$ BEGIN SET log_min_duration_statement = 12345; END $$`))
 	for _, c := range []struct{ name, run, probe, want string }{
-		{"none", "SELECT count(*) FROM items", "SHOW session_replication_role", "origin"}, // meanwhile the catalog is read
+		// This case gives pgproxy time to load the catalog.
+		{"none", "SELECT count(*) FROM items", "SHOW session_replication_role", "origin"},
 		{"one that sets it back", "SELECT loads()", "SHOW session_replication_role", "origin"},
 		{"a text that is too long to be looked at", "SELECT length('" + strings.Repeat("x", 1<<20) + "')", "SHOW log_file_mode", "0600"},
 		{"one that leaves it", "SELECT logs()", "SHOW log_min_duration_statement", "12345ms"},
@@ -32,19 +33,21 @@ func TestSettingsOfFunctions(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			session, other := r.connect(t, pgtest.AppUser), r.connect(t, pgtest.AppUser)
 			mustExec(t, session, c.run)
-			mustExec(t, other, "BEGIN; SELECT count(*) FROM items") // on the connection that the session has had, unless it keeps that
+			// Occupy the session's last connection, unless it is pinned.
+			mustExec(t, other, "BEGIN; SELECT count(*) FROM items")
 			if got := valueOf(t, session, c.probe); got != c.want {
 				t.Errorf("%s: %s, want %s", c.probe, got, c.want)
 			}
 			must(t, session.Close(t.Context()))
 			must(t, other.Close(t.Context()))
-			// The next sessions begin with one new connection, too.
+			// Close the pooled connections, so that the next subtest also starts with a new one.
 			must(t, r.cluster.Primary().Exec(t.Context(), pgtest.AppDatabase, "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity WHERE usename = 'app'"))
 		})
 	}
 }
 
-// TestTempBuffers: temp_buffers stays as a client has set it, whatever temporary tables others use meanwhile.
+// TestTempBuffers checks that a client's temp_buffers setting survives while other clients use temporary
+// tables.
 func TestTempBuffers(t *testing.T) {
 	cluster := startCluster(t, 0)
 	for _, mode := range []string{"session", "transaction"} {
@@ -62,15 +65,17 @@ func TestTempBuffers(t *testing.T) {
 	}
 }
 
-// TestTransactionModes: SET TRANSACTION comes in time in front of an EXECUTE, although the statement must be prepared on the
-// connection first. In one text inside of a transaction that would be too early, so that PostgreSQL does not know it.
+// TestTransactionModes checks that SET TRANSACTION takes effect before an EXECUTE whose statement pgproxy
+// must first prepare on the connection. If both are in one query string inside a transaction block, pgproxy
+// cannot prepare the statement in between, and EXECUTE fails with SQLSTATE 26000.
 func TestTransactionModes(t *testing.T) {
 	r := startRig(t, 0, proxytest.Options{Balance: "mode: off", Sections: "pool: {mode: transaction, size: 2}\n", Watched: true})
 	observer, session := r.connect(t, pgtest.AppUser), r.connect(t, pgtest.AppUser)
 	mustExec(t, session, "PREPARE by_sql AS SELECT 1")
 	_, err := session.PgConn().Prepare(t.Context(), "by_protocol", "SELECT 1", nil)
 	must(t, err)
-	r.pooled(t, observer, valueOf(t, session, "SELECT pg_backend_pid()::text")) // without the statements
+	// The pooled connection no longer has the statements.
+	r.pooled(t, observer, valueOf(t, session, "SELECT pg_backend_pid()::text"))
 	for _, name := range []string{"by_sql", "by_protocol"} {
 		for _, c := range []struct{ before, text, want string }{
 			{"BEGIN", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; EXECUTE ", "26000"},

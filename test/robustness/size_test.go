@@ -15,14 +15,15 @@ import (
 
 const megabyte = 1 << 20
 
-// large is the size of a message that pgproxy must not hold: more than maxGrowth.
+// large returns the size of a message that pgproxy must stream instead of buffering. Without the race
+// detector, it exceeds maxGrowth.
 func large() int { return amount(200, 100) * megabyte }
 
-// endless is a query whose answer nobody can read to its end; a set in the select list
-// is not computed before its first row is sent.
+// endless is a query whose result is too large to read to the end. Its rows start arriving immediately,
+// because a set-returning function in the select list is not materialized.
 const endless = "SELECT repeat('x', 1000), generate_series(1, 1000000000)"
 
-// TestSizes sends and receives what is larger than pgproxy may hold.
+// TestSizes checks that pgproxy's memory stays limited with very large messages, results and pipelines.
 func TestSizes(t *testing.T) {
 	pgtest.Long(t)
 	r := startRig(t, 1, proxytest.Options{})
@@ -37,7 +38,7 @@ func TestSizes(t *testing.T) {
 	r.run(t, "a client that stops in a result", func(t *testing.T) { r.bounded(t, func() { testStoppedReader(t, r) }) })
 }
 
-// testCopyData sends one huge message and then many, in two COPYs.
+// testCopyData runs one COPY with a single huge message, and another with many small messages.
 func testCopyData(t *testing.T, r *rig) {
 	w := r.wire(t)
 	const many, size = 3000, 10_000
@@ -68,7 +69,7 @@ func testLargeBind(t *testing.T, r *rig) {
 	w := r.wire(t)
 	const bytea = 17
 	w.send(pgwire.AppendParse(nil, "", "SELECT length($1)", []uint32{bytea}))
-	// Bind: portal and statement without names, one format (binary), one parameter.
+	// This Bind has an unnamed portal and statement, and one binary parameter.
 	head := binary.BigEndian.AppendUint32([]byte{0, 0, 0, 1, 0, 1, 0, 1}, uint32(large()))
 	w.sendLarge(pgwire.Bind, head, large(), []byte{0, 0})
 	w.send(pgwire.AppendSync(pgwire.AppendMessage(nil, pgwire.Execute, make([]byte, 5))))
@@ -79,7 +80,7 @@ func testLargeBind(t *testing.T, r *rig) {
 	}
 }
 
-// testLargeStatement sends a large text as a simple query and as Parse.
+// testLargeStatement sends a 50 MB statement as a simple query and as a Parse message.
 func testLargeStatement(t *testing.T, r *rig) {
 	w := r.wire(t)
 	const size = 50 * megabyte
@@ -110,7 +111,8 @@ func testLargeRow(t *testing.T, r *rig) {
 	w.expect(pgwire.ReadyForQuery)
 }
 
-// pipeline is about 10 MB of statements in extended query messages, each with an answer of the given size.
+// pipeline returns about 10 MB of extended-protocol messages and the number of statements in them. Each
+// statement returns a value of answer bytes.
 func pipeline(answer int) (b []byte, statements int) {
 	const each = 2_000
 	parameter := bytes.Repeat([]byte("p"), each)
@@ -127,7 +129,7 @@ func pipeline(answer int) (b []byte, statements int) {
 	return pgwire.AppendSync(b), statements
 }
 
-// testPipeline writes a pipeline while it reads the answers.
+// testPipeline writes a long pipeline while it reads the responses.
 func testPipeline(t *testing.T, r *rig) {
 	w := r.wire(t)
 	b, statements := pipeline(8_000)
@@ -158,15 +160,15 @@ func testPipeline(t *testing.T, r *rig) {
 	}
 }
 
-// testNotReading writes pipelines and never reads: sooner or later its writes
-// block, and nobody else's. Reading then gets everything.
+// testNotReading writes pipelines without reading. Its writes must eventually block without affecting other
+// sessions, and it must receive all responses when it starts reading.
 func testNotReading(t *testing.T, r *rig) {
 	w := r.wire(t)
-	// The answers that a server may owe to a pipeline fit into the sockets. This one does not.
+	// The outstanding responses to a pipeline could fit into the socket buffers. This response does not.
 	const blocking = "/* pgproxy: primary */ SELECT repeat('x', 30000000)"
 	w.query(blocking)
 	b, statements := pipeline(8_000)
-	const times = 4 // more than sockets hold
+	const times = 4 // enough to overfill the socket buffers
 	written := make(chan error, 1)
 	go func() {
 		var err error
@@ -175,7 +177,7 @@ func testNotReading(t *testing.T, r *rig) {
 		}
 		written <- err
 	}()
-	// A server that nobody listens to waits for its client.
+	// Backpressure must reach the server, which then blocks on writing.
 	r.stalled(t, w.pid)
 	select {
 	case err := <-written:
@@ -200,19 +202,19 @@ func testNotReading(t *testing.T, r *rig) {
 			rows++
 		case pgwire.ReadyForQuery:
 			ready++
-		case pgwire.ErrorResponse: // the statement s is there already, from the second time on
+		case pgwire.ErrorResponse: // From the second pipeline on, statement s already exists.
 			if m.code() != "42P05" {
 				t.Fatalf("%s %s", m.code(), m.text())
 			}
 		}
 	}
 	must(t, <-written)
-	// The error skips the first Sync of each further time.
+	// In each repeated pipeline, the error skips the 100 statements before the first Sync.
 	if want := statements*times - 100*(times-1); rows != want {
 		t.Errorf("%d rows, want %d", rows, want)
 	}
 
-	// The second one is closed without ever having read.
+	// A second client disconnects without ever reading.
 	w = r.wire(t)
 	w.query(blocking)
 	go func() {
@@ -229,15 +231,15 @@ func testNotReading(t *testing.T, r *rig) {
 	}
 }
 
-// stalled waits until the server process waits for its client.
+// stalled waits until a server process on the primary is blocked on writing to its client.
 func (r *rig) stalled(t *testing.T, pid uint32) {
 	t.Helper()
 	r.onPrimary(t, `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = %d AND wait_event = 'ClientWrite')
 		OR EXISTS (SELECT FROM pg_stat_activity WHERE datname = 'app' AND wait_event = 'ClientWrite')`, pid)
 }
 
-// testStoppedReader reads a little of an endless result, stops, and vanishes: by
-// closing and by a reset. The server's work must end with it.
+// testStoppedReader reads part of an endless result, stops reading, and then closes or resets the connection.
+// The query on the server must end too.
 func testStoppedReader(t *testing.T, r *rig) {
 	for _, route := range []struct {
 		hint   string

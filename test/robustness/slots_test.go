@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestSlotsOfTwo has two pgproxies use one server. What the first keeps for users who have gone fills the server, and
-// makes room for the clients of the second.
+// TestSlotsOfTwo runs two pgproxy processes against one server. The idle connections of the first fill the
+// server's max_connections, and it must close some for the clients of the second.
 func TestSlotsOfTwo(t *testing.T) {
 	const slots, guests = 20, 5
 	c := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_connections": fmt.Sprint(slots)}})
@@ -28,7 +28,7 @@ func TestSlotsOfTwo(t *testing.T) {
 		must(t, err)
 		must(t, conn.Close(t.Context()))
 	}
-	for i := range guests { // each keeps its connection, so that the second cannot help itself
+	for i := range guests { // These clients stay connected, so the second pgproxy has no idle connection to close.
 		connectTo(t, second.DSN(pgtest.AppDatabase, fmt.Sprintf("tenant%d", slots+i)))
 	}
 }

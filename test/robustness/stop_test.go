@@ -11,7 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestStop stops pgproxy under its clients.
+// TestStop shuts pgproxy down while clients are connected.
 func TestStop(t *testing.T) {
 	c := startCluster(t, 1)
 	t.Run("graceful", func(t *testing.T) { testGraceful(t, c) })
@@ -20,7 +20,7 @@ func TestStop(t *testing.T) {
 
 const listenDrain = "tls: {mode: disable}, drain: "
 
-// testGraceful: who is idle is told at once; who works finishes first.
+// testGraceful checks that a shutdown ends idle sessions immediately and lets busy sessions finish first.
 func testGraceful(t *testing.T, c *pgtest.Cluster) {
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{Listen: listenDrain + "1m"})}
 	idle, working, inTransaction := r.wire(t), r.wire(t), r.wire(t)
@@ -35,7 +35,7 @@ func testGraceful(t *testing.T, c *pgtest.Cluster) {
 	r.proxy.Terminate(t)
 
 	shuttingDown(t, "an idle session", idle.ends())
-	// Nobody new is let in.
+	// pgproxy stops accepting connections.
 	await(t, func() error {
 		conn, err := net.Dial("tcp", r.proxy.Address())
 		if err != nil {
@@ -74,15 +74,15 @@ func (r *rig) ended(t *testing.T) {
 	r.onPrimary(t, "SELECT NOT EXISTS (SELECT FROM pg_stat_activity WHERE usename IN ('app', 'pgproxy'))")
 }
 
-// testOverdue: sessions that do not come to an end are ended, a client that does not
-// read and one whose server does not read among them.
+// testOverdue checks that pgproxy closes the sessions that are still busy when listen.drain expires,
+// including those that are blocked on reading or writing.
 func testOverdue(t *testing.T, c *pgtest.Cluster) {
 	r := &rig{cluster: c, proxy: startProxy(t, c, proxytest.Options{Listen: listenDrain + "100ms"})}
 	silent, working, pipelining, inTransaction := r.wire(t), r.wire(t), r.wire(t), r.wire(t)
 	silent.query("/* pgproxy: primary */ " + endless)
 	silent.expect(pgwire.DataRow)
 	working.query("/* pgproxy: primary */ " + sleeping)
-	b, _ := pipeline(200_000) // the answers to its first batch do not fit into the sockets
+	b, _ := pipeline(200_000) // The responses to the first batch overfill the socket buffers.
 	written := make(chan error, 1)
 	go func() {
 		var err error
@@ -102,8 +102,8 @@ func testOverdue(t *testing.T, c *pgtest.Cluster) {
 	for _, w := range []*wire{silent, working, inTransaction} {
 		w.ends()
 	}
-	// The servers notice when they write; a statement that works goes on, as that of any
-	// client that has gone.
+	// A server notices a lost client only when it writes, so the long query is still running and must be
+	// terminated.
 	must(t, c.Primary().Exec(t.Context(), "postgres",
 		"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE query LIKE '%1000000) b' AND pid <> pg_backend_pid()"))
 }

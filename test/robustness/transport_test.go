@@ -20,9 +20,9 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestTransports moves large answers over TLS and over the Unix socket.
+// TestTransports transfers large amounts of data over TLS and over the Unix socket.
 func TestTransports(t *testing.T) {
-	dir, err := os.MkdirTemp("", "pgproxy") // short: the path of a socket has at most 107 bytes
+	dir, err := os.MkdirTemp("", "pgproxy") // The path of a Unix socket is limited to 107 bytes.
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	certificate, key := writeCertificate(t, dir)
@@ -62,7 +62,7 @@ func testTransport(t *testing.T, r *rig, dsn string) {
 	if got := w.value("SELECT sum(length(v)) FROM large"); got != fmt.Sprint(size) {
 		t.Errorf("%s bytes have arrived, want %d", got, size)
 	}
-	// Who vanishes in the middle leaves nothing.
+	// A client that disconnects in the middle of a result leaves no query running.
 	for range 5 {
 		gone := openWire(t, dsn)
 		gone.query("/* pgproxy: primary */ " + endless)
@@ -72,7 +72,7 @@ func testTransport(t *testing.T, r *rig, dsn string) {
 	r.onPrimary(t, "SELECT NOT EXISTS (SELECT FROM pg_stat_activity WHERE query LIKE '%%1000000000%%' AND state = 'active' AND pid <> pg_backend_pid())")
 }
 
-// writeCertificate makes a certificate for 127.0.0.1 that signs itself.
+// writeCertificate writes a self-signed certificate for 127.0.0.1 and its key, and returns their paths.
 func writeCertificate(t *testing.T, dir string) (certificate, key string) {
 	t.Helper()
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

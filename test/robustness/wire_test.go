@@ -19,7 +19,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// wire is a client that can do what no driver does.
+// A wire is a client that sends and reads raw protocol messages, so it can misbehave in ways that a driver
+// cannot.
 type wire struct {
 	net.Conn
 	t      *testing.T
@@ -28,24 +29,24 @@ type wire struct {
 	secret []byte
 }
 
-// message is one message of a server.
+// A message is one message received from the server or pgproxy.
 type message struct {
 	typ  byte
-	size int    // of its body
-	head []byte // the start of its body
+	size int    // length of the body
+	head []byte // first headSize bytes of the body
 }
 
-// headSize is how much of a message's body is kept.
+// headSize is the number of bytes that are kept of a message body.
 const headSize = 1024
 
-// wire opens a session through pgproxy and takes it from the driver.
+// wire logs in through pgproxy and returns the raw connection.
 func (r *rig) wire(t *testing.T) *wire {
 	t.Helper()
 	return openWire(t, r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 }
 
-// standbyWire opens a session whose reads have come to the only standby. They begin
-// on the primary where the standby does not show yet what the user wrote last.
+// standbyWire opens a session and waits until its reads go to the only standby. Reads go to the primary until
+// the standby has replayed the user's last write.
 func (r *rig) standbyWire(t *testing.T) *wire {
 	t.Helper()
 	name := fmt.Sprintf("reader %d", readers.Add(1))
@@ -62,7 +63,7 @@ func (r *rig) standbyWire(t *testing.T) *wire {
 	return w
 }
 
-// readers counts the sessions of standbyWire, for their names.
+// readers counts the calls of standbyWire, to give each session a unique application_name.
 var readers atomic.Int64
 
 func openWire(t *testing.T, dsn string) *wire {
@@ -80,7 +81,7 @@ func tryWire(t *testing.T, dsn string) (*wire, error) {
 	if err != nil {
 		return nil, err
 	}
-	must(t, conn.SyncConn(ctx)) // pgx reads ahead where a write has taken long
+	must(t, conn.SyncConn(ctx)) // After a slow write, pgx may have buffered input.
 	h, err := conn.Hijack()
 	must(t, err)
 	w := newWire(t, h.Conn)
@@ -90,12 +91,13 @@ func tryWire(t *testing.T, dsn string) (*wire, error) {
 
 func newWire(t *testing.T, conn net.Conn) *wire {
 	t.Helper()
-	must(t, conn.SetDeadline(time.Now().Add(5*hangTimeout))) // for all that it does: some move 300 MB
+	// One deadline covers the whole session, which may transfer 300 MB.
+	must(t, conn.SetDeadline(time.Now().Add(5*hangTimeout)))
 	t.Cleanup(func() { _ = conn.Close() })
 	return &wire{Conn: conn, t: t, r: bufio.NewReaderSize(conn, 64<<10)}
 }
 
-// dialRaw connects to pgproxy and says nothing yet.
+// dialRaw opens a TCP connection to pgproxy without sending anything.
 func (r *rig) dialRaw(t *testing.T) *wire {
 	t.Helper()
 	return dialRaw(t, r.proxy.Address())
@@ -156,7 +158,7 @@ func (w *wire) read() (m message, err error) {
 	return m, nil
 }
 
-// expect reads up to a message of that type, which it returns.
+// expect reads until a message of type typ arrives, and returns it. An unexpected error fails the test.
 func (w *wire) expect(typ byte) message {
 	w.t.Helper()
 	for {
@@ -173,7 +175,7 @@ func (w *wire) expect(typ byte) message {
 	}
 }
 
-// fails reads up to an error, whose SQLSTATE must be that.
+// fails reads up to the next ErrorResponse and checks that its SQLSTATE is code.
 func (w *wire) fails(code string) message {
 	w.t.Helper()
 	for {
@@ -190,8 +192,7 @@ func (w *wire) fails(code string) message {
 	}
 }
 
-// ends reads until the connection is closed and returns the last error that came
-// before, if any.
+// ends reads until the connection is closed, and returns the last ErrorResponse, if any.
 func (w *wire) ends() (last message) {
 	w.t.Helper()
 	for {
@@ -208,7 +209,7 @@ func (w *wire) ends() (last message) {
 	}
 }
 
-// endsRaw reads bytes, not messages, until the connection is closed.
+// endsRaw reads until the connection is closed, and returns the raw bytes.
 func (w *wire) endsRaw() []byte {
 	w.t.Helper()
 	b, err := io.ReadAll(w.r)
@@ -218,7 +219,7 @@ func (w *wire) endsRaw() []byte {
 	return b
 }
 
-// value runs a query of one row and one column.
+// value runs a query that returns one row with one column, and returns that value.
 func (w *wire) value(sql string) string {
 	w.t.Helper()
 	w.query(sql)
@@ -233,7 +234,7 @@ func (w *wire) exec(sql string) {
 	w.expect(pgwire.ReadyForQuery)
 }
 
-// ready reads up to ReadyForQuery, errors or not.
+// ready reads up to ReadyForQuery and ignores any ErrorResponse.
 func (w *wire) ready() {
 	w.t.Helper()
 	for {
@@ -252,13 +253,13 @@ func (w *wire) reset() {
 	must(w.t, w.Close())
 }
 
-// halfClose ends what the client sends.
+// halfClose closes the sending side of the connection.
 func (w *wire) halfClose() {
 	w.t.Helper()
 	must(w.t, w.Conn.(*net.TCPConn).CloseWrite())
 }
 
-// pgError returns what a server said, nil when err is something else.
+// pgError returns the PgError in err, or nil if there is none.
 func pgError(err error) *pgconn.PgError {
 	e, _ := errors.AsType[*pgconn.PgError](err)
 	return e

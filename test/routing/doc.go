@@ -1,12 +1,10 @@
-// Package routing shows on which server the statements of a session run, and what
-// its reads may miss: the pgproxy binary in front of a real primary and two
-// standbys.
+// Package routing checks on which server pgproxy runs each statement, and how consistent reads are. It runs
+// the pgproxy binary against a real primary and two standbys.
 //
-// Where a statement ran is read from the servers' own logs (log_statement = 'all'):
-// PostgreSQL writes a statement there before it executes it, so that one which
-// has been answered stands in the log of every server that was given it, also of
-// one that refused it. Statements are found again by a number in a comment, which
-// classification does not see.
+// The tests find out where a statement ran from the server logs (log_statement = 'all'). PostgreSQL logs a
+// statement before executing it. When the client has its response, the statement is therefore in the log of
+// every server that received it, even one that rejected it. A numbered comment, which does not affect
+// classification, identifies each statement.
 //
-// What is promised is written down in docs/load-balancing.md.
+// docs/load-balancing.md describes the guarantees.
 package routing

@@ -19,19 +19,19 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// patience bounds what waits for something that is certain to happen.
+// patience is the timeout for conditions that must eventually become true.
 const patience = time.Minute
 
-// binary is the path of pgproxy, which all tests run.
+// binary is the path of the pgproxy binary under test.
 var binary string
 
 func TestMain(m *testing.M) { os.Exit(proxytest.Main(m, &binary)) }
 
-// fixture is a cluster with tables, to put pgproxy in front of.
+// A fixture is a cluster with test tables, against which tests start pgproxy.
 type fixture struct {
 	*pgtest.Cluster
-	read map[*pgtest.Server]int64 // of the servers' logs, in bytes
-	tag  int                      // of the last statement
+	read map[*pgtest.Server]int64 // bytes of each server log that have been read
+	tag  int                      // number of the last marked statement
 }
 
 // newFixture starts a primary h1 and the standbys h2 and h3, and runs sql on the
@@ -53,14 +53,14 @@ func newFixture(t *testing.T, sql string) *fixture {
 	return f
 }
 
-// start puts pgproxy in front of the cluster.
+// start starts pgproxy against the cluster.
 func (f *fixture) start(t *testing.T, o proxytest.Options) *proxytest.Proxy {
 	t.Helper()
-	o.Watched = true // else calls of functions are the primary's
+	o.Watched = true // Otherwise pgproxy sends function calls to the primary.
 	return proxytest.StartWith(t, binary, f.Cluster, o)
 }
 
-// awaitStandbys waits until reads go to standbys: before the catalog has been read none does.
+// awaitStandbys waits until pgproxy sends reads to standbys, which it does only after loading the catalog.
 func (f *fixture) awaitStandbys(t *testing.T, p *proxytest.Proxy) {
 	t.Helper()
 	f.count(t)
@@ -74,7 +74,7 @@ func (f *fixture) awaitStandbys(t *testing.T, p *proxytest.Proxy) {
 	})
 }
 
-// mark returns sql with a comment by which the statement is found in the logs.
+// mark appends a unique comment to sql, and also returns that comment for searching the server logs.
 func (f *fixture) mark(sql string) (marked, tag string) {
 	f.tag++
 	tag = fmt.Sprintf("/* #%d */", f.tag)
@@ -93,7 +93,7 @@ func (f *fixture) log(t *testing.T, s *pgtest.Server) []byte {
 	return b
 }
 
-// count returns how often each server has logged each text since the last call.
+// count returns, for each of texts, how often each server has logged it since the logs were last read.
 func (f *fixture) count(t *testing.T, texts ...string) []map[string]int {
 	t.Helper()
 	counts := make([]map[string]int, len(texts))
@@ -109,8 +109,7 @@ func (f *fixture) count(t *testing.T, texts ...string) []map[string]int {
 	return counts
 }
 
-// ranOn returns the servers that were given the statement with that tag since the
-// last call of count or ranOn.
+// ranOn returns the names of the servers that have logged tag since the logs were last read.
 func (f *fixture) ranOn(t *testing.T, tag string) []string {
 	t.Helper()
 	var names []string
@@ -127,7 +126,7 @@ func (f *fixture) count1(t *testing.T, s *pgtest.Server, text string) int {
 	return bytes.Count(f.log(t, s), []byte(text))
 }
 
-// role names what a statement ran on: "primary", "standby", both or nothing.
+// role returns where the statement with tag ran: "primary", "standby", "primary and standby" or "nowhere".
 func (f *fixture) role(t *testing.T, tag string) string {
 	t.Helper()
 	var roles []string
@@ -151,17 +150,17 @@ func (f *fixture) role(t *testing.T, tag string) string {
 type protocol int
 
 const (
-	simple   protocol = iota // Query
-	extended                 // Parse, Bind, Execute in one
-	prepared                 // Parse once, then Bind and Execute
+	simple   protocol = iota // a Query message
+	extended                 // Parse, Bind and Execute in one batch
+	prepared                 // Parse in one batch, then Bind and Execute in another
 	protocols
 )
 
 // String returns the name used in scripts.
 func (p protocol) String() string { return [...]string{"simple", "extended", "prepared"}[p] }
 
-// ask runs a query and returns its first value, "" when there is none. name is of
-// the prepared statement.
+// queryValue runs a query and returns its first value, or "" if there is none. name is the statement name for
+// the prepared protocol.
 func ask(ctx context.Context, conn *pgconn.PgConn, p protocol, name, sql string) (string, error) {
 	var results []*pgconn.Result
 	var err error
@@ -192,7 +191,7 @@ func oneResult(r *pgconn.ResultReader) ([]*pgconn.Result, error) {
 	return []*pgconn.Result{result}, result.Err
 }
 
-// connect opens a session of the ordinary role.
+// connect opens a session through pgproxy as the application role.
 func connect(t *testing.T, p *proxytest.Proxy) *pgconn.PgConn {
 	t.Helper()
 	conn, err := pgconn.Connect(t.Context(), p.DSN(pgtest.AppDatabase, pgtest.AppUser))
@@ -201,7 +200,7 @@ func connect(t *testing.T, p *proxytest.Proxy) *pgconn.PgConn {
 	return conn
 }
 
-// connectPgx does so with pgx on top.
+// connectPgx is like connect but returns a pgx.Conn, which the caller must close.
 func connectPgx(ctx context.Context, p *proxytest.Proxy) (*pgx.Conn, error) {
 	conn, err := pgx.Connect(ctx, p.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if err != nil {
@@ -210,7 +209,7 @@ func connectPgx(ctx context.Context, p *proxytest.Proxy) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// code returns the SQLSTATE of an error, its text where it has none.
+// code returns the SQLSTATE of err, or its message if it has none.
 func code(err error) string {
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
@@ -221,7 +220,7 @@ func code(err error) string {
 	return "no error"
 }
 
-// await waits until ask says yes.
+// await waits until ask returns true, and fails the test after patience.
 func await(t *testing.T, what string, ask func(context.Context) bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

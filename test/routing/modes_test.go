@@ -12,16 +12,16 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestBalanceModes: what balance.mode, balance.consistency and the weights say is
-// where reads go.
+// TestBalanceModes checks that reads are distributed according to balance.mode, balance.consistency and the
+// weights.
 func TestBalanceModes(t *testing.T) {
 	f := newFixture(t, "")
 	for _, c := range []struct {
 		name       string
 		options    proxytest.Options
-		perSession int            // servers that a session reads from
-		want       map[string]int // reads of 8 sessions that read 10 times each,
-		off        int            // and how far they may be off: each session starts somewhere
+		perSession int            // number of servers that each session reads from
+		want       map[string]int // reads per server, for 8 sessions with 10 reads each
+		off        int            // tolerance for want, because sessions start on different servers
 	}{
 		{
 			"statement",
@@ -104,7 +104,7 @@ func TestBalanceModes(t *testing.T) {
 	}
 }
 
-// spread has a session read so often, and returns how often each server was asked.
+// spread runs the given number of reads on conn, and returns how many each server received.
 func (f *fixture) spread(t *testing.T, conn *pgconn.PgConn, reads int) map[string]int {
 	t.Helper()
 	f.count(t)
@@ -114,7 +114,7 @@ func (f *fixture) spread(t *testing.T, conn *pgconn.PgConn, reads int) map[strin
 	return f.count(t, "/* spread */")[0]
 }
 
-// read reads once, with the mark that spread counts.
+// read runs one read, marked with the comment that spread counts.
 func read(ctx context.Context, conn *pgconn.PgConn, n int) error {
 	return readMarked(ctx, conn, n, "/* spread */")
 }

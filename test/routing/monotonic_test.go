@@ -17,11 +17,11 @@ import (
 const counterTables = `CREATE TABLE counter (n int NOT NULL); INSERT INTO counter VALUES (0);
 	CREATE TABLE note (reader int, n int)`
 
-// TestCounterNeverGoesBack: what one session has seen of a counter that another
-// one increments, it never sees undone, from whatever servers it reads.
+// TestCounterNeverGoesBack checks monotonic reads. While one session increments a counter, no other session
+// may see it decrease, whichever servers it reads from.
 func TestCounterNeverGoesBack(t *testing.T) {
 	f := newFixture(t, counterTables)
-	each := 1000 // increments, five times
+	each := 1000 // increments in each of the five phases
 	if testing.Short() {
 		each = 200
 	}
@@ -34,7 +34,7 @@ func TestCounterNeverGoesBack(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p := f.start(t, proxytest.Options{
-				// A standby that has fallen behind is left, and taken again.
+				// With this max_lag, pgproxy stops using a paused standby and returns to it later.
 				Balance: "mode: statement, max_lag: 300ms", Weights: c.weights, Health: quick,
 			})
 			seen := f.watch(t, p, func(t *testing.T, n int) {
@@ -63,7 +63,8 @@ func TestCounterNeverGoesBack(t *testing.T) {
 	}
 }
 
-// TestCounterCanGoBack: the same check finds it where nothing is promised.
+// TestCounterCanGoBack verifies the check itself: with eventual consistency, it must see the counter
+// decrease.
 func TestCounterCanGoBack(t *testing.T) {
 	f := newFixture(t, counterTables)
 	p := f.start(t, proxytest.Options{
@@ -77,11 +78,12 @@ func TestCounterCanGoBack(t *testing.T) {
 	f.resume(t, "h2", "h3")
 }
 
-// TestCounterNeverGoesBackToThePrimary: PostgreSQL shows a commit on a standby
-// before it does on the primary, for as long as the committing process takes from
-// the flush of its record to the end of its transaction. Here that lasts until h3
-// replays, for which the commit waits. A session that has seen it on h2 must not
-// be answered by the primary meanwhile.
+// TestCounterNeverGoesBackToThePrimary checks that a session that has seen a commit on a standby does not
+// read older data from the primary.
+//
+// A commit can be visible on a standby before it is visible on the primary, between the WAL flush and the end
+// of the transaction. The test extends that window by making the commit wait for h3, whose replay is paused,
+// while the session reads from h2.
 func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 	f := newFixture(t, counterTables)
 	for _, sql := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'h3'", "SELECT pg_reload_conf()"} {
@@ -111,7 +113,7 @@ func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 		must(t, err)
 		return n == "1"
 	})
-	// What it writes could rest on that, and the primary does not have it.
+	// A write could depend on the increment, which is not yet visible on the primary.
 	if _, err := ask(t.Context(), reader, simple, "", "INSERT INTO note VALUES (1, 1)"); code(err) != "40001" {
 		t.Errorf("a write of who has seen the increment: got %v, want 40001", err)
 	}
@@ -128,21 +130,20 @@ func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 	}
 }
 
-// step is a step back in time that a reader has seen.
+// A step records a decrease of the counter that a reader observed.
 type step struct {
-	reader, read int // the second of the two reads
+	reader, read int // number of the reader, and of the read that saw the lower value
 	from, to     int
 }
 
-// watchTag marks a read of a reader.
+// watchTag returns the comment that identifies one read of one reader.
 func watchTag(reader, read int) string { return fmt.Sprintf("/* watch %d.%d */", reader, read) }
 
 func (s step) before() string { return watchTag(s.reader, s.read-1) }
 func (s step) after() string  { return watchTag(s.reader, s.read) }
 
-// watch increments the counter that often, calling at before each step, while
-// readers look at it, and returns the steps back that they saw. Each standby has
-// answered one of them when it begins.
+// watch increments the counter while several sessions read it, and returns the decreases that they saw. It
+// calls at before each increment. The increments start after each standby has served a read.
 func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, int), increments int) []step {
 	t.Helper()
 	const readers = 6
@@ -170,7 +171,7 @@ func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, in
 		defer conn.Close(context.WithoutCancel(t.Context()))
 		for n := range increments {
 			at(t, n)
-			if n%500 == 0 { // 500 each way
+			if n%500 == 0 { // Toggle synchronous_commit every 500 increments.
 				_, err := conn.Exec(t.Context(), fmt.Sprintf("SET synchronous_commit = %v", n%1000 == 0))
 				must(t, err)
 			}
@@ -182,8 +183,8 @@ func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, in
 	return slices.Concat(back[:]...)
 }
 
-// readCounter reads the counter until done and some times more, and returns the steps back. Now and
-// then it writes, which makes it change servers.
+// readCounter reads the counter until shortly after done is set, and returns the decreases that it saw. It
+// occasionally writes, which makes the session switch servers.
 func readCounter(ctx context.Context, p *proxytest.Proxy, reader int, done *atomic.Bool) (back []step, err error) {
 	conn, err := connectPgx(ctx, p)
 	if err != nil {

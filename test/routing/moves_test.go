@@ -13,7 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestMoves: what begins on a standby and goes on on the primary has the same answers as there alone.
+// TestMoves checks that work that starts on a standby and continues on the primary gives the same results as
+// on the primary alone.
 func TestMoves(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (v int); INSERT INTO item VALUES (0); CREATE SEQUENCE number; CREATE TYPE mood AS ENUM ('a'); CREATE TYPE gone AS ENUM ('a');
 		CREATE FUNCTION one() RETURNS int STABLE LANGUAGE sql AS 'SELECT 1'`)
@@ -35,7 +36,7 @@ func TestMoves(t *testing.T) {
 
 	t.Run("now() does not change in a transaction", func(t *testing.T) {
 		var before, v, after string
-		await(t, "a transaction without 40001", func(ctx context.Context) bool { // the standby may need more time than it gets
+		await(t, "a transaction without 40001", func(ctx context.Context) bool { // Retry if the standby is too slow.
 			run(reader, "BEGIN READ ONLY")
 			defer run(reader, "COMMIT")
 			before = run(reader, "SELECT now()")
@@ -70,7 +71,7 @@ func TestMoves(t *testing.T) {
 			{"SELECT 1", "", "1", "standby"},
 			{"SELECT 'b'::varchar(3)", "", "b", "standby"},
 		}
-		clients := make([]*pgconn.PgConn, len(answers)+1) // each has been answered by a standby only
+		clients := make([]*pgconn.PgConn, len(answers)+1) // These clients have only read from a standby.
 		for i := range clients {
 			await(t, "a client that a standby answers", func(context.Context) bool {
 				clients[i] = connect(t, p)
@@ -156,7 +157,7 @@ func TestMoves(t *testing.T) {
 	})
 }
 
-// until receives messages until one is the last.
+// until receives messages until last returns true.
 func until(t *testing.T, f *pgproto3.Frontend, last func(pgproto3.BackendMessage) bool) {
 	t.Helper()
 	for {

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestWritesToOtherTables: what others have written to a table and no standby has replayed sends
-// reads of that table to the primary; reads of another one stay on the standbys.
+// TestWritesToOtherTables checks that a write that no standby has replayed sends reads of that table to the
+// primary, while reads of other tables stay on the standbys.
 func TestWritesToOtherTables(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (id int PRIMARY KEY, v int); INSERT INTO item VALUES (1, 0);
 		CREATE TABLE hit (id int PRIMARY KEY, v int); INSERT INTO hit VALUES (1, 0)`)
@@ -30,7 +30,7 @@ func TestWritesToOtherTables(t *testing.T) {
 	f.pause(t, "h2", "h3")
 	for _, c := range []struct {
 		written string
-		primary int // reads of item there, of ten
+		primary int // how many of ten reads of item must go to the primary
 	}{{"hit", 0}, {"item", 10}} {
 		_, err := ask(t.Context(), writer, simple, "", "UPDATE "+c.written+" SET v = v + 1")
 		must(t, err)
@@ -41,8 +41,8 @@ func TestWritesToOtherTables(t *testing.T) {
 	f.resume(t, "h2", "h3")
 }
 
-// TestColumnsBehindAMigration: a driver that asks for the columns of a statement first and runs it later gives each value
-// the right name, although no standby knows the new columns yet.
+// TestColumnsBehindAMigration checks that a driver that describes a statement and executes it later gets
+// matching columns and values, although no standby has replayed the ALTER TABLE.
 func TestColumnsBehindAMigration(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (id int, old int); INSERT INTO item VALUES (1, 5)`)
 	p := f.start(t, proxytest.Options{Balance: "mode: statement, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1}})

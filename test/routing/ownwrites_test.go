@@ -12,8 +12,8 @@ import (
 
 const writesTable = `CREATE TABLE own (n int PRIMARY KEY)`
 
-// TestOwnWrites: what a session has written is in what it reads next, 10,000
-// times of 10,000; with -short 1,000 times.
+// TestOwnWrites checks that a session sees each of its writes in its next read. It makes 10,000 writes, or
+// 1,000 with -short.
 func TestOwnWrites(t *testing.T) {
 	f := newFixture(t, writesTable)
 	p := f.start(t, proxytest.Options{Balance: "mode: statement"})
@@ -49,7 +49,7 @@ func TestOwnWrites(t *testing.T) {
 			}
 			got := f.count(t, "/* own */")[0]
 			t.Logf("reads: %v", got)
-			if phase.begin == nil && got["h2"]+got["h3"] == 0 { // they were late each time
+			if phase.begin == nil && got["h2"]+got["h3"] == 0 { // The standbys lagged at every read so far.
 				await(t, "a read on a standby", func(context.Context) bool {
 					if w.writeAndRead(t, 1) != 0 {
 						t.Error("a write was not seen")
@@ -64,7 +64,8 @@ func TestOwnWrites(t *testing.T) {
 	}
 }
 
-// TestOwnWritesOfTheLastSession: a user's next session sees what the last one wrote.
+// TestOwnWritesOfTheLastSession checks that a user's new session sees the writes of that user's previous
+// session.
 func TestOwnWritesOfTheLastSession(t *testing.T) {
 	f := newFixture(t, writesTable)
 	p := f.start(t, proxytest.Options{Balance: "mode: statement"})
@@ -101,7 +102,7 @@ func TestOwnWritesOfTheLastSession(t *testing.T) {
 			}
 			got := f.count(t, "/* own */")[0]
 			t.Logf("reads: %v", got)
-			if len(phase.paused) == 0 && got["h2"]+got["h3"] == 0 { // they were late each time
+			if len(phase.paused) == 0 && got["h2"]+got["h3"] == 0 { // The standbys lagged at every read so far.
 				await(t, "a read on a standby", func(context.Context) bool {
 					visit()
 					return f.count(t, "/* own */")[0]["h1"] == 0
@@ -114,8 +115,8 @@ func TestOwnWritesOfTheLastSession(t *testing.T) {
 	}
 }
 
-// TestOwnWritesCanBeMissed: the same check finds what is missing where nothing is
-// promised.
+// TestOwnWritesCanBeMissed verifies the check itself: with eventual consistency and paused standbys, a
+// session must miss its own writes.
 func TestOwnWritesCanBeMissed(t *testing.T) {
 	f := newFixture(t, writesTable)
 	p := f.start(t, proxytest.Options{Balance: "mode: statement, consistency: eventual"})
@@ -127,7 +128,7 @@ func TestOwnWritesCanBeMissed(t *testing.T) {
 	f.resume(t, "h2", "h3")
 }
 
-// pause stops the replay of standbys.
+// pause pauses WAL replay on the named standbys.
 func (f *fixture) pause(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -135,7 +136,7 @@ func (f *fixture) pause(t *testing.T, names ...string) {
 	}
 }
 
-// resume ends pause.
+// resume resumes WAL replay on the named standbys.
 func (f *fixture) resume(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
@@ -143,7 +144,7 @@ func (f *fixture) resume(t *testing.T, names ...string) {
 	}
 }
 
-// writer is a session that reads what it has just written.
+// A writer is a session that reads back each of its writes.
 type writer struct {
 	conn *pgx.Conn
 	n    int // the last number written
@@ -163,8 +164,8 @@ func (w *writer) exec(t *testing.T, sql string, args ...any) {
 	must(t, err)
 }
 
-// writeAndRead writes numbers, reads each at once, and returns how many were not
-// seen. It takes turns with the protocols, and with the ways to write.
+// writeAndRead inserts numbers, reads each back immediately, and returns how many were not visible. It
+// alternates between protocols, and between autocommit and explicit transactions.
 func (w *writer) writeAndRead(t *testing.T, writes int) (unseen int) {
 	t.Helper()
 	modes := []pgx.QueryExecMode{

@@ -10,8 +10,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestReadsDuringAPause: while an operator has the primary rest, the standbys answer the reads of a session
-// whatever it has done on the primary just before. They have what it has seen and written there.
+// TestReadsDuringAPause checks that standbys serve a session's reads during pgproxy pause, even if the
+// session has just read or written on the primary. The reads must include that data.
 func TestReadsDuringAPause(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE item (v int); INSERT INTO item VALUES (0)")
 	before := []struct{ name, sql, want string }{
@@ -44,7 +44,7 @@ func TestReadsDuringAPause(t *testing.T) {
 	}
 }
 
-// readWithin reads the item, for no longer than patience.
+// readWithin reads the value in the table "item", with patience as the timeout.
 func readWithin(t *testing.T, conn *pgconn.PgConn) (string, error) {
 	ctx, stop := context.WithTimeout(t.Context(), patience)
 	defer stop()

@@ -12,11 +12,11 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// quick is for tests in which servers come and go.
+// quick is a health section with frequent probes, for tests that stop, start or pause servers.
 const quick = "interval: 100ms, " + proxytest.Patient
 
-// TestMaxLag: a standby that is further behind than balance.max_lag gets no
-// reads, of old sessions neither, and gets them again when it has caught up.
+// TestMaxLag checks that a standby that lags by more than balance.max_lag gets no reads, even from existing
+// sessions, and that it gets reads again after catching up.
 func TestMaxLag(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
 	p := f.start(t, proxytest.Options{Balance: "mode: statement, consistency: eventual, max_lag: 500ms", Health: quick})
@@ -27,7 +27,7 @@ func TestMaxLag(t *testing.T) {
 	}
 	f.pause(t, "h2")
 	must(t, f.Primary().Exec(t.Context(), pgtest.AppDatabase, "INSERT INTO t VALUES (1)"))
-	// h3, too, is behind for the moment that it takes to replay.
+	// Wait, because h3 also lags briefly while it replays the insert.
 	await(t, "that h2 is left, and h3 is not", func(context.Context) bool { return f.newSessions(t, p)["h3"] == 8 })
 	for _, conn := range old {
 		await(t, "that an old session reads on h3", func(context.Context) bool {
@@ -48,7 +48,7 @@ func TestMaxLag(t *testing.T) {
 	})
 }
 
-// newSessions has 8 new sessions read once each.
+// newSessions runs one read in each of 8 new sessions, and returns how many each server received.
 func (f *fixture) newSessions(t *testing.T, p *proxytest.Proxy) map[string]int {
 	t.Helper()
 	f.count(t)
@@ -60,8 +60,8 @@ func (f *fixture) newSessions(t *testing.T, p *proxytest.Proxy) map[string]int {
 	return f.count(t, "/* spread */")[0]
 }
 
-// TestStandbyLost: no read fails because a standby goes, and it is used again
-// when it is back.
+// TestStandbyLost checks that no read fails when a standby stops, and that the standby is used again after it
+// restarts.
 func TestStandbyLost(t *testing.T) {
 	f := newFixture(t, "")
 	p := f.start(t, proxytest.Options{Balance: "mode: statement", Health: quick})
@@ -82,8 +82,7 @@ func TestStandbyLost(t *testing.T) {
 	}
 }
 
-// readOn has sessions read all the time, until stop is called. Their reads must
-// not fail.
+// readContinuously runs reads in four sessions until stop is called. stop fails the test if any read failed.
 func readOn(t *testing.T, p *proxytest.Proxy) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -121,13 +120,13 @@ func (f *fixture) node(ctx context.Context, t *testing.T, p *proxytest.Proxy, na
 	panic("BUG: no server is named " + name)
 }
 
-// hang is a read that does not end on a standby.
+// hang creates a function that blocks on a standby and returns immediately on the primary.
 const hang = `CREATE FUNCTION hang_on_standby() RETURNS text LANGUAGE plpgsql STABLE AS $$BEGIN
 	IF pg_is_in_recovery() THEN PERFORM pg_sleep(3600); END IF;
 	RETURN 'done'; END$$`
 
-// TestStandbyLostInMidStatement: a read in flight is repeated on another server
-// where the client has had no row of it; else it is told to try again.
+// TestStandbyLostInMidStatement kills a standby during a read. If the client has received no row, pgproxy
+// must retry the read on another server. Otherwise the client must get SQLSTATE 40001.
 func TestStandbyLostInMidStatement(t *testing.T) {
 	f := newFixture(t, hang)
 	p := f.start(t, proxytest.Options{
@@ -174,7 +173,7 @@ func TestStandbyLostInMidStatement(t *testing.T) {
 	})
 }
 
-// awaitHanging waits until hang_on_standby hangs on h2.
+// awaitHanging waits until hang_on_standby is sleeping on h2.
 func (f *fixture) awaitHanging(t *testing.T) {
 	t.Helper()
 	await(t, "that the statement hangs", func(ctx context.Context) bool {
@@ -184,15 +183,15 @@ func (f *fixture) awaitHanging(t *testing.T) {
 	})
 }
 
-// restart starts a standby again and waits until it is used.
+// restart starts a stopped standby and waits until it receives reads.
 func (f *fixture) restart(t *testing.T, p *proxytest.Proxy, name string) {
 	t.Helper()
 	must(t, f.Server(name).Start(t.Context()))
 	await(t, "that "+name+" is taken again", func(context.Context) bool { return f.newSessions(t, p)[name] > 0 })
 }
 
-// TestPrimaryLost: without a primary reads go on, of new sessions too; writes
-// wait for it, for hold.timeout.
+// TestPrimaryLost checks that old and new sessions can read while there is no primary, and that writes fail
+// after hold.timeout.
 func TestPrimaryLost(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
 	p := f.start(t, proxytest.Options{
@@ -205,7 +204,8 @@ func TestPrimaryLost(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			old := connect(t, p)
-			// A session whose last answer is the primary's could not go back in time without it.
+			// A session that last read from the primary could not safely switch to a standby after the
+			// primary is lost.
 			await(t, "that the session reads on a standby", func(context.Context) bool { return f.spread(t, old, 1)["h1"] == 0 })
 			must(t, end(t.Context()))
 			await(t, "that h1 is down", func(ctx context.Context) bool { return f.node(ctx, t, p, "h1")["status"] == "down" })
@@ -227,7 +227,7 @@ func TestPrimaryLost(t *testing.T) {
 			for age, conn := range sessions {
 				await(t, "that the "+age+" session writes again", func(context.Context) bool {
 					_, err := ask(t.Context(), conn, simple, "", "INSERT INTO t VALUES (2)")
-					if err != nil && code(err) != "57P03" { // a login may take longer than hold.timeout
+					if err != nil && code(err) != "57P03" { // A login may take longer than hold.timeout.
 						t.Fatal(err)
 					}
 					return err == nil
@@ -238,8 +238,8 @@ func TestPrimaryLost(t *testing.T) {
 	}
 }
 
-// TestWritesWaitForThePrimary: what comes while there is none is done when there
-// is one again.
+// TestWritesWaitForThePrimary checks that writes sent while the primary is down are held, and succeed when it
+// is back.
 func TestWritesWaitForThePrimary(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
 	p := f.start(t, proxytest.Options{Balance: "mode: statement", Health: quick, Sections: "hold: {timeout: 10m}\n"})

@@ -14,8 +14,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// statementOptions are repeated at the head of the script. Reads that may miss
-// something are at once on the standbys again after a write.
+// statementOptions is the configuration for testdata/statements.txt, whose header repeats it. With eventual
+// consistency, reads return to the standbys immediately after a write.
 var statementOptions = proxytest.Options{Balance: `mode: statement, consistency: eventual,
   read_functions: [vouched], write_functions: [declared_wrongly], primary_patterns: ['orders_\d+'], redirects: [
     {user: reports, to: primary}, {database: archive, to: primary}, {application: 'nightly_\d+', to: h3}]`}
@@ -40,7 +40,7 @@ func TestStatements(t *testing.T) {
 	datadriven.RunTest(t, "testdata/statements.txt", s.run)
 }
 
-// script is the state of a run: one session at a time.
+// script is the state of a data-driven test. It has one session at a time.
 type script struct {
 	*fixture
 	proxy *proxytest.Proxy
@@ -87,7 +87,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 
 func lines(text string) []string { return strings.Split(strings.TrimSpace(text), "\n") }
 
-// connect opens a session with other startup parameters than usual.
+// connect opens the script's session. params can override database, user and application_name.
 func (s *script) connect(t *testing.T, params map[string]string) {
 	t.Helper()
 	database, user := pgtest.AppDatabase, pgtest.AppUser
@@ -106,13 +106,13 @@ func (s *script) connect(t *testing.T, params map[string]string) {
 	must(t, err)
 }
 
-// awaitReads waits until each standby is given a read that names the time: the catalog has been read,
-// and how far the servers' clocks are apart is known.
+// awaitReads waits until each standby has received SELECT now(). That shows that pgproxy has loaded the
+// catalog and measured the clock offsets between the servers.
 func (s *script) awaitReads(t *testing.T) {
 	t.Helper()
 	seen := make(map[string]bool)
 	await(t, "a read on each standby", func(ctx context.Context) bool {
-		conn := connect(t, s.proxy) // sessions are spread
+		conn := connect(t, s.proxy) // New sessions are distributed across the standbys.
 		sql, tag := s.mark("SELECT now()")
 		_, err := ask(ctx, conn, simple, "", sql)
 		must(t, err)
@@ -124,8 +124,8 @@ func (s *script) awaitReads(t *testing.T) {
 	})
 }
 
-// inAllProtocols runs a statement in every way and says where: once when that is
-// always the same.
+// inAllProtocols runs a statement with each protocol and returns where it ran. It lists the protocols
+// separately only if their results differ.
 func (s *script) inAllProtocols(t *testing.T, sql string) string {
 	t.Helper()
 	var all [protocols]string
@@ -144,7 +144,8 @@ func (s *script) inAllProtocols(t *testing.T, sql string) string {
 	return strings.Join(parts, ", ")
 }
 
-// where runs a statement and says where, with the error that the client got.
+// where runs a statement. It returns the role of the server that ran it, followed by the SQLSTATE if it
+// failed, and the first value of the result.
 func (s *script) where(t *testing.T, p protocol, sql string) (where, value string) {
 	t.Helper()
 	marked, tag := s.mark(sql)

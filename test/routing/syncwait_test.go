@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestCommitThatWaits: while a commit waits for a synchronous standby that is gone, no other
-// session sees it, from no server, and none waits for it.
+// TestCommitThatWaits makes a commit wait for a missing synchronous standby. No other session may see that
+// commit on any server, or be blocked by it.
 func TestCommitThatWaits(t *testing.T) {
 	f := newFixture(t, counterTables)
 	synchronous := func(names string) {
@@ -23,7 +23,8 @@ func TestCommitThatWaits(t *testing.T) {
 			return now == names
 		})
 	}
-	must(t, f.Primary().Exec(t.Context(), "postgres", "ALTER ROLE postgres SET synchronous_commit = local")) // it sets pgproxy up
+	// setup-sql must not wait for the standby.
+	must(t, f.Primary().Exec(t.Context(), "postgres", "ALTER ROLE postgres SET synchronous_commit = local"))
 	synchronous("gone")
 	p := f.start(t, proxytest.Options{Balance: "mode: statement", Weights: map[string]int{"h2": 1, "h3": 1}, Health: quick})
 	reader, writer := connect(t, p), connect(t, p)

@@ -18,7 +18,7 @@ import (
 
 const sessions = 64
 
-// allReads is how many reads all sessions make together.
+// allReads returns the total number of reads of all sessions.
 func allReads() int {
 	if testing.Short() {
 		return 2_000
@@ -28,17 +28,18 @@ func allReads() int {
 
 var weights = map[string]int{"h1": 0, "h2": 1, "h3": 3}
 
-// load is what all sessions together do: each the same number of reads. How many of them a session
-// gets done in a race is the processor's affair, not the weights'.
+// A load is a workload for all sessions. Each session makes a fixed number of reads, because the counts in a
+// timed run would depend on CPU scheduling rather than on the weights.
 type load struct {
 	name string
-	// writeEvery: a session writes before each of so many reads, but for its first; 0: it does not.
+	// If writeEvery is positive, a session writes once every writeEvery reads, but never before its first
+	// read.
 	writeEvery int
 }
 
 var loads = []load{{name: "reads only"}, {name: "with writes", writeEvery: 20}}
 
-// readsOf is how many reads a session makes.
+// readsOf returns the number of reads that a session makes.
 func readsOf(session int) int {
 	if session < allReads()%sessions {
 		return allReads()/sessions + 1
@@ -46,12 +47,13 @@ func readsOf(session int) int {
 	return allReads() / sessions
 }
 
-// writesBefore tells whether a session writes before its read of that number.
+// writesBefore reports whether the session writes before the read with the given index.
 func (l load) writesBefore(session, read int) bool {
 	return l.writeEvery > 0 && read > 0 && (read+session)%l.writeEvery == 0
 }
 
-// unwritten is how many reads a session makes before its first write. All of them are its standby's.
+// unwritten returns the number of reads that a session makes before its first write. All of them must go to
+// its standby.
 func (l load) unwritten(session int) int {
 	for read := range readsOf(session) {
 		if l.writesBefore(session, read) {
@@ -68,7 +70,8 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 	for _, l := range loads {
 		t.Run(l.name, func(t *testing.T) {
 			p := f.start(t, proxytest.Options{Balance: "mode: statement", Weights: weights})
-			// Reading the catalog behind DDL may tidy its pages: WAL that no commit waits for.
+			// Loading the catalog after DDL may prune pages, which writes WAL that no commit flushes. Wait
+			// until reads go to the standbys.
 			first := connect(t, p)
 			await(t, "that reads go to standbys", func(ctx context.Context) bool {
 				_, err := ask(ctx, first, simple, "", "SELECT v FROM item WHERE id = 1 /* first */")
@@ -80,7 +83,7 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 			writes := l.run(t, p)
 			got := f.split(t, l)
 			delta := selects(t, p)
-			delta["h1"]-- // the SHOW before: a server answers it, as a SELECT
+			delta["h1"]-- // A server answers the earlier SHOW as a SELECT, which is counted.
 			for name, n := range before {
 				delta[name] -= n
 			}
@@ -96,21 +99,21 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 	}
 }
 
-// split is what the servers' logs say, by server.
+// split holds counts from the server logs, keyed by server name.
 type split struct {
 	reads, writes map[string]int
-	sessions      map[string]int // whose standby it is
-	due, least    map[string]int // reads that its sessions make, and those before they write
+	sessions      map[string]int // number of sessions that read from each standby
+	due, least    map[string]int // reads by each standby's sessions: in total, and before their first write
 }
 
 var readOf = regexp.MustCompile(`/\* read of (\d+) \*/`)
 
-// split counts what the servers have logged since the last count. A session reads from one
-// standby.
+// split counts the reads and writes that the servers have logged since the logs were last read. It fails the
+// test if a session used two standbys.
 func (f *fixture) split(t *testing.T, l load) split {
 	t.Helper()
 	got := split{make(map[string]int), make(map[string]int), make(map[string]int), make(map[string]int), make(map[string]int)}
-	home := make(map[int]string) // by session
+	home := make(map[int]string) // standby of each session
 	for _, s := range f.Servers {
 		log := f.log(t, s)
 		got.writes[s.Name] = bytes.Count(log, []byte("INSERT INTO hit VALUES"))
@@ -136,7 +139,7 @@ func (f *fixture) split(t *testing.T, l load) split {
 	return got
 }
 
-// run runs the load and returns the number of writes.
+// run runs the load through p and returns the number of writes.
 func (l load) run(t *testing.T, p *proxytest.Proxy) int {
 	t.Helper()
 	var writes atomic.Int64
@@ -166,7 +169,7 @@ func (l load) run(t *testing.T, p *proxytest.Proxy) int {
 	return int(writes.Load())
 }
 
-// readItem reads one row: half of the sessions by simple queries, half by
+// readItem reads one row and checks it. Even-numbered sessions use simple queries, and the others use
 // prepared statements.
 func readItem(ctx context.Context, conn *pgx.Conn, session, done int) error {
 	mode := pgx.QueryExecModeCacheStatement
@@ -184,15 +187,16 @@ func readItem(ctx context.Context, conn *pgx.Conn, session, done int) error {
 	return nil
 }
 
-// check compares what the servers were given with the weights, which share out sessions. The primary, of
-// weight 0, may only be given what standbys have not replayed in time behind a session's own write.
+// check verifies that sessions were distributed according to the weights. The primary has weight 0, so it may
+// only get reads that follow a session's own write before the standby has replayed it.
 func check(t *testing.T, got split) {
 	t.Helper()
 	if total := got.reads["h1"] + got.reads["h2"] + got.reads["h3"]; total != allReads() {
 		t.Errorf("%d reads were made, want %d: each on one server", total, allReads())
 	}
 	all := weights["h2"] + weights["h3"]
-	late := 0 // sessions that have written first, and whose standby was never in time
+	// late counts the sessions that wrote early and never read from a standby, because it always lagged.
+	late := 0
 	if got.writes["h1"] > 0 {
 		late = sessions - got.sessions["h2"] - got.sessions["h3"]
 	}

@@ -17,23 +17,23 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
-// event is one of go test -json (go doc test2json).
+// An event is one line of output from go test -json. See go doc test2json.
 type event struct {
 	Action, Package, Test, Output, Key, Value string
 }
 
-// result is what the tests of a run have come to.
+// A result collects the outcomes of one run of go test.
 type result struct {
 	passed  []string
 	late    []lateTest
-	skipped map[string][]string // by reason
+	skipped map[string][]string // names of skipped tests, by reason
 
 	out    io.Writer
-	output map[[2]string]*strings.Builder // of each package and test that has not ended
+	output map[[2]string]*strings.Builder // buffered output of each running package and test
 }
 
-// goTest runs go test and prints what it prints without -v, and the output of late tests.
-// Those are marked only where there is another try.
+// goTest runs go test. It prints the usual non-verbose output, plus the output of tests that missed a time
+// limit. If another is true, such tests are marked for a retry instead of failing.
 func goTest(out io.Writer, args []string, another bool) (*result, error) {
 	r := &result{out: out, skipped: map[string][]string{}, output: map[[2]string]*strings.Builder{}}
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
@@ -78,7 +78,7 @@ func (r *result) add(e event) {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
 	case "output":
-		if !strings.HasPrefix(e.Output, "=== ") { // of -v
+		if !strings.HasPrefix(e.Output, "=== ") { // Drop the progress lines of -v.
 			text.WriteString(e.Output)
 		}
 	case "attr":
@@ -86,7 +86,7 @@ func (r *result) add(e event) {
 			r.late = append(r.late, lateTest{e.Package, e.Test, e.Value})
 		}
 	case "fail":
-		if e.Test == "" { // tests that had not ended come first, as of a panic
+		if e.Test == "" { // First print the tests that did not finish, for example after a panic.
 			for _, k := range slices.SortedFunc(maps.Keys(r.output), func(a, b [2]string) int { return strings.Compare(b[1], a[1]) }) {
 				if k[0] == e.Package && k != key {
 					fmt.Fprint(r.out, r.output[k])
@@ -118,7 +118,7 @@ func (r *result) add(e event) {
 
 var logged = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: (.*)$`)
 
-// reason is the last thing that a skipped test has said.
+// reason returns the last message that a skipped test logged.
 func reason(output string) string {
 	if all := logged.FindAllStringSubmatch(output, -1); len(all) > 0 {
 		return all[len(all)-1][1]

@@ -1,9 +1,10 @@
-// Command secondtry runs go test, and tries a test again, alone, that has missed a time bound (package late). What passes
-// then is listed at the end, and in bin/second-try for the end of a longer run. Everything else that fails, fails at once.
+// Command secondtry runs go test and retries, one at a time, the tests that missed a time limit (see package
+// late). Tests that pass on the retry are listed at the end and appended to bin/second-try. Any other failure
+// fails the run without a retry.
 //
 //	go run ./test/secondtry [flags of go test] ./package...
 //
-// It prints what go test does, and at the end which tests were skipped.
+// It prints the output of go test, followed by the skipped tests.
 package main
 
 import (
@@ -23,14 +24,16 @@ import (
 
 func main() {
 	if err := run(os.Args[1:], "bin", os.Stdout); err != nil {
-		if _, failed := errors.AsType[*exec.ExitError](err); !failed { // else go test has said what
+		// After an ExitError, go test has already printed the failure.
+		if _, failed := errors.AsType[*exec.ExitError](err); !failed {
 			fmt.Fprintln(os.Stderr, "secondtry:", err)
 		}
 		os.Exit(1)
 	}
 }
 
-// run runs go test with those arguments, and adds to the list in dir.
+// run runs go test with args and retries late tests. It appends those that pass on the retry to the list in
+// dir.
 func run(args []string, dir string, out io.Writer) error {
 	first, err := goTest(out, args, true)
 	for _, why := range slices.Sorted(maps.Keys(first.skipped)) {
@@ -65,12 +68,12 @@ func run(args []string, dir string, out io.Writer) error {
 	return nil
 }
 
-// isPackage tells packages from flags and their values.
+// isPackage reports whether arg names a package rather than a flag or a flag's value.
 func isPackage(arg string) bool {
 	return strings.HasPrefix(arg, "./") || strings.HasPrefix(arg, "github.com/")
 }
 
-// pattern is the -run of one test or subtest.
+// pattern returns the -run pattern that selects exactly one test or subtest.
 func pattern(test string) string {
 	levels := strings.Split(test, "/")
 	for i, name := range levels {
@@ -79,7 +82,7 @@ func pattern(test string) string {
 	return strings.Join(levels, "/")
 }
 
-// lateTest is one that has missed a time bound.
+// A lateTest is a test that missed a time limit.
 type lateTest struct{ pkg, name, why string }
 
 func (t lateTest) String() string { return path.Base(t.pkg) + "." + t.name }

@@ -11,15 +11,15 @@ import (
 
 const tried = "./testdata/tried"
 
-// TestSecondTry runs tests that fail in each way.
+// TestSecondTry runs secondtry on tests that fail in various ways, and checks which of them are retried.
 func TestSecondTry(t *testing.T) {
 	const again = "second try, alone: "
 	for _, c := range []struct {
 		run   string
 		flags string
 		ok    bool
-		want  []string // in the output
-		not   string   // not there; "": anything may be
+		want  []string // strings that the output must contain
+		not   string   // optional string that the output must not contain
 	}{
 		{run: "TestOnce|TestParent|TestSkipped", ok: true, want: []string{
 			"the log of the first try", "ok  \t", "skipped (a reason): tried.TestSkipped\n", again + "tried.TestOnce\n", again + "tried.TestParent/a_(b)_c/d\n",
@@ -36,7 +36,7 @@ func TestSecondTry(t *testing.T) {
 		t.Run(c.run, func(t *testing.T) {
 			args := []string{"-vet=off", "-ldflags=-s -w", "-count=1", "-run", c.run, tried}
 			if c.flags == "-race" {
-				pgtest.Long(t) // it compiles everything for the race detector
+				pgtest.Long(t) // This case recompiles everything with the race detector.
 				t.Setenv("CGO_ENABLED", "1")
 			}
 			if c.flags != "" {

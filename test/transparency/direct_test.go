@@ -6,11 +6,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/wirescript"
 )
 
-// minScripts keeps scripts from being lost.
+// minScripts is the minimum number of scripts. It guards against scripts being dropped by accident.
 const minScripts = 160
 
-// testDirect runs every script twice against PostgreSQL itself, with -short once, and notes what it
-// says. What differs here, or is an error that the script does not name, is a fault of the script.
+// testDirect runs every script directly against PostgreSQL and stores the transcripts in wants. Without
+// -short, it runs each script twice to check that it is deterministic. A failure here is a bug in the script.
 func testDirect(t *testing.T, r *wirescript.Runner, all []*wirescript.Script, wants map[string]*wirescript.Transcript) {
 	if len(all) < minScripts {
 		t.Errorf("%d scripts, want at least %d", len(all), minScripts)

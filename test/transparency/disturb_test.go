@@ -19,25 +19,24 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// disturbGuard turns a disturbance that gets no connection into an error.
+// disturbGuard is the timeout for a disturbance, in case it never gets a server connection.
 const disturbGuard = time.Minute
 
-// disturber is two other clients of the pool that a script's session uses. What they do
-// would be seen in the script's answers if anything of it stayed on a connection, and
-// what the script does would be seen in theirs. They live as long as pgproxy, so that
-// their own state has to follow them, too.
+// A disturber is a pair of clients that share the pool with a script's session. Any state that leaks between
+// them and the script through a server connection changes the responses of one side. The clients stay
+// connected across scripts, so their own state must follow them between connections too.
 type disturber struct {
 	random *rand.Rand
 	plain  *pgconn.PgConn
-	custom *pgconn.PgConn // has custom settings, which connections of the others must not have
-	names  []string       // of the scripts' prepared statements
-	zone   string         // the TimeZone that plain has set; "" none
-	value  string         // the custom setting that custom has; "" none
+	custom *pgconn.PgConn // client with custom settings, which must not leak to other clients
+	names  []string       // names of the prepared statements in the scripts
+	zone   string         // TimeZone that plain has set, if any
+	value  string         // value of my.custom that custom has set, if any
 	held   map[string]string
-	done   []string // what was done, for the message of a failure
+	done   []string // names of the disturbances so far, for failure messages
 }
 
-// newDisturber connects the clients. The seed is printed where the test fails.
+// newDisturber connects the two clients. The seed is logged if the test fails.
 func newDisturber(t *testing.T, p *proxytest.Proxy, seed uint64) *disturber {
 	t.Helper()
 	t.Cleanup(func() {
@@ -56,7 +55,7 @@ func newDisturber(t *testing.T, p *proxytest.Proxy, seed uint64) *disturber {
 		t.Cleanup(func() { _ = conn.Close(context.Background()) })
 		*c = conn
 	}
-	// Before anybody has asked for it nobody's values are kept apart (docs/pooling.md).
+	// pgproxy isolates lastval between sessions only after a client has first called it (docs/pooling.md).
 	if _, err := d.plain.Exec(t.Context(), "SELECT lastval()").ReadAll(); err == nil {
 		t.Error("a session that has used no sequence has a last value")
 	}
@@ -93,7 +92,7 @@ func statementNames(t *testing.T) []string {
 	return slices.Compact(names)
 }
 
-// disturb does one thing or two.
+// disturb runs one or two random disturbances.
 func (d *disturber) disturb(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, disturbGuard)
 	defer cancel()
@@ -107,12 +106,12 @@ func (d *disturber) disturb(ctx context.Context) error {
 	return nil
 }
 
-// exec runs a simple query and compares the values of all rows, one after the other.
+// exec runs a simple query and compares the values of all its rows with want.
 func exec(ctx context.Context, c *pgconn.PgConn, sql string, want ...string) error {
 	return each(ctx, c, want, sql)
 }
 
-// each runs simple queries and does so for all of them together.
+// each runs several simple queries and compares the values of all their rows with want.
 func each(ctx context.Context, c *pgconn.PgConn, want []string, all ...string) error {
 	var results []*pgconn.Result
 	for _, sql := range all {
@@ -140,7 +139,7 @@ func compare(sql string, results []*pgconn.Result, want []string) error {
 	return nil
 }
 
-// fails runs a query that must fail in that way.
+// fails runs a query and returns an error unless it fails with the given SQLSTATE.
 func fails(ctx context.Context, c *pgconn.PgConn, sql, state string) error {
 	err := c.Exec(ctx, sql).Close()
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); !ok || pgErr.Code != state {
@@ -149,11 +148,11 @@ func fails(ctx context.Context, c *pgconn.PgConn, sql, state string) error {
 	return nil
 }
 
-// name returns the name of a prepared statement of some script.
+// name returns a random prepared statement name from the scripts.
 func (d *disturber) name() string { return d.names[d.random.IntN(len(d.names))] }
 
-// disturbances are what may happen between two messages. None touches rows, locks or
-// channels that a script's answers tell of.
+// disturbances lists the actions that other clients may take between two messages of a script. None of them
+// touches rows, locks or channels that affect a script's responses.
 var disturbances = []struct {
 	name string
 	do   func(context.Context, *disturber) error
@@ -251,7 +250,7 @@ var disturbances = []struct {
 		if err := exec(ctx, d.plain, "SELECT nextval('disturbed.s')", "4242"); err != nil {
 			return err
 		}
-		// The script's session may be at work, and have used the connection meanwhile.
+		// The script's session may have used the connection in the meantime, which makes currval fail.
 		err := exec(ctx, d.plain, "SELECT currval('disturbed.s'), lastval()", "4242", "4242")
 		if pe, ok := errors.AsType[*pgconn.PgError](err); ok && pe.Code == "55000" {
 			return nil
@@ -286,7 +285,8 @@ var disturbances = []struct {
 	}},
 }
 
-// own shows that the settings have followed.
+// checkSettings checks that the settings of the client plain have followed it to its current server
+// connection.
 func (d *disturber) own(ctx context.Context) error {
 	if d.zone == "" {
 		return nil
@@ -294,7 +294,7 @@ func (d *disturber) own(ctx context.Context) error {
 	return exec(ctx, d.plain, "SELECT current_setting('TimeZone'), current_setting('extra_float_digits')", d.zone, "-3")
 }
 
-// forget frees the name of a prepared statement.
+// forget deallocates the named prepared statement if it exists.
 func (d *disturber) forget(ctx context.Context, name string) error {
 	if d.held[name] == "" {
 		return nil
@@ -303,7 +303,8 @@ func (d *disturber) forget(ctx context.Context, name string) error {
 	return exec(ctx, d.plain, `DEALLOCATE "`+name+`"`)
 }
 
-// recall shows that a statement has followed.
+// checkStatement checks that the named prepared statement has followed the client to its current server
+// connection.
 func (d *disturber) recall(ctx context.Context, name string) error {
 	r := d.plain.ExecPrepared(ctx, name, nil, nil, nil).Read()
 	if r.Err != nil {
@@ -312,7 +313,7 @@ func (d *disturber) recall(ctx context.Context, name string) error {
 	return compare(name, []*pgconn.Result{r}, []string{"disturbed " + d.held[name]})
 }
 
-// disturbed is what the disturbances need, in the words of a superuser.
+// disturbed creates the objects that the disturbances need. It must run as a superuser.
 const disturbed = `
 CREATE ROLE disturber;
 GRANT disturber TO app;

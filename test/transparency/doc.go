@@ -1,17 +1,15 @@
-// Package transparency holds the tests that nobody can tell pgproxy from
-// PostgreSQL: each script of proxy/testdata/wire runs against PostgreSQL itself
-// and through a pgproxy in front of the same cluster, and every byte of the
-// answers must be equal but for what wirescript.Compare declares.
+// Package transparency checks that clients cannot distinguish pgproxy from PostgreSQL. Each script in
+// proxy/testdata/wire runs directly and through pgproxy against the same cluster. The responses must be equal
+// byte for byte, except for the differences that wirescript.Compare allows.
 //
-// TestTransparency/direct shows that the scripts themselves are deterministic;
-// TestTransparency is the test of pgproxy, built and run as its users run it. In
-// transaction mode a disturber, two other clients of the same small pool, does between
-// any two messages what would be seen if a server connection kept it.
+// TestTransparency/direct checks that the scripts are deterministic. The other subtests of TestTransparency
+// run them through the pgproxy binary. In transaction mode, two other clients use the same small pool between
+// any two messages, and change session state that would be visible if it leaked.
 //
-// TestPins shows that what cannot follow a session keeps its connection, TestPins/breakage
-// what would happen otherwise.
+// TestPins checks that a session is pinned if its state cannot move to another connection. TestPins/breakage
+// shows what would happen otherwise.
 //
 //	go test ./test/transparency -run TestTransparency/direct
 //	go test ./test/transparency -run 'TestTransparency/balanced/copy-in'
-//	go test ./test/transparency -run TestTransparency/direct/copy-in -v    # shows the transcript
+//	go test ./test/transparency -run TestTransparency/direct/copy-in -v # shows the transcript
 package transparency

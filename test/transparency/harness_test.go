@@ -22,7 +22,7 @@ func startCluster(t *testing.T) *environment {
 	t.Helper()
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 2, Settings: map[string]string{
 		"max_prepared_transactions": "10",
-		// Nothing that comes by itself may change what EXPLAIN or a notice says.
+		// Autovacuum could change the output of EXPLAIN or a notice.
 		"autovacuum": "off",
 	}})
 	env := &environment{cluster: c, conns: make(map[*pgtest.Server]*pgx.Conn)}
@@ -37,7 +37,7 @@ func startCluster(t *testing.T) *environment {
 	return env
 }
 
-// scripts returns the scripts by name, in order.
+// scripts parses all scripts and returns them sorted by file name.
 func scripts(t *testing.T) []*wirescript.Script {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(scriptDir, "*.txt"))
@@ -62,8 +62,7 @@ func scripts(t *testing.T) []*wirescript.Script {
 	return all
 }
 
-// environment is the cluster as the scripts see it. It keeps one superuser's
-// session per server.
+// environment gives scripts direct access to the cluster. It keeps one superuser session per server.
 type environment struct {
 	cluster *pgtest.Cluster
 	conns   map[*pgtest.Server]*pgx.Conn
@@ -71,11 +70,11 @@ type environment struct {
 
 func (e *environment) close() {
 	for _, c := range e.conns {
-		_ = c.Close(context.Background()) // the servers go too
+		_ = c.Close(context.Background()) // The servers are about to stop anyway.
 	}
 }
 
-// runner returns a runner of scripts against address.
+// runner returns a Runner that runs scripts against address.
 func (e *environment) runner(address string) *wirescript.Runner {
 	return &wirescript.Runner{Address: address, Password: pgtest.Password, Environment: e}
 }
@@ -135,8 +134,8 @@ func (e *environment) awaitOn(ctx context.Context, query string, servers ...*pgt
 	}
 }
 
-// Catchup implements wirescript.Environment. It does what pgtest.Cluster.WaitForCatchup does, on
-// connections that are kept: each run of a script begins with it.
+// Catchup implements wirescript.Environment. It is like pgtest.Cluster.WaitForCatchup but reuses connections,
+// because it runs before every script.
 func (e *environment) Catchup(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
@@ -156,7 +155,7 @@ func (e *environment) Catchup(ctx context.Context) error {
 	return nil
 }
 
-// mustRun runs a script that has to go well.
+// mustRun runs a script and returns its transcript. It fails the test on error.
 func mustRun(t *testing.T, r *wirescript.Runner, s *wirescript.Script) *wirescript.Transcript {
 	t.Helper()
 	transcript, err := r.Run(t.Context(), s)

@@ -14,21 +14,21 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// pinFunction is a function that sets what its caller's text does not tell of.
+// pinFunction creates a function that changes a setting, which is not visible in the caller's query.
 const pinFunction = `CREATE FUNCTION sets_work_mem() RETURNS text LANGUAGE plpgsql AS
 $$ BEGIN RETURN set_config('work_mem', '777kB', false); END $$`
 
-// large is a comment that is longer than what pgproxy keeps of the statements of a session.
+// large is an SQL comment that exceeds pgproxy's limit on the stored statements of a session.
 var large = " /* " + strings.Repeat("x", 9<<20) + " */"
 
-// pinCauses are states of a session, most of which cannot follow it to another connection.
-// probe tells the session that has the state from those that have not.
+// pinCauses lists kinds of session state, most of which cannot move to another connection. probe is a query
+// whose result shows whether a session has the state.
 var pinCauses = []struct {
 	name, user, begin, probe string
-	prepare                  string // instead of begin, by the protocol and under the name large
-	has                      string // what the session with the state is told
+	prepare                  string // if set, it is prepared with Parse under the name "large" instead of running begin
+	has                      string // result of probe in a session that has the state
 	end                      string
-	reason                   string // for which it keeps its connection; "": the state follows it
+	reason                   string // expected reason for pinning; empty if the state follows the session
 }{
 	{
 		name: "temporary table", begin: "CREATE TEMP TABLE items AS SELECT 1 AS id",
@@ -72,8 +72,8 @@ var pinCauses = []struct {
 	},
 }
 
-// testPinBreakage shows what a pool does that does not know the causes: on another
-// connection the state is lost, on the same one another session has it.
+// testPinBreakage shows what a pool without pinning would do. On direct connections, it checks that each
+// state is missing on another connection and remains on the original one.
 func testPinBreakage(t *testing.T, address string) {
 	for _, p := range pinCauses {
 		t.Run(p.name, func(t *testing.T) {
@@ -91,8 +91,8 @@ func testPinBreakage(t *testing.T, address string) {
 	}
 }
 
-// TestPins: a session with state that cannot follow it keeps its connection until the state
-// ends. Nobody else has the state, nor waits for it to end.
+// TestPins checks that a session whose state cannot move stays pinned until that state ends. Other sessions
+// must neither see the state nor wait for it to end.
 func TestPins(t *testing.T) {
 	binary := proxytest.Build(t)
 	env := startCluster(t)
@@ -118,7 +118,7 @@ func TestPins(t *testing.T) {
 				other := connectTo(t, proxy.Address(), user)
 				makeState(t, pinned, p.begin, p.prepare)
 				awaitPinned(t, operator, p.reason)
-				var got string // also where the only connection is kept
+				var got string // This query must succeed even if the pool's only connection is pinned.
 				if err := other.QueryRow(t.Context(), "SELECT ("+p.probe+")::text", pgx.QueryExecModeSimpleProtocol).Scan(&got); err != nil {
 					got = err.Error()
 				}
@@ -170,7 +170,7 @@ func makeState(t *testing.T, c *pgx.Conn, begin, prepare string) {
 	}
 }
 
-// ask returns the one value of a query.
+// queryValue runs a query and returns its single value as text.
 func ask(t *testing.T, c *pgx.Conn, sql string) string {
 	t.Helper()
 	var text string
@@ -180,8 +180,8 @@ func ask(t *testing.T, c *pgx.Conn, sql string) string {
 	return text
 }
 
-// awaitPinned waits until the operator is told that one session is pinned for that
-// reason, or none.
+// awaitPinned waits until the admin API reports exactly one pin, with the reason want. If want is empty, it
+// waits until no session is pinned.
 func awaitPinned(t *testing.T, operator *pcp.Client, want string) {
 	t.Helper()
 	await(t, "pinned by "+want, func(ctx context.Context) (string, bool, error) {
@@ -197,7 +197,7 @@ func awaitPinned(t *testing.T, operator *pcp.Client, want string) {
 	})
 }
 
-// await asks until the answer is right.
+// await calls f until it reports success, and fails the test after a minute.
 func await(t *testing.T, what string, f func(context.Context) (string, bool, error)) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// bySession are the scripts that show what docs/compatibility.md says of transaction
-// mode, and why they cannot be the same.
+// bySession lists the scripts that run only in session mode, with the reason why transaction mode differs.
+// docs/compatibility.md describes these differences.
 var bySession = map[string]string{
 	"backend-pid":                   "the session has no server process of its own",
 	"reads-only-primary-can-answer": "the session has no server process of its own",
@@ -25,8 +25,7 @@ var bySession = map[string]string{
 	"state-sequences":               "currval is answered by the connection of the last statement that may have written",
 }
 
-// undisturbed are the scripts in transaction mode between whose messages nobody else may
-// use the connections, and why.
+// undisturbed lists the scripts that run without other clients in transaction mode, with the reason.
 var undisturbed = map[string]string{
 	"many-connections":             usesLast,
 	"read-only-nextval":            usesLast,
@@ -36,10 +35,10 @@ var undisturbed = map[string]string{
 
 const usesLast = "currval and lastval are 55000 once another session has used the connection"
 
-// TestTransparency runs every script against PostgreSQL and through pgproxy; all
-// bytes of the answers must be equal but for what docs/compatibility.md lists. In
-// transaction mode other clients use the same few connections between any two messages,
-// unless the session is alone and so meets its last connection again.
+// TestTransparency runs every script directly and through pgproxy. The responses must be equal byte for byte,
+// except for the differences in docs/compatibility.md. In transaction mode, other clients use the same few
+// connections between any two messages. In the subtest "transaction alone" there are no other clients, so the
+// session gets its last connection again.
 func TestTransparency(t *testing.T) {
 	all := scripts(t)
 	binary := proxytest.Build(t)
@@ -48,8 +47,8 @@ func TestTransparency(t *testing.T) {
 	if err := env.Exec(t.Context(), disturbed); err != nil {
 		t.Fatal(err)
 	}
-	wants := make(map[string]*wirescript.Transcript)   // the same each time, see testDirect
-	rules := filepath.Join(t.TempDir(), "pg_hba.conf") // the built-in ones refuse physical replication
+	wants := make(map[string]*wirescript.Transcript)   // expected transcripts, recorded by testDirect
+	rules := filepath.Join(t.TempDir(), "pg_hba.conf") // The built-in rules reject physical replication.
 	if err := os.WriteFile(rules, []byte("host all,replication all all scram-sha-256\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -61,7 +60,7 @@ func TestTransparency(t *testing.T) {
 	for _, mode := range []struct {
 		name, balance, pool string
 		disturbed           bool
-		short               bool // tried with -short, too: the others do less of the same
+		short               bool // also run with -short; the other modes cover less
 	}{
 		{"off", "off", "session", false, false},
 		{"balanced", "statement", "session", false, true},
@@ -93,7 +92,7 @@ func TestTransparency(t *testing.T) {
 						through.Between = others.disturb
 					}
 					want := wants[s.Name]
-					if want == nil { // -run has left the direct ones out
+					if want == nil { // -run has skipped the direct subtests.
 						want = mustRun(t, direct, s)
 						wants[s.Name] = want
 					}
@@ -106,15 +105,16 @@ func TestTransparency(t *testing.T) {
 					}
 				})
 			}
-			if mode.balance != "off" && ran >= len(all)-len(bySession) { // -run may have chosen a few
+			// Skip this check if -run selected only some scripts.
+			if mode.balance != "off" && ran >= len(all)-len(bySession) {
 				assertBalanced(t, proxy)
 			}
 		})
 	}
 }
 
-// assertBalanced shows that the scripts did reach the standbys: without that the
-// test would say nothing about balancing.
+// assertBalanced checks that each standby served reads. Otherwise the run would not have tested load
+// balancing.
 func assertBalanced(t *testing.T, p *proxytest.Proxy) {
 	t.Helper()
 	nodes, err := p.Nodes(t.Context())

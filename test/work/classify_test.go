@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 )
 
-// shape is a text of variable size: start, n times open, middle, n times close, end. In the repeated parts # stands
-// for the number of the repetition, and ~ for the next number.
+// A shape is a template for a query string of variable size: start, n times open, middle, n times close, and
+// end. In the repeated parts, # stands for the number of the repetition and ~ for the next number.
 type shape struct{ start, open, middle, close, end string }
 
 func (s shape) text(n int) []byte {
@@ -21,7 +21,7 @@ func (s shape) text(n int) []byte {
 }
 
 func numbered(fragment string, i int) string {
-	const first = 100_000 // all numbers have the same length
+	const first = 100_000 // This offset gives all numbers the same length.
 	return strings.ReplaceAll(strings.ReplaceAll(fragment, "#", strconv.Itoa(first+i)), "~", strconv.Itoa(first+i+1))
 }
 
@@ -39,7 +39,7 @@ func (s shape) inDo() shape {
 	return s
 }
 
-// knownShapes have each taken quadratic or exponential work in some version, alone or inside of DO.
+// knownShapes lists inputs that are known to risk quadratic or exponential work, alone or inside DO.
 var knownShapes = []shape{
 	{open: "EXPLAIN ", middle: "SELECT 1"},
 	{open: "PREPARE a AS ", middle: "SELECT 1"},
@@ -119,7 +119,7 @@ func newClassifier(t *testing.T) *lb.Classifier {
 	return c
 }
 
-// classify does with a text all that a session does in package lb.
+// classify makes all the calls to package lb that a session makes for a query string.
 func classify(c *lb.Classifier, sql []byte) *lb.Verdict {
 	v := c.Classify(catalog, lexSettings, sql, new(lb.Scratch))
 	if v.Effects&lb.EffectSetConfig != 0 {
@@ -149,7 +149,8 @@ func TestClassificationIsLinear(t *testing.T) {
 	}
 }
 
-// TestClassificationIsBounded classifies texts of 1 MB, the longest that a session keeps.
+// TestClassificationIsBounded checks the steps, heap and stack needed to classify query strings of 1 MB, the
+// longest that a session buffers.
 func TestClassificationIsBounded(t *testing.T) {
 	const (
 		size     = 1 << 20
@@ -164,12 +165,12 @@ func TestClassificationIsBounded(t *testing.T) {
 		{open: "a;"},
 		shape{start: "PERFORM ", open: "(", middle: "1", close: ")"}.inDo(),
 		shape{start: "EXECUTE v100000; ", open: "v#:=v~;"}.inDo(),
-		shape{start: "EXECUTE v100000; ", open: "v#:=v~; v#:=v~;"}.inDo(), // 2^n paths
+		shape{start: "EXECUTE v100000; ", open: "v#:=v~; v#:=v~;"}.inDo(), // This shape has 2^n paths.
 	} {
 		if t.Failed() {
-			return // the next one may never end
+			return // The next shape might never finish.
 		}
-		// A tenth of the size stays within the budget, so that all passes run.
+		// At a tenth of the size, the input stays within the classifier's work budget, so all its passes run.
 		for _, bytes := range []int{size, size / 10} {
 			sql := s.text(bytes / len(numbered(s.open+s.close, 0)))
 			var before, after runtime.MemStats

@@ -25,7 +25,7 @@ var (
 	shapes = flag.Int("shapes", 100, "how many random inputs are tried")
 )
 
-// counted are the packages whose work is counted, relative to this directory.
+// counted lists the packages whose work is counted, relative to this directory.
 var counted = []string{"../../lb", "../../proxy/session"}
 
 // instrumentedVariable is set in the environment of the process that has the counters.
@@ -57,7 +57,8 @@ func runInstrumented() error {
 	if out, err := build.CombinedOutput(); err != nil {
 		return fmt.Errorf("build the instrumented tests: %w\n%s", err, out)
 	}
-	args := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(arg string) bool { // that binary has no coverage counters
+	// The instrumented binary has no coverage counters.
+	args := slices.DeleteFunc(slices.Clone(os.Args[1:]), func(arg string) bool {
 		return strings.HasPrefix(arg, "-test.cover") || strings.HasPrefix(arg, "-test.gocover")
 	})
 	run := exec.Command(binary, args...)
@@ -96,14 +97,14 @@ func writeOverlay(dir string) (string, error) {
 	return overlay, os.WriteFile(overlay, text, 0o600)
 }
 
-// passes are the functions of the standard library that may pass over their whole first argument without allocating or
-// calling back, with the function of package steps that counts the pass.
+// passes lists the standard library functions that may scan their whole first argument without allocating or
+// calling back. Each maps to the function in package steps that counts the scan.
 var passes = map[string]string{
 	"slices.Contains": "Slice", "slices.Index": "Slice", "slices.Delete": "Slice", "slices.Insert": "Slice", "slices.Sort": "Slice",
 	"bytes.Contains": "Text", "strings.Contains": "Text", "strings.Count": "Text",
 }
 
-// instrument returns the source of a file with counters in it.
+// instrument returns the source of a file with step counters inserted.
 func instrument(path string) ([]byte, error) {
 	source, err := os.ReadFile(path)
 	if err != nil {
@@ -143,7 +144,7 @@ func instrument(path string) ([]byte, error) {
 	return append(out, "\nvar _ = _steps.Count\n"...), nil
 }
 
-// work is what a function has cost.
+// work is the cost of a function call, in counted steps and allocated bytes.
 type work struct{ steps, bytes int64 }
 
 func measure(f func()) work {
@@ -155,8 +156,8 @@ func measure(f func()) work {
 	return work{steps.Count - start, int64(after.TotalAlloc - before.TotalAlloc)}
 }
 
-// Ten times the input may take this many times the work. Quadratic work takes a hundred times as much. Sorting accounts
-// for the excess of steps, and the growth of slices by append for that of bytes.
+// These factors limit the growth of the work for ten times the input. Quadratic work would grow by a factor
+// of 100. The margin allows for sorting in the steps, and for the growth of slices in the bytes.
 const (
 	maxStepsFactor = 16
 	maxBytesFactor = 30
@@ -170,7 +171,7 @@ func wantLinear(t *testing.T, name string, n int, prepare func(n int) func()) {
 	if small.steps == 0 {
 		t.Fatalf("%s: no step was counted", name)
 	}
-	const buffers = 64 << 10 // that only the larger input may need
+	const buffers = 64 << 10 // allowance for buffers that only the larger input needs
 	if large.steps > maxStepsFactor*small.steps || large.bytes > maxBytesFactor*(small.bytes+buffers) {
 		t.Errorf("%s: size %d takes %d steps and %d bytes, size %d takes %d steps and %d bytes",
 			name, n, small.steps, small.bytes, 10*n, large.steps, large.bytes)

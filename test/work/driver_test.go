@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// driver runs a session core between a client that sends all at once and servers that answer as late as possible.
+// A driver runs a session core between a client that sends all its input at once and servers that respond as
+// late as possible.
 type driver struct {
 	core    *session.Core
 	servers [session.Standby + 1]server
@@ -29,7 +30,7 @@ func newDriver(t *testing.T, start session.Start, standby string) *driver {
 	return d
 }
 
-// run returns false if the session stops before the end of the input.
+// run feeds input to the session. It returns false if the session hangs before it has consumed all of it.
 func (d *driver) run(input []byte) bool {
 	for !d.core.Closed() {
 		given := input[:min(len(input), netpoll.BufferLen)]
@@ -41,7 +42,7 @@ func (d *driver) run(input []byte) bool {
 	return true
 }
 
-// settle passes on the core's output and meets its requests. It returns false if there were no requests.
+// settle forwards the core's output and fulfills its requests. It reports whether there were any requests.
 func (d *driver) settle(input []byte) (met bool) {
 	d.core.Settle()
 	d.core.ToClient().Take(nil, input)
@@ -72,7 +73,7 @@ func (d *driver) settle(input []byte) (met bool) {
 	return true
 }
 
-// answer has the servers answer all that they were sent. It returns false if they had nothing to answer.
+// answer makes the servers respond to all pending messages. It reports whether there were any responses.
 func (d *driver) answer() (answered bool) {
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		if b := d.servers[slot].answer(); len(b) > 0 {
@@ -84,13 +85,13 @@ func (d *driver) answer() (answered bool) {
 	return answered
 }
 
-// server answers as PostgreSQL would if every statement succeeded, except SELECT fail. It returns no rows.
+// A server is a fake PostgreSQL server. Every statement succeeds without rows, except for "SELECT fail".
 type server struct {
 	input    []byte
 	state    *session.ConnState
 	inTx     bool
-	skips    bool              // an error has come, and no Sync yet
-	prepared map[string]string // texts by name; those of portals are behind a /
+	skips    bool              // true from an error until the next Sync
+	prepared map[string]string // query strings by statement name, or by "/" and portal name
 }
 
 func (s *server) answer() (out []byte) {
@@ -151,9 +152,9 @@ func (s *server) execute(out []byte, sql string) []byte {
 	return pgwire.AppendCommandComplete(out, tag)
 }
 
-// env is a database whose catalog never changes, with a standby that is never behind.
+// env is a session.Env with a catalog that never changes and a standby that never lags.
 type env struct {
-	session.Env // the methods that these sessions do not call
+	session.Env // nil; supplies the methods that these tests never call
 	classifier  *lb.Classifier
 	scratch     lb.Scratch
 	standby     string

@@ -10,9 +10,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// script is what a client sends without waiting for answers: start, n times each of the repeated parts, and end. A part
-// has messages that are separated by |: "Q sql", "P name sql", "B portal statement", "E portal", "C statement", "S" and
-// "H". The name - is the empty one, and # is the number of the repetition. In the SQL of start and end, {text} is repeated n times.
+// A script describes the messages that a client sends without waiting for responses: start, each repeated
+// part n times, and end.
+//
+// A part consists of messages separated by |, in the forms "Q sql", "P name sql", "B portal statement", "E
+// portal", "C statement", "S" and "H". The name - stands for the empty name, and # for the number of the
+// repetition. In the SQL of start and end, {text} is repeated n times.
 type script struct {
 	start    string
 	repeated []string
@@ -57,7 +60,7 @@ func appendMessages(b []byte, part string) []byte {
 	return b
 }
 
-// knownScripts have each taken quadratic work in some version.
+// knownScripts lists inputs that are known to risk quadratic work.
 var knownScripts = []script{
 	{start: "Q {SET a.k#=1;}"},
 	{start: "Q {SET k#=1;}"},
@@ -82,7 +85,7 @@ var (
 		"SET client_encoding = 'UTF8'", "SELECT set_config('a.k#', '', false)", "BEGIN", "BEGIN READ ONLY", "COMMIT", "ROLLBACK", "SAVEPOINT s#",
 		"LISTEN c#", "UNLISTEN c#", "PREPARE p# AS SELECT 1", "EXECUTE p#", "DEALLOCATE p#", "DEALLOCATE ALL", "DISCARD ALL", "SELECT g#()",
 	}
-	// messages have % in the place of a statement.
+	// messages lists message templates, in which % stands for a statement.
 	messages = []string{
 		"Q %", "Q %", "Q %; %", "P - %|B - -|E -", "P - %|B - -|E -", "P s# %", "P s# %|B - s#|E -", "B p# s#", "B - s#|E -", "B - s|E -", "E p#", "C s#", "S", "S", "H",
 	}
@@ -106,7 +109,7 @@ func randomScript(r *rand.Rand) script {
 	return s
 }
 
-// modes are the kinds of sessions.
+// modes lists the kinds of session that are tested.
 var modes = []struct {
 	name             string
 	pooled, readOnly bool
@@ -118,8 +121,8 @@ var modes = []struct {
 }
 
 func TestSessionIsLinear(t *testing.T) {
-	// The core follows a bounded number of settings, channels and statements. The work for one of them depends on how
-	// many there are, so the smaller input has to reach these bounds, too.
+	// The core tracks a limited number of settings, channels and statements, and the work per item grows with
+	// their number. The smaller input must therefore reach these limits too.
 	const n = 2000
 	try := func(s script, mode int) {
 		m := modes[mode]

@@ -62,7 +62,7 @@ func needsInternal(t types.Type) bool {
 		if t.Obj().Pkg() == nil || !isInternal(t.Obj().Pkg().Path()) {
 			return slices.ContainsFunc(slices.Collect(t.TypeArgs().Types()), needsInternal)
 		}
-		_, constant := t.Underlying().(*types.Basic) // an untyped constant will do
+		_, constant := t.Underlying().(*types.Basic) // Another module can use an untyped constant.
 		return !constant
 	case *types.Signature:
 		return anyNeedsInternal(t.Params()) || anyNeedsInternal(t.Results())

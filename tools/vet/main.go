@@ -1,5 +1,6 @@
-// Command vet has go vet look for all that we look for at once: its own checks, those of staticcheck but for its style of names,
-// and errors and enums. Go keeps what it finds, and looks again only at what has changed.
+// Command vet is a tool for go vet -vettool that runs all of the project's static checks in one pass: those
+// of go vet, most of staticcheck, and checks for error wrapping and exhaustive switches. Go caches the
+// results and analyzes only the packages that have changed.
 package main
 
 import (
@@ -20,9 +21,9 @@ import (
 	"honnef.co/go/tools/unused"
 )
 
-// without are the checks that we do not follow.
+// without lists the staticcheck checks that are disabled.
 var without = []string{
-	"ST1000", // a package comment stands in doc.go; package main has none
+	"ST1000", // package comments: not every package main has one
 	"ST1003", // initialisms: LSN, SQLSTATE and the like follow PostgreSQL's spelling
 }
 
@@ -32,9 +33,9 @@ func main() {
 		analyzer *analysis.Analyzer
 		flag     string
 	}{
-		{errors, "errorf"},         // errors are wrapped by %w
-		{exhaustive.Analyzer, "d"}, // a default arm counts as exhaustive
-		{enumerated.Analyzer, "B"}, // bit flags are not enums
+		{errors, "errorf"},         // Errors must be wrapped with %w.
+		{exhaustive.Analyzer, "d"}, // A switch with a default case counts as exhaustive.
+		{enumerated.Analyzer, "B"}, // Bit flags are not enums.
 	} {
 		if err := set.analyzer.Flags.Set(set.flag, "true"); err != nil {
 			log.Fatal(err)
@@ -49,7 +50,8 @@ func main() {
 	unitchecker.Main(checks...)
 }
 
-// unusedCode reports what unused.Analyzer collects, which staticcheck's own command does otherwise.
+// unusedCode reports the findings of unused.Analyzer. That analyzer only collects them, and normally the
+// staticcheck command reports them.
 var unusedCode = &analysis.Analyzer{
 	Name:     "unused",
 	Doc:      "report code that nothing uses",
@@ -59,7 +61,7 @@ var unusedCode = &analysis.Analyzer{
 		if !ok {
 			return nil, fmt.Errorf("%v has no result", unused.Analyzer.Analyzer)
 		}
-		used := make(map[token.Position]bool) // a field of a generic type may be used in one of its instances
+		used := make(map[token.Position]bool) // A field of a generic type may be used only through an instantiation.
 		for _, o := range result.Used {
 			used[o.Position] = true
 		}

@@ -15,9 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// applications have one function each, which does the work and prints the answers.
-// logins is how many connections the application opens when all of its threads happen
-// to work at the same time.
+// applications lists the test applications. run does the work and prints the results. logins is the number of
+// connections that the application opens if all its threads are active at the same time.
 var applications = []struct {
 	name   string
 	logins int
@@ -33,14 +32,14 @@ var applications = []struct {
 	{"pgxpool", 5, runPool},
 }
 
-// target is where an application connects to, on 127.0.0.1, and who it is there: each has
-// a role of its own, so that no connection is in a pool before.
+// A target is the port on 127.0.0.1 and the role that an application connects with. Each application has its
+// own role, so it starts with an empty pool in pgproxy.
 type target struct {
 	port int
 	role string
 }
 
-// program returns how a program in another language is run.
+// program returns a function that runs the script at path with the given interpreter.
 func program(interpreter, path string) func(context.Context, target, io.Writer) error {
 	return func(ctx context.Context, to target, out io.Writer) error {
 		var stderr bytes.Buffer
@@ -58,7 +57,8 @@ func program(interpreter, path string) func(context.Context, target, io.Writer) 
 	}
 }
 
-// TestFrameworks runs each application directly, then through pgproxy in both pool modes.
+// TestFrameworks runs each application directly and through pgproxy in both pool modes, and compares the
+// output.
 func TestFrameworks(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_connections": "on"}})
 	binary := proxytest.Build(t)
@@ -89,8 +89,8 @@ func TestFrameworks(t *testing.T) {
 	}
 }
 
-// answers runs an application in an empty schema and returns what it has printed, and
-// how often its role was logged in on the primary.
+// answers runs an application in an empty schema. It returns the lines that the application printed and the
+// number of logins of its role on the primary.
 func answers(t *testing.T, c *pgtest.Cluster, to target, run func(context.Context, target, io.Writer) error) (lines []string, logins int) {
 	t.Helper()
 	execute(t, c, "DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION "+to.role)
@@ -102,7 +102,7 @@ func answers(t *testing.T, c *pgtest.Cluster, to target, run func(context.Contex
 	return strings.Split(out.String(), "\n"), countLogins(t, c, to.role) - before
 }
 
-// execute runs statements as the superuser, past pgproxy.
+// execute runs statements directly on the primary, as the superuser.
 func execute(t *testing.T, c *pgtest.Cluster, sql string) {
 	t.Helper()
 	if err := c.Primary().Exec(t.Context(), pgtest.AppDatabase, sql); err != nil {
@@ -119,7 +119,7 @@ func countLogins(t *testing.T, c *pgtest.Cluster, role string) int {
 	return bytes.Count(log, []byte("connection authorized: user="+role+" "))
 }
 
-// compare shows the first line that differs.
+// compare fails the test at the first line that differs.
 func compare(t *testing.T, direct, got []string) {
 	t.Helper()
 	for i := range max(len(direct), len(got)) {

@@ -28,7 +28,7 @@ type book struct {
 	AuthorID *uint
 }
 
-// pagedBook is the model of the next version.
+// pagedBook is the book model after the migration.
 type pagedBook struct {
 	book
 	Stock int `gorm:"type:bigint;not null;default:0"`
@@ -42,10 +42,10 @@ func (to target) dsn() string {
 		to.port, pgtest.AppDatabase, to.role, pgtest.Password(to.role))
 }
 
-// workers is how many connections each pool has.
+// workers is the number of goroutines that use an application's pool concurrently.
 const workers = 4
 
-// runGORM is an application with GORM.
+// runGORM is the test application for GORM.
 func runGORM(ctx context.Context, to target, out io.Writer) (err error) {
 	db, err := gorm.Open(postgres.Open(to.dsn()), &gorm.Config{PrepareStmt: true, Logger: logger.Discard})
 	if err != nil {
@@ -89,7 +89,7 @@ func runGORM(ctx context.Context, to target, out io.Writer) (err error) {
 		Create(&upsert).Error
 	fmt.Fprintln(out, "upsert:", upsert.ID, err)
 
-	// All connections of the pool work while the table changes.
+	// Alter the table while all workers are using the pool.
 	err = whileChanged(ctx, func(n int) error { return gormWork(db, n) },
 		func(context.Context) error { return db.AutoMigrate(&pagedBook{}) })
 	if err != nil {
@@ -125,8 +125,8 @@ func gormWork(db *gorm.DB, n int) error {
 	return nil
 }
 
-// whileChanged has each worker work 25 times, and changes the schema when all of them
-// have begun.
+// whileChanged calls work 25 times in each worker. It calls change as soon as every worker has finished its
+// first call.
 func whileChanged(ctx context.Context, work func(n int) error, change func(context.Context) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	begun := make(chan struct{}, workers)

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 )
 
-// runPool is an application with pgx's pool, which prepares each statement.
+// runPool is the test application for pgxpool, which prepares every statement.
 func runPool(ctx context.Context, to target, out io.Writer) error {
 	pool, err := pgxpool.New(ctx, to.dsn()+fmt.Sprintf(" pool_max_conns=%d", workers+1))
 	if err != nil {
@@ -57,7 +57,7 @@ func runPool(ctx context.Context, to target, out io.Writer) error {
 		return err
 	}
 
-	// All connections of the pool work while the table changes.
+	// Alter the table while all workers are using the pool.
 	err = whileChanged(ctx, func(n int) error { return poolWork(ctx, pool, n) }, func(ctx context.Context) error {
 		_, err := pool.Exec(ctx, "ALTER TABLE books ADD COLUMN pages int DEFAULT 100, ALTER COLUMN stock TYPE bigint")
 		return err
@@ -94,8 +94,8 @@ func poolWork(ctx context.Context, pool *pgxpool.Pool, n int) error {
 	return nil
 }
 
-// everyConnection prepares SELECT * on each connection, changes the table, and asks
-// again: PostgreSQL refuses the old plan once on each of them.
+// everyConnection prepares SELECT * on several connections, alters the table, and runs the statement again.
+// PostgreSQL rejects the cached plan once on each connection.
 func everyConnection(ctx context.Context, pool *pgxpool.Pool, out io.Writer) error {
 	ask := func(conn *pgxpool.Conn) (string, error) {
 		rows, err := conn.Query(ctx, "SELECT * FROM books WHERE id BETWEEN $1 AND $2 ORDER BY id", 10, 14)

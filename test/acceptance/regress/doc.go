@@ -1,6 +1,6 @@
-// Package regress holds the test that PostgreSQL's own regression suite sees the same
-// through pgproxy in transaction mode as directly, but for what docs/compatibility.md
-// names. The two runs are compared with each other, not with the suite's expected files.
+// Package regress checks that PostgreSQL's regression suite produces the same output through pgproxy in
+// transaction mode as on a direct connection, except for the differences listed in docs/compatibility.md. The
+// two runs are compared with each other, not with the suite's expected files.
 //
-// scripts/regression-suite.sh fetches the suite; make test-regress does both.
+// scripts/regression-suite.sh downloads the suite. make test-regress downloads it and runs the test.
 package regress

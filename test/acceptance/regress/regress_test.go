@@ -17,20 +17,20 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// suiteVariable names the environment variable with the directory of the suite.
+// suiteVariable is the environment variable that holds the directory of the suite.
 const suiteVariable = "PGPROXY_REGRESSION_SUITE"
 
-// known are the lines that may differ, by script, as diff prints them. docs/compatibility.md
-// says why.
+// known lists, by output file, the lines of diff output that are allowed. docs/compatibility.md gives the
+// reasons.
 var known = map[string][]string{
-	"guc.out": { // a custom setting stays on the server connection that had it
+	"guc.out": { // A custom setting stays defined on the server connection that used it.
 		`> WARNING:  invalid configuration parameter name "plpgsql.extra_foo_warnings", removing it`,
 		`> DETAIL:  "plpgsql" is now a reserved prefix.`,
 	},
 }
 
-// prepared finds what pg_prepared_statements has shown: those of the server connection, which may have been
-// another one before.
+// prepared matches the output of queries on pg_prepared_statements. That view shows the statements of the
+// current server connection, which can change between transactions.
 var prepared = regexp.MustCompile(`(?m)^ +name +\| +statement.*\n(?:.*\n)*?\(\d+ rows?\)$`)
 
 func TestRegressionSuite(t *testing.T) {
@@ -59,13 +59,13 @@ func TestRegressionSuite(t *testing.T) {
 	t.Logf("%d scripts", len(scripts))
 }
 
-// startServer starts one with the settings that the suite has for its own.
+// startServer starts a server with the settings that the suite uses for its own temporary server.
 func startServer(t *testing.T) *pgtest.Cluster {
 	t.Helper()
 	return pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_prepared_transactions": "2"}})
 }
 
-// copySuite copies the suite to where the user of the server can read it.
+// copySuite copies the suite to a directory that the server's user can read, and returns that directory.
 func copySuite(t *testing.T) string {
 	t.Helper()
 	from := os.Getenv(suiteVariable)
@@ -83,8 +83,8 @@ func copySuite(t *testing.T) string {
 	return dir
 }
 
-// runSuite runs all scripts and returns the directory of their results. Their order is
-// that of PostgreSQL's own target, up to 20 at once.
+// runSuite runs all scripts and returns the directory with their results. It uses PostgreSQL's
+// parallel_schedule, which runs up to 20 scripts at a time.
 func runSuite(t *testing.T, suite string, port int) (results string) {
 	t.Helper()
 	bin, err := pgserver.FindBinaries()
@@ -92,7 +92,7 @@ func runSuite(t *testing.T, suite string, port int) (results string) {
 		t.Fatal(err)
 	}
 	results = filepath.Join(suite, "results")
-	// The server writes there, too.
+	// The server also writes to the results directory.
 	if err := errors.Join(os.RemoveAll(results), os.Mkdir(results, 0o777), os.Chmod(results, 0o777)); err != nil {
 		t.Fatal(err)
 	}
@@ -102,7 +102,8 @@ func runSuite(t *testing.T, suite string, port int) (results string) {
 	cmd.Dir = suite
 	cmd.Env = append(os.Environ(), "PGPASSWORD="+pgtest.Password(pgtest.Superuser))
 	said, err := cmd.CombinedOutput()
-	// Status 1: results differ from the expected ones, which is looked at by compare.
+	// Exit status 1 means that results differ from the expected files. That is acceptable, because compare
+	// checks the results.
 	if exit, ok := errors.AsType[*exec.ExitError](err); err != nil && (!ok || exit.ExitCode() != 1) {
 		t.Fatalf("pg_regress: %v\n%s", err, said)
 	}
@@ -118,7 +119,7 @@ func runSuite(t *testing.T, suite string, port int) (results string) {
 	return kept
 }
 
-// compare compares the results of one script.
+// compare fails the test if the two result files of a script differ in a way that is not allowed.
 func compare(t *testing.T, direct, got string) {
 	t.Helper()
 	for _, file := range []string{direct, got} {

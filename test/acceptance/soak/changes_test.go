@@ -15,7 +15,7 @@ const schema = `CREATE TABLE items (id int PRIMARY KEY, name text NOT NULL, hits
 	CREATE TABLE log (who text, n int);
 	INSERT INTO items SELECT n, 'item ' || n FROM generate_series(1, 1000) n`
 
-// world is what changes while the clients work.
+// world tracks the schema, roles and passwords that the test changes while the clients run.
 type world struct {
 	t         *testing.T
 	cluster   *pgtest.Cluster
@@ -25,11 +25,11 @@ type world struct {
 
 	roles    []string
 	changes  int
-	columns  []string // that were added and not dropped
-	wide     bool     // items.hits is a bigint
+	columns  []string // columns that were added and not yet dropped
+	wide     bool     // true while items.hits is a bigint
 	revoked  bool
 	limited  bool
-	notified int // last notification
+	notified int // number of the last notification sent
 }
 
 func (w *world) execute(sql string) {
@@ -39,7 +39,7 @@ func (w *world) execute(sql string) {
 	}
 }
 
-// each runs a statement for each role.
+// each runs a statement once for each role. format contains %s for the role name.
 func (w *world) each(format string) {
 	w.t.Helper()
 	for _, role := range w.roles {
@@ -63,7 +63,8 @@ func (w *world) setPassword(role string) {
 	}
 }
 
-// change changes one thing, for both sides in the same way, and notifies the listeners.
+// change makes the next change, which affects direct and proxied clients equally, and then notifies the
+// listeners.
 func (w *world) change() {
 	w.changes++
 	all := []struct {
@@ -102,7 +103,7 @@ func (w *world) change() {
 		}},
 		{"create and drop a database", w.database},
 	}
-	// Each once, in an order that the seed gives, then again.
+	// Each round makes every kind of change once, in an order determined by the seed.
 	round := rand.New(rand.NewPCG(*seed, uint64((w.changes-1)/len(all)))).Perm(len(all))
 	next := all[round[(w.changes-1)%len(all)]]
 	w.t.Logf("change %d: %s", w.changes, next.name)
@@ -111,7 +112,7 @@ func (w *world) change() {
 	w.execute(fmt.Sprintf("NOTIFY soak, '%d'", w.notified))
 }
 
-// database makes one, uses it through pgproxy, and drops it.
+// database creates a database, uses it and drops it, all through pgproxy.
 func (w *world) database() {
 	name := fmt.Sprint("soak", w.changes)
 	for _, step := range []struct{ database, sql string }{

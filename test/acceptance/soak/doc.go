@@ -1,8 +1,7 @@
-// Package soak holds the run in which clients of four drivers work while passwords, tables,
-// roles and databases change all the time.
+// Package soak runs clients of four drivers while passwords, tables, roles and databases keep changing.
 //
-// Each client has a twin that is connected directly. What one through pgproxy is told may
-// only be what a direct one is told as well, and who listens gets every notification.
+// For each client of pgproxy, an identical client is connected directly. A client of pgproxy may only get
+// errors that a direct client also gets, and every listener must receive every notification.
 //
 //	make soak SOAK='-length 10m -seed 7'
 package soak

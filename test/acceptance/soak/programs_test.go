@@ -23,10 +23,11 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// program runs the clients of a share: goroutines for pgx, else a process.
+// A program runs the clients of one driver: as goroutines for pgx, and as a child process for the other
+// drivers.
 type program struct {
 	wait   sync.WaitGroup
-	cancel context.CancelFunc // of pgx's clients
+	cancel context.CancelFunc // stops the pgx clients
 	cmd    *exec.Cmd
 	stdin  io.Closer
 	stderr bytes.Buffer
@@ -89,7 +90,7 @@ func start(t *testing.T, s share, j *journal) *program {
 	return p
 }
 
-// stop lets the clients finish and hang up.
+// stop lets the clients finish their current work and disconnect.
 func (p *program) stop(t *testing.T) {
 	t.Helper()
 	if p.cancel != nil {
@@ -97,7 +98,7 @@ func (p *program) stop(t *testing.T) {
 		p.wait.Wait()
 		return
 	}
-	_ = p.stdin.Close() // it may be gone
+	_ = p.stdin.Close() // The process may already have exited.
 	timer := time.AfterFunc(time.Minute, func() { _ = p.cmd.Process.Kill() })
 	defer timer.Stop()
 	p.wait.Wait()
@@ -106,7 +107,7 @@ func (p *program) stop(t *testing.T) {
 	}
 }
 
-// client is one of pgx.
+// A client is a soak client that uses pgx.
 type client struct {
 	share
 	name string
@@ -121,7 +122,8 @@ func (c *client) fail(op string, err error) {
 	c.tell(e)
 }
 
-// connect waits for its end: to cancel it would be an error that the client makes itself.
+// connect opens a connection. It cannot be canceled, because a canceled attempt would be recorded as an
+// error.
 func (c *client) connect() (*pgx.Conn, error) {
 	password, err := os.ReadFile(filepath.Join(c.Passwords, c.Role))
 	if err != nil {

@@ -27,30 +27,31 @@ var (
 	every   = flag.Duration("every", 20*time.Second, "time from one change to the next")
 )
 
-// drivers share the clients in equal parts. A quarter of them listens.
+// drivers lists the drivers, among which the clients are divided equally. A quarter of the clients are
+// listeners.
 var drivers = []string{"pgx", "node", "psycopg", "psycopg2"}
 
-// share is the part of the clients that one driver has on one side.
+// A share describes the clients of one driver on one side, which is either "direct" or "proxy".
 type share struct {
 	Driver    string  `json:"driver"`
-	Role      string  `json:"role"` // SIDE_DRIVER
+	Role      string  `json:"role"` // side and driver, such as "proxy_pgx"
 	Port      int     `json:"port"`
 	Clients   int     `json:"clients"`
-	Listeners int     `json:"listeners"` // of the clients
-	Pace      float64 `json:"pace"`      // seconds between two statements of a client, about
-	Passwords string  `json:"passwords"` // directory with a file for each role
+	Listeners int     `json:"listeners"` // how many of the clients use LISTEN
+	Pace      float64 `json:"pace"`      // mean pause between a client's operations, in seconds
+	Passwords string  `json:"passwords"` // directory with a password file for each role
 }
 
-// event is a line that a client prints.
+// An event is an error or notification that a client reports, as one line of JSON.
 type event struct {
 	Client string `json:"client"`
-	Op     string `json:"op"` // what has failed; listening, notified
-	ID     int    `json:"id"` // of the notification
+	Op     string `json:"op"` // "listening", "notified", or the operation that failed
+	ID     int    `json:"id"` // number of the notification
 	State  string `json:"state"`
 	Text   string `json:"text"`
 }
 
-// complaint is an error that a client was told of.
+// A clientError identifies a kind of error that a client received.
 type complaint struct{ driver, op, state, text string }
 
 func (c complaint) String() string {
@@ -59,13 +60,13 @@ func (c complaint) String() string {
 
 func compareComplaints(a, b complaint) int { return strings.Compare(a.String(), b.String()) }
 
-// journal has what the clients of one side were told.
+// A journal collects the errors and notifications of either the direct or the proxied clients.
 type journal struct {
 	mu struct {
 		sync.Mutex
-		errors   map[complaint]int      // how often
-		examples map[complaint]string   // when it came first, and to whom
-		heard    map[string]map[int]int // by listener and notification, how often
+		errors   map[complaint]int      // number of occurrences
+		examples map[complaint]string   // time and client of the first occurrence
+		heard    map[string]map[int]int // delivery counts, by listener and notification
 	}
 }
 
@@ -75,7 +76,7 @@ func newJournal() *journal {
 	return j
 }
 
-// varying is what differs in texts that mean the same: numbers and the names of sides.
+// varying matches the parts that differ between equivalent error messages: numbers and role names.
 var varying = regexp.MustCompile(`\d+|(direct|proxy)_\w+`)
 
 func (j *journal) add(driver string, e event) {
@@ -88,7 +89,7 @@ func (j *journal) add(driver string, e event) {
 		j.mu.heard[e.Client][e.ID]++
 	default:
 		text := e.Text
-		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq says in front of it where it connects to
+		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq prefixes the message with the server's address.
 			text = said
 		}
 		kind := complaint{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
@@ -148,7 +149,8 @@ func TestSoak(t *testing.T) {
 	judge(t, sides["direct"], sides["proxy"])
 }
 
-// missing names a listener that has not got each notification once.
+// missing describes the first listener that has not received each notification exactly once. It returns "" if
+// there is none.
 func (j *journal) missing(notified int) string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -162,10 +164,12 @@ func (j *journal) missing(notified int) string {
 	return ""
 }
 
-// judge fails for what only clients of pgproxy were told.
+// judge fails the test for every error that only clients of pgproxy received.
 func judge(t *testing.T, direct, proxy *journal) {
 	t.Helper()
-	known := map[string]bool{} // drivers differ in when they prepare and connect, not in what they may be told
+	// Compare messages across drivers. Drivers prepare and connect at different times, but the same errors
+	// are legitimate for all of them.
+	known := map[string]bool{}
 	for _, kind := range slices.SortedFunc(maps.Keys(direct.mu.errors), compareComplaints) {
 		known[kind.text] = true
 		t.Logf("%5d directly, %5d through pgproxy: %s", direct.mu.errors[kind], proxy.mu.errors[kind], kind)
@@ -177,7 +181,7 @@ func judge(t *testing.T, direct, proxy *journal) {
 	}
 }
 
-// await waits for a minute at most.
+// await waits until done returns true, and fails the test after a minute.
 func await(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -194,7 +198,7 @@ func await(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// writePassword replaces the file from which clients read a password when they connect.
+// writePassword atomically replaces the file from which clients read the role's password when they connect.
 func writePassword(dir, role, password string) error {
 	next := filepath.Join(dir, "next")
 	if err := os.WriteFile(next, []byte(password), 0o600); err != nil {

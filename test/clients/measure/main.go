@@ -1,6 +1,5 @@
-// Command measure runs the client programs of test/clients through many failovers and
-// switchovers, against pgproxy and, for comparison, pgpool-II, and prints what they
-// have seen side by side. It needs root.
+// Command measure runs the clients of test/clients through many failovers and switchovers, against pgproxy
+// and optionally pgpool-II. It prints the results side by side. It needs root.
 //
 //	go run ./test/clients/measure -clients 200 -failovers 20 -switchovers 20 -pool transaction -target pgproxy,pgpool
 package main
@@ -18,7 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// errViolated stands for what has been printed.
+// errViolated is returned after the violations have been printed.
 var errViolated = errors.New("clients of pgproxy have seen what they must not")
 
 func main() { installation.Main("measure", run) }
@@ -57,7 +56,7 @@ func run(ctx context.Context) error {
 		o.Target = target
 		r, err := clients.Run(ctx, o)
 		if err != nil {
-			clients.Print(os.Stdout, results) // those of the others stand
+			clients.Print(os.Stdout, results) // The results of the earlier targets are still valid.
 			return fmt.Errorf("%s: %w", target, err)
 		}
 		results = append(results, r)
@@ -66,7 +65,8 @@ func run(ctx context.Context) error {
 	return violated(results)
 }
 
-// violated prints what pgproxy's clients must not have seen. Others are only compared.
+// violated prints pgproxy's violations and returns errViolated if there are any. It ignores other targets,
+// which run only for comparison.
 func violated(results []*clients.Result) error {
 	for _, r := range results {
 		if r.Target != clients.Pgproxy || len(r.Violations) == 0 {

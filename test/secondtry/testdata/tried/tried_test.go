@@ -1,4 +1,4 @@
-// Package tried has tests that fail in each way.
+// Package tried contains tests that fail in various ways, as input for TestSecondTry.
 package tried
 
 import (
@@ -12,7 +12,7 @@ import (
 
 var errLate = &late.Error{Bound: time.Second, Err: errors.New("all is up")}
 
-// once misses a bound at the first try.
+// once misses a time limit on the first try and passes on the second.
 func once(t *testing.T) {
 	if os.Getenv(late.Variable) != "" {
 		t.Log("the log of the first try")
