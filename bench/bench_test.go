@@ -121,14 +121,14 @@ func TestTargetIsJudged(t *testing.T) {
 		target target
 		want   string
 	}{
-		{target{metric: perUnit, than: pgbouncer, bound: 1.10}, "met"},
-		{target{metric: perUnit, than: pgbouncer, bound: 1.09}, "missed"},
-		{target{metric: throughput, than: pgbouncer, bound: 0.7}, "met"},
-		{target{metric: throughput, than: pgbouncer, bound: 0.8}, "missed"},
+		{target{metric: perUnit, baseline: pgbouncer, bound: 1.10}, "met"},
+		{target{metric: perUnit, baseline: pgbouncer, bound: 1.09}, "missed"},
+		{target{metric: throughput, baseline: pgbouncer, bound: 0.7}, "met"},
+		{target{metric: throughput, baseline: pgbouncer, bound: 0.8}, "missed"},
 		{target{metric: perUnit, bound: 10}, "missed"},
-		{target{metric: perUnit, than: pgpool, bound: 9}, "pgpool: it ended"},
-		{target{metric: perUnit, than: "less load", bound: 8}, "met"},
-		{target{metric: perUnit, than: "less load", bound: 7}, "missed"},
+		{target{metric: perUnit, baseline: pgpool, bound: 9}, "pgpool: it ended"},
+		{target{metric: perUnit, baseline: "less load", bound: 8}, "met"},
+		{target{metric: perUnit, baseline: "less load", bound: 7}, "missed"},
 	} {
 		c.target.benchCase, c.target.of = "load", pgproxy
 		if got, ok := c.target.judge(&p); !ok || got.Verdict != c.want {

@@ -26,12 +26,13 @@ const (
 	readsUnit   = "reads"   // unit of the cases that measure the standbys' share of reads
 )
 
-func isProxy(s *system) bool    { return s.name != direct }
-func knowsUsers(s *system) bool { return s.name != direct && s.name != haproxy }
-func encrypts(s *system) bool   { return s.Mode != "" }
+func isProxy(s *system) bool       { return s.name != direct }
+func authenticates(s *system) bool { return s.name != direct && s.name != haproxy }
+func encrypts(s *system) bool      { return s.Mode != "" }
 
 // sharesConnections reports whether the clients of s share server connections between transactions.
-func shares(s *system) bool   { return s.Mode == "transaction" }
+func sharesConnections(s *system) bool { return s.Mode == "transaction" }
+
 func balances(s *system) bool { return s.name == pgpool || s.Balance == "statement" && s.Loops == 0 }
 
 // stages returns the stages of the benchmark in the order of the report.
@@ -45,8 +46,8 @@ func stages(o options) []stage {
 			{fmt.Sprintf("%d idle sessions", few), sessionUnit, isProxy, idle(few, "")},
 		}},
 		{systems: systems(defaultSize, o.idle+20), alone: true, cases: []benchCase{
-			{idleName, sessionUnit, shares, idle(o.idle, "")},
-			{idleName + ", TLS", sessionUnit, shares, idle(o.idle, "sslmode=require")},
+			{idleName, sessionUnit, sharesConnections, idle(o.idle, "")},
+			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require")},
 		}},
 		{systems: systems(defaultSize, 80), cases: loadCases()},
 		{systems: systems(o.crowdServers, o.crowd+20), cases: crowdCases(o)},
@@ -81,10 +82,10 @@ func loadCases() []benchCase {
 	add("select with a function that needs a reset, c=64", pgbench{args: "-c 64 -f reset.sql"}, nil)
 	add("tpc-b with a function that needs a reset, c=64", pgbench{args: "-c 64 -f reset-tpcb.sql"}, nil)
 	all = append(all, benchCase{
-		"select beside 1000 writes a second to another table, c=16", readsUnit, balances, readsBesideWrites,
+		"select beside 1000 writes a second to another table, c=16", readsUnit, balances, readsDuringWrites,
 	})
 	add("connect per transaction, scram, c=16", pgbench{args: "-c 16 -S -C"}, nil)
-	add("connect per transaction, trust, c=16", pgbench{args: "-c 16 -S -C", params: "user=trusted"}, knowsUsers)
+	add("connect per transaction, trust, c=16", pgbench{args: "-c 16 -S -C", params: "user=trusted"}, authenticates)
 	add("select simple, c=16, TLS", pgbench{args: "-c 16 -S", params: "sslmode=require"}, encrypts)
 	add("connect per transaction, scram, c=16, TLS", pgbench{args: "-c 16 -S -C", params: "sslmode=require"}, encrypts)
 	return append(all,
@@ -104,7 +105,7 @@ func crowdCases(o options) []benchCase {
 	for _, mode := range []string{"simple", "extended", "prepared"} {
 		name := fmt.Sprintf("select %s, %d clients on %d servers", mode, o.crowd, o.crowdServers)
 		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), transactions: 20}
-		all = append(all, benchCase{name, "tx", shares, load.run})
+		all = append(all, benchCase{name, "tx", sharesConnections, load.run})
 	}
 	return all
 }

@@ -111,7 +111,7 @@ func idle(sessions int, params string) load {
 // readsDuringWrites measures the share of reads that standbys serve while another table receives 1000 writes
 // per second. A proxy that guarantees read-your-writes without tracking tables sends all of these reads to
 // the primary.
-func readsBesideWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
+func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
 	writer := b.pgbench(writing, s, "-c 8 -T 600 -R 1000 -f beside.sql", "")

@@ -10,9 +10,9 @@ import (
 
 // A metric is a value of a measurement for which a target can be set.
 type metric struct {
-	name string
-	of   func(measurement) float64
-	more bool // true if higher values are better
+	name           string
+	of             func(measurement) float64
+	higherIsBetter bool // true if higher values are better
 }
 
 var (
@@ -42,10 +42,10 @@ type target struct {
 	benchCase string
 	metric    metric
 	of        string
-	// than is the baseline. If it names a system, the metric is divided by that system's value. If it names a
+	// baseline is optional. If it names a system, the metric is divided by that system's value. If it names a
 	// case, that case's value is subtracted. If it is empty, the limit is absolute.
-	than  string
-	bound float64
+	baseline string
+	bound    float64
 }
 
 // targets returns pgproxy's performance targets. Unless a target names a variant, pgproxy runs with load
@@ -108,10 +108,10 @@ func targets(o options) []target {
 // base returns the case and system that t is compared with. For an absolute target, it returns t's own case
 // and system.
 func (t target) base() (benchCase, system string) {
-	if slices.Contains(systemNames(), t.than) {
-		return t.benchCase, t.than
+	if slices.Contains(systemNames(), t.baseline) {
+		return t.benchCase, t.baseline
 	}
-	return cmp.Or(t.than, t.benchCase), t.of
+	return cmp.Or(t.baseline, t.benchCase), t.of
 }
 
 // needs reports whether t requires a measurement of the given case on the given system.
@@ -138,17 +138,17 @@ func (t target) judge(p *report) (row targetRow, ok bool) {
 	row.Measured = t.metric.of(of.measurement)
 	switch {
 	case base.System != t.of:
-		row.Target += " / " + t.than
+		row.Target += " / " + t.baseline
 		row.Measured = t.metric.ratio(of.Runs, base.Runs)
 	case base.Case != t.benchCase:
-		row.Target += " - " + t.than
+		row.Target += " - " + t.baseline
 		row.Measured -= t.metric.of(base.measurement)
 	}
 	row.Bound, row.Verdict = fmt.Sprintf("<= %.2f", t.bound), "missed"
-	if t.metric.more {
+	if t.metric.higherIsBetter {
 		row.Bound = fmt.Sprintf(">= %.2f", t.bound)
 	}
-	if row.Measured == t.bound || (row.Measured > t.bound) == t.metric.more {
+	if row.Measured == t.bound || (row.Measured > t.bound) == t.metric.higherIsBetter {
 		row.Verdict = "met"
 	}
 	for _, r := range []*result{base, of} {

@@ -149,7 +149,7 @@ func (c *client) step(ctx context.Context) time.Duration {
 	if c.conn == nil {
 		started := time.Now()
 		conn, err := c.connect(ctx)
-		c.tell(opConnect, 0, started, err)
+		c.record(opConnect, 0, started, err)
 		if err != nil {
 			return reconnectPause
 		}
@@ -160,9 +160,9 @@ func (c *client) step(ctx context.Context) time.Duration {
 	case opRead:
 		c.read(ctx)
 	case opWrite:
-		c.one(ctx, sqlInsert, c.next, 1, c.name)
+		c.autocommit(ctx, sqlInsert, c.next, 1, c.name)
 	case opNotify:
-		c.one(ctx, sqlNotify, fmt.Sprint(c.next))
+		c.autocommit(ctx, sqlNotify, fmt.Sprint(c.next))
 	case opTransaction:
 		c.transaction(ctx)
 	default:
@@ -177,7 +177,7 @@ func (c *client) step(ctx context.Context) time.Duration {
 }
 
 // record reports the event for an operation that has just ended.
-func (c *client) tell(op string, id int64, started time.Time, err error) {
+func (c *client) record(op string, id int64, started time.Time, err error) {
 	now := time.Now()
 	e := Event{At: unix(now), Seconds: now.Sub(started).Seconds(), Client: c.name, Op: op, ID: id, Failed: err != nil}
 	if err != nil {
@@ -196,19 +196,19 @@ func (c *client) read(ctx context.Context) {
 	if err == nil && v != id*itemFactor {
 		err = fmt.Errorf("item %d is %d", id, v)
 	}
-	c.tell(opRead, id, started, err)
+	c.record(opRead, id, started, err)
 }
 
 // autocommit runs one statement outside a transaction block, reports it and advances the ID.
-func (c *client) one(ctx context.Context, sql string, args ...any) {
+func (c *client) autocommit(ctx context.Context, sql string, args ...any) {
 	started := time.Now()
 	err := c.conn.exec(ctx, sql, args...)
-	c.tell(c.behaviour, c.next, started, err)
-	c.after(err)
+	c.record(c.behaviour, c.next, started, err)
+	c.advanceID(err)
 }
 
 // advanceID moves on to the next ID, unless err is SQLSTATE 40001. In that case the same ID is retried.
-func (c *client) after(err error) {
+func (c *client) advanceID(err error) {
 	if stateOf(err) != lostState {
 		c.next++
 	}
@@ -217,13 +217,13 @@ func (c *client) after(err error) {
 func (c *client) transaction(ctx context.Context) {
 	started := time.Now()
 	err := c.attempt(ctx)
-	c.tell(opTransaction, c.next, started, err)
-	c.after(err)
+	c.record(opTransaction, c.next, started, err)
+	c.advanceID(err)
 	if err == nil || c.conn.closed() {
 		return
 	}
 	started = time.Now()
-	c.tell(opRollback, c.next, started, c.conn.exec(ctx, "ROLLBACK"))
+	c.record(opRollback, c.next, started, c.conn.exec(ctx, "ROLLBACK"))
 }
 
 func (c *client) attempt(ctx context.Context) error {

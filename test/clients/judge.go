@@ -69,14 +69,14 @@ func (r *run) result(ctx context.Context) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	res := newResult(r.o, r.since(), r.disturbances, rows)
+	res := newResult(r.o, r.relevantEvents(), r.disturbances, rows)
 	res.Clients = r.clients
 	return res, nil
 }
 
 // relevantEvents returns all events except failed connection attempts during startup. Those are caused by
 // many clients connecting at once, not by a change of primary.
-func (r *run) since() []Event {
+func (r *run) relevantEvents() []Event {
 	return slices.DeleteFunc(r.journal.all(), func(e Event) bool {
 		return e.Op == opConnect && e.Failed && e.At < unix(r.began)
 	})
@@ -98,7 +98,7 @@ func newResult(o Options, events []Event, during []disturbance, rows map[rowKey]
 }
 
 // hardFailure returns an error if the result has violations that a slow machine cannot explain.
-func (r *Result) wrong(o Options) error {
+func (r *Result) hardFailure(o Options) error {
 	if r.Doubled+r.Torn+r.Ghosts+r.Missed > 0 || r.Lost > 0 && !o.Asynchronous {
 		return fmt.Errorf("%d rows are lost, %d there twice, %d by half, %d against a promise; %d notifications are lost",
 			r.Lost, r.Doubled, r.Torn, r.Ghosts, r.Missed)

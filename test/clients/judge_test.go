@@ -69,7 +69,7 @@ func TestJudge(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			res := judged(c.async, c.rows, c.events...)
-			if err := res.wrong(Options{Asynchronous: c.async}); (err != nil) != c.wrong {
+			if err := res.hardFailure(Options{Asynchronous: c.async}); (err != nil) != c.wrong {
 				t.Errorf("no lack of time explains %v", err)
 			}
 			got := res.Violations

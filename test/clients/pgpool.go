@@ -215,7 +215,7 @@ func (t *pgpoolTarget) promote(ctx context.Context, to *rig.Host) error {
 
 // restoreLost runs the follow script for the killed server, because pgpool-II leaves that step to an
 // operator.
-func (t *pgpoolTarget) mend(ctx context.Context, lost *rig.Host) error {
+func (t *pgpoolTarget) restoreLost(ctx context.Context, lost *rig.Host) error {
 	return eventually(ctx, lost.Name+" is a standby again", func(ctx context.Context) error {
 		primaries := t.cluster.Primaries(ctx)
 		if len(primaries) != 1 {

@@ -65,7 +65,7 @@ func (l *listener) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.tell(opConnect, 0, started, err)
+		l.record(opConnect, 0, started, err)
 		if err == nil {
 			l.conn = conn
 			l.listen(ctx, conn)
@@ -85,11 +85,11 @@ func (l *listener) listen(ctx context.Context, conn *pgxConnection) {
 	started := time.Now()
 	err := conn.exec(ctx, "LISTEN clients")
 	if err == nil {
-		l.tell(opListen, 0, started, nil)
+		l.record(opListen, 0, started, nil)
 		err = l.receive(ctx, conn)
 	}
 	if ctx.Err() == nil {
-		l.tell(opListen, 0, started, err)
+		l.record(opListen, 0, started, err)
 	}
 }
 
@@ -103,6 +103,6 @@ func (l *listener) receive(ctx context.Context, conn *pgxConnection) error {
 		if err != nil {
 			return fmt.Errorf("read notification: %w", err)
 		}
-		l.tell(opNotified, id, time.Now(), nil)
+		l.record(opNotified, id, time.Now(), nil)
 	}
 }

@@ -46,12 +46,12 @@ func Install(ctx context.Context, dir string) error {
 
 // A program is a child process that runs many clients of one driver.
 type program struct {
-	kind  string
-	cmd   *exec.Cmd
-	stdin io.Closer
-	said  complaint
-	wait  sync.WaitGroup // waits for the goroutine that reads stdout
-	err   error          // error from reading stdout; valid after wait.Wait returns
+	kind   string
+	cmd    *exec.Cmd
+	stdin  io.Closer
+	stderr stderrBuffer
+	wait   sync.WaitGroup // waits for the goroutine that reads stdout
+	err    error          // error from reading stdout; valid after wait.Wait returns
 }
 
 // programCommand returns the command that runs the clients of s. The connection parameters come from the
@@ -82,7 +82,7 @@ func startProgram(kind string, cmd *exec.Cmd, j *journal) (*program, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start clients of %s: %w", kind, err)
 	}
-	p.stdin, cmd.Stderr = stdin, &p.said
+	p.stdin, cmd.Stderr = stdin, &p.stderr
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start clients of %s: %w", kind, err)
 	}
@@ -104,20 +104,20 @@ func (p *program) stop() error {
 	defer timer.Stop()
 	p.wait.Wait()
 	if err := errors.Join(p.err, p.cmd.Wait()); err != nil {
-		return fmt.Errorf("clients of %s: %w\n%s", p.kind, err, p.said.String())
+		return fmt.Errorf("clients of %s: %w\n%s", p.kind, err, p.stderr.String())
 	}
 	return nil
 }
 
 // A stderrBuffer keeps the beginning of a process's standard error.
-type complaint struct {
+type stderrBuffer struct {
 	mu struct {
 		sync.Mutex
 		b strings.Builder
 	}
 }
 
-func (l *complaint) Write(b []byte) (int, error) {
+func (l *stderrBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	const most = 4000
@@ -125,7 +125,7 @@ func (l *complaint) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func (l *complaint) String() string {
+func (l *stderrBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.mu.b.String()

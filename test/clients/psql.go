@@ -17,10 +17,10 @@ import (
 // A psqlConnection is a psql process that reads statements from a pipe. It reports the outcome of each
 // statement on standard error, which psql does not buffer.
 type psqlConnection struct {
-	cmd   *exec.Cmd
-	stdin io.WriteCloser
-	said  *bufio.Scanner
-	ended bool
+	cmd    *exec.Cmd
+	stdin  io.WriteCloser
+	stderr *bufio.Scanner
+	ended  bool
 }
 
 // psqlMark is the prefix of the status line that psql prints after each statement.
@@ -39,7 +39,7 @@ func connectPsql(ctx context.Context, cmd *exec.Cmd) (*psqlConnection, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start psql: %w", err)
 	}
-	p := &psqlConnection{cmd: cmd, stdin: stdin, said: bufio.NewScanner(stderr)}
+	p := &psqlConnection{cmd: cmd, stdin: stdin, stderr: bufio.NewScanner(stderr)}
 	if err := p.exec(ctx, `\set VERBOSITY verbose`); err != nil {
 		p.close()
 		return nil, err
@@ -48,12 +48,12 @@ func connectPsql(ctx context.Context, cmd *exec.Cmd) (*psqlConnection, error) {
 }
 
 func (p *psqlConnection) exec(ctx context.Context, sql string, args ...any) error {
-	_, err := p.say(ctx, psqlText(sql, args)+psqlEnd(sql))
+	_, err := p.send(ctx, psqlText(sql, args)+psqlEnd(sql))
 	return err
 }
 
 func (p *psqlConnection) value(ctx context.Context, sql string, args ...any) (int64, error) {
-	text, err := p.say(ctx, psqlText(sql, args)+` \gset`)
+	text, err := p.send(ctx, psqlText(sql, args)+` \gset`)
 	if err != nil {
 		return 0, err
 	}
@@ -82,19 +82,19 @@ func psqlText(sql string, args []any) string {
 
 // send writes a line to psql and waits for its outcome. It returns the value of the psql variable v. psql
 // exits if it loses its connection, and it is killed if ctx is canceled.
-func (p *psqlConnection) say(ctx context.Context, line string) (value string, err error) {
+func (p *psqlConnection) send(ctx context.Context, line string) (value string, err error) {
 	stop := context.AfterFunc(ctx, func() { _ = p.cmd.Process.Kill() })
 	defer stop()
 	if _, err := fmt.Fprintf(p.stdin, "%s\n\\warn %s :ERROR :SQLSTATE :v\n", line, psqlMark); err != nil {
 		return "", p.end(fmt.Errorf("write to psql: %w", err))
 	}
 	var text string
-	for p.said.Scan() {
-		if rest, ok := strings.CutPrefix(p.said.Text(), psqlMark+" "); ok {
+	for p.stderr.Scan() {
+		if rest, ok := strings.CutPrefix(p.stderr.Text(), psqlMark+" "); ok {
 			return psqlAnswer(rest, text)
 		}
 		if text == "" {
-			text = p.said.Text()
+			text = p.stderr.Text()
 		}
 	}
 	if state, message, ok := psqlMessage(text); ok {
@@ -137,7 +137,7 @@ func (p *psqlConnection) close() {
 	_ = p.stdin.Close() // psql may already have exited.
 	timer := time.AfterFunc(time.Second, func() { _ = p.cmd.Process.Kill() })
 	defer timer.Stop()
-	for p.said.Scan() { // Drain the output so that psql does not block.
+	for p.stderr.Scan() { // Drain the output so that psql does not block.
 	}
 	_ = p.cmd.Wait() // Any error on this connection has already been reported.
 }

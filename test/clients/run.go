@@ -71,7 +71,7 @@ type target interface {
 	promote(ctx context.Context, to *rig.Host) error
 	// restoreLost takes the manual steps, if any, that turn a killed primary into a standby of the new
 	// primary.
-	mend(ctx context.Context, lost *rig.Host) error
+	restoreLost(ctx context.Context, lost *rig.Host) error
 	// settled returns nil if the cluster is ready for the next disturbance, and otherwise an error that gives
 	// the reason.
 	settled(ctx context.Context, primary *rig.Host) error
@@ -113,7 +113,7 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 		err = errors.Join(err, keepLogs(r.cluster, o.Logs))
 	}
 	if late.Only(err) {
-		err = errors.Join(err, r.wrong(ctx))
+		err = errors.Join(err, r.hardFailure(ctx))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w\n%s\n%s", err, r.lastErrors(), t.report(context.WithoutCancel(ctx)))
@@ -122,7 +122,7 @@ func Run(ctx context.Context, o Options) (_ *Result, err error) {
 }
 
 // hardFailure checks an aborted run for failures that a slow machine cannot explain.
-func (r *run) wrong(ctx context.Context) error {
+func (r *run) hardFailure(ctx context.Context) error {
 	if err := r.cluster.Panicked(); err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func (r *run) wrong(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return res.wrong(r.o)
+	return res.hardFailure(r.o)
 }
 
 // keepLogs copies the pgproxy log of each member to dir.
@@ -325,7 +325,7 @@ func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
 		return err
 	}
 	if kind == failover {
-		if err := r.target.mend(ctx, primary); err != nil {
+		if err := r.target.restoreLost(ctx, primary); err != nil {
 			return err
 		}
 	}
@@ -429,7 +429,7 @@ func (t *pgproxyTarget) promote(ctx context.Context, to *rig.Host) error {
 }
 
 // restoreLost does nothing, because pgproxy brings the killed server back automatically.
-func (t *pgproxyTarget) mend(context.Context, *rig.Host) error { return nil }
+func (t *pgproxyTarget) restoreLost(context.Context, *rig.Host) error { return nil }
 
 func (t *pgproxyTarget) settled(ctx context.Context, primary *rig.Host) error {
 	if err := streaming(ctx, t.in.Cluster, primary); err != nil {

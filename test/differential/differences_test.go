@@ -11,13 +11,13 @@ func (r *row) documented(m mode, got answer) bool {
 		return m.shares && (r.effect.probe == `SELECT currval('s')` || r.effect.probe == `SELECT lastval()` || r.effect.before == `SELECT nextval('s')`)
 	case "53300":
 		// Another session is pinned to the only server connection.
-		return m.shares && m.size == 1 && r.effect.keeps
+		return m.shares && m.size == 1 && r.effect.pins
 	}
 	return false
 }
 
 // clientState holds the facts that decide which errors a client may get from pgproxy but not from PostgreSQL.
-type circumstances struct {
+type clientState struct {
 	status    byte // transaction status before the step
 	restarted bool // the primary has restarted since the client's last step
 	state     bool // the session has state that cannot move to another connection
@@ -29,7 +29,7 @@ type circumstances struct {
 
 // excused reports whether got is an acceptable substitute for PostgreSQL's response to a step of a random
 // script. A transaction can only be lost as a whole, including its savepoints.
-func excused(s step, got reply, k *circumstances) bool {
+func excused(s step, got reply, k *clientState) bool {
 	switch got.code {
 	case "55000":
 		return lastValue.MatchString(s.sql)

@@ -208,12 +208,12 @@ type effect struct {
 	before string // statement that each client runs first
 	probe  string // query that shows the effect; if empty, only the result of place.use shows it
 	shared bool   // both clients use the same objects
-	keeps  bool   // the effect pins the session (docs/pooling.md)
+	pins   bool   // the effect pins the session (docs/pooling.md)
 }
 
 // wrapStatement returns SQL that creates a function around statement, so that it can be used as an
 // expression.
-func does(statement string) string {
+func wrapStatement(statement string) string {
 	return `CREATE FUNCTION fx_{w}() RETURNS text LANGUAGE plpgsql AS $$ BEGIN ` + statement + `; RETURN 'done'; END $$`
 }
 
@@ -235,7 +235,7 @@ var effects = []effect{
 	},
 	{
 		name:  "built-in setting",
-		setup: does(`SET work_mem = '1{n}0kB'`), expr: `fx_{w}()`,
+		setup: wrapStatement(`SET work_mem = '1{n}0kB'`), expr: `fx_{w}()`,
 		probe: `SHOW work_mem`,
 	},
 	{
@@ -245,27 +245,27 @@ var effects = []effect{
 	},
 	{
 		name:  "role",
-		setup: does(`SET ROLE tenant_{w}`), expr: `fx_{w}()`,
+		setup: wrapStatement(`SET ROLE tenant_{w}`), expr: `fx_{w}()`,
 		probe: `SELECT current_user, session_user`,
 	},
 	{
 		name: "temporary table",
 		setup: `CREATE TABLE IF NOT EXISTS scratch AS SELECT 'nobody' AS who;` +
-			does(`DROP TABLE IF EXISTS pg_temp.scratch; CREATE TEMP TABLE scratch AS SELECT '{w}' AS who`), expr: `fx_{w}()`,
+			wrapStatement(`DROP TABLE IF EXISTS pg_temp.scratch; CREATE TEMP TABLE scratch AS SELECT '{w}' AS who`), expr: `fx_{w}()`,
 		probe: `SELECT who FROM scratch`,
-		keeps: true,
+		pins:  true,
 	},
 	{
 		name:  "advisory lock",
-		setup: does(`PERFORM pg_advisory_lock({id}, {n})`), expr: `fx_{w}()`,
+		setup: wrapStatement(`PERFORM pg_advisory_lock({id}, {n})`), expr: `fx_{w}()`,
 		probe: `SELECT objid FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid() ORDER BY 1`,
-		keeps: true,
+		pins:  true,
 	},
 	{
 		name:  "LISTEN",
-		setup: does(`LISTEN of_{w}`), expr: `fx_{w}()`,
+		setup: wrapStatement(`LISTEN of_{w}`), expr: `fx_{w}()`,
 		probe: `SELECT pg_listening_channels()`,
-		keeps: true,
+		pins:  true,
 	},
 	{
 		name:  "currval of the place's number",
@@ -282,26 +282,26 @@ var effects = []effect{
 	{
 		name:   "currval in the place",
 		before: `SELECT nextval('s')`,
-		setup:  seen + `CREATE SEQUENCE IF NOT EXISTS s;` + does(`INSERT INTO seen VALUES ('{w}', currval('s'))`), expr: `fx_{w}()`,
+		setup:  seen + `CREATE SEQUENCE IF NOT EXISTS s;` + wrapStatement(`INSERT INTO seen VALUES ('{w}', currval('s'))`), expr: `fx_{w}()`,
 		probe: lastSeen,
 	},
 	{
 		name:   "lastval in the place",
 		before: `SELECT nextval('s')`,
-		setup:  seen + `CREATE SEQUENCE IF NOT EXISTS s;` + does(`INSERT INTO seen VALUES ('{w}', lastval())`), expr: `fx_{w}()`,
+		setup:  seen + `CREATE SEQUENCE IF NOT EXISTS s;` + wrapStatement(`INSERT INTO seen VALUES ('{w}', lastval())`), expr: `fx_{w}()`,
 		probe: lastSeen,
 	},
 	{
 		name:   "plan with a setting in it",
 		before: `SET app.tenant = '{client} of {row}'`,
 		setup: seen + `CREATE FUNCTION tenant() RETURNS text IMMUTABLE LANGUAGE sql AS $$ SELECT current_setting('app.tenant') $$;` +
-			does(`INSERT INTO seen SELECT split_part(tenant(), ' ', 1), tenant()`), expr: `fx_{w}()`,
+			wrapStatement(`INSERT INTO seen SELECT split_part(tenant(), ' ', 1), tenant()`), expr: `fx_{w}()`,
 		probe:  `SELECT who, v, count(*) FROM seen GROUP BY 1, 2 ORDER BY 1, 2`,
 		shared: true,
 	},
 	{
 		name:  "write",
-		setup: seen + does(`INSERT INTO seen VALUES ('{w}', 'x')`), expr: `fx_{w}()`,
+		setup: seen + wrapStatement(`INSERT INTO seen VALUES ('{w}', 'x')`), expr: `fx_{w}()`,
 		probe: `SELECT who, count(*) FROM seen GROUP BY 1 ORDER BY 1`,
 	},
 	{

@@ -83,11 +83,11 @@ var numbers = regexp.MustCompile(`\d+|'[^']*'`)
 type stage struct {
 	cluster *pgtest.Cluster
 	proxy   *proxytest.Proxy
-	// operator is a client of pgproxy's admin API, used to inspect sessions.
+	// operator is a client of pgproxy's operator API, used to inspect sessions.
 	operator *pcp.Client
 	// migrated is the time of the last schema change or restart of the primary.
 	migrated time.Time
-	words    int // number of markers that awaitNotified has sent
+	markers  int // number of markers that awaitNotified has sent
 }
 
 func newStage(t *testing.T, pool string) *stage {
@@ -137,10 +137,10 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 // awaitNotified waits until pgproxy has received the notifications for all schema changes so far. It sends a
 // marker on the same channel and waits for it in pgproxy's log. It does not wait for the catalog to be
 // reloaded, and it returns immediately if pgproxy is not listening.
-func (s *stage) awaitTold(ctx context.Context) error {
+func (s *stage) awaitNotified(ctx context.Context) error {
 	for {
-		s.words++
-		word := fmt.Sprintf("test %d.", s.words)
+		s.markers++
+		word := fmt.Sprintf("test %d.", s.markers)
 		told := s.proxy.Logged(word)
 		listens, err := s.cluster.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT count(*) || pg_notify('pgproxy_ddl', '"+word+"')::text FROM pg_stat_activity "+
 			"WHERE datname = current_database() AND usename = '"+pgtest.MonitorUser+"' AND query LIKE '%pgproxy_ddl%'")
@@ -166,13 +166,13 @@ const catalogGap = 2500 * time.Millisecond
 // awaitQuiescence waits until pgproxy has loaded the catalog and has determined how recent statements changed
 // their sessions. For statements that ran without a catalog, that takes one more reload. A session whose
 // state is still unknown would be closed by a restart of its server.
-func (s *stage) awaitRest(ctx context.Context) error {
+func (s *stage) awaitQuiescence(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := s.awaitSchema(ctx); err != nil {
 		return err
 	}
-	if err := rig.Poll(ctx, "no idle session is in doubt", s.nobodyDoubts); err != nil {
+	if err := rig.Poll(ctx, "no idle session is in doubt", s.checkNoUnknownState); err != nil {
 		return err
 	}
 	return s.cluster.Primary().AwaitTrue(ctx, fmt.Sprintf(`SELECT clock_timestamp() > '%s' AND NOT EXISTS (
@@ -182,7 +182,7 @@ func (s *stage) awaitRest(ctx context.Context) error {
 
 // checkNoUnknownState returns an error if an idle session is pinned because its state is unknown. In session
 // mode, where every session keeps its connection, it cannot detect this.
-func (s *stage) nobodyDoubts(ctx context.Context) error {
+func (s *stage) checkNoUnknownState(ctx context.Context) error {
 	all, err := s.operator.Sessions(ctx)
 	if err != nil {
 		return err
@@ -209,15 +209,15 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	ctx := t.Context()
 	got := make([]reply, len(script))
 	s.reset(t)
-	must(t, s.awaitTold(ctx))
+	must(t, s.awaitNotified(ctx))
 	proxied := &cast{dsn: s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser) + " search_path=world", actors: make(map[int]*actor)}
 	for i, step := range script {
 		switch step.verb {
 		case migrates:
 			got[i] = s.migrate(ctx, step)
-			must(t, s.awaitTold(ctx))
+			must(t, s.awaitNotified(ctx))
 		case restarts:
-			must(t, s.awaitRest(ctx))
+			must(t, s.awaitQuiescence(ctx))
 			must(t, s.cluster.Primary().Restart(ctx, pgtest.StopFast))
 			s.migrated = time.Now()
 		default:
@@ -229,7 +229,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	s.reset(t)
 	direct := &cast{dsn: s.cluster.Primary().DSN(pgtest.AppDatabase, pgtest.AppUser) + " search_path=world", actors: make(map[int]*actor)}
 	defer direct.close(ctx)
-	var known [actors]circumstances
+	var known [actors]clientState
 	var transcript strings.Builder
 	for i, step := range script {
 		fmt.Fprintf(&transcript, "%s\n", step)
@@ -238,7 +238,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 		switch step.verb {
 		case migrates:
 			want = s.migrate(ctx, step)
-			if want != got[i] && slices.ContainsFunc(known[:], func(k circumstances) bool { return k.restarted && (k.status == 'T' || k.status == 'E') }) {
+			if want != got[i] && slices.ContainsFunc(known[:], func(k clientState) bool { return k.restarted && (k.status == 'T' || k.status == 'E') }) {
 				// In the run through pgproxy, the restart ended a transaction that blocks the migration here.
 				// The schemas differ from now on, so stop comparing.
 				return 0, ""
@@ -256,7 +256,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 			if excused(step, got[i], k) {
 				fmt.Fprintf(&transcript, "   -> %s\n", got[i])
 				must(t, direct.follow(ctx, c, got[i]))
-				*k = circumstances{state: k.state && got[i].status != 0, status: got[i].status, lost: got[i].code == "40001" && got[i].status == 'E'}
+				*k = clientState{state: k.state && got[i].status != 0, status: got[i].status, lost: got[i].code == "40001" && got[i].status == 'E'}
 				continue
 			}
 			want = direct.play(ctx, step)

@@ -21,7 +21,7 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// running is a started pgproxy together with a client of its admin API.
+// running is a started pgproxy together with a client of its operator API.
 type running struct {
 	*proxytest.Proxy
 	t      *testing.T

@@ -177,9 +177,9 @@ func (m *machine) try(typed, line string) (string, error) {
 }
 
 // run runs a shell command and returns its output. It fails the test if the command fails.
-func (m *machine) run(line string) string { return m.answer("", line) }
+func (m *machine) run(line string) string { return m.runWithInput("", line) }
 
-func (m *machine) answer(typed, line string) string {
+func (m *machine) runWithInput(typed, line string) string {
 	m.t.Helper()
 	out, err := m.try(typed, line)
 	if err != nil {

@@ -27,7 +27,7 @@ func TestFromPacemaker(t *testing.T) {
 	c.all(func(_ string, m *machine) {
 		m.put(deb)
 		m.follow("", steps[0].block("sudo apt-get install"))
-		m.answer(steps[1].block("host "), "cat >>/etc/postgresql/15/main/pg_hba.conf")
+		m.runWithInput(steps[1].block("host "), "cat >>/etc/postgresql/15/main/pg_hba.conf")
 		m.follow("", steps[1].block("sudo -u postgres psql"))
 	})
 	h1.roles(steps[2])
@@ -36,7 +36,7 @@ func TestFromPacemaker(t *testing.T) {
 		m.configure(steps[4], name)
 		m.follow("", steps[5].block("sudo -u postgres pgproxy check"))
 	})
-	h1.well("h1")
+	h1.awaitHealthy("h1")
 	if got := h1.run(steps[6].block("sudo -u postgres psql")); !strings.Contains(got, "(0 rows)") {
 		t.Errorf("before there is any, these clients use the old port:\n%s", got)
 	}
@@ -45,15 +45,15 @@ func TestFromPacemaker(t *testing.T) {
 	h1.follow("", steps[7].block("sudo crm_attribute"))
 	c.all(func(_ string, m *machine) { m.follow("", steps[7].block("sudo systemctl disable")) })
 	c.all(func(_ string, m *machine) { m.follow("", steps[8].block("sudo systemctl stop")) })
-	h1.well("h1")
+	h1.awaitHealthy("h1")
 	h1.wait("it has the address for replication", "", "ip address show eth0 | grep 10.77.0.102")
 	c.all(func(_ string, m *machine) { m.follow("", steps[9].block("sudo sed")) })
-	h1.well("h1")
+	h1.awaitHealthy("h1")
 	t.Logf("nobody could write for %v while pgproxy took over", w.stop())
 
 	w = startWriter(t, client)
 	h1.run("kill -9 $(head -n 1 /var/lib/postgresql/15/main/postmaster.pid)")
-	h1.well("h[23]")
+	h1.awaitHealthy("h[23]")
 	t.Logf("and for %v while it replaced the primary", w.stop())
 }
 
@@ -69,26 +69,26 @@ func (c cluster) pacemaker() {
 		c.t.Fatal(err)
 	}
 	h1 := c.hosts["h1"]
-	c.all(func(_ string, m *machine) { m.answer(string(script), "sh -s host") })
-	h1.answer(string(script), "sh -s primary")
+	c.all(func(_ string, m *machine) { m.runWithInput(string(script), "sh -s host") })
+	h1.runWithInput(string(script), "sh -s primary")
 	c.all(func(_ string, m *machine) {
 		if m != h1 {
-			m.answer(string(script), "sh -s standby")
+			m.runWithInput(string(script), "sh -s standby")
 		}
 	})
 	h1.run("systemctl stop postgresql@15-main")
 	c.all(func(_ string, m *machine) { m.run("systemctl restart corosync pacemaker") })
-	h1.shows("with quorum")
-	h1.shows(`Online: \[ h1 h2 h3 \]`)
-	h1.answer(string(resources), "cibadmin --modify --allow-create --scope configuration --xml-pipe")
-	h1.shows(`Unpromoted: \[ h1 h2 h3 \]`)
-	h1.shows(`Promoted: \[ h1 \]`)
-	h1.shows("vip-master.*Started h1")
-	h1.shows("HS:sync")
+	h1.awaitPacemaker("with quorum")
+	h1.awaitPacemaker(`Online: \[ h1 h2 h3 \]`)
+	h1.runWithInput(string(resources), "cibadmin --modify --allow-create --scope configuration --xml-pipe")
+	h1.awaitPacemaker(`Unpromoted: \[ h1 h2 h3 \]`)
+	h1.awaitPacemaker(`Promoted: \[ h1 \]`)
+	h1.awaitPacemaker("vip-master.*Started h1")
+	h1.awaitPacemaker("HS:sync")
 }
 
 // awaitPacemaker waits until the output of crm_mon matches the pattern line.
-func (m *machine) shows(line string) {
+func (m *machine) awaitPacemaker(line string) {
 	m.t.Helper()
 	m.wait("Pacemaker shows "+line, "", "s=$(crm_mon -1A) && echo \"$s\" | grep '"+line+"' || { echo \"$s\"; false; }")
 }

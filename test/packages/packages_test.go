@@ -68,7 +68,7 @@ func newDeb(t *testing.T) (deb []byte, version string) {
 // put copies a package to the machine, at the path that the README's commands use.
 func (m *machine) put(deb []byte) {
 	m.t.Helper()
-	m.answer(string(deb), "cat >"+downloaded)
+	m.runWithInput(string(deb), "cat >"+downloaded)
 }
 
 // server creates the role and the database that the README assumes. Everything else keeps Debian's defaults.
@@ -96,7 +96,7 @@ func (m *machine) readme(section string) (answer string) {
 	for _, part := range regexp.MustCompile("(?ms)^```yaml\n(.*?)^```$|^    ([^\n]+)$").FindAllStringSubmatch(text, -1) {
 		switch config, line := part[1], part[2]; {
 		case config != "":
-			m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
+			m.runWithInput(config, "cat >/etc/pgproxy/pgproxy.yaml")
 		case strings.HasPrefix(line, "sudo dnf "): // This line is for RPM-based distributions.
 			continue
 		case strings.HasPrefix(line, "$ psql "):
@@ -105,9 +105,9 @@ func (m *machine) readme(section string) (answer string) {
 			// Retry, because on a busy machine pgproxy may reject clients until it has probed a server.
 			answer = m.wait("a client gets in", strings.TrimPrefix(line, "app=> "), session)
 		case strings.Contains(line, `\password`):
-			m.answer(password+"\n"+password+"\n", line)
+			m.runWithInput(password+"\n"+password+"\n", line)
 		default:
-			m.answer(password+"\n", line)
+			m.runWithInput(password+"\n", line)
 		}
 		done++
 	}

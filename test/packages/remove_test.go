@@ -78,7 +78,7 @@ func (m *machine) scriptsAsRPM() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return m.answer(string(text), "sh -s "+versions)
+		return m.runWithInput(string(text), "sh -s "+versions)
 	}
 	config := m.files("/etc/pgproxy")
 

@@ -57,8 +57,8 @@ func TestUpgradeCluster(t *testing.T) {
 	w := startWriter(t, client)
 	for _, name := range c.leaderLast() {
 		c.hosts[name].upgrade()
-		c.hosts[name].well("h1")
-		w.goesOn()
+		c.hosts[name].awaitHealthy("h1")
+		w.awaitProgress()
 	}
 	t.Logf("nobody could write for %v", w.stop())
 

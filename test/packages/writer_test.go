@@ -83,7 +83,7 @@ func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
 }
 
 // awaitProgress waits until another row is acknowledged.
-func (w *writer) goesOn() {
+func (w *writer) awaitProgress() {
 	w.t.Helper()
 	ctx, cancel := context.WithTimeout(w.t.Context(), patience)
 	defer cancel()
@@ -102,7 +102,7 @@ func (w *writer) goesOn() {
 // writes.
 func (w *writer) stop() time.Duration {
 	w.t.Helper()
-	w.goesOn()
+	w.awaitProgress()
 	w.cancel()
 	<-w.done
 	conn, err := w.connect(w.t.Context())

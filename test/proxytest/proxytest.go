@@ -34,7 +34,7 @@ const (
 type Proxy struct {
 	Port    int    // client port on 127.0.0.1
 	Metrics string // URL of the metrics; empty unless Options.Metrics is set
-	Socket  string // Unix socket of the admin API; empty unless Options.Operator is set
+	Socket  string // Unix socket of the operator API; empty unless Options.Operator is set
 	Config  string // path of the configuration file
 
 	binary string
@@ -103,7 +103,7 @@ type Options struct {
 	// second.
 	Listen  string
 	Metrics bool // serve metrics on a separate port
-	// Operator enables the admin API on a Unix socket.
+	// Operator enables the operator API on a Unix socket.
 	Operator bool
 	// Backend holds additional keys for every entry of backends, such as "max_connections: 3".
 	Backend string

@@ -103,7 +103,7 @@ func testBadPassword(t *testing.T, r *rig) {
 		cases = append(cases, binary.BigEndian.AppendUint32([]byte{pgwire.Password}, n))
 	}
 	for _, b := range cases {
-		r.alike(t, b, true, func(address string) *wire {
+		r.compareRejection(t, b, true, func(address string) *wire {
 			w := dialRaw(t, address)
 			w.send(pgwire.AppendStartup(nil, 196608, startupParameters))
 			w.expect(pgwire.Authentication)
@@ -114,7 +114,7 @@ func testBadPassword(t *testing.T, r *rig) {
 
 // compareRejection sends b to PostgreSQL and to pgproxy, on connections created by open, and compares the
 // final errors. If silence is true, pgproxy may also close the connection without an error.
-func (r *rig) alike(t *testing.T, b []byte, silence bool, open func(address string) *wire) {
+func (r *rig) compareRejection(t *testing.T, b []byte, silence bool, open func(address string) *wire) {
 	t.Helper()
 	var end [2]string
 	for i, address := range []string{r.cluster.Primary().Address(), r.proxy.Address()} {
@@ -140,7 +140,7 @@ func testBadSession(t *testing.T, r *rig) {
 	}
 	for _, n := range lengths {
 		for _, typ := range []byte{pgwire.Query, pgwire.Parse, pgwire.Bind, pgwire.Sync, pgwire.CopyData, 0, '?', 0xff} {
-			r.alike(t, binary.BigEndian.AppendUint32([]byte{typ}, n), false, open)
+			r.compareRejection(t, binary.BigEndian.AppendUint32([]byte{typ}, n), false, open)
 		}
 	}
 	// PostgreSQL rejects a message that is too long for its type without waiting for the body.
@@ -150,7 +150,7 @@ func testBadSession(t *testing.T, r *rig) {
 		w.ends()
 	}
 	random := rand.New(rand.NewPCG(3, 4)) // A fixed seed gives the same bytes in each run.
-	for range times() {
+	for range repetitions() {
 		w := r.wire(t)
 		b := make([]byte, 1+random.IntN(10_000))
 		for i := range b {
@@ -205,7 +205,7 @@ func testRefused(t *testing.T, r *rig) {
 		{"unknown database", r.proxy.DSN("nowhere", "app"), "3D000", `database "nowhere" does not exist`},
 		{"bad option", r.proxy.DSN("app", "app") + " options='-c no_such_setting=1'", "42704", `unrecognized configuration parameter "no_such_setting"`},
 	} {
-		for range times() {
+		for range repetitions() {
 			_, err := pgconn.Connect(t.Context(), c.dsn)
 			if e := pgError(err); e == nil || e.Code != c.code || e.Message != c.text || e.Severity != "FATAL" {
 				t.Errorf("%s: %v", c.name, err)

@@ -85,7 +85,7 @@ func testCancelWrongKey(t *testing.T, r *rig) {
 // testCancelLate cancels sessions that have just finished their statement or disconnected. The next user of
 // the server connection must not be affected.
 func testCancelLate(t *testing.T, r *rig) {
-	for range times() {
+	for range repetitions() {
 		first := r.wire(t)
 		first.query("SELECT 1")
 		first.expect(pgwire.ReadyForQuery)

@@ -32,7 +32,7 @@ func TestPrimaryHangs(t *testing.T) {
 		}
 		written <- err
 	}()
-	for range times() {
+	for range repetitions() {
 		reading.value("/* pgproxy: standby */ SELECT count(*) FROM generate_series(1, 10)")
 	}
 	must(t, r.cluster.Primary().Continue())

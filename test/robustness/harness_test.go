@@ -108,11 +108,11 @@ func (r *rig) newWitness(t *testing.T) *witness {
 	t.Helper()
 	w := &witness{conn: r.connect(t, pgtest.AppUser)}
 	mustExec(t, w.conn, "BEGIN")
-	must(t, w.look(t, &w.was))
+	must(t, w.identify(t, &w.was))
 	return w
 }
 
-func (w *witness) look(t *testing.T, what *string) error {
+func (w *witness) identify(t *testing.T, what *string) error {
 	t.Helper()
 	ctx, done := context.WithTimeout(t.Context(), hangTimeout)
 	defer done()
@@ -122,7 +122,7 @@ func (w *witness) look(t *testing.T, what *string) error {
 func (w *witness) check(t *testing.T) {
 	t.Helper()
 	is := ""
-	if err := w.look(t, &is); err != nil || is != w.was {
+	if err := w.identify(t, &is); err != nil || is != w.was {
 		t.Errorf("the witness was touched: %v, process and transaction %q, were %q", err, is, w.was)
 		return
 	}

@@ -32,7 +32,7 @@ func testMaxClients(t *testing.T, c *pgtest.Cluster) {
 	r.unused(t)
 	before := r.usage(t)
 	all := []*wire{r.wire(t), r.wire(t), r.wire(t)}
-	for range times() {
+	for range repetitions() {
 		r.refused(t, "53300", "pgproxy: sorry, too many clients already")
 	}
 	for _, w := range all {
@@ -165,7 +165,7 @@ func testStartupTimeout(t *testing.T, c *pgtest.Cluster) {
 	startup := pgwire.AppendStartup(nil, 196608, startupParameters)
 	var all []*wire
 	for _, b := range [][]byte{nil, startup[:3], startup[:20], startup, pgwire.AppendSSLRequest(nil)} {
-		for range times() {
+		for range repetitions() {
 			w := r.dialRaw(t)
 			w.send(b)
 			all = append(all, w)

@@ -67,7 +67,7 @@ func (f *fixture) awaitStandbys(t *testing.T, p *proxytest.Proxy) {
 	await(t, "a read on a standby", func(ctx context.Context) bool {
 		conn := connect(t, p)
 		sql, tag := f.mark("SELECT abs(1)")
-		_, err := ask(ctx, conn, simple, "", sql)
+		_, err := queryValue(ctx, conn, simple, "", sql)
 		must(t, err)
 		must(t, conn.Close(ctx))
 		return strings.Contains(f.role(t, tag), "standby")
@@ -161,7 +161,7 @@ func (p protocol) String() string { return [...]string{"simple", "extended", "pr
 
 // queryValue runs a query and returns its first value, or "" if there is none. name is the statement name for
 // the prepared protocol.
-func ask(ctx context.Context, conn *pgconn.PgConn, p protocol, name, sql string) (string, error) {
+func queryValue(ctx context.Context, conn *pgconn.PgConn, p protocol, name, sql string) (string, error) {
 	var results []*pgconn.Result
 	var err error
 	switch p {

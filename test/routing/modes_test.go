@@ -120,7 +120,7 @@ func read(ctx context.Context, conn *pgconn.PgConn, n int) error {
 }
 
 func readMarked(ctx context.Context, conn *pgconn.PgConn, n int, mark string) error {
-	got, err := ask(ctx, conn, protocol(n%2), "", fmt.Sprintf("SELECT %d %s", n, mark))
+	got, err := queryValue(ctx, conn, protocol(n%2), "", fmt.Sprintf("SELECT %d %s", n, mark))
 	if err != nil {
 		return err
 	}

@@ -109,20 +109,20 @@ func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 	}()
 	reader := connect(t, p)
 	await(t, "that h2 shows the increment", func(ctx context.Context) bool {
-		n, err := ask(ctx, reader, simple, "", "SELECT n FROM counter")
+		n, err := queryValue(ctx, reader, simple, "", "SELECT n FROM counter")
 		must(t, err)
 		return n == "1"
 	})
 	// A write could depend on the increment, which is not yet visible on the primary.
-	if _, err := ask(t.Context(), reader, simple, "", "INSERT INTO note VALUES (1, 1)"); code(err) != "40001" {
+	if _, err := queryValue(t.Context(), reader, simple, "", "INSERT INTO note VALUES (1, 1)"); code(err) != "40001" {
 		t.Errorf("a write of who has seen the increment: got %v, want 40001", err)
 	}
 	other := connect(t, p)
-	if _, err := ask(t.Context(), other, simple, "", "SET synchronous_commit = local; INSERT INTO note VALUES (1, 1)"); err != nil {
+	if _, err := queryValue(t.Context(), other, simple, "", "SET synchronous_commit = local; INSERT INTO note VALUES (1, 1)"); err != nil {
 		t.Errorf("a write of who has not: %v", err)
 	}
 	for range 10 {
-		n, err := ask(t.Context(), reader, simple, "", "SELECT n FROM counter")
+		n, err := queryValue(t.Context(), reader, simple, "", "SELECT n FROM counter")
 		must(t, err)
 		if n != "1" {
 			t.Fatalf("the counter went from 1 to %s", n)

@@ -21,7 +21,7 @@ func TestWritesToOtherTables(t *testing.T) {
 		t.Helper()
 		f.count(t)
 		for range 10 {
-			_, err := ask(t.Context(), reader, simple, "", "SELECT v FROM item /* read */")
+			_, err := queryValue(t.Context(), reader, simple, "", "SELECT v FROM item /* read */")
 			must(t, err)
 		}
 		return f.count(t, "/* read */")[0]
@@ -32,7 +32,7 @@ func TestWritesToOtherTables(t *testing.T) {
 		written string
 		primary int // how many of ten reads of item must go to the primary
 	}{{"hit", 0}, {"item", 10}} {
-		_, err := ask(t.Context(), writer, simple, "", "UPDATE "+c.written+" SET v = v + 1")
+		_, err := queryValue(t.Context(), writer, simple, "", "UPDATE "+c.written+" SET v = v + 1")
 		must(t, err)
 		if got := read(); got["h1"] != c.primary {
 			t.Errorf("behind a write to %s: reads %v, want %d on the primary", c.written, got, c.primary)
@@ -48,16 +48,16 @@ func TestColumnsBehindAMigration(t *testing.T) {
 	p := f.start(t, proxytest.Options{Balance: "mode: statement, max_lag: 0s", Weights: map[string]int{"h1": 0, "h2": 1, "h3": 1}})
 	migration, reader := connect(t, p), connect(t, p)
 	f.awaitStandbys(t, p)
-	_, err := ask(t.Context(), reader, simple, "", "SELECT abs(1)")
+	_, err := queryValue(t.Context(), reader, simple, "", "SELECT abs(1)")
 	must(t, err)
 	f.pause(t, "h2", "h3")
-	_, err = ask(t.Context(), migration, simple, "", "ALTER TABLE item DROP old, ADD new int DEFAULT 9")
+	_, err = queryValue(t.Context(), migration, simple, "", "ALTER TABLE item DROP old, ADD new int DEFAULT 9")
 	must(t, err)
 	await(t, "that the catalog is read again", func(ctx context.Context) bool {
 		other := connect(t, p)
 		defer other.Close(ctx)
 		sql, tag := f.mark("SELECT 1")
-		_, err := ask(ctx, other, simple, "", sql)
+		_, err := queryValue(ctx, other, simple, "", sql)
 		must(t, err)
 		return f.role(t, tag) == "standby"
 	})

@@ -86,11 +86,11 @@ func TestOwnWritesOfTheLastSession(t *testing.T) {
 				t.Helper()
 				n++
 				conn := connect(t, p)
-				_, err := ask(t.Context(), conn, simple, "", fmt.Sprintf("INSERT INTO own VALUES (%d)", n))
+				_, err := queryValue(t.Context(), conn, simple, "", fmt.Sprintf("INSERT INTO own VALUES (%d)", n))
 				must(t, err)
 				must(t, conn.Close(t.Context()))
 				conn = connect(t, p)
-				got, err := ask(t.Context(), conn, protocol(n%int(protocols)), "s", fmt.Sprintf("SELECT count(*) FROM own WHERE n = %d /* own */", n))
+				got, err := queryValue(t.Context(), conn, protocol(n%int(protocols)), "s", fmt.Sprintf("SELECT count(*) FROM own WHERE n = %d /* own */", n))
 				must(t, err)
 				if got != "1" {
 					t.Errorf("the next session does not see the write %d", n)

@@ -26,10 +26,10 @@ func TestReadsDuringAPause(t *testing.T) {
 			must(t, err)
 			t.Cleanup(operator.Close)
 			conn := connect(t, p)
-			_, err = ask(t.Context(), conn, simple, "", "UPDATE item SET v = 0")
+			_, err = queryValue(t.Context(), conn, simple, "", "UPDATE item SET v = 0")
 			must(t, err)
 			for _, b := range before {
-				_, err := ask(t.Context(), conn, simple, "", b.sql)
+				_, err := queryValue(t.Context(), conn, simple, "", b.sql)
 				must(t, err)
 				_, err = operator.Pause(t.Context(), patience, 0, func([]pcp.Session) error { return nil })
 				must(t, err)
@@ -48,5 +48,5 @@ func TestReadsDuringAPause(t *testing.T) {
 func readWithin(t *testing.T, conn *pgconn.PgConn) (string, error) {
 	ctx, stop := context.WithTimeout(t.Context(), patience)
 	defer stop()
-	return ask(ctx, conn, simple, "", "SELECT v FROM item")
+	return queryValue(ctx, conn, simple, "", "SELECT v FROM item")
 }

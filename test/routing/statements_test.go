@@ -67,7 +67,7 @@ func (s *script) run(t *testing.T, d *datadriven.TestData) string {
 	case "server":
 		for _, sql := range lines(d.Input) {
 			marked, tag := s.mark(sql)
-			_, err := ask(t.Context(), s.conn, simple, "", marked)
+			_, err := queryValue(t.Context(), s.conn, simple, "", marked)
 			must(t, err)
 			fmt.Fprintln(&out, strings.Join(s.ranOn(t, tag), " and "))
 		}
@@ -114,7 +114,7 @@ func (s *script) awaitReads(t *testing.T) {
 	await(t, "a read on each standby", func(ctx context.Context) bool {
 		conn := connect(t, s.proxy) // New sessions are distributed across the standbys.
 		sql, tag := s.mark("SELECT now()")
-		_, err := ask(ctx, conn, simple, "", sql)
+		_, err := queryValue(ctx, conn, simple, "", sql)
 		must(t, err)
 		must(t, conn.Close(ctx))
 		for _, name := range s.ranOn(t, tag) {
@@ -149,7 +149,7 @@ func (s *script) inAllProtocols(t *testing.T, sql string) string {
 func (s *script) where(t *testing.T, p protocol, sql string) (where, value string) {
 	t.Helper()
 	marked, tag := s.mark(sql)
-	value, err := ask(t.Context(), s.conn, p, tag, marked)
+	value, err := queryValue(t.Context(), s.conn, p, tag, marked)
 	where = s.role(t, tag)
 	if err != nil {
 		where += ", error " + code(err)

@@ -30,7 +30,7 @@ func TestCommitThatWaits(t *testing.T) {
 	reader, writer := connect(t, p), connect(t, p)
 	want := func(sql, value string) {
 		t.Helper()
-		if got, err := ask(t.Context(), reader, simple, "", sql); err != nil || got != value {
+		if got, err := queryValue(t.Context(), reader, simple, "", sql); err != nil || got != value {
 			t.Errorf("%s: got %q, %v, want %q", sql, got, err, value)
 		}
 	}
@@ -38,7 +38,7 @@ func TestCommitThatWaits(t *testing.T) {
 	want("SELECT n FROM counter", "0")
 	var g errgroup.Group
 	g.Go(func() error {
-		_, err := ask(t.Context(), writer, simple, "", "UPDATE counter SET n = 1")
+		_, err := queryValue(t.Context(), writer, simple, "", "UPDATE counter SET n = 1")
 		return err
 	})
 	await(t, "that the standbys have it", func(ctx context.Context) bool {

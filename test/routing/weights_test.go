@@ -74,7 +74,7 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 			// until reads go to the standbys.
 			first := connect(t, p)
 			await(t, "that reads go to standbys", func(ctx context.Context) bool {
-				_, err := ask(ctx, first, simple, "", "SELECT v FROM item WHERE id = 1 /* first */")
+				_, err := queryValue(ctx, first, simple, "", "SELECT v FROM item WHERE id = 1 /* first */")
 				must(t, err)
 				return f.count(t, "/* first */")[0]["h1"] == 0
 			})

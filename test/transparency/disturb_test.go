@@ -158,7 +158,7 @@ var disturbances = []struct {
 	do   func(context.Context, *disturber) error
 }{
 	{"settings", func(ctx context.Context, d *disturber) error {
-		if err := d.own(ctx); err != nil {
+		if err := d.checkSettings(ctx); err != nil {
 			return err
 		}
 		d.zone = []string{"Pacific/Fiji", "Asia/Kathmandu", "America/Caracas"}[d.random.IntN(3)]
@@ -167,7 +167,7 @@ var disturbances = []struct {
 			"SET client_min_messages = error", "SET extra_float_digits = -3", "SET work_mem = '77kB'", "SHOW TimeZone")
 	}},
 	{"RESET ALL", func(ctx context.Context, d *disturber) error {
-		if err := d.own(ctx); err != nil {
+		if err := d.checkSettings(ctx); err != nil {
 			return err
 		}
 		d.zone = ""
@@ -182,7 +182,7 @@ var disturbances = []struct {
 			"SELECT 1 WHERE false", "RESET default_transaction_isolation", "RESET default_transaction_read_only", "SHOW transaction_read_only")
 	}},
 	{"transaction", func(ctx context.Context, d *disturber) error {
-		if err := d.own(ctx); err != nil {
+		if err := d.checkSettings(ctx); err != nil {
 			return err
 		}
 		if err := each(ctx, d.plain, nil, "BEGIN", "SET TimeZone = 'Asia/Dili'", "SAVEPOINT a", "SET LOCAL work_mem = '99kB'", "SET bytea_output = hex"); err != nil {
@@ -194,7 +194,7 @@ var disturbances = []struct {
 		if err := each(ctx, d.plain, []string{"Asia/Dili"}, "ROLLBACK TO a", "SHOW TimeZone"); err != nil {
 			return err
 		}
-		return errors.Join(exec(ctx, d.plain, "ROLLBACK"), d.own(ctx))
+		return errors.Join(exec(ctx, d.plain, "ROLLBACK"), d.checkSettings(ctx))
 	}},
 	{"set_config", func(ctx context.Context, d *disturber) error {
 		if err := exec(ctx, d.plain, "SELECT set_config('work_mem', '66kB', false)", "66kB"); err != nil {
@@ -220,12 +220,12 @@ var disturbances = []struct {
 		if _, err := d.plain.Prepare(ctx, name, "SELECT 'disturbed "+d.held[name]+"'", nil); err != nil {
 			return fmt.Errorf("prepare %s: %w", name, err)
 		}
-		return d.recall(ctx, name)
+		return d.checkStatement(ctx, name)
 	}},
 	{"statement again", func(ctx context.Context, d *disturber) error {
 		for _, name := range d.names {
 			if d.held[name] != "" {
-				return d.recall(ctx, name)
+				return d.checkStatement(ctx, name)
 			}
 		}
 		return nil
@@ -287,7 +287,7 @@ var disturbances = []struct {
 
 // checkSettings checks that the settings of the client plain have followed it to its current server
 // connection.
-func (d *disturber) own(ctx context.Context) error {
+func (d *disturber) checkSettings(ctx context.Context) error {
 	if d.zone == "" {
 		return nil
 	}
@@ -305,7 +305,7 @@ func (d *disturber) forget(ctx context.Context, name string) error {
 
 // checkStatement checks that the named prepared statement has followed the client to its current server
 // connection.
-func (d *disturber) recall(ctx context.Context, name string) error {
+func (d *disturber) checkStatement(ctx context.Context, name string) error {
 	r := d.plain.ExecPrepared(ctx, name, nil, nil, nil).Read()
 	if r.Err != nil {
 		return fmt.Errorf("execute %s: %w", name, r.Err)

@@ -81,10 +81,10 @@ func testPinBreakage(t *testing.T, address string) {
 			pooled := connectTo(t, address, user)
 			other := connectTo(t, address, user)
 			makeState(t, pooled, p.begin, p.prepare)
-			if got := ask(t, other, p.probe); got == p.has {
+			if got := queryValue(t, other, p.probe); got == p.has {
 				t.Errorf("on another connection: %s, as on that with the state", got)
 			}
-			if got := ask(t, pooled, p.probe); got != p.has {
+			if got := queryValue(t, pooled, p.probe); got != p.has {
 				t.Errorf("on the same connection: %s, want %s", got, p.has)
 			}
 		})
@@ -122,7 +122,7 @@ func TestPins(t *testing.T) {
 				if err := other.QueryRow(t.Context(), "SELECT ("+p.probe+")::text", pgx.QueryExecModeSimpleProtocol).Scan(&got); err != nil {
 					got = err.Error()
 				}
-				if own := ask(t, pinned, p.probe); own != p.has {
+				if own := queryValue(t, pinned, p.probe); own != p.has {
 					t.Errorf("the session with the state is told %s, want %s", own, p.has)
 				}
 				mustExec(t, pinned, p.end)
@@ -171,7 +171,7 @@ func makeState(t *testing.T, c *pgx.Conn, begin, prepare string) {
 }
 
 // queryValue runs a query and returns its single value as text.
-func ask(t *testing.T, c *pgx.Conn, sql string) string {
+func queryValue(t *testing.T, c *pgx.Conn, sql string) string {
 	t.Helper()
 	var text string
 	if err := c.QueryRow(t.Context(), "SELECT ("+sql+")::text", pgx.QueryExecModeSimpleProtocol).Scan(&text); err != nil {
@@ -180,7 +180,7 @@ func ask(t *testing.T, c *pgx.Conn, sql string) string {
 	return text
 }
 
-// awaitPinned waits until the admin API reports exactly one pin, with the reason want. If want is empty, it
+// awaitPinned waits until the operator API reports exactly one pin, with the reason want. If want is empty, it
 // waits until no session is pinned.
 func awaitPinned(t *testing.T, operator *pcp.Client, want string) {
 	t.Helper()

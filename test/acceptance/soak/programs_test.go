@@ -40,7 +40,7 @@ func start(t *testing.T, s share, j *journal) *program {
 		ctx, cancel := context.WithCancel(t.Context())
 		p.cancel = cancel
 		for n := range s.Clients {
-			c := &client{share: s, name: fmt.Sprintf("%s-%d", s.Role, n), tell: func(e event) { j.add(s.Driver, e) }}
+			c := &client{share: s, name: fmt.Sprintf("%s-%d", s.Role, n), report: func(e event) { j.add(s.Driver, e) }}
 			if n < s.Listeners {
 				p.wait.Go(func() { c.listen(ctx) })
 			} else {
@@ -110,8 +110,8 @@ func (p *program) stop(t *testing.T) {
 // A client is a soak client that uses pgx.
 type client struct {
 	share
-	name string
-	tell func(event)
+	name   string
+	report func(event)
 }
 
 func (c *client) fail(op string, err error) {
@@ -119,7 +119,7 @@ func (c *client) fail(op string, err error) {
 	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
 		e.State, e.Text = refusal.Code, refusal.Message
 	}
-	c.tell(e)
+	c.report(e)
 }
 
 // connect opens a connection. It cannot be canceled, because a canceled attempt would be recorded as an
@@ -205,13 +205,13 @@ func (c *client) listen(ctx context.Context) {
 		_, err = conn.Exec(context.WithoutCancel(ctx), "LISTEN soak")
 	}
 	if err == nil {
-		c.tell(event{Client: c.name, Op: "listening"})
+		c.report(event{Client: c.name, Op: "listening"})
 	}
 	for err == nil {
 		var n *pgconn.Notification
 		if n, err = conn.WaitForNotification(ctx); err == nil {
 			id, _ := strconv.Atoi(n.Payload)
-			c.tell(event{Client: c.name, Op: "notified", ID: id})
+			c.report(event{Client: c.name, Op: "notified", ID: id})
 		}
 	}
 	if ctx.Err() == nil {

@@ -52,27 +52,27 @@ type event struct {
 }
 
 // A clientError identifies a kind of error that a client received.
-type complaint struct{ driver, op, state, text string }
+type clientError struct{ driver, op, state, text string }
 
-func (c complaint) String() string {
+func (c clientError) String() string {
 	return fmt.Sprintf("%s %s: %s %s", c.driver, c.op, c.state, c.text)
 }
 
-func compareComplaints(a, b complaint) int { return strings.Compare(a.String(), b.String()) }
+func compareErrors(a, b clientError) int { return strings.Compare(a.String(), b.String()) }
 
 // A journal collects the errors and notifications of either the direct or the proxied clients.
 type journal struct {
 	mu struct {
 		sync.Mutex
-		errors   map[complaint]int      // number of occurrences
-		examples map[complaint]string   // time and client of the first occurrence
-		heard    map[string]map[int]int // delivery counts, by listener and notification
+		errors   map[clientError]int    // number of occurrences
+		examples map[clientError]string // time and client of the first occurrence
+		received map[string]map[int]int // delivery counts, by listener and notification
 	}
 }
 
 func newJournal() *journal {
 	j := &journal{}
-	j.mu.errors, j.mu.examples, j.mu.heard = map[complaint]int{}, map[complaint]string{}, map[string]map[int]int{}
+	j.mu.errors, j.mu.examples, j.mu.received = map[clientError]int{}, map[clientError]string{}, map[string]map[int]int{}
 	return j
 }
 
@@ -84,15 +84,15 @@ func (j *journal) add(driver string, e event) {
 	defer j.mu.Unlock()
 	switch e.Op {
 	case "listening":
-		j.mu.heard[e.Client] = map[int]int{}
+		j.mu.received[e.Client] = map[int]int{}
 	case "notified":
-		j.mu.heard[e.Client][e.ID]++
+		j.mu.received[e.Client][e.ID]++
 	default:
 		text := e.Text
 		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq prefixes the message with the server's address.
 			text = said
 		}
-		kind := complaint{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
+		kind := clientError{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
 		if j.mu.errors[kind]++; j.mu.errors[kind] == 1 {
 			j.mu.examples[kind] = time.Now().UTC().Format("15:04:05.000 ") + e.Client
 		}
@@ -102,7 +102,7 @@ func (j *journal) add(driver string, e event) {
 func (j *journal) listening() int {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return len(j.mu.heard)
+	return len(j.mu.received)
 }
 
 func TestSoak(t *testing.T) {
@@ -154,9 +154,9 @@ func TestSoak(t *testing.T) {
 func (j *journal) missing(notified int) string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	for _, client := range slices.Sorted(maps.Keys(j.mu.heard)) {
+	for _, client := range slices.Sorted(maps.Keys(j.mu.received)) {
 		for id := 1; id <= notified; id++ {
-			if n := j.mu.heard[client][id]; n != 1 {
+			if n := j.mu.received[client][id]; n != 1 {
 				return fmt.Sprintf("%s has got notification %d of %d %d times", client, id, notified, n)
 			}
 		}
@@ -170,11 +170,11 @@ func judge(t *testing.T, direct, proxy *journal) {
 	// Compare messages across drivers. Drivers prepare and connect at different times, but the same errors
 	// are legitimate for all of them.
 	known := map[string]bool{}
-	for _, kind := range slices.SortedFunc(maps.Keys(direct.mu.errors), compareComplaints) {
+	for _, kind := range slices.SortedFunc(maps.Keys(direct.mu.errors), compareErrors) {
 		known[kind.text] = true
 		t.Logf("%5d directly, %5d through pgproxy: %s", direct.mu.errors[kind], proxy.mu.errors[kind], kind)
 	}
-	for _, kind := range slices.SortedFunc(maps.Keys(proxy.mu.errors), compareComplaints) {
+	for _, kind := range slices.SortedFunc(maps.Keys(proxy.mu.errors), compareErrors) {
 		if !known[kind.text] {
 			t.Errorf("%5d through pgproxy only: %s (first %s)", proxy.mu.errors[kind], kind, proxy.mu.examples[kind])
 		}

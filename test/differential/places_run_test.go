@@ -124,7 +124,7 @@ var modes = []mode{
 
 // tries reports whether row r is tested in mode m. If clients share a single connection, a row that pins it
 // makes the other clients time out. Such rows therefore run in a separate mode with a short wait.
-func (m *mode) tries(r *row) bool { return !m.shares || m.size > 1 || r.effect.keeps == m.kept }
+func (m *mode) tries(r *row) bool { return !m.shares || m.size > 1 || r.effect.pins == m.kept }
 
 // wait returns the pool.wait setting for the mode.
 func (m *mode) wait() time.Duration {

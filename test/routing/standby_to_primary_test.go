@@ -23,7 +23,7 @@ func TestMoves(t *testing.T) {
 	reader, writer := connect(t, p), connect(t, p)
 	run := func(conn *pgconn.PgConn, sql string) string {
 		t.Helper()
-		got, err := ask(t.Context(), conn, simple, "", sql)
+		got, err := queryValue(t.Context(), conn, simple, "", sql)
 		must(t, err)
 		return got
 	}
@@ -43,7 +43,7 @@ func TestMoves(t *testing.T) {
 			run(writer, "UPDATE item SET v = 1")
 			v = run(reader, "SELECT v FROM item")
 			var lost error
-			after, lost = ask(ctx, reader, simple, "", "SELECT now()")
+			after, lost = queryValue(ctx, reader, simple, "", "SELECT now()")
 			return code(lost) != "40001"
 		})
 		if v != "1" || after != before {
@@ -99,7 +99,7 @@ func TestMoves(t *testing.T) {
 				result := clients[i].ExecParams(t.Context(), marked, [][]byte{[]byte(a.mood)}, []uint32{uint32(oid)}, nil, nil).Read()
 				must(t, result.Err)
 				got = string(result.Rows[0][0])
-			} else if answer, err := ask(t.Context(), clients[i], simple, "", marked); err != nil {
+			} else if answer, err := queryValue(t.Context(), clients[i], simple, "", marked); err != nil {
 				got = code(err)
 			} else {
 				got = answer

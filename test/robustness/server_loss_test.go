@@ -25,8 +25,8 @@ type situation struct {
 	ends  bool   // the session ends, because its state cannot be restored
 	// inMessage is true if the client may have received part of a server message. In that case pgproxy cannot
 	// send an error.
-	inMessage bool
-	works     bool // the test must wait until the statement is active, because it sends no output
+	inMessage   bool
+	awaitActive bool // the test must wait until the statement is active, because it sends no output
 }
 
 var situations = []situation{
@@ -37,7 +37,7 @@ var situations = []situation{
 			w.expect(pgwire.DataRow)
 		}
 	}, inMessage: true},
-	{name: "in a statement", code: "08007", works: true, enter: func(w *wire) {
+	{name: "in a statement", code: "08007", awaitActive: true, enter: func(w *wire) {
 		w.query("SELECT pg_sleep(1000)")
 	}},
 	{name: "in COPY FROM", code: "08007", enter: func(w *wire) {
@@ -94,7 +94,7 @@ func TestServers(t *testing.T) {
 				w := r.wire(t)
 				pid := w.value("SELECT pg_backend_pid()")
 				s.enter(w)
-				if s.works {
+				if s.awaitActive {
 					r.onPrimary(t, "SELECT state = 'active' FROM pg_stat_activity WHERE pid = %s", pid)
 				}
 				all = append(all, w)
@@ -107,7 +107,7 @@ func TestServers(t *testing.T) {
 			if l.told == "" {
 				l.lose(t, r, all[0].value("SELECT pg_backend_pid()"))
 				if l.down {
-					r.readsGoOn(t)
+					r.awaitReads(t)
 					must(t, r.cluster.Primary().Start(t.Context()))
 				}
 				for i := len(all) - 1; i >= 0; i-- { // Check the idle session last, when pgproxy has noticed its loss.
@@ -169,7 +169,7 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 }
 
 // awaitReads waits until a new session can read. It is called while the primary is down.
-func (r *rig) readsGoOn(t *testing.T) {
+func (r *rig) awaitReads(t *testing.T) {
 	t.Helper()
 	await(t, func() error {
 		_, err := r.runOnce(t, "SELECT count(*) FROM t")

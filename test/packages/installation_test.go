@@ -54,7 +54,7 @@ func (s step) block(begin string) string {
 }
 
 // follow runs the commands of a code block, and fails the test at the first one that fails.
-func (m *machine) follow(typed, block string) { m.t.Helper(); m.answer(typed, "set -e\n"+block) }
+func (m *machine) follow(typed, block string) { m.t.Helper(); m.runWithInput(typed, "set -e\n"+block) }
 
 // A cluster is the three hosts on which the steps of a manual page run.
 type cluster struct {
@@ -103,7 +103,7 @@ func (c cluster) secrets(s step) {
 	copied := h1.run("tar -C /etc/pgproxy -c . | base64")
 	c.all(func(name string, m *machine) {
 		if m != h1 {
-			m.answer(copied, "base64 -d | tar -C /etc/pgproxy -xp")
+			m.runWithInput(copied, "base64 -d | tar -C /etc/pgproxy -xp")
 		}
 	})
 }
@@ -113,7 +113,7 @@ func (m *machine) configure(s step, name string) {
 	m.t.Helper()
 	config := strings.Replace(s.block("name: h1"), "name: h1 ", "name: "+name+" ", 1)
 	config = strings.Replace(config, `listen: "10.77.0.11:9000"`, fmt.Sprintf(`listen: "10.77.0.1%s:9000"`, name[1:]), 1)
-	m.answer(config, "cat >/etc/pgproxy/pgproxy.yaml")
+	m.runWithInput(config, "cat >/etc/pgproxy/pgproxy.yaml")
 }
 
 // TestTenSteps builds a three-host cluster with the exact commands in docs/installation.md, and checks that
@@ -141,7 +141,7 @@ func (c cluster) tenSteps(deb []byte) {
 		m.put(deb)
 		m.follow("", steps[1].block("sudo apt-get install"))
 		m.follow("", steps[2].block("sudo tee"))
-		m.answer(steps[3].block("host  replication"), "cat >>/etc/postgresql/15/main/pg_hba.conf")
+		m.runWithInput(steps[3].block("host  replication"), "cat >>/etc/postgresql/15/main/pg_hba.conf")
 		m.follow("", steps[3].block("sudo systemctl restart"))
 		m.run("echo '*:*:*:*:" + password + "' >.pgpass; chmod 600 .pgpass")
 	})
@@ -156,7 +156,7 @@ func (c cluster) tenSteps(deb []byte) {
 		m.follow("", steps[8].block("sudo -u postgres pgproxy check"))
 	})
 	h1.follow("", steps[9].block("sudo pgproxy nodes"))
-	h1.well("h1")
+	h1.awaitHealthy("h1")
 }
 
 // losePrimary kills the primary as the last step of the manual describes. It checks that an earlier row
@@ -168,7 +168,7 @@ func (c cluster) losePrimary() {
 	h1.run(psql + "'CREATE TABLE t AS SELECT 1 AS n'")
 	h1.follow("", threeHosts(c.t)[9].block("sudo sh -c 'kill"))
 	h1.wait("a row is written", "", psql+"'INSERT INTO t VALUES (2)'")
-	h1.well("h[23]")
+	h1.awaitHealthy("h[23]")
 	if got := h1.run(psql + "'SELECT n FROM t ORDER BY n'"); got != "1\n2\n" {
 		c.t.Errorf("rows 1 and 2 were acknowledged, there are %q", got)
 	}
@@ -176,7 +176,7 @@ func (c cluster) losePrimary() {
 
 // awaitHealthy waits until pgproxy status reports no problem, two streaming standbys, and a primary whose
 // name matches the pattern primary.
-func (m *machine) well(primary string) {
+func (m *machine) awaitHealthy(primary string) {
 	m.t.Helper()
 	m.wait("all is well", "", `s=$(sudo pgproxy status) && [ "$(echo "$s" | grep -c streaming)" = 2 ] && echo "$s" | grep "^primary `+primary+` " || { echo "$s"; exit 1; }`)
 }

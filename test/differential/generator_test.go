@@ -105,7 +105,7 @@ func texts(all ...string) []step {
 func (g *generator) move(c int) []step {
 	switch g.IntN(16) {
 	case 0, 1, 2:
-		return texts(g.look())
+		return texts(g.inspect())
 	case 3, 4:
 		return []step{g.statement(c)}
 	case 5:
@@ -118,7 +118,7 @@ func (g *generator) move(c int) []step {
 		return texts("CREATE TEMP TABLE scratch AS SELECT '"+who(c)+"' AS v", "SELECT v FROM scratch", g.statement(c).sql, "DROP TABLE IF EXISTS pg_temp.scratch", "SELECT v FROM scratch")
 	case 10:
 		k := g.number(3)
-		return texts("SELECT pg_try_advisory_lock("+k+")", g.look(), "SELECT pg_advisory_unlock("+k+")")
+		return texts("SELECT pg_try_advisory_lock("+k+")", g.inspect(), "SELECT pg_advisory_unlock("+k+")")
 	case 11:
 		return texts("BEGIN", "DECLARE h CURSOR WITH HOLD FOR SELECT k FROM plain ORDER BY k", "COMMIT", "FETCH 2 FROM h", "FETCH 2 FROM h", "CLOSE h")
 	case 12:
@@ -140,7 +140,7 @@ func (g *generator) move(c int) []step {
 func who(c int) string { return string(rune('a' + c)) }
 
 // inspect returns a random query that shows session state or table contents.
-func (g *generator) look() string {
+func (g *generator) inspect() string {
 	return g.pick(
 		"SELECT coalesce(current_setting('app.tenant', true), '')", "SELECT coalesce(current_setting('app.mark', true), '')", "SELECT tenant()", "SHOW work_mem",
 		"SELECT current_user", "SELECT '2020-01-01 00:00Z'::timestamptz", "SELECT count(*) FROM mine",
@@ -176,9 +176,9 @@ func (g *generator) set(c int) string {
 
 // several returns a query string with several statements, some of which change settings.
 func (g *generator) several(c int) string {
-	all := []string{g.pick("SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *", "SET SESSION AUTHORIZATION DEFAULT", g.look())}
+	all := []string{g.pick("SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *", "SET SESSION AUTHORIZATION DEFAULT", g.inspect())}
 	for range 1 + g.IntN(3) {
-		next := g.pick(g.set(c), g.set(c), "RESET ALL", "DISCARD TEMP", g.look(), g.statement(c).sql)
+		next := g.pick(g.set(c), g.set(c), "RESET ALL", "DISCARD TEMP", g.inspect(), g.statement(c).sql)
 		// Combined with SET, set_config makes the session's state permanently unknown. A restart step would
 		// wait for that in vain.
 		if !g.restart || !strings.Contains(next, "set_config") {
@@ -209,10 +209,10 @@ func (g *generator) transaction(c int) []step {
 		case 5:
 			steps = append(steps, g.statement(c))
 		default:
-			steps = append(steps, step{sql: g.look()})
+			steps = append(steps, step{sql: g.inspect()})
 		}
 	}
-	return append(steps, step{sql: g.pick("COMMIT", "COMMIT", "ROLLBACK")}, step{sql: g.look()})
+	return append(steps, step{sql: g.pick("COMMIT", "COMMIT", "ROLLBACK")}, step{sql: g.inspect()})
 }
 
 // prepared returns steps that execute a protocol-level prepared statement with parameters, and prepare it

@@ -51,14 +51,14 @@ func TestNeighbours(t *testing.T) {
 			}
 			r := start(patient)
 			everybody := []string{pgtest.AppUser, greedy}
-			r.beside(t, "10000 prepared statements", everybody, testManyStatements)
-			r.beside(t, "prepared statements of 90 MB", everybody, testLargeStatements)
-			r.beside(t, "1000 settings", everybody, testManySettings)
-			r.beside(t, "settings of 60 MB", everybody, testLargeSettings)
-			r.beside(t, "a byte read now and then", everybody, testSlowReaders)
-			r.beside(t, "a byte sent now and then", everybody, testSlowSenders)
-			r.beside(t, "too many clients", everybody, testTooManyClients)
-			start(soon).beside(t, "100 open transactions", everybody[:1], testManyTransactions)
+			r.runWithNeighbors(t, "10000 prepared statements", everybody, testManyStatements)
+			r.runWithNeighbors(t, "prepared statements of 90 MB", everybody, testLargeStatements)
+			r.runWithNeighbors(t, "1000 settings", everybody, testManySettings)
+			r.runWithNeighbors(t, "settings of 60 MB", everybody, testLargeSettings)
+			r.runWithNeighbors(t, "a byte read now and then", everybody, testSlowReaders)
+			r.runWithNeighbors(t, "a byte sent now and then", everybody, testSlowSenders)
+			r.runWithNeighbors(t, "too many clients", everybody, testTooManyClients)
+			start(soon).runWithNeighbors(t, "100 open transactions", everybody[:1], testManyTransactions)
 		})
 	}
 }
@@ -78,9 +78,9 @@ func TestNeighboursOfTheSameUser(t *testing.T) {
 					"limits: [{user: %s, max_connections: %d, transaction: 1m, idle_in_transaction: %[5]v, idle: %[5]v, stalled: %[5]v}]\n",
 				mode, patient, greedy, greedyConnections, pause)})}
 			everybody := []string{pgtest.AppUser, greedy}
-			r.beside(t, "open transactions", everybody, testTransactionsEnded)
-			r.beside(t, "a byte read now and then", everybody, testSlowReadersEnded)
-			r.beside(t, "a byte sent now and then", everybody, testSlowSendersEnded)
+			r.runWithNeighbors(t, "open transactions", everybody, testTransactionsEnded)
+			r.runWithNeighbors(t, "a byte read now and then", everybody, testSlowReadersEnded)
+			r.runWithNeighbors(t, "a byte sent now and then", everybody, testSlowSendersEnded)
 		})
 	}
 }
@@ -98,7 +98,7 @@ func neighbourhood(t *testing.T) *pgtest.Cluster {
 }
 
 // runWithNeighbors runs f as a subtest while a well-behaved client of each of the users keeps working.
-func (r *rig) beside(t *testing.T, name string, users []string, f func(*testing.T, *rig, *neighbours)) {
+func (r *rig) runWithNeighbors(t *testing.T, name string, users []string, f func(*testing.T, *rig, *neighbours)) {
 	t.Helper()
 	r.run(t, name, func(t *testing.T) {
 		n := r.neighbours(t, users)
@@ -222,7 +222,7 @@ func (r *rig) greedyWire(t *testing.T) *wire {
 
 // withinLimits reads up to ReadyForQuery. It returns false if pgproxy rejected the request because of a limit
 // (SQLSTATE 54000). Any other error fails the test.
-func (w *wire) answered() bool {
+func (w *wire) withinLimits() bool {
 	w.t.Helper()
 	within := true
 	for {
@@ -263,7 +263,7 @@ func prepareMany(t *testing.T, w *wire, count, padding int, n *neighbours) {
 		sent := make(chan error, 1)
 		go func() { _, err := w.Write(b); sent <- err }()
 		for range batch {
-			if w.answered() {
+			if w.withinLimits() {
 				granted++
 			}
 		}
@@ -298,7 +298,7 @@ func testManySettings(t *testing.T, r *rig, n *neighbours) {
 			w.exec("BEGIN")
 		}
 		w.query(fmt.Sprintf("SET greedy.setting%d = '%0200d'", i, i))
-		granted[i] = w.answered()
+		granted[i] = w.withinLimits()
 	}
 	w.exec("COMMIT")
 	n.work(t)
@@ -312,7 +312,7 @@ func testManySettings(t *testing.T, r *rig, n *neighbours) {
 	}
 	for i := range count { // Changing one setting repeatedly must not hit a limit.
 		w.query(fmt.Sprintf("SET work_mem = '%dkB'", 1000+i))
-		if !w.answered() {
+		if !w.withinLimits() {
 			t.Fatal("a setting of which there is one was refused")
 		}
 	}
@@ -331,7 +331,7 @@ func testLargeSettings(t *testing.T, r *rig, n *neighbours) {
 	w.exec("BEGIN")
 	for i := range count {
 		w.query(fmt.Sprintf("SET greedy.large%d = '%060000d'", i%10, i))
-		if !w.answered() {
+		if !w.withinLimits() {
 			t.Fatal("a setting of which there are ten was refused")
 		}
 	}

@@ -71,7 +71,7 @@ func TestStandbyLost(t *testing.T) {
 		"kill":      func(ctx context.Context, s *pgtest.Server) error { return s.Kill(ctx) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			stop := readOn(t, p)
+			stop := readContinuously(t, p)
 			must(t, end(t.Context(), f.Server("h2")))
 			await(t, "that h2 is down", func(ctx context.Context) bool { return f.node(ctx, t, p, "h2")["status"] == "down" })
 			await(t, "that all new sessions read on h3", func(context.Context) bool { return f.newSessions(t, p)["h3"] == 8 })
@@ -83,7 +83,7 @@ func TestStandbyLost(t *testing.T) {
 }
 
 // readContinuously runs reads in four sessions until stop is called. stop fails the test if any read failed.
-func readOn(t *testing.T, p *proxytest.Proxy) (stop func()) {
+func readContinuously(t *testing.T, p *proxytest.Proxy) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	var g errgroup.Group
@@ -139,7 +139,7 @@ func TestStandbyLostInMidStatement(t *testing.T) {
 			var got string
 			var g errgroup.Group
 			g.Go(func() (err error) {
-				got, err = ask(t.Context(), conn, p2, "s", "SELECT hang_on_standby()")
+				got, err = queryValue(t.Context(), conn, p2, "s", "SELECT hang_on_standby()")
 				return err
 			})
 			f.awaitHanging(t)
@@ -166,7 +166,7 @@ func TestStandbyLostInMidStatement(t *testing.T) {
 		if _, err := rows.Close(); code(err) != "40001" {
 			t.Errorf("got %v, want 40001", err)
 		}
-		if got, err := ask(t.Context(), conn, simple, "", "SELECT 1"); err != nil || got != "1" {
+		if got, err := queryValue(t.Context(), conn, simple, "", "SELECT 1"); err != nil || got != "1" {
 			t.Errorf("the session does not go on: %q, %v", got, err)
 		}
 		f.restart(t, p, "h2")
@@ -215,7 +215,7 @@ func TestPrimaryLost(t *testing.T) {
 			})
 			sessions := map[string]*pgconn.PgConn{"new": connect(t, p), "old": old}
 			for age, conn := range sessions {
-				if _, err := ask(t.Context(), conn, simple, "", "INSERT INTO t VALUES (1)"); code(err) != "57P03" {
+				if _, err := queryValue(t.Context(), conn, simple, "", "INSERT INTO t VALUES (1)"); code(err) != "57P03" {
 					t.Errorf("write of the %s session: got %v, want 57P03", age, err)
 				}
 				if err := read(t.Context(), conn, 1); err != nil {
@@ -226,7 +226,7 @@ func TestPrimaryLost(t *testing.T) {
 			await(t, "that h1 is up", func(ctx context.Context) bool { return f.node(ctx, t, p, "h1")["role"] == "primary" })
 			for age, conn := range sessions {
 				await(t, "that the "+age+" session writes again", func(context.Context) bool {
-					_, err := ask(t.Context(), conn, simple, "", "INSERT INTO t VALUES (2)")
+					_, err := queryValue(t.Context(), conn, simple, "", "INSERT INTO t VALUES (2)")
 					if err != nil && code(err) != "57P03" { // A login may take longer than hold.timeout.
 						t.Fatal(err)
 					}
@@ -251,7 +251,7 @@ func TestWritesWaitForThePrimary(t *testing.T) {
 		conn := connect(t, p)
 		must(t, read(t.Context(), conn, i))
 		g.Go(func() error {
-			_, err := ask(ctx, conn, protocol(i%int(protocols)), "s", fmt.Sprintf("INSERT INTO t VALUES (%d)", i))
+			_, err := queryValue(ctx, conn, protocol(i%int(protocols)), "s", fmt.Sprintf("INSERT INTO t VALUES (%d)", i))
 			return err
 		})
 	}

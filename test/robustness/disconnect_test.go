@@ -11,7 +11,7 @@ import (
 
 // repetitions returns how often a test repeats an action that could leak. It exceeds slack, so that a leak is
 // detected.
-func times() int { return amount(25, 15) }
+func repetitions() int { return amount(25, 15) }
 
 // amount returns few with -short, and all otherwise.
 func amount(all, few int) int {
@@ -62,7 +62,7 @@ var ways = []struct {
 // testHalfClosed closes the client's sending side after a query. The client must still receive the response
 // before the connection ends.
 func testHalfClosed(t *testing.T, r *rig) {
-	for range times() {
+	for range repetitions() {
 		w := r.wire(t)
 		w.query("SELECT pg_sleep(0.01), v FROM t")
 		w.halfClose()
@@ -96,7 +96,7 @@ func testHalfClosed(t *testing.T, r *rig) {
 
 // testLeaveInResult disconnects while rows are arriving from the primary or the standby.
 func testLeaveInResult(t *testing.T, r *rig, leave func(*wire)) {
-	for i := range times() {
+	for i := range repetitions() {
 		w := r.wire(t)
 		w.query([]string{"/* pgproxy: primary */ ", "/* pgproxy: standby */ "}[i%2] + endless)
 		w.expect(pgwire.DataRow)
@@ -109,7 +109,7 @@ func testLeaveInResult(t *testing.T, r *rig, leave func(*wire)) {
 
 // testLeaveInTransaction disconnects in a transaction. Its locks must be released and its update rolled back.
 func testLeaveInTransaction(t *testing.T, r *rig, leave func(*wire)) {
-	for i := range times() {
+	for i := range repetitions() {
 		w := r.wire(t)
 		w.exec("BEGIN")
 		w.exec("LOCK TABLE t IN ACCESS EXCLUSIVE MODE")
@@ -128,7 +128,7 @@ func testLeaveInTransaction(t *testing.T, r *rig, leave func(*wire)) {
 
 func testLeaveInCopyIn(t *testing.T, r *rig, leave func(*wire)) {
 	line := pgwire.AppendMessage(nil, pgwire.CopyData, []byte("copied\n"))
-	for i := range times() {
+	for i := range repetitions() {
 		w := r.wire(t)
 		w.query("COPY t FROM STDIN")
 		w.expect(pgwire.CopyInResponse)
@@ -141,7 +141,7 @@ func testLeaveInCopyIn(t *testing.T, r *rig, leave func(*wire)) {
 }
 
 func testLeaveInCopyOut(t *testing.T, r *rig, leave func(*wire)) {
-	for range times() {
+	for range repetitions() {
 		w := r.wire(t)
 		w.query("COPY (" + endless + ") TO STDOUT")
 		w.expect(pgwire.CopyOutResponse)
@@ -153,7 +153,7 @@ func testLeaveInCopyOut(t *testing.T, r *rig, leave func(*wire)) {
 
 // testLeaveInPipeline disconnects before sending Sync.
 func testLeaveInPipeline(t *testing.T, r *rig, leave func(*wire)) {
-	for i := range times() {
+	for i := range repetitions() {
 		w := r.wire(t)
 		b := pgwire.AppendParse(nil, "", "INSERT INTO t VALUES ('pipeline')", nil)
 		b = pgwire.AppendMessage(b, pgwire.Bind, make([]byte, 8))
@@ -172,7 +172,7 @@ func testLeaveInPipeline(t *testing.T, r *rig, leave func(*wire)) {
 
 // testLeaveInMessage disconnects in the middle of messages of various sizes.
 func testLeaveInMessage(t *testing.T, r *rig, leave func(*wire)) {
-	for i := range times() {
+	for i := range repetitions() {
 		w := r.wire(t)
 		b := pgwire.AppendQuery(nil, fmt.Sprintf("INSERT INTO t VALUES ('%*d')", 1+i*20_000, i))
 		w.send(b[:len(b)-1])
