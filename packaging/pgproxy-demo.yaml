@@ -1,4 +1,4 @@
-# The package pgproxy-demo, for nfpm; scripts/package.sh puts the files together.
+# nfpm configuration for the package pgproxy-demo. scripts/package.sh stages the files.
 name: pgproxy-demo
 arch: ${PACKAGE_ARCH}
 platform: linux

@@ -1,8 +1,10 @@
-# The package pgproxy, for nfpm; scripts/package.sh puts the files together.
+# nfpm configuration for the package pgproxy. scripts/package.sh stages the files.
 #
-# There is no configuration file in it: no default would be right, so the service starts when the administrator has
-# written /etc/pgproxy/pgproxy.yaml, and no upgrade asks what to do with a changed one. Nor is there a user: the service
-# runs as postgres, whom PostgreSQL's packages make, and systemd makes /var/lib/pgproxy and /run/pgproxy as the unit says.
+# The package contains no configuration file, because no default would be right. The service can start after the operator
+# has written /etc/pgproxy/pgproxy.yaml, and upgrades never prompt about a modified file.
+#
+# The package creates no user. The service runs as postgres, which PostgreSQL's packages create. systemd creates
+# /var/lib/pgproxy and /run/pgproxy as the unit specifies.
 name: pgproxy
 arch: ${PACKAGE_ARCH}
 platform: linux
@@ -19,14 +21,14 @@ description: |
   address keeps working: the best standby is promoted, and the lost server
   comes back as a standby.
 suggests: [postgresql]
-rpm: {buildhost: localhost} # else the name of the machine
+rpm: {buildhost: localhost} # The default is the build machine's name.
 contents:
   - {src: bin/pgproxy, dst: /usr/bin/pgproxy, file_info: {mode: 0755}}
   - {src: bin/pgproxy-pcp, dst: /usr/bin/pgproxy-pcp, file_info: {mode: 0755}}
   - {src: pgproxy.service, dst: /usr/lib/systemd/system/pgproxy.service, file_info: {mode: 0644}}
   - {src: pgproxy-disk.service, dst: /usr/lib/systemd/system/pgproxy-disk.service, file_info: {mode: 0644}}
-  # For pgproxy.yaml, and for the secrets, each of which belongs to postgres and has mode 0600. The folder is root's: pgproxy-disk
-  # refuses a file that others could replace.
+  # This directory holds pgproxy.yaml and the secret files, which belong to postgres and have mode 0600. The directory
+  # belongs to root, because pgproxy-disk rejects a file that other users could replace.
   - {dst: /etc/pgproxy, type: dir, file_info: {mode: 0755}}
   - {src: man/pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy.1.gz, file_info: {mode: 0644}}
   - {src: pgproxy.1.gz, dst: /usr/share/man/man1/pgproxy-pcp.1.gz, type: symlink}

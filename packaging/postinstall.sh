@@ -1,13 +1,13 @@
 #!/bin/sh
-# dpkg calls this with "configure" and the earlier version, if there was one; rpm with the number of installed versions.
+# dpkg calls this script with "configure" and the previous version, if any. rpm passes the number of installed versions.
 set -e
 case "$1" in
 configure | 1 | 2) ;;
-*) exit 0 ;; # dpkg undoes something that has failed
+*) exit 0 ;; # dpkg is rolling back a failed operation.
 esac
 
-# An upgrade restarts nothing. A restart ends the sessions that go through this host, moves the address if it is here,
-# and must not happen on all hosts at once, as it would where upgrades are unattended.
+# An upgrade does not restart the service. A restart ends this host's sessions and moves the virtual IP if it is here.
+# Unattended upgrades could also restart all hosts at the same time.
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 	if systemctl is-active --quiet pgproxy.service; then
@@ -36,7 +36,7 @@ if ! getent passwd postgres >/dev/null; then
 	echo "    sudo useradd -r postgres"
 fi
 
-# An installation by hand hides the one of the package.
+# Files from a manual installation take precedence over the package's files.
 for file in /etc/systemd/system/pgproxy.service /usr/local/bin/pgproxy /usr/local/bin/pgproxy-pcp; do
 	if [ -e "$file" ]; then
 		echo "pgproxy: $file is used instead of the package's: remove it, then: sudo systemctl daemon-reload"

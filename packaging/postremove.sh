@@ -1,9 +1,9 @@
 #!/bin/sh
-# dpkg and rpm call this after they have removed or replaced the files. Only dpkg has "purge", which also disables the
+# dpkg and rpm call this script after removing or replacing the files. Only dpkg has "purge", which also disables the
 # services and removes the configuration, the secrets and pgproxy's state.
 set -e
 if [ "$1" = purge ]; then
-	# The unit files are gone, and systemctl refuses to disable a unit without one.
+	# Remove the links directly, because systemctl cannot disable a unit whose file has been removed.
 	for unit in pgproxy.service pgproxy-disk.service; do
 		rm -f /etc/systemd/system/*.wants/"$unit" /etc/systemd/system/*.requires/"$unit"
 	done
@@ -18,7 +18,7 @@ for dir in /etc/pgproxy /var/lib/pgproxy; do
 	if [ ! -d "$dir" ]; then
 		continue
 	fi
-	# Nobody should have put a server's data there, but PostgreSQL's data is not ours to remove.
+	# Never remove a PostgreSQL data directory, even though none should be here.
 	if [ -n "$(find "$dir" -name PG_VERSION -print -quit)" ]; then
 		echo "pgproxy: $dir has data of PostgreSQL, and stays"
 	elif grep -qs "passfile=$dir/" /var/lib/postgresql/*/*/postgresql.auto.conf; then

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Unpacks programs of another release of Debian into a directory of their own, with all their libraries. Nothing is
-# installed, and the programs of this machine stay as they are.
+# Unpacks binaries from another Debian release into DIRECTORY, together with all their libraries. It installs nothing
+# on this machine.
 # usage: scripts/debian-programs.sh RELEASE DIRECTORY PROGRAMS PACKAGE...
-# RELEASE is one suite or several: 'trixie trixie-security'. PROGRAMS are patterns of paths in the packages, as
-# 'usr/sbin/pg*'; DIRECTORY/bin has links to them.
+# RELEASE is one or more suites, such as 'trixie trixie-security'. PROGRAMS is a list of path patterns within the
+# packages, such as 'usr/sbin/pg*'. DIRECTORY/bin gets a link to each match.
 set -euo pipefail
 
 if [ $# -lt 4 ]; then
@@ -21,8 +21,8 @@ fi
 touch .unpacked-by-pgproxy
 rm -rf ./*
 
-# From where this machine's own packages come. The lists are ours: the machine's stay as they are, and a new machine may
-# have none.
+# Use this machine's package mirror, but keep separate package lists. The machine's own lists must not change, and a
+# new machine may have none.
 mkdir -p apt/lists/partial apt/machine/partial apt/cache/archives/partial
 touch apt/status
 machine=(-q -o "APT::Sandbox::User=$(id -un)")
@@ -41,7 +41,8 @@ apt=(-q -o "Dir::Etc::sourcelist=$PWD/apt/sources.list" -o Dir::Etc::sourceparts
 	-o "APT::Sandbox::User=$(id -un)" -o Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false)
 apt-get "${apt[@]}" update
 
-# The packages, PostgreSQL's own and the libraries: without compilers for queries, and what only installs.
+# Select the requested packages, PostgreSQL's packages and the libraries. Skip the JIT compiler and packages that are
+# needed only for installation.
 packages=$(apt-get "${apt[@]}" --simulate --no-install-recommends install "$@" |
 	awk -v wanted=" $* " '$1 == "Inst" && $2 !~ /^lib(llvm|perl|z3|.*-perl$)/ &&
 		(index(wanted, " " $2 " ") || $2 ~ /^(postgresql-(client-)?[0-9]+|lib.*|zlib1g)$/) {print $2}')
@@ -53,7 +54,7 @@ for package in packages/*.deb; do
 done
 rm -rf apt packages
 
-# The programs take the C library and all others from here, whatever the machine has.
+# Patch the binaries to load the C library and all other libraries from this directory.
 loader=$(find "$PWD" -name 'ld-linux-*.so.*' | head -n 1)
 libraries=$(find "$PWD" -type d -path '*/lib/*-linux-gnu*' -prune | paste -sd:)
 mkdir links
@@ -63,4 +64,4 @@ for program in $programs; do
 	fi
 	ln -s "../$program" links
 done
-mv links bin # all is there
+mv links bin # bin appears last, so its presence means that the directory is complete.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Runs every fuzz target below the given directories, or of the tree, for the given time or number of inputs
-# each, one after the other. A time may end a target while go test makes an input smaller, which it then reports
-# as a failure; a number does not.
+# Runs each fuzz target in the given directories (by default, the whole repository) for the given time or number of
+# inputs. A time limit can expire while go test minimizes an input, which go test reports as a failure. A count avoids
+# that.
 # usage: scripts/fuzz.sh 10m | scripts/fuzz.sh 10000x [DIR...]
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Installs what a make target needs and the machine lacks, by Debian package name. With CI=true it also brings the
-# installed PostgreSQL to its newest minor release.
+# Installs the missing Debian packages that a make target needs. With CI=true, it also upgrades the installed
+# PostgreSQL to its latest minor release.
 # usage: scripts/install-deps.sh demo|test|bench|failover|clients|frameworks|regress|packages|release
 set -euo pipefail
 
-# A PostgreSQL server of 15 or newer with its tools, where packages put it or in PATH.
+# Succeeds if PostgreSQL 15 or newer is installed with its tools, in a standard package location or in PATH.
 have_postgres() {
 	local postgres version
 	for postgres in /usr/lib/postgresql/*/bin/postgres /usr/pgsql-*/bin/postgres "$(command -v postgres || true)"; do
@@ -16,13 +16,13 @@ have_postgres() {
 	return 1
 }
 have() { command -v "$1" >/dev/null 2>&1 || [ -x "/usr/sbin/$1" ]; }
-# /usr/bin/python3 is Debian's: a Python of another origin does not see its packages.
+# Use Debian's /usr/bin/python3, because other Python installations do not see Debian's packages.
 have_psycopg() { /usr/bin/python3 -c 'import psycopg' 2>/dev/null; }
 have_python() { /usr/bin/python3 -c "import $1" 2>/dev/null; }
 have_gem() { /usr/bin/ruby -e "require '$1'" 2>/dev/null; }
 have_headers() { [ -e /usr/include/stdlib.h ]; }
 
-peers=$(dirname "$0")/../bin/peers # programs that the bench compares with
+peers=$(dirname "$0")/../bin/peers # the proxies that the benchmark compares pgproxy with
 packages=()
 need() { # need CHECK PACKAGE...
 	local check=$1
@@ -30,13 +30,13 @@ need() { # need CHECK PACKAGE...
 	$check || packages+=("$@")
 }
 
-# postgresql-15 where the distribution has it (Debian 12), else its own default.
+# Prints postgresql-15 if the distribution has it (Debian 12), and the distribution's default package otherwise.
 postgres_package() {
 	if apt-cache show postgresql-15 >/dev/null 2>&1; then echo postgresql-15; else echo postgresql; fi
 }
 
-# Continuous integration tests the minor release that a new user gets: it needs the installed packages of PostgreSQL
-# itself again, which brings their newest one. Elsewhere, and where they are held, they stay as they are.
+# CI must test the minor release that a new user would get. Requesting the installed PostgreSQL packages again upgrades
+# them. Held packages are not upgraded, and nothing is upgraded outside CI.
 need_newest_postgres() {
 	if [ "${CI:-}" != true ]; then return 0; fi
 	mapfile -t -O "${#packages[@]}" packages < <(
@@ -71,7 +71,7 @@ test | clients) # drivers
 	;;
 esac
 case $1 in
-failover | test) need "have nft" nftables ;; # to cut two hosts from each other
+failover | test) need "have nft" nftables ;; # to partition the network between two hosts
 esac
 case $1 in
 failover) need "have mkfs.ext4" e2fsprogs ;;
@@ -81,13 +81,13 @@ test)
 	need "have systemd-analyze" systemd
 	need "have promtool" prometheus
 	need "have pcp_node_info" pgpool2
-	need "have chromium" chromium # looks at the status page
+	need "have chromium" chromium # to test the status page
 	;;
 clients)
 	need "have pgpool" pgpool2
 	;;
 frameworks)
-	need have_psycopg python3-psycopg # the soak
+	need have_psycopg python3-psycopg # for the soak test
 	need "have_python psycopg2" python3-psycopg2
 	need "have_python django" python3-django
 	need "have_python sqlalchemy" python3-sqlalchemy
@@ -98,7 +98,7 @@ frameworks)
 	need "have npm" npm
 	;;
 packages) need "have mmdebstrap" mmdebstrap ;;
-release) need "have qemu-aarch64-static" qemu-user-static ;; # the programs of the other architecture
+release) need "have qemu-aarch64-static" qemu-user-static ;; # to run binaries of the other architecture
 regress)
 	need "have gcc" gcc
 	need have_headers libc6-dev
@@ -106,7 +106,7 @@ regress)
 	;;
 bench)
 	need "have haproxy" haproxy
-	# The newest that Debian has, and a pgbench that knows \syncpipeline. Remove $peers for newer ones.
+	# Use Debian's newest versions, including a pgbench that supports \syncpipeline. Remove $peers to update them.
 	if [ ! -e "$peers/bin" ]; then
 		"$(dirname "$0")/debian-programs.sh" sid "$peers" \
 			'usr/sbin/pgbouncer usr/sbin/pgpool usr/lib/postgresql/*/bin/pgbench' pgbouncer pgpool2 postgresql
@@ -133,7 +133,8 @@ else
 	say "neither root nor sudo: install as root: ${packages[*]:-} $($want_postgres && echo 'postgresql')"
 	exit 1
 fi
-# Another apt may be at work, as after the start of a machine. Of its two locks apt waits only for dpkg's.
+# Another apt may be running, for example right after boot. apt waits for the dpkg lock but not for the lock on its
+# package lists, so apt_update retries.
 apt_install() {
 	root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install -y -q --no-install-recommends "$@"
 }
@@ -145,8 +146,8 @@ apt_update() {
 	return 1
 }
 
-# The servers that the packages bring are started by us, on ports of our own, never
-# by the packages: invoke-rc.d asks this file first (Debian policy 9.3.3.1).
+# Keep the packages from starting their services, because the tests start servers on their own ports. invoke-rc.d
+# consults this file (Debian policy 9.3.3.1).
 policy=/usr/sbin/policy-rc.d
 if [ ! -e "$policy" ]; then
 	trap 'root rm -f "$policy"' EXIT
@@ -156,8 +157,8 @@ fi
 
 apt_update
 if $want_postgres; then
-	# No cluster "main": it would take memory and port 5432 of a machine that only
-	# wants to try pgproxy. A configuration that is there already is somebody's choice.
+	# Do not create the cluster "main", which would use memory and port 5432 on a machine that is only trying pgproxy.
+	# An existing configuration is left unchanged.
 	conf=/etc/postgresql-common/createcluster.conf
 	if [ ! -e "$conf" ]; then
 		apt_install postgresql-common

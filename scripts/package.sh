@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Makes the deb and the rpm of programs that are built: of pgproxy, and of its demo if that is there.
+# Builds deb and rpm packages from compiled binaries: pgproxy, and pgproxy-demo if its binary exists.
 # usage: scripts/package.sh VERSION ARCHITECTURE PROGRAMS DIRECTORY
-# ARCHITECTURE is Go's word for it. PROGRAMS is a directory; PROGRAM.cdx.json there is a bill of materials.
-# FORMATS=deb makes only that.
+# ARCHITECTURE is a GOARCH value. PROGRAMS is the directory with the binaries and, optionally, a bill of materials
+# PROGRAM.cdx.json for each. Set FORMATS=deb to build only the deb.
 set -euo pipefail
 if [ $# -ne 4 ]; then
 	echo "usage: $0 VERSION ARCHITECTURE PROGRAMS DIRECTORY" >&2
@@ -26,7 +26,7 @@ cp -r "$source"/{README.md,CHANGELOG.md,docs,configs/pgproxy.yaml,systemd/50-pgp
 cp "$source/LICENSE" "$stage/doc/copyright"
 cp "$source/LICENSE" "$stage/demo-doc/copyright"
 
-# The programs write their manual and completions themselves: where these cannot run, others of the same source do.
+# The binaries generate their own man pages and completions. For a foreign architecture, build native binaries for that.
 native=$stage/bin
 if [ "$arch" != "$(go env GOHOSTARCH)" ]; then
 	native=$stage/native
@@ -44,7 +44,7 @@ for program in pgproxy pgproxy-pcp; do
 	done
 done
 
-# The same source makes the same package.
+# Fix timestamps and modes, so that the packages are reproducible.
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$source" log -1 --format=%ct)}
 find "$stage" -exec touch -h -d "@$SOURCE_DATE_EPOCH" {} +
 chmod -R u=rwX,go=rX "$stage"

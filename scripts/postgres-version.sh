@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Puts another major version of PostgreSQL beside the one of this machine, into a directory of its own:
-# the packages of the release of Debian that has it, with their libraries. Nothing is installed.
-# usage: scripts/postgres-version.sh 13|15|17|18 DIRECTORY; the programs are in DIRECTORY/bin.
+# Unpacks another major version of PostgreSQL into DIRECTORY, with its libraries, from the Debian release that ships
+# that version. It installs nothing on this machine. The binaries are in DIRECTORY/bin.
+# usage: scripts/postgres-version.sh 13|15|17|18 DIRECTORY
 set -euo pipefail
 
 case ${1:-} in
@@ -17,5 +17,5 @@ esac
 directory=${2:?usage: $0 VERSION DIRECTORY}
 if [ -x "$directory/bin/postgres" ] && "$directory/bin/postgres" --version; then exit 0; fi
 "$(dirname "$0")/debian-programs.sh" "$suites" "$directory" "usr/lib/postgresql/$1/bin/*" "postgresql-$1"
-rm -f "$directory/usr/lib/postgresql/$1/lib"/llvmjit*.so # without the compiler that it needs
+rm -f "$directory/usr/lib/postgresql/$1/lib"/llvmjit*.so # LLVM was not unpacked, so disable JIT.
 "$directory/bin/postgres" --version

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Puts PostgreSQL's own regression suite, of the version that is installed, into a directory:
-# the source package of Debian's postgresql-15, and the functions in C that its scripts load.
+# Downloads the regression suite of the installed PostgreSQL version into DIRECTORY, from the source package of Debian's
+# postgresql-15. It also compiles the C functions that the suite loads.
 # usage: scripts/regression-suite.sh DIRECTORY
 set -euo pipefail
 
@@ -15,7 +15,7 @@ fi
 touch .pgproxy-regression
 rm -rf ./*
 
-# Sources come from where packages do. The lists are our own: the machine's stay as they are.
+# Download sources from this machine's package mirror. Use separate package lists, so that the machine's do not change.
 mkdir -p apt/lists/partial apt/cache/archives/partial
 apt-get indextargets --format 'deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' 'Origin: Debian' |
 	sort -u >apt/sources.list
@@ -25,7 +25,7 @@ apt-get "${apt[@]}" update
 apt-get "${apt[@]}" source --download-only "postgresql-15=$version"
 tar -xjf postgresql-15_*.orig.tar.bz2 --strip-components=4 --wildcards '*/src/test/regress/*'
 
-# Only the headers of the server: the whole package brings compilers.
+# Unpack the server headers instead of installing the package, which would pull in compilers.
 apt-get -q -o "APT::Sandbox::User=$(id -un)" download "postgresql-server-dev-15=$version"
 dpkg -x postgresql-server-dev-15_*.deb headers
 gcc -shared -fPIC -O1 -Iheaders/usr/include/postgresql/15/server regress.c -o regress.so

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds what is published into a directory, for each architecture: a deb and an rpm, an archive with the static
-# programs, the reference configuration and the units, a container image (an OCI archive), and what they are made of
-# (CycloneDX), which is in each of them, too; and the checksums. It ends when a known vulnerability reaches the code, or a
-# program does not run; qemu runs those of the other architecture.
+# Builds the release artifacts in DIRECTORY, with a checksum file. For each architecture, these are a deb, an rpm, a
+# container image (an OCI archive), and a tar archive with the static binaries, the reference configuration and the
+# systemd units. Each includes a CycloneDX bill of materials. The script fails if the code is affected by a known
+# vulnerability or if a binary does not run. It uses qemu to run binaries of the other architecture.
 # usage: scripts/release.sh VERSION DIRECTORY
-# VULNDB=file:///... is a copy of the vulnerability database, where there is no internet.
+# Without internet access, set VULNDB=file:///... to a copy of the vulnerability database.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 version=${1:?usage: scripts/release.sh VERSION DIRECTORY}
@@ -41,7 +41,7 @@ for arch in amd64 arm64; do
 	done
 	"${emulator[@]}" "$programs/pgproxy" check -c configs/pgproxy.yaml
 	for program in pgproxy pgproxy-pcp pgproxy-demo; do
-		# It takes the architecture from its environment, not from the program.
+		# cyclonedx-gomod reads the architecture from the environment, not from the binary.
 		GOOS=linux GOARCH=$arch "$tools/cyclonedx-gomod" bin -std -json -version "$version" -output "$programs/$program.cdx.json" "$programs/$program"
 	done
 
@@ -52,7 +52,7 @@ for arch in amd64 arm64; do
 	mkdir -p "$dir/$name/bin"
 	cp "$programs"/{pgproxy,pgproxy-pcp,pgproxy-demo} "$dir/$name/bin/"
 	cp -r "$programs"/*.cdx.json README.md LICENSE CHANGELOG.md configs/pgproxy.yaml systemd deploy docs "$dir/$name/"
-	# The same commit makes the same archive.
+	# Fix the order, owners and timestamps, so that the archive is reproducible.
 	tar -C "$dir" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -cf - "$name" |
 		gzip -n >"$new/$name.tar.gz"
 done

@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Prints the version of what is built here: 1.0.0 at the tag v1.0.0, 1.0.0+5.g0123abc five commits later, and before the
-# first tag 1.0.0-dev.1500+g0123abc, with the newest version of CHANGELOG.md. In this order packages replace each other.
-# devel: there is no repository.
+# Prints the version of this checkout. Package managers sort the first three forms in this order:
+#   1.0.0-dev.1500+g0123abc  before the first tag; 1.0.0 is the newest version in CHANGELOG.md
+#   1.0.0                    at the tag v1.0.0
+#   1.0.0+5.g0123abc         five commits after that tag
+#   devel                    outside a Git repository
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if tag=$(git describe --tags --match 'v[0-9]*' 2>/dev/null); then

@@ -1,4 +1,4 @@
-# All else as delivered, but that no system logs connections.
+# Settings not listed here keep their defaults. Connection logging is off, as for the other systems.
 name: bench
 data_dir: data
 listen:

@@ -1,4 +1,4 @@
--- pgbench's tpcb-like with one Sync, at its end.
+-- pgbench's tpcb-like script with a single Sync at the end.
 \set aid random(1, 100000 * :scale)
 \set bid random(1, 1 * :scale)
 \set tid random(1, 10 * :scale)

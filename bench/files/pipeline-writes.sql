@@ -1,4 +1,4 @@
--- Twenty transactions, sent without waiting for an answer.
+-- Twenty transactions, sent without waiting for responses.
 \startpipeline
 {{- range 20}}
 \set aid random(1, 100000 * :scale)

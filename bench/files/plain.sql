@@ -1,3 +1,3 @@
--- pg_backend_pid is among the functions that are known to leave nothing in a connection.
+-- pgproxy knows that pg_backend_pid leaves no state on a connection.
 \set aid random(1, 100000 * :scale)
 SELECT abalance, pg_backend_pid() FROM pgbench_accounts WHERE aid = :aid;

@@ -1,5 +1,5 @@
-// Clients of node-postgres. The argument says how many in JSON, the end of standard input
-// ends them. They print what goes wrong, and notifications.
+// Soak clients for node-postgres. The argument describes them in JSON. They print errors and
+// notifications, and stop at the end of standard input.
 'use strict'
 const fs = require('fs')
 const { Client } = require('pg')
@@ -55,7 +55,7 @@ async function work (number) {
       }
     } catch (err) {
       tell(name, op, err)
-      // As pools do: a statement that its server has refused to run again is gone with its connection.
+      // Like a pool, drop a connection that is lost or whose cached plan the server has rejected.
       if (conn?.lost || err.code === '0A000') {
         await conn.end().catch(() => {})
         conn = undefined

@@ -1,5 +1,5 @@
-"""Clients of psycopg or psycopg2, one thread each. The argument says how many in JSON, the
-end of standard input ends them. They print what goes wrong, and notifications."""
+"""Soak clients for psycopg or psycopg2, one thread each. The argument describes them in JSON.
+They print errors and notifications, and stop at the end of standard input."""
 
 import json
 import random
@@ -77,7 +77,7 @@ def work(number):
 
 
 def listen(number):
-    """Listens until the end; psycopg2's way, since both have a socket."""
+    """Listens until the run ends. It polls the socket, which works with both drivers."""
     name = f"{share['role']}-{number}"
     try:
         conn = connect()

@@ -1,6 +1,6 @@
 'use strict';
-// The clients of node-postgres. The argument is the share of the run in JSON, the
-// server comes from the environment, the end of standard input ends everything.
+// Test clients for node-postgres. The argument describes them in JSON, and the connection
+// parameters come from the environment. They stop at the end of standard input.
 const { Client } = require('pg');
 
 const share = JSON.parse(process.argv[2]);
@@ -17,14 +17,14 @@ class Connection {
   constructor() {
     this.client = new Client({ connectionTimeoutMillis: share.connect * 1000 });
     this.open = true;
-    // An error outside of a query: a FATAL that nobody waited for, or the end.
+    // This handles errors outside of a query: an unsolicited FATAL or a closed connection.
     this.client.on('error', (err) => { this.open = false; this.err ||= err; });
     this.ended = new Promise((done) => { this.client.on('end', () => { this.open = false; done(); }); });
   }
 
   query(text, values) { return this.client.query(text, values); }
 
-  // prepared runs a statement by a name, under which it is prepared the first time.
+  // prepared runs a named statement, which is prepared on first use.
   prepared(name, text, values) { return this.client.query({ name, text, values }); }
 
   async close() { try { await this.client.end(); } catch { /* it is gone */ } }
@@ -46,8 +46,8 @@ class Worker {
     });
   }
 
-  // attempt returns the error of the work, when the end of the connection that may
-  // belong to it has arrived. Without an answer it gives the connection up.
+  // attempt runs work and returns its error, after waiting for a disconnect that may follow
+  // the error. If there is no response in time, it closes the connection.
   async attempt(work) {
     const { conn } = this;
     let timer;

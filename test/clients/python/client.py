@@ -1,5 +1,5 @@
-"""The clients of psycopg. The argument is the share of the run in JSON, the server
-comes from the environment, the end of standard input ends everything."""
+"""Test clients for psycopg. The argument describes them in JSON, and the connection
+parameters come from the environment. They stop at the end of standard input."""
 
 import asyncio
 import json
@@ -67,11 +67,11 @@ class Worker:
         return True
 
     async def attempt(self, work, timeout=ANSWER_TIMEOUT):
-        """Returns the error of the work. Without an answer it gives the connection up."""
+        """Runs work and returns its error. Closes the connection if there is no response in time."""
         task = asyncio.ensure_future(work)
         done, _ = await asyncio.wait({task}, timeout=timeout)
         if not done:
-            # The task waits for a descriptor that another connection may get next.
+            # Stop watching the descriptor, because another connection may reuse its number.
             loop, fd = asyncio.get_running_loop(), self.conn.fileno()
             loop.remove_reader(fd)
             loop.remove_writer(fd)

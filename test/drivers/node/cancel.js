@@ -1,4 +1,4 @@
-// Cancels a statement by node-postgres's own means, against PGHOST and PGPORT.
+// Cancels a statement with node-postgres's cancel API. It connects to PGHOST and PGPORT.
 'use strict';
 
 const assert = require('node:assert/strict');

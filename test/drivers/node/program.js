@@ -1,6 +1,5 @@
-// What programs typically do with node-postgres, against PGHOST and PGPORT. Each
-// function is one such program. It asserts what it gets; the output must be the
-// same on every server.
+// Exercises typical uses of node-postgres against PGHOST and PGPORT. Each function covers
+// one use and checks its own results. The output must not depend on the server.
 'use strict';
 
 const assert = require('node:assert/strict');
@@ -212,7 +211,7 @@ async function cancel() {
     assert.equal(err.code, '57014');
     assert.equal((await c.query('SELECT 1 AS alive')).rows[0].alive, 1);
   });
-  // By SQL from another session, by the process id that the driver knows.
+  // Use SQL in another session, with the process ID that the driver received.
   await withClient(async (c) => {
     const ended = once(c, 'error');
     const sleeping = c.query('SELECT pg_sleep(3600)');

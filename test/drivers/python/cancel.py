@@ -1,4 +1,4 @@
-"""Cancels a statement by psycopg's own means, against PGHOST and PGPORT."""
+"""Cancels a statement with psycopg's cancel API. It connects to PGHOST and PGPORT."""
 
 import threading
 

@@ -1,7 +1,7 @@
-"""What programs typically do with psycopg, against PGHOST and PGPORT.
+"""Exercises typical uses of psycopg against PGHOST and PGPORT.
 
-Each function is one such program. It asserts what it gets, and prints nothing
-that depends on the server: the output must be the same on every server.
+Each function covers one use and checks its own results. The output must not
+depend on the server.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ def parameters():
 
 def prepared_statements():
     with connect() as conn:
-        # After five executions psycopg prepares by itself.
+        # After five executions psycopg prepares the statement automatically.
         for i in range(20):
             assert conn.execute("SELECT %s::int * 3", (i,)).fetchone() == (i * 3,)
         for i in range(5):

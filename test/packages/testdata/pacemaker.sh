@@ -1,5 +1,5 @@
-# Prepares h1, h2 and h3 for Pacemaker's agent pgsql, as its users have them. Runs for one part after the other: host, on all;
-# primary, on h1; standby, on the others. pacemaker.xml has the resources: an agent with rep_mode=sync, and three addresses.
+# Sets up h1, h2 and h3 for Pacemaker's pgsql resource agent. Run it with "host" on all hosts, then with "primary" on h1, and
+# then with "standby" on the others. pacemaker.xml defines the resources: the agent with rep_mode=sync, and three virtual IPs.
 set -e
 case $1 in
 host)
@@ -27,7 +27,7 @@ host)
 		    provider: corosync_votequorum
 		}
 	END
-	# Debian 12's crm_attribute takes the -INFINITY behind a -p without a value for the options -I and -N.
+	# Debian 12's crm_attribute parses -INFINITY after a -p without a value as the options -I and -N.
 	sed -i 's|crm_attribute -p \$@|crm_attribute -p "$OCF_RESOURCE_INSTANCE" $@|' /usr/lib/ocf/lib/heartbeat/ocf-shellfuncs
 	;;
 primary)

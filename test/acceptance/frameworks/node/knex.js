@@ -1,4 +1,4 @@
-// An application with Knex. It prints what it is answered.
+// Test application for Knex. It prints its query results.
 'use strict'
 const assert = require('assert')
 const knex = require('knex')
@@ -46,7 +46,7 @@ async function main () {
   for await (const row of db('books').orderBy('id').limit(5).stream()) streamed.push(row.title)
   say('stream', streamed)
 
-  // All connections of the pool work while the table changes.
+  // Alter the table while all pooled connections are in use.
   const work = async (n) => {
     for (let i = 0; i < 25; i++) {
       await db.transaction(async (trx) => {

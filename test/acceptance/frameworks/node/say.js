@@ -1,9 +1,9 @@
 'use strict'
 
-// say prints an answer on one line.
+// say prints a result on one line.
 exports.say = (what, answer) => console.log(`${what}: ${JSON.stringify(answer)}`)
 
-// failure returns what an application sees of the error that it expects.
+// failure returns the application-visible part of an expected error.
 exports.failure = (promise) => promise.then(
   (answer) => { throw new Error(`no error but ${JSON.stringify(answer)}`) },
   (err) => {

@@ -1,4 +1,4 @@
-// An application with Sequelize. It prints what it is answered.
+// Test application for Sequelize. It prints its query results.
 'use strict'
 const assert = require('assert')
 const { DataTypes, Sequelize, Transaction } = require('sequelize')
@@ -42,7 +42,7 @@ async function main () {
   say('bound', await db.query('SELECT $1::int + $2::int AS sum', { bind: [1, 2], plain: true }))
   say('sum', await Book.sum('stock'))
 
-  // All connections of the pool work while the table changes.
+  // Alter the table while all pooled connections are in use.
   const work = async (n) => {
     for (let i = 0; i < 25; i++) {
       await db.transaction(async (transaction) => {

@@ -1,4 +1,4 @@
-// An application with TypeORM. It prints what it is answered.
+// Test application for TypeORM. It prints its query results.
 'use strict'
 require('reflect-metadata')
 const assert = require('assert')
@@ -66,7 +66,7 @@ async function main () {
   await books.upsert([{ title: 'book 3', stock: 1 }], ['title'])
   say('page', await books.findAndCount({ order: { id: 'ASC' }, skip: 2, take: 3 }))
 
-  // All connections of the pool work while the table changes.
+  // Alter the table while all pooled connections are in use.
   const work = async (n) => {
     for (let i = 0; i < 25; i++) {
       await db.transaction(async (manager) => {

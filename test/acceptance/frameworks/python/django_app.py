@@ -1,4 +1,4 @@
-"""An application with Django. It prints what it is answered."""
+"""Test application for Django. It prints its query results."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -32,7 +32,7 @@ def say(what, answer):
 
 
 def work(n, started):
-    """What the thread of a web server does, on its own connection."""
+    """Simulates a web server thread with its own connection."""
     for i in range(25):
         with transaction.atomic():
             Book.objects.filter(id=10 + n).update(stock=F("stock") + 1)
@@ -65,7 +65,7 @@ def main():
             say("duplicate in a savepoint", (err.__cause__.pgcode, str(err)))
         transaction.on_commit(lambda: say("committed", Book.objects.get(id=1).stock))
     say("got or created", [Author.objects.get_or_create(name=name)[1] for name in ("Ann", "Bob")])
-    # A cursor WITH HOLD of the server, with other statements between its rows.
+    # Run other statements between the fetches from a server-side WITH HOLD cursor.
     seen = 0
     for book in Book.objects.order_by("id").iterator(chunk_size=50):
         if seen % 100 == 0:
@@ -73,7 +73,7 @@ def main():
         seen += 1
     say("iterated", seen)
 
-    # All threads work while the table changes.
+    # Alter the table while all threads are running queries.
     started = Barrier(THREADS + 1)
     with ThreadPoolExecutor(THREADS) as threads:
         working = [threads.submit(work, n + 1, started) for n in range(THREADS)]

@@ -1,4 +1,4 @@
-"""An application with SQLAlchemy and Alembic's operations. It prints what it is answered."""
+"""Test application for SQLAlchemy and Alembic's operations. It prints its query results."""
 
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -86,7 +86,7 @@ def main():
     with engine.connect() as conn:
         say("the default again", conn.execute(sa.text("SHOW transaction_isolation")).scalar())
 
-    # All connections of the pool work while the table changes.
+    # Alter the table while all pooled connections are in use.
     started = Barrier(THREADS + 1)
     with ThreadPoolExecutor(THREADS) as threads:
         working = [threads.submit(work, engine, n + 1, started) for n in range(THREADS)]

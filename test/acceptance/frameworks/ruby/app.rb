@@ -1,4 +1,4 @@
-# An application with ActiveRecord. It prints what it is answered.
+# Test application for ActiveRecord. It prints its query results.
 require "active_record"
 
 THREADS = 4
@@ -15,7 +15,7 @@ def say(what, answer) = puts("#{what}: #{answer.inspect}")
 
 def migrations = ActiveRecord::MigrationContext.new(File.join(__dir__, "migrate"), ActiveRecord::SchemaMigration)
 
-# What the thread of a web server does.
+# Simulates a web server thread.
 def work(n, started)
   25.times do |i|
     Book.transaction do
@@ -32,7 +32,7 @@ end
 
 ActiveRecord::Base.establish_connection(adapter: "postgresql", pool: THREADS + 1)
 ActiveRecord::Migration.verbose = false
-# A migration holds an advisory lock of the session.
+# A migration holds a session-level advisory lock.
 say "migrated", migrations.migrate(1).map(&:version)
 say "tables", ActiveRecord::Base.connection.tables.sort
 say "columns", Book.columns.map { |c| [c.name, c.sql_type, c.default, c.null] }
@@ -62,7 +62,7 @@ say "batches", Book.find_each(batch_size: 100).sum(&:stock)
 say "locked", ActiveRecord::Base.connection.get_advisory_lock(42)
 say "unlocked", ActiveRecord::Base.connection.release_advisory_lock(42)
 
-# All threads work while the table changes.
+# Alter the table while all threads are running queries.
 started = Queue.new
 threads = Array.new(THREADS) { |n| Thread.new { work(n + 1, started) } }
 threads.each(&:report_on_exception) && THREADS.times { started.pop }
