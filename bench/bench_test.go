@@ -58,7 +58,7 @@ func TestProxyHasChildren(t *testing.T) {
 		t.Errorf("processes %v, want the shell and its child", group)
 	}
 	if cpu := cpuTime(group); cpu <= 0 {
-		t.Errorf("processor time %v", cpu)
+		t.Errorf("CPU time %v", cpu)
 	}
 	if bytes, err := proxy.memory(); err != nil || bytes <= 0 {
 		t.Errorf("memory %v, error %v", bytes, err)

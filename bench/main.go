@@ -55,19 +55,19 @@ func main() {
 func parseOptions(args []string) (options, error) {
 	o := options{cases: regexp.MustCompile(""), idle: 10000, idleTime: 10 * time.Second}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
-	quick := flags.Bool("quick", false, "one round of one second, fewer systems and clients: about four minutes in all")
-	names := flags.String("systems", "", "measure only these of "+strings.Join(systemNames(), ","))
-	flags.TextVar(o.cases, "run", o.cases, "measure only the cases that this regular expression matches")
-	flags.BoolVar(&o.targets, "targets", false, "measure only what has a target")
-	flags.IntVar(&o.rounds, "rounds", 3, "how often each system runs each case; the median counts")
-	flags.DurationVar(&o.duration, "duration", 3*time.Second, "of one run of pgbench, in whole seconds")
-	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "the program to measure")
-	flags.StringVar(&o.other, "other", "", "another pgproxy to compare it with, as the system "+other)
-	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "a directory with other proxies and pgbench; what it lacks is that of this machine")
-	flags.IntVar(&o.crowd, "crowd", 5000, "clients that share few server connections")
-	flags.IntVar(&o.crowdServers, "servers", 50, "server connections for -crowd")
+	quick := flags.Bool("quick", false, "run one round of one second with fewer systems and clients (about five minutes)")
+	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(systemNames(), ","))
+	flags.TextVar(o.cases, "run", o.cases, "measure only the cases that match this regular expression")
+	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
+	flags.IntVar(&o.rounds, "rounds", 3, "number of runs of each case on each system; the median is reported")
+	flags.DurationVar(&o.duration, "duration", 3*time.Second, "length of one pgbench run, in whole seconds")
+	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")
+	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with, reported as "+other)
+	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "directory with the other proxies and pgbench; missing programs are taken from this machine")
+	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with many clients")
+	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
-	flags.StringVar(&o.markdown, "markdown", "", "put the tables into this document, too, where it marks their place")
+	flags.StringVar(&o.markdown, "markdown", "", "also write the tables to this Markdown file, between its bench markers")
 	_ = flags.Parse(args) // Parse exits if a flag is invalid.
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
@@ -79,7 +79,7 @@ func parseOptions(args []string) (options, error) {
 	}
 	for _, name := range o.systems {
 		if !slices.Contains(systemNames(), name) {
-			return o, fmt.Errorf("no system is named %q", name)
+			return o, fmt.Errorf("unknown system %q", name)
 		}
 	}
 	if flags.NArg() > 0 {

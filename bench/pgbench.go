@@ -22,7 +22,7 @@ type pgbench struct {
 }
 
 // errConnecting means that a run is invalid because the clients spent most of it connecting.
-var errConnecting = errors.New("the clients connected for more than half of the run")
+var errConnecting = errors.New("the clients spent more than half of the run connecting")
 
 // pgbench returns a pgbench command that connects to system s.
 func (b *testbed) pgbench(ctx context.Context, s *system, args, params string) *exec.Cmd {

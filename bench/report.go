@@ -83,8 +83,8 @@ type report struct {
 func newReport(ctx context.Context, b *testbed) *report {
 	p := &report{
 		Started: time.Now().UTC().Truncate(time.Second),
-		Machine: fmt.Sprintf("%d processors", runtime.NumCPU()),
-		Method: fmt.Sprintf("Medians of %d rounds of %.0f s each, scale %d, the servers' buffers in %s pages",
+		Machine: fmt.Sprintf("%d CPUs", runtime.NumCPU()),
+		Method: fmt.Sprintf("Each figure is the median of %d rounds of %.0f s, at pgbench scale %d, with shared_buffers in %s pages",
 			b.rounds, b.duration.Seconds(), scale, map[bool]string{true: "huge", false: "ordinary"}[b.hugePages]),
 	}
 	if fs, err := procfs.NewDefaultFS(); err == nil {
@@ -148,18 +148,17 @@ func cell(format string, v float64) string {
 // markdown returns the main figures as Markdown tables. The JSON file contains all figures.
 func (p *report) markdown() string {
 	w := &strings.Builder{}
-	fmt.Fprintf(w, "\nMeasured on %s: %s.\nPrograms: %s.\n%s.\n",
-		p.Started.Format(time.DateOnly), p.Machine, strings.Join(p.Programs, "; "), p.Method)
-	p.markdownTable(w, "Processor time for a transaction, in microseconds: of the proxy; of all servers", "tx",
+	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n", p.Machine, strings.Join(p.Programs, "; "), p.Method)
+	p.markdownTable(w, "CPU time per transaction in microseconds (proxy; all servers)", "tx",
 		func(r *result) string { return cell("%.1f", r.CPU) + "; " + cell("%.0f", r.ServerCPU) })
-	p.markdownTable(w, "Transactions per second; latency in milliseconds, median / 99 %", "tx",
+	p.markdownTable(w, "Transactions per second; latency in milliseconds (median / 99th percentile)", "tx",
 		func(r *result) string { return fmt.Sprintf("%.0f; %.2f / %.1f", r.Throughput, r.P50, r.P99) })
 	p.markdownTable(w,
-		"Large results: processor time of the proxy for a megabyte, in microseconds; megabytes per second", "MB",
+		"Bulk transfers (proxy CPU time per megabyte in microseconds; megabytes per second)", "MB",
 		func(r *result) string { return cell("%.0f", r.CPU) + fmt.Sprintf("; %.0f", r.Throughput) })
-	p.markdownTable(w, "Reads that standbys answer; reads per second", readsUnit,
+	p.markdownTable(w, "Share of reads served by standbys; reads per second", readsUnit,
 		func(r *result) string { return fmt.Sprintf("%.0f %%; %.0f", r.StandbyShare, r.Throughput) })
-	p.markdownTable(w, "Idle clients: KiB for each; share of a processor for all", sessionUnit,
+	p.markdownTable(w, "Idle clients (memory per client in KiB; total usage of one CPU)", sessionUnit,
 		func(r *result) string { return fmt.Sprintf("%.1f; %.2f %%", r.SessionMemory/1024, r.IdleCPU) })
 
 	// Group the failures by system and error, because one error often affects many cases.
@@ -171,7 +170,7 @@ func (p *report) markdown() string {
 		}
 	}
 	if len(failed) > 0 {
-		fmt.Fprint(w, "\n### What fails\n\n")
+		fmt.Fprint(w, "\n### Failed cases\n\n")
 	}
 	for _, failure := range slices.Sorted(maps.Keys(failed)) {
 		fmt.Fprintf(w, "- %s (%s)\n", failure, strings.Join(failed[failure], "; "))

@@ -10,8 +10,8 @@ homepage: https://github.com/pgproxy/pgproxy
 license: PostgreSQL
 description: |
   three PostgreSQL hosts with pgproxy on one machine
-  The command "pgproxy demo" runs three hosts in network namespaces, and breaks
-  them. It is for trying pgproxy, not for database hosts.
+  The command "pgproxy demo" runs three hosts in network namespaces, where you
+  can inject failures. It is for evaluating pgproxy, not for database hosts.
 rpm: {buildhost: localhost}
 contents:
   - {src: bin/pgproxy-demo, dst: /usr/bin/pgproxy-demo, file_info: {mode: 0755}}

@@ -15,11 +15,11 @@ maintainer: pgproxy's developers <pgproxy@users.noreply.github.com>
 homepage: https://github.com/pgproxy/pgproxy
 license: PostgreSQL
 description: |
-  one address in front of a PostgreSQL cluster
-  pgproxy pools connections, sends writes to the primary and reads to the
-  streaming standbys. When a server, a proxy, a host or a link dies, the
-  address keeps working: the best standby is promoted, and the lost server
-  comes back as a standby.
+  PostgreSQL proxy with pooling, load balancing and failover
+  pgproxy pools connections, sends writes to the primary and balances reads
+  across streaming standbys. Clients use one address, which keeps working when
+  a server, proxy, host or network link fails. pgproxy promotes the best
+  standby and brings the failed server back as a standby.
 suggests: [postgresql]
 rpm: {buildhost: localhost} # The default is the build machine's name.
 contents:

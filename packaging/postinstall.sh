@@ -11,7 +11,7 @@ esac
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 	if systemctl is-active --quiet pgproxy.service; then
-		echo "pgproxy: the running service is still the earlier version. Restart one host after the other, the leader last:"
+		echo "pgproxy: the service is still running the previous version. Restart it on one host at a time, and on the leader last:"
 		echo "    sudo systemctl restart pgproxy"
 		if systemctl is-active --quiet pgproxy-disk.service; then
 			echo "    sudo systemctl restart pgproxy-disk"
@@ -29,16 +29,16 @@ if [ -d /run/systemd/system ]; then
 	fi
 fi
 if [ ! -e /etc/pgproxy/pgproxy.yaml ]; then
-	echo "pgproxy: write /etc/pgproxy/pgproxy.yaml, then: sudo systemctl enable --now pgproxy"
+	echo "pgproxy: write /etc/pgproxy/pgproxy.yaml, then run: sudo systemctl enable --now pgproxy"
 fi
 if ! getent passwd postgres >/dev/null; then
-	echo "pgproxy: the service runs as the user postgres, which PostgreSQL's packages make. On a host without them:"
+	echo "pgproxy: the service runs as the user postgres, which does not exist. Install PostgreSQL, or create the user:"
 	echo "    sudo useradd -r postgres"
 fi
 
 # Files from a manual installation take precedence over the package's files.
 for file in /etc/systemd/system/pgproxy.service /usr/local/bin/pgproxy /usr/local/bin/pgproxy-pcp; do
 	if [ -e "$file" ]; then
-		echo "pgproxy: $file is used instead of the package's: remove it, then: sudo systemctl daemon-reload"
+		echo "pgproxy: $file overrides the file from this package. Remove it, then run: sudo systemctl daemon-reload"
 	fi
 done

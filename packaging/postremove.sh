@@ -20,9 +20,9 @@ for dir in /etc/pgproxy /var/lib/pgproxy; do
 	fi
 	# Never remove a PostgreSQL data directory, even though none should be here.
 	if [ -n "$(find "$dir" -name PG_VERSION -print -quit)" ]; then
-		echo "pgproxy: $dir has data of PostgreSQL, and stays"
+		echo "pgproxy: not removing $dir, because it contains a PostgreSQL data directory"
 	elif grep -qs "passfile=$dir/" /var/lib/postgresql/*/*/postgresql.auto.conf; then
-		echo "pgproxy: a standby of this host logs in with a file in $dir, which stays"
+		echo "pgproxy: not removing $dir, because a standby on this host uses a password file in it"
 	else
 		rm -rf "$dir"
 	fi

@@ -15,7 +15,7 @@ shift 3
 mkdir -p "$directory"
 cd "$directory"
 if [ -n "$(ls -A)" ] && [ ! -e .unpacked-by-pgproxy ]; then
-	echo "debian programs: $PWD is in use for something else" >&2
+	echo "debian programs: $PWD is not empty and was not created by this script" >&2
 	exit 1
 fi
 touch .unpacked-by-pgproxy
@@ -34,7 +34,7 @@ for suite in $suites; do
 	label=Debian
 	if [[ $suite == *-security ]]; then label=Debian-Security; fi
 	site=$(apt-get "${machine[@]}" indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Origin: Debian' "Label: $label" | sort -u | head -n 1)
-	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${site:?no registry of $label is configured} $suite main"
+	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] ${site:?no apt source with the label $label is configured} $suite main"
 done >apt/sources.list
 apt=(-q -o "Dir::Etc::sourcelist=$PWD/apt/sources.list" -o Dir::Etc::sourceparts=/dev/null
 	-o "Dir::State::lists=$PWD/apt/lists" -o "Dir::State::status=$PWD/apt/status" -o "Dir::Cache=$PWD/apt/cache"

@@ -122,7 +122,7 @@ fi
 
 say() { echo "install-deps: $*" >&2; }
 if ! have apt-get; then
-	say "this machine has no apt-get; install by hand: ${packages[*]:-} $($want_postgres && echo 'PostgreSQL 15 or newer (server and pgbench)')"
+	say "apt-get not found; install these packages manually: ${packages[*]:-} $($want_postgres && echo 'PostgreSQL 15 or newer (server and pgbench)')"
 	exit 1
 fi
 if [ "$(id -u)" -eq 0 ]; then
@@ -130,7 +130,7 @@ if [ "$(id -u)" -eq 0 ]; then
 elif have sudo; then
 	root() { sudo "$@"; }
 else
-	say "neither root nor sudo: install as root: ${packages[*]:-} $($want_postgres && echo 'postgresql')"
+	say "not running as root and sudo not found; install these packages as root: ${packages[*]:-} $($want_postgres && echo 'postgresql')"
 	exit 1
 fi
 # Another apt may be running, for example right after boot. apt waits for the dpkg lock but not for the lock on its

@@ -9,7 +9,7 @@ mkdir -p "$1"
 cd "$1"
 if [ "$(cat version 2>/dev/null)" = "$version" ]; then exit 0; fi
 if [ -n "$(ls -A)" ] && [ ! -e .pgproxy-regression ]; then
-	echo "regression suite: $PWD is in use for something else" >&2
+	echo "regression suite: $PWD is not empty and was not created by this script" >&2
 	exit 1
 fi
 touch .pgproxy-regression

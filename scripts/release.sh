@@ -13,7 +13,7 @@ tools=$PWD/bin/tools
 
 case $version in
 *dirty | devel)
-	echo "release: version $version: commit first, so that everybody can build the same" >&2
+	echo "release: version $version is not reproducible; build from a Git checkout without uncommitted changes" >&2
 	exit 1
 	;;
 esac
@@ -58,4 +58,4 @@ for arch in amd64 arm64; do
 done
 (cd "$new" && sha256sum -- * >"$work/SHA256SUMS")
 mv "$new"/* "$work/SHA256SUMS" "$out/"
-echo "release: $out has $version"
+echo "release: built $version in $out"

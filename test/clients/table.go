@@ -37,19 +37,19 @@ func Print(w io.Writer, results []*Result) {
 		tally("  connections dropped", func(t *Tally) string { return fmt.Sprint(t.Dropped) })
 		tally("  connections refused", func(t *Tally) string { return fmt.Sprint(t.Refused) })
 		tally("  errors by SQLSTATE", func(t *Tally) string { return states(t.Errors) })
-		tally("  most errors of a client at one", func(t *Tally) string { return fmt.Sprint(t.Most) })
-		tally("  listeners' connections ended", func(t *Tally) string { return fmt.Sprint(t.Listeners) })
-		tally("  pause of writers, median/worst", func(t *Tally) string { return spread(t.Writing) })
-		tally("  pause of readers, median/worst", func(t *Tally) string { return spread(t.Reading) })
+		tally("  most errors per client and event", func(t *Tally) string { return fmt.Sprint(t.Most) })
+		tally("  listeners disconnected", func(t *Tally) string { return fmt.Sprint(t.Listeners) })
+		tally("  write pause, median/worst", func(t *Tally) string { return spread(t.Writing) })
+		tally("  read pause, median/worst", func(t *Tally) string { return spread(t.Reading) })
 	}
 	empty()
-	row("longest pause in between", func(r *Result) string { return fmt.Sprintf("%.2f s", r.Quiet.Seconds()) })
-	row("outcome unknown (of these there)", func(r *Result) string { return fmt.Sprintf("%d (%d)", r.Unknown, r.UnknownIn) })
-	row("acknowledged and lost", func(r *Result) string { return fmt.Sprint(r.Lost) })
-	row("there twice", func(r *Result) string { return fmt.Sprint(r.Doubled) })
-	row("there by half", func(r *Result) string { return fmt.Sprint(r.Torn) })
-	row("refused and there", func(r *Result) string { return fmt.Sprint(r.Ghosts) })
-	row("notifications missed in silence", func(r *Result) string { return fmt.Sprint(r.Missed) })
+	row("longest pause at other times", func(r *Result) string { return fmt.Sprintf("%.2f s", r.Quiet.Seconds()) })
+	row("outcome unknown (of which committed)", func(r *Result) string { return fmt.Sprintf("%d (%d)", r.Unknown, r.UnknownIn) })
+	row("acknowledged but lost", func(r *Result) string { return fmt.Sprint(r.Lost) })
+	row("applied twice", func(r *Result) string { return fmt.Sprint(r.Doubled) })
+	row("partly applied", func(r *Result) string { return fmt.Sprint(r.Torn) })
+	row("reported as failed but applied", func(r *Result) string { return fmt.Sprint(r.Ghosts) })
+	row("notifications silently lost", func(r *Result) string { return fmt.Sprint(r.Missed) })
 	_ = t.Flush() // A failed write to the terminal cannot be handled.
 }
 
@@ -64,7 +64,7 @@ func states(errors map[string]int) string {
 	for _, name := range names {
 		shown := name
 		if shown == "" {
-			shown = "without"
+			shown = "no SQLSTATE"
 		}
 		all = append(all, fmt.Sprintf("%s: %d", shown, errors[name]))
 	}

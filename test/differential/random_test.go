@@ -19,12 +19,12 @@ import (
 )
 
 var (
-	seed       = flag.Uint64("seed", 1, "of the first random script; 0: another one each time")
-	duration   = flag.Duration("random", 0, "how long each mode gets random scripts; 0: a few that are the same each time")
-	enough     = flag.Int("kinds", 3, "of failures that TestRandom reports before it ends")
+	seed       = flag.Uint64("seed", 1, "seed of the first random script; 0 picks a random seed")
+	duration   = flag.Duration("random", 0, "how long to run random scripts in each mode; 0 runs a small fixed number")
+	enough     = flag.Int("kinds", 3, "number of distinct failures after which TestRandom stops")
 	restarting = flag.Bool("restarts", false, "restart the primary in random scripts")
-	shrinking  = flag.Duration("shrink", 30*time.Second, "how long a shorter script is looked for that fails as well")
-	length     = flag.Int("steps", 150, "of a random script")
+	shrinking  = flag.Duration("shrink", 30*time.Second, "time limit for minimizing a failing script")
+	length     = flag.Int("steps", 150, "number of steps in a random script")
 )
 
 const (

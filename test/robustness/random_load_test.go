@@ -25,7 +25,7 @@ import (
 
 var (
 	loadTime = flag.Duration("load", 20*time.Second, "how long TestRandomLoad runs")
-	loadSeed = flag.Uint64("load-seed", 1, "decides what its clients do")
+	loadSeed = flag.Uint64("load-seed", 1, "seed for the clients of TestRandomLoad")
 )
 
 // An act is one request of a client, together with the way in which the client misbehaves.

@@ -123,5 +123,5 @@ func reason(output string) string {
 	if all := logged.FindAllStringSubmatch(output, -1); len(all) > 0 {
 		return all[len(all)-1][1]
 	}
-	return "for no reason"
+	return "no reason given"
 }

@@ -21,8 +21,8 @@ import (
 )
 
 var (
-	seed   = flag.Uint64("seed", 1, "of the random inputs; 0: another one each time")
-	shapes = flag.Int("shapes", 100, "how many random inputs are tried")
+	seed   = flag.Uint64("seed", 1, "seed for the random inputs; 0 picks a random seed")
+	shapes = flag.Int("shapes", 100, "number of random inputs")
 )
 
 // counted lists the packages whose work is counted, relative to this directory.

@@ -21,10 +21,10 @@ import (
 )
 
 var (
-	length  = flag.Duration("length", 10*time.Minute, "how long to go on")
-	seed    = flag.Uint64("seed", 1, "of the order of the changes")
-	clients = flag.Int("clients", 200, "through pgproxy; as many are connected directly")
-	every   = flag.Duration("every", 20*time.Second, "time from one change to the next")
+	length  = flag.Duration("length", 10*time.Minute, "duration of the run")
+	seed    = flag.Uint64("seed", 1, "seed for the order of the changes")
+	clients = flag.Int("clients", 200, "number of clients of pgproxy; the same number connect directly")
+	every   = flag.Duration("every", 20*time.Second, "interval between changes")
 )
 
 // drivers lists the drivers, among which the clients are divided equally. A quarter of the clients are

@@ -18,26 +18,26 @@ import (
 )
 
 // errViolated is returned after the violations have been printed.
-var errViolated = errors.New("clients of pgproxy have seen what they must not")
+var errViolated = errors.New("pgproxy violated its guarantees to clients")
 
 func main() { installation.Main("measure", run) }
 
 func run(ctx context.Context) error {
 	var o clients.Options
-	flag.IntVar(&o.Clients, "clients", 200, "clients in all")
-	flag.DurationVar(&o.Pace, "pace", 500*time.Millisecond, "of each client, from the end of a statement to the next one")
-	flag.IntVar(&o.Failovers, "failovers", 5, "how often the primary is killed")
-	flag.IntVar(&o.Switchovers, "switchovers", 5, "how often another primary is ordered")
-	flag.StringVar(&o.Pool, "pool", "transaction", "pool.mode of pgproxy")
-	flag.IntVar(&o.PoolSize, "size", 20, "pool.size of pgproxy")
-	flag.BoolVar(&o.Asynchronous, "async", false, "without a synchronous standby")
-	flag.BoolVar(&o.Patient, "patient", false, "timers for a machine that is too slow for so many clients")
-	flag.StringVar(&o.Sections, "config", "", "further content of pgproxy.yaml")
-	flag.StringVar(&o.LogLevel, "log", "info", "log.level of pgproxy")
-	flag.StringVar(&o.Events, "events", "", "a file for all that the clients have seen, of the last target")
-	flag.StringVar(&o.Logs, "logs", "", "a directory for the logs of pgproxy")
-	targets := flag.String("target", clients.Pgproxy, "what to measure, separated by commas: "+clients.Pgproxy+", "+clients.Pgpool)
-	bin := flag.String("bin", "", "a directory with the built programs; empty: build them")
+	flag.IntVar(&o.Clients, "clients", 200, "total number of clients")
+	flag.DurationVar(&o.Pace, "pace", 500*time.Millisecond, "pause between a client's operations")
+	flag.IntVar(&o.Failovers, "failovers", 5, "number of failovers, each caused by killing the primary")
+	flag.IntVar(&o.Switchovers, "switchovers", 5, "number of switchovers")
+	flag.StringVar(&o.Pool, "pool", "transaction", "pgproxy's pool.mode")
+	flag.IntVar(&o.PoolSize, "size", 20, "pgproxy's pool.size")
+	flag.BoolVar(&o.Asynchronous, "async", false, "run without a synchronous standby")
+	flag.BoolVar(&o.Patient, "patient", false, "use long timeouts, for a machine that is too slow for this many clients")
+	flag.StringVar(&o.Sections, "config", "", "additional sections for pgproxy.yaml")
+	flag.StringVar(&o.LogLevel, "log", "info", "pgproxy's log.level")
+	flag.StringVar(&o.Events, "events", "", "write all client events of the last target to this file")
+	flag.StringVar(&o.Logs, "logs", "", "copy pgproxy's logs to this existing directory")
+	targets := flag.String("target", clients.Pgproxy, "comma-separated proxies to measure, from "+clients.Pgproxy+", "+clients.Pgpool)
+	bin := flag.String("bin", "", "directory with pgproxy's binaries; if empty, they are built")
 	flag.Parse()
 	o.Log = func(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 	dir, err := os.MkdirTemp("", "pgproxy-measure-")
@@ -72,7 +72,7 @@ func violated(results []*clients.Result) error {
 		if r.Target != clients.Pgproxy || len(r.Violations) == 0 {
 			continue
 		}
-		fmt.Printf("\nwhat clients of %s must not see:\n  %s\n", r.Target, strings.Join(r.Violations, "\n  "))
+		fmt.Printf("\nguarantees that %s violated:\n  %s\n", r.Target, strings.Join(r.Violations, "\n  "))
 		return errViolated
 	}
 	return nil
