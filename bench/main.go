@@ -18,26 +18,26 @@ import (
 	"github.com/pgproxy/pgproxy/test/document"
 )
 
-// options are the command line.
+// options holds the command-line options.
 type options struct {
-	pgproxy, other string // the program to measure, and one to compare it with, if any
-	peers          string // a directory with other proxies and pgbench
+	pgproxy, other string // binary to measure; optional second binary to compare it with
+	peers          string // directory with the other proxies and pgbench
 	cases          *regexp.Regexp
-	systems        []string // empty: all
-	targets        bool     // measure what has a target
+	systems        []string // systems to measure; empty means all
+	targets        bool     // measure only the cases that have a target
 	rounds         int
-	duration       time.Duration // of one run of pgbench
+	duration       time.Duration // length of one pgbench run
 
-	idle                int           // clients that only wait
-	idleTime            time.Duration // for which they are watched
-	crowd, crowdServers int           // clients that share few server connections
+	idle                int           // number of clients in the idle cases
+	idleTime            time.Duration // how long the idle clients are observed
+	crowd, crowdServers int           // numbers of clients and server connections in crowdCases
 
-	output, markdown string // the JSON file, and a document for the tables, if any
+	output, markdown string // JSON output file; optional Markdown file for the tables
 }
 
 func main() {
-	// Every child dies with the thread that started it (Pdeathsig). This one lives as long as the process, and all
-	// children are started from here.
+	// A child process dies with the thread that started it (Pdeathsig). All children are started from this
+	// goroutine, so lock it to a thread that lives as long as the process.
 	runtime.LockOSThread()
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -55,20 +55,20 @@ func main() {
 func parseOptions(args []string) (options, error) {
 	o := options{cases: regexp.MustCompile(""), idle: 10000, idleTime: 10 * time.Second}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
-	quick := flags.Bool("quick", false, "one round of one second, fewer systems and clients: about four minutes in all")
-	names := flags.String("systems", "", "measure only these of "+strings.Join(systemNames(), ","))
-	flags.TextVar(o.cases, "run", o.cases, "measure only the cases that this regular expression matches")
-	flags.BoolVar(&o.targets, "targets", false, "measure only what has a target")
-	flags.IntVar(&o.rounds, "rounds", 3, "how often each system runs each case; the median counts")
-	flags.DurationVar(&o.duration, "duration", 3*time.Second, "of one run of pgbench, in whole seconds")
-	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "the program to measure")
-	flags.StringVar(&o.other, "other", "", "another pgproxy to compare it with, as the system "+other)
-	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "a directory with other proxies and pgbench; what it lacks is that of this machine")
-	flags.IntVar(&o.crowd, "crowd", 5000, "clients that share few server connections")
-	flags.IntVar(&o.crowdServers, "servers", 50, "server connections for -crowd")
+	quick := flags.Bool("quick", false, "run one round of one second with fewer systems and clients (about five minutes)")
+	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(systemNames(), ","))
+	flags.TextVar(o.cases, "run", o.cases, "measure only the cases that match this regular expression")
+	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
+	flags.IntVar(&o.rounds, "rounds", 3, "number of runs of each case on each system; the median is reported")
+	flags.DurationVar(&o.duration, "duration", 3*time.Second, "length of one pgbench run, in whole seconds")
+	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")
+	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with, reported as "+other)
+	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "directory with the other proxies and pgbench; missing programs are taken from this machine")
+	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with many clients")
+	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
-	flags.StringVar(&o.markdown, "markdown", "", "put the tables into this document, too, where it marks their place")
-	_ = flags.Parse(args) // it ends the program where a flag is wrong
+	flags.StringVar(&o.markdown, "markdown", "", "also write the tables to this Markdown file, between its bench markers")
+	_ = flags.Parse(args) // Parse exits if a flag is invalid.
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
 		o.idle, o.crowd, o.crowdServers = 500, 500, 5
@@ -79,7 +79,7 @@ func parseOptions(args []string) (options, error) {
 	}
 	for _, name := range o.systems {
 		if !slices.Contains(systemNames(), name) {
-			return o, fmt.Errorf("no system is named %q", name)
+			return o, fmt.Errorf("unknown system %q", name)
 		}
 	}
 	if flags.NArg() > 0 {
@@ -91,9 +91,10 @@ func parseOptions(args []string) (options, error) {
 	return o, nil
 }
 
-// run measures everything and takes everything down, whatever happens.
+// run runs all measurements. It stops the servers and proxies at the end, even after an error.
 func run(ctx context.Context, o options) (err error) {
-	// Go has raised this process's limit of open files as far as it may. Children get what is set by hand.
+	// Go raises the limit on open files for this process, but children inherit the higher limit only if it is
+	// set explicitly.
 	var files syscall.Rlimit
 	err = errors.Join(syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files), syscall.Setrlimit(syscall.RLIMIT_NOFILE, &files))
 	if err != nil {
@@ -102,7 +103,7 @@ func run(ctx context.Context, o options) (err error) {
 	if o.peers, err = filepath.Abs(o.peers); err != nil {
 		return err
 	}
-	// Debian puts servers into /usr/sbin, which an ordinary user's PATH lacks.
+	// Debian installs daemons in /usr/sbin, which is not in an ordinary user's PATH.
 	os.Setenv("PATH", o.peers+":"+os.Getenv("PATH")+":/usr/sbin")
 	b := &testbed{options: o, hugePages: addHugePages(hugePages)}
 	if b.hugePages {

@@ -47,7 +47,7 @@ func TestBadFiles(t *testing.T) {
 			"12:17: backends[2].hosts: requires storage: drbd; list servers with separate disks as separate backends",
 			`12:67: backends[2].hosts[1].agent: "h6" is already used by backends[2].hosts[0]`,
 		},
-		"root": {"3:9: agent.data_directory: want a directory of the server's own, not /"},
+		"root": {"3:9: agent.data_directory: want a directory that only the server uses, not /"},
 		"anchor": {
 			"1:1: name: anchors and tags are not supported",
 			`3:3: listen.address: an unquoted * begins a YAML alias, which is not supported; put the value in quotes: "*:9999"`,
@@ -252,10 +252,10 @@ func TestBadFiles(t *testing.T) {
 			"6:1: frobnicate: unknown key",
 		},
 		"vip": {
-			`2:6: vip[0].address: want an address with the length of its prefix such as 10.0.0.5/24, got "10.77.0.100"`,
+			`2:6: vip[0].address: want an address with a prefix length, such as 10.0.0.5/24, got "10.77.0.100"`,
 			"3:5: vip[1].interface: missing",
 			"4:5: vip[2].address: missing",
-			`4:6: vip[2].interface: "a-very-long-interface" cannot be the name of an interface`,
+			`4:6: vip[2].interface: "a-very-long-interface" is not a valid interface name`,
 			`5:6: vip[3].address: "10.77.0.101" is already used by vip[1]`,
 		},
 		"watchdog-members": {

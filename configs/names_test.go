@@ -21,7 +21,7 @@ func TestStandbyNames(t *testing.T) {
 		{name: "case, strict", first: "h2", second: "H2", synchronous: "strict", fault: byCase},
 		{name: "case, on", first: "h2", second: "H2", synchronous: "on", fault: byCase},
 		{name: "case, off", first: "h2", second: "H2", synchronous: "off", warning: byCase},
-		{name: "equal", first: "h2", second: "h2", synchronous: "on", fault: "is that of backends[0] already"},
+		{name: "equal", first: "h2", second: "h2", synchronous: "on", fault: "is already used by backends[0]"},
 		{name: "truncated", first: longest, second: longest + "2", synchronous: "on", fault: invalid},
 		{name: "not ASCII", first: "h2", second: "hö", synchronous: "on", fault: invalid},
 		{name: "punctuation", first: "db-1", second: "DB.1", synchronous: "on"},

@@ -1,17 +1,17 @@
 #!/bin/sh
-# dpkg calls this with "configure" and the earlier version, if there was one; rpm with the number of installed versions.
+# dpkg calls this script with "configure" and the previous version, if any. rpm passes the number of installed versions.
 set -e
 case "$1" in
 configure | 1 | 2) ;;
-*) exit 0 ;; # dpkg undoes something that has failed
+*) exit 0 ;; # dpkg is rolling back a failed operation.
 esac
 
-# An upgrade restarts nothing. A restart ends the sessions that go through this host, moves the address if it is here,
-# and must not happen on all hosts at once, as it would where upgrades are unattended.
+# An upgrade does not restart the service. A restart ends this host's sessions and moves the virtual IP if it is here.
+# Unattended upgrades could also restart all hosts at the same time.
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 	if systemctl is-active --quiet pgproxy.service; then
-		echo "pgproxy: the running service is still the earlier version. Restart one host after the other, the leader last:"
+		echo "pgproxy: the service is still running the previous version. Restart it on one host at a time, and on the leader last:"
 		echo "    sudo systemctl restart pgproxy"
 		if systemctl is-active --quiet pgproxy-disk.service; then
 			echo "    sudo systemctl restart pgproxy-disk"
@@ -29,16 +29,16 @@ if [ -d /run/systemd/system ]; then
 	fi
 fi
 if [ ! -e /etc/pgproxy/pgproxy.yaml ]; then
-	echo "pgproxy: write /etc/pgproxy/pgproxy.yaml, then: sudo systemctl enable --now pgproxy"
+	echo "pgproxy: write /etc/pgproxy/pgproxy.yaml, then run: sudo systemctl enable --now pgproxy"
 fi
 if ! getent passwd postgres >/dev/null; then
-	echo "pgproxy: the service runs as the user postgres, which PostgreSQL's packages make. On a host without them:"
+	echo "pgproxy: the service runs as the user postgres, which does not exist. Install PostgreSQL, or create the user:"
 	echo "    sudo useradd -r postgres"
 fi
 
-# An installation by hand hides the one of the package.
+# Files from a manual installation take precedence over the package's files.
 for file in /etc/systemd/system/pgproxy.service /usr/local/bin/pgproxy /usr/local/bin/pgproxy-pcp; do
 	if [ -e "$file" ]; then
-		echo "pgproxy: $file is used instead of the package's: remove it, then: sudo systemctl daemon-reload"
+		echo "pgproxy: $file overrides the file from this package. Remove it, then run: sudo systemctl daemon-reload"
 	fi
 done

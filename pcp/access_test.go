@@ -289,7 +289,7 @@ func TestSocketIsTakenOver(t *testing.T) {
 	late := time.After(time.Minute)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
-	for !strings.Contains(strings.Join(second.logged.all(), "\n"), "another server has it") {
+	for !strings.Contains(strings.Join(second.logged.all(), "\n"), "another process is listening on this socket") {
 		select {
 		case <-tick.C:
 		case <-late:

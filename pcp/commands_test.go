@@ -252,10 +252,10 @@ func TestRefused(t *testing.T) {
 		{"promote nobody", nil, promote("h9"), `unknown server "h9"; the servers are h1, h2, h3, h4`},
 		{"promote the primary", nil, promote("h1"), "h1 is already the primary"},
 		{"promote without an agent", nil, promote("h4"), "h4 has no agent"},
-		{"promote what is down", down, promote("h2"), "h2 is down and standby, not a standby that is up"},
+		{"promote what is down", down, promote("h2"), "h2 has status down and role standby, but the target must be a standby that is up"},
 		{"promote what is detached", func(f *fixture) {
 			f.apply(cluster.Command{Kind: cluster.KindDetach, Backend: "h2"})
-		}, promote("h2"), "h2 is detached and standby, not a standby that is up"},
+		}, promote("h2"), "h2 has status detached and role standby, but the target must be a standby that is up"},
 		{"promote in a failover", failing, promote("h2"), "a failover is already in progress"},
 		{"promote in a switchover", switching, promote("h2"), "a switchover is already in progress"},
 		{"promote without a primary", func(f *fixture) {

@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"os"
 	"regexp"
 	"strings"
@@ -59,14 +60,15 @@ func TestManualProblems(t *testing.T) {
 // TestEventFields checks that the structured fields of an event are filled in even if a member of the first
 // release sent only its text.
 func TestEventFields(t *testing.T) {
+	const notStreaming = "the standby does not stream from h1; check its server log" // the current wording
 	for text, want := range map[string]Event{
 		"switchover begins: ordered by anna":           {Kind: "switchover_begins", Reason: "ordered by anna", By: "anna"},
 		"primary on timeline 3":                        {Kind: "primary"},
 		"slow: its disk is busy":                       {Kind: "trouble", Problem: "slow", Reason: "slow: its disk is busy"},
-		"it does not stream from h1; its log says why": {Kind: "trouble", Problem: "not_streaming", Reason: "it does not stream from h1; its log says why"},
+		"it does not stream from h1; its log says why": {Kind: "trouble", Problem: "not_streaming", Reason: notStreaming, Text: notStreaming},
 		"streams again":                                {Kind: "trouble_over", Problem: "not_streaming"},
 	} {
-		want.Backend, want.Node, want.Text = "h1", "h1", text
+		want.Backend, want.Node, want.Text = "h1", "h1", cmp.Or(want.Text, text)
 		if got := (Event{Backend: "h1", Text: text}).completed(); got != want || got.completed() != got {
 			t.Errorf("%q is %+v", text, got)
 		}

@@ -20,9 +20,9 @@ func TestShowRoute(t *testing.T) {
 		{"SELECT inet_server_addr()", "primary", "function inet_server_addr"},
 		{"CREATE TABLE u (n int)", "primary", "CREATE"},
 		{"BEGIN; SELECT 1", "primary", ""},
-		{"SELECT 2", "primary", "it is in a transaction that may write"},
+		{"SELECT 2", "primary", "the statement is in a transaction that may write"},
 		{"COMMIT; SELECT 3", "primary", ""},
-		{"/*pgproxy:primary*/ SELECT 4", "primary", "its comment says so"},
+		{"/*pgproxy:primary*/ SELECT 4", "primary", "a comment hint in the statement requests the primary"},
 	} {
 		exec(tt.sql)
 		for range 2 { // the SHOW itself must not change the result

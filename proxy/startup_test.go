@@ -428,7 +428,7 @@ func TestUnixSocket(t *testing.T) {
 	send(t, conn, startupFor("user", "a"))
 	wantLoggedIn(t, conn)
 
-	contains(t, newTest(t, cfg, newFakeCluster(testState()), Deps{}).Run(t.Context()), "another server has it")
+	contains(t, newTest(t, cfg, newFakeCluster(testState()), Deps{}).Run(t.Context()), "another process is listening on this socket")
 	stop()
 	if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("after the end the socket is there: %v", err)

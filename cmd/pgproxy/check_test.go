@@ -133,7 +133,7 @@ func TestCheck(t *testing.T) {
 			stdout: "DIR/pgproxy.yaml: ok\n",
 			stderr: "warning: DIR/pgproxy.yaml:5:3: agent.bin_directory: cannot run postgres, pg_ctl, pg_controldata, pg_rewind, pg_basebackup\n" +
 				"warning: DIR/pgproxy.yaml:6:3: agent.connect: libpq has no keyword \"prot\": it is ignored\n" +
-				"warning: DIR/pgproxy.yaml:7:17: agent.replication.options: nobody can connect with them: failed to configure TLS (sslmode is invalid)\n",
+				"warning: DIR/pgproxy.yaml:7:17: agent.replication.options: the options are invalid, so no standby can connect: failed to configure TLS (sslmode is invalid)\n",
 		},
 		{
 			name: "faults of the file and of those that it names come together",
@@ -182,8 +182,8 @@ func TestCheck(t *testing.T) {
 			},
 			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
 				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: contains two secrets, and both are accepted; remove the old one when all members use the new one\n" +
-				"DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/short: secret of 7 bytes is too short: pgproxy keygen makes a good one\n" +
-				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/secret: secret of 7 bytes is too short: pgproxy keygen makes a good one\n",
+				"DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/short: secret of 7 bytes is too short: generate one with pgproxy keygen\n" +
+				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/secret: secret of 7 bytes is too short: generate one with pgproxy keygen\n",
 			status: 1,
 		},
 		{
@@ -260,9 +260,9 @@ func TestCheck(t *testing.T) {
 				"passwords":    "10.0.0.1:5432:*:batch:s3cret\n",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: listen.tls.client_ca_file is not set: nobody gets in by this line\n" +
-				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: method cert gives no key for the servers, and the password file has no entry for user \"batch\" on 10.0.0.2:5432\n" +
-				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:3: method peer gives no key for the servers, and the password file has no entry for any user on 10.0.0.2:5432\n",
+			stderr: "warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: this line requires a client certificate, but listen.tls.client_ca_file is not set, so no client can log in with it\n" +
+				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:2: method cert provides no password for logging in to the servers, and the password file has no entry for user \"batch\" on 10.0.0.2:5432\n" +
+				"warning: DIR/pgproxy.yaml:2:3: auth.hba_file: DIR/hba.conf:3: method peer provides no password for logging in to the servers, and the password file has no entry for any user on 10.0.0.2:5432\n",
 		},
 		{
 			name:   "the pg_hba.conf that PostgreSQL comes with",
@@ -318,7 +318,7 @@ func TestCheck(t *testing.T) {
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
 			stderr: "warning: DIR/pgproxy.yaml:4:11: monitor.password_file: the password in DIR/monitor.password begins or ends with white space; remove it unless it is part of the password\n" +
-				"warning: DIR/pgproxy.yaml:5:8: auth.password_file: DIR/passwords:2: the password ends with a blank: take that out if the role's does not\n",
+				"warning: DIR/pgproxy.yaml:5:8: auth.password_file: DIR/passwords:2: the password ends with whitespace: remove it unless it is part of the role's password\n",
 		},
 		{
 			name: "quotes and blanks of word processors",
@@ -326,8 +326,8 @@ func TestCheck(t *testing.T) {
 				"pgproxy.yaml": "auth: {hba_file: hba.conf}\n" + backends,
 				"hba.conf":     "host all “app” all scram-sha-256 # ‘ours’\nhost all\u00a0all all scram-sha-256\nhost all \"«a» b\" all scram-sha-256\n",
 			},
-			stderr: "DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf:1: “app” has a typographic quote, as word processors and web pages have it: replace it by an ordinary one\n" +
-				"DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf:2: \"all\\u00a0all\" has a non-breaking space, as word processors and web pages have it: replace it by an ordinary one\n",
+			stderr: "DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf:1: “app” contains a typographic quote, probably copied from a word processor or web page: replace it with the ASCII character\n" +
+				"DIR/pgproxy.yaml:1:8: auth.hba_file: DIR/hba.conf:2: \"all\\u00a0all\" contains a non-breaking space, probably copied from a word processor or web page: replace it with the ASCII character\n",
 			status: exitFailure,
 		},
 		{
@@ -448,8 +448,8 @@ pcp: {unix_socket: pcp.sock}
 		t.Errorf("status %d", status)
 	}
 	for _, want := range []string{
-		"h2 does not let repl in from h1 (replication): no", "h2 does not let repl in from h1 (database postgres, for pg_rewind): no",
-		"h3 does not let repl in from h1 (replication): no", "h3 does not let repl in from h1 (database postgres, for pg_rewind): no",
+		"h2 rejects the role repl from h1 (replication): no", "h2 rejects the role repl from h1 (database postgres, for pg_rewind): no",
+		"h3 rejects the role repl from h1 (replication): no", "h3 rejects the role repl from h1 (database postgres, for pg_rewind): no",
 		"h1: the server refuses the monitor role: no", "h3: the server refuses the monitor role: no",
 		"cannot check the failover prerequisites of the local server: connect to the local server",
 	} {

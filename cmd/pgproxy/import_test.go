@@ -35,7 +35,7 @@ func TestImportIsAccepted(t *testing.T) {
 	if status != exitOK {
 		t.Fatal(stderr)
 	}
-	for _, want := range []string{"memory_cache_enabled = on: there is no cache of results", "node0/*", "node1/*", "roles.sql"} {
+	for _, want := range []string{"memory_cache_enabled = on: pgproxy has no query cache", "node0/*", "node1/*", "roles.sql"} {
 		if !strings.Contains(stdout, want) {
 			t.Errorf("%q is missing in\n%s", want, stdout)
 		}

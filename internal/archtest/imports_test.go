@@ -15,104 +15,107 @@ import (
 
 const (
 	module = "github.com/pgproxy/pgproxy"
-	root   = "../.." // of the module, seen from this package
+	root   = "../.." // module root, relative to this package
 )
 
-// imports says which packages of the module the code of a folder may import. A
-// folder that is not listed is governed by the nearest listed one above it, and a
-// rule that ends in "/..." covers the folders below. Imports point downward, and
-// siblings never meet: they are joined in cmd/pgproxy through interfaces that the
-// one who uses them declares.
+// imports lists, for each directory, the packages of this module that it may import. An unlisted directory
+// follows the rule of its nearest listed ancestor. An entry that ends in "/..." includes subdirectories.
+//
+// Imports point downward, and sibling components never import each other. cmd/pgproxy connects them through
+// interfaces that the consuming package declares.
 var imports = map[string]struct {
 	may []string
 	why string
 }{
-	"internal/cluster":             {nil, "the nouns that everybody shares can know nobody"},
-	"internal/pgwire":              {nil, "framing is below everything that has a meaning"},
-	"internal":                     {nil, "what is shared knows nobody"},
-	"internal/cluster/clustertest": {[]string{"internal/cluster"}, "it orders commands for tests"},
-	"internal/outcome":             {[]string{"internal/cluster"}, "it observes by the functions that it is given"},
-	"internal/public":              {[]string{"internal/cluster"}, "it copies the State and the reports"},
-	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it cleans the errors of servers where they enter"},
-	"internal/archtest":            {nil, "it reads the others as text"},
-	"lb":                           {[]string{"internal/cluster"}, "a verdict depends on the text and on snapshots only"},
-	"lb/lbtest":                    {[]string{"lb"}, "it makes what lb is given"},
-	"health":                       {[]string{"internal/cluster", "internal/pgwire"}, "probers observe; who decides by it is joined in cmd/pgproxy"},
-	"failover":                     {[]string{"internal/cluster", "internal/pgwire"}, "siblings meet in cmd/pgproxy"},
-	"proxy":                        {[]string{"internal/cluster", "internal/outcome", "internal/pgwire", "lb", "proxy/..."}, "the data path knows the classifier and itself; health and failover are interfaces of its own"},
-	"proxy/auth":                   {nil, "authentication is rules and arithmetic; the wire and the servers are proxy's"},
-	"proxy/admission":              {[]string{"internal/pgwire", "proxy/auth"}, "who lets clients in knows neither their sessions, nor servers, nor event loops"},
-	"proxy/backend":                {[]string{"internal/cluster", "internal/pgwire", "lb", "proxy/auth"}, "who connects to servers knows neither pools, nor clients, nor event loops"},
-	"proxy/console":                {[]string{"internal/pgwire"}, "it knows PgBouncer's commands and columns, and asks for the rows"},
-	"proxy/netpoll":                {nil, "event loops know nothing of whom they serve"},
-	"proxy/pool":                   {[]string{"internal/cluster", "internal/pgwire", "proxy/session"}, "pools know neither clients, nor event loops, nor how to log in; of package session they have the values alone that say what is left in a connection and whom it suits, and compare them for each transaction"},
-	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "the session core is driven by proxy, never the other way round"},
-	"internal/certfile":            {[]string{"internal/inputlimit"}, "it reads files of bounded size, and knows nobody else"},
-	"internal/identity":            {nil, "certificates are made of the secret and nothing else"},
-	"internal/testing/late":        {nil, "it is a mark on errors"},
-	"internal/testing/noring":      {nil, "it is a filter of system calls"},
-	"internal/testing/netlab":      {nil, "hosts know nothing of what runs on them"},
-	"internal/testing/pgserver":    {nil, "servers know nothing of what they are for"},
-	"internal/testing/pgtest":      {[]string{"internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "servers for tests must not depend on what they test"},
-	"internal/testing/rig":         {[]string{"internal/testing/netlab", "internal/testing/pgserver"}, "what it runs is the built program, as users run it"},
-	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "watchdog/lease"}, "siblings meet in cmd/pgproxy"},
-	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are arithmetic on instants that are handed in"},
-	"watchdog/vip":                 {[]string{"internal/cluster"}, "it holds the addresses that it is told to hold"},
-	"failover/agent":               {[]string{"internal/cluster", "internal/pgwire", "failover/drbd"}, "it controls one server by what the state says; who leads is not its business"},
-	"failover/drbd":                {nil, "it keeps one disk by what it is told of the record"},
-	"pcp":                          {[]string{"internal/cluster", "internal/identity", "internal/public"}, "the operator's API; what it serves are interfaces of its own"},
-	"pcp/console":                  {[]string{"pcp"}, "the command line is a client like any other"},
-	"pcp/page":                     {[]string{"internal/cluster", "pcp", "pcp/console"}, "it says what the command status says"},
-	"pcp/pgpool":                   {[]string{"internal/cluster", "pcp"}, "another protocol for the same operators, who ask and order through pcp"},
-	"cmd/pgproxy-pcp":              {[]string{"pcp/console"}, "the command line is a client like any other"},
-	"configs":                      {[]string{"internal/cluster", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "proxy", "proxy/admission", "proxy/auth", "proxy/backend", "proxy/pool"}, "the tree is made of the parts' own Config types"},
-	"configs/importer":             {[]string{"configs", "proxy/auth"}, "it makes a file that configs and auth accept, and knows no other part"},
-	"cmd/pgproxy":                  {[]string{"configs/...", "internal/cluster", "internal/outcome", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "the only place that knows every part"},
-	"cmd/pgproxy-demo":             {[]string{"internal/testing/...", "pcp"}, "it runs the built program, and asks it as an operator does"},
-	"bench":                        {[]string{"internal/testing/pgtest", "test/document"}, "what is measured is run as a user runs it: as a program"},
-	"test":                         {[]string{"..."}, "whole-program tests may know everything"},
+	"internal/cluster":             {nil, "all components share these types, so they must not depend on any component"},
+	"internal/pgwire":              {nil, "message framing is the lowest layer"},
+	"internal":                     {nil, "shared packages must not depend on their users"},
+	"internal/cluster/clustertest": {[]string{"internal/cluster"}, "it only builds cluster commands for tests"},
+	"internal/outcome":             {[]string{"internal/cluster"}, "it reaches servers only through functions that the caller supplies"},
+	"internal/public":              {[]string{"internal/cluster"}, "it only makes copies of the cluster state and the reports"},
+	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it only needs to sanitize the error messages of servers"},
+	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
+	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
+	"lb/lbtest":                    {[]string{"lb"}, "it only builds test input for lb"},
+	"health":                       {[]string{"internal/cluster", "internal/pgwire"}, "health checks only observe; cmd/pgproxy connects them to the components that decide"},
+	"failover":                     {[]string{"internal/cluster", "internal/pgwire"}, "sibling components are connected only in cmd/pgproxy"},
+	"proxy":                        {[]string{"internal/cluster", "internal/outcome", "internal/pgwire", "lb", "proxy/..."}, "the data path uses the classifier directly, but health and failover only through its own interfaces"},
+	"proxy/auth":                   {nil, "it contains only authentication rules and computations; its callers handle the protocol and the servers"},
+	"proxy/admission":              {[]string{"internal/pgwire", "proxy/auth"}, "admitting clients must not depend on sessions, servers or event loops"},
+	"proxy/backend":                {[]string{"internal/cluster", "internal/pgwire", "lb", "proxy/auth"}, "connecting to servers must not depend on pools, clients or event loops"},
+	"proxy/console":                {[]string{"internal/pgwire"}, "it defines PgBouncer's commands and columns, and gets the rows from its caller"},
+	"proxy/netpoll":                {nil, "event loops must not depend on their users"},
+	"proxy/pool":                   {[]string{"internal/cluster", "internal/pgwire", "proxy/session"}, "pools must not depend on clients, event loops or login; from package session they use only the values that describe a connection's state, to match connections to transactions"},
+	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "package proxy drives the session core, never the reverse"},
+	"internal/certfile":            {[]string{"internal/inputlimit"}, "it only needs to limit the size of the files that it reads"},
+	"internal/identity":            {nil, "certificates are derived from the secret alone"},
+	"internal/testing/late":        {nil, "it only marks errors as missed time limits"},
+	"internal/testing/noring":      {nil, "it only installs a system call filter"},
+	"internal/testing/netlab":      {nil, "simulated hosts must not depend on the software that runs on them"},
+	"internal/testing/pgserver":    {nil, "test servers must not depend on their users"},
+	"internal/testing/pgtest":      {[]string{"internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "test servers must not depend on the code under test"},
+	"internal/testing/rig":         {[]string{"internal/testing/netlab", "internal/testing/pgserver"}, "it runs the pgproxy binary, as users do"},
+	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
+	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
+	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
+	"failover/agent":               {[]string{"internal/cluster", "internal/pgwire", "failover/drbd"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
+	"failover/drbd":                {nil, "it manages one DRBD disk according to the ownership record that its caller passes in"},
+	"pcp":                          {[]string{"internal/cluster", "internal/identity", "internal/public"}, "the operator API reaches other components only through its own interfaces"},
+	"pcp/console":                  {[]string{"pcp"}, "the command line is an ordinary client of the operator API"},
+	"pcp/page":                     {[]string{"internal/cluster", "pcp", "pcp/console"}, "the status page shows the same information as the status command"},
+	"pcp/pgpool":                   {[]string{"internal/cluster", "pcp"}, "it only translates pgpool-II's PCP protocol into calls to package pcp"},
+	"cmd/pgproxy-pcp":              {[]string{"pcp/console"}, "the command line is an ordinary client of the operator API"},
+	"configs":                      {[]string{"internal/cluster", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "proxy", "proxy/admission", "proxy/auth", "proxy/backend", "proxy/pool"}, "the configuration is composed of the components' own Config types"},
+	"configs/importer":             {[]string{"configs", "proxy/auth"}, "it only has to produce files that configs and auth accept"},
+	"cmd/pgproxy":                  {[]string{"configs/...", "internal/cluster", "internal/outcome", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
+	"cmd/pgproxy-demo":             {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
+	"bench":                        {[]string{"internal/testing/pgtest", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
+	"test":                         {[]string{"..."}, "end-to-end tests may import any package"},
 }
 
-// shared are small packages for one purpose each that know no other one, unless the table above says so. Everybody may
-// import them.
+// shared lists small single-purpose packages that any package may import. They import no other package of the
+// module unless the imports table allows it.
 var shared = []string{
 	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/version",
 }
 
-// testOnly are for tests, in addition to those below test/: what runs on database hosts may not link them. The rigs of
-// tests are below internal/testing; what makes the input of one package is next to that package.
+// testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link
+// them. Test rigs are in internal/testing, and a helper that builds input for one package is next to that
+// package.
 var testOnly = []string{"internal/cluster/clustertest", "internal/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
 
-// laboratory is the program in cmd that does not run on database hosts.
+// laboratory is the only binary in cmd that does not run on database hosts.
 const laboratory = "cmd/pgproxy-demo"
 
-// testImports may be imported by every _test.go file besides what its package may.
+// testImports lists the packages that any _test.go file may import, in addition to those allowed for its
+// directory.
 var testImports = append([]string{"internal/pgwire", "test/document"}, testOnly...)
 
-// pure says which files do no I/O, read no clock and start no goroutine. What they
-// know of the world is handed in; so scripts and fuzzing can drive them.
+// pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
+// input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
 	"internal/cluster/*.go":   "Apply must give every member the same state",
 	"internal/pgwire/*.go":    "framing is driven by sessions and by fuzzing",
 	"lb/*.go":                 "the same statement and snapshot must give the same verdict",
-	"proxy/session/*.go":      "the session core never blocks; drivers move its bytes",
+	"proxy/session/*.go":      "the session core never blocks; its caller does the I/O",
 	"failover/decide*.go":     "a decision must be repeatable from its inputs",
 	"failover/decide/*.go":    "a decision must be repeatable from its inputs",
-	"internal/diskowner/*.go": "the record must be the same on every member",
-	"failover/drbd/next.go":   "what is missing must follow from what is seen",
-	"failover/agent/next*.go": "what an agent does next must be repeatable from what it sees",
-	"watchdog/lease/*.go":     "the simulation gives it the instants",
-	"proxy/auth/scram*.go":    "the exchange is arithmetic on what the peer sent",
+	"internal/diskowner/*.go": "every member must compute the same disk owner",
+	"failover/drbd/next.go":   "the next step must depend only on the observed state",
+	"failover/agent/next*.go": "the agent's next step must be reproducible from its inputs",
+	"watchdog/lease/*.go":     "the simulation must be able to supply the time",
+	"proxy/auth/scram*.go":    "the SCRAM exchange only computes on the peer's messages",
 }
 
-// impure are imports that no pure file has; net/netip and log/slog only describe.
+// impure lists the imports that pure files must not use. net/netip and log/slog are allowed, because they are
+// used only to describe values.
 var impure = []string{
 	"net", "net/http", "os", "os/exec", "os/signal", "syscall", "io/ioutil", "log",
 	"database/sql", "math/rand", "math/rand/v2", "testing/synctest",
 }
 
-// clocks are the functions of package time that read or wait for the clock.
+// clocks lists the functions of package time that read the clock or wait.
 var clocks = []string{"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"}
 
 type source struct {
@@ -123,13 +126,13 @@ type source struct {
 	ast  *ast.File
 }
 
-// position of n for a message: file and line from the module's root.
+// position returns the file and line of n, with the path relative to the module root.
 func (s *source) position(n ast.Node) string {
 	return s.name + ":" + strconv.Itoa(s.fset.Position(n.Pos()).Line)
 }
 
-// sources parses every Go file of the module whatever its build constraints;
-// modules of their own below it (tools, test-only cgo) have other rules.
+// sources parses every Go file of the module, regardless of build constraints. It skips nested modules (tools
+// and cgo-only tests), to which the rules do not apply.
 func sources(t *testing.T) []*source {
 	t.Helper()
 	var all []*source
@@ -173,7 +176,7 @@ func sources(t *testing.T) []*source {
 	return all
 }
 
-// covers tells whether a rule names the package: itself, or by "/..." one below.
+// covers reports whether rule matches pkg, either exactly or through a "/..." suffix.
 func covers(rule, pkg string) bool {
 	prefix, tree := strings.CutSuffix(rule, "...")
 	if !tree {
@@ -190,7 +193,7 @@ func TestImportsPointDownward(t *testing.T) {
 		}
 		rule, known := imports[dir]
 		if !known {
-			t.Errorf("%s: the table of imports says nothing about this folder", s.name)
+			t.Errorf("%s: the imports table has no rule for this directory", s.name)
 			continue
 		}
 		may := slices.Concat(rule.may, shared)
@@ -214,7 +217,8 @@ func TestImportsPointDownward(t *testing.T) {
 	}
 }
 
-// TestProductLinksNoTests follows the imports of the programs in cmd that run on database hosts.
+// TestProductLinksNoTests checks that the binaries for database hosts do not import test packages, directly
+// or indirectly.
 func TestProductLinksNoTests(t *testing.T) {
 	files := map[string][]*source{}
 	var reached []string
@@ -274,7 +278,7 @@ func TestPureCoreStaysPure(t *testing.T) {
 	}
 }
 
-// pureBecause returns the reason why the file must be pure, "" when it need not be.
+// pureBecause returns the reason why the file must be pure, or "" if it need not be.
 func pureBecause(t *testing.T, s *source) string {
 	t.Helper()
 	if s.test {

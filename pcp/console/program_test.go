@@ -238,7 +238,7 @@ func TestPgpoolWords(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %q", args, status, stdout, stderr)
 		}
 	}
-	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `unknown node "2"; valid node IDs are 0 to 1`) {
+	if status, _, stderr := operate(t.Context(), "--socket", socket, "detach_node", "2"); status != exitUsage || !strings.Contains(stderr, `unknown node "2"; use a number from 0 to 1`) {
 		t.Errorf("a node that is not there: status %d, %q", status, stderr)
 	}
 }

@@ -272,7 +272,7 @@ func TestSessionsEnded(t *testing.T) {
 	f.apply(cluster.Command{Kind: cluster.KindSessionsEnded, Backend: "h2", Reason: "4711 alice@shop psql since 2026-03-01 10:00:00 UTC"})
 	var got json.RawMessage
 	f.listen()("state", &got)
-	if text := string(got); strings.Contains(text, "alice") || !strings.Contains(text, `"ended the sessions that its replay waited for"`) {
+	if text := string(got); strings.Contains(text, "alice") || !strings.Contains(text, `"terminated the sessions that blocked WAL replay"`) {
 		t.Errorf("the page gets %s", text)
 	}
 }

@@ -23,7 +23,7 @@ func TestFilesAreLimited(t *testing.T) {
 		{"local @self all md5", "in a loop", 1},
 		{"include deep0", "more than 10 deep", 1},
 		{"include n0", "more than 100000 files", 1},
-		{strings.Repeat("include large\n", 6), "bytes in all", 1},
+		{strings.Repeat("include large\n", 6), "bytes in total", 1},
 		{strings.Repeat("local @words all md5\n", 6), "more than 500000 words", 1},
 		{strings.Repeat("local a a md5\n", maxConfRules+1), "more than 50000 entries", 1},
 		{"local /" + strings.Repeat("a{1000}", 1000) + " all md5", "more than 32 MB", 1},

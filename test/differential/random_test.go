@@ -19,20 +19,20 @@ import (
 )
 
 var (
-	seed       = flag.Uint64("seed", 1, "of the first random script; 0: another one each time")
-	duration   = flag.Duration("random", 0, "how long each mode gets random scripts; 0: a few that are the same each time")
-	enough     = flag.Int("kinds", 3, "of failures that TestRandom reports before it ends")
+	seed       = flag.Uint64("seed", 1, "seed of the first random script; 0 picks a random seed")
+	duration   = flag.Duration("random", 0, "how long to run random scripts in each mode; 0 runs a small fixed number")
+	enough     = flag.Int("kinds", 3, "number of distinct failures after which TestRandom stops")
 	restarting = flag.Bool("restarts", false, "restart the primary in random scripts")
-	shrinking  = flag.Duration("shrink", 30*time.Second, "how long a shorter script is looked for that fails as well")
-	length     = flag.Int("steps", 150, "of a random script")
+	shrinking  = flag.Duration("shrink", 30*time.Second, "time limit for minimizing a failing script")
+	length     = flag.Int("steps", 150, "number of steps in a random script")
 )
 
 const (
-	actors = 4 // clients of a random script
-	few    = 6 // scripts that each mode gets without -random
+	actors = 4 // number of clients in a random script
+	few    = 6 // number of scripts per mode if -random is not set
 )
 
-// TestRandom has clients run random scripts through pgproxy, and on PostgreSQL itself.
+// TestRandom runs random scripts through pgproxy and directly on PostgreSQL, and compares the responses.
 func TestRandom(t *testing.T) {
 	pgtest.Long(t)
 	first := *seed
@@ -47,7 +47,7 @@ func TestRandom(t *testing.T) {
 			s := newStage(t, m.pool)
 			steps, n := 0, first
 			defer func() { t.Logf("%d steps from seed %d to %d", steps, first, n) }()
-			kinds := make(map[string]bool) // of failures
+			kinds := make(map[string]bool) // kinds of failure reported so far
 			more := func(n uint64) bool { return n < first+few }
 			if end := time.Now().Add(*duration); *duration > 0 {
 				more = func(uint64) bool { return time.Now().Before(end) }
@@ -71,27 +71,28 @@ func TestRandom(t *testing.T) {
 	}
 }
 
-// kindOf tells which failures are probably the same: those of one statement.
+// kindOf returns the step's statement without numbers and string literals. Failures of the same kind probably
+// have the same cause.
 func kindOf(s step) string {
 	return numbers.ReplaceAllString(s.sql+s.name, "")
 }
 
 var numbers = regexp.MustCompile(`\d+|'[^']*'`)
 
-// stage is where scripts are played.
+// A stage is the cluster and the pgproxy on which scripts run.
 type stage struct {
 	cluster *pgtest.Cluster
 	proxy   *proxytest.Proxy
-	// operator asks it what it knows.
+	// operator is a client of pgproxy's operator API, used to inspect sessions.
 	operator *pcp.Client
-	// migrated is when the schema was changed last, or the server restarted that tells of changes.
+	// migrated is the time of the last schema change or restart of the primary.
 	migrated time.Time
-	words    int // that awaitTold has sent
+	markers  int // number of markers that awaitNotified has sent
 }
 
 func newStage(t *testing.T, pool string) *stage {
 	t.Helper()
-	// What comes by itself must lock nothing that a script waits for.
+	// Disable autovacuum, which could hold a lock that a script waits for.
 	s := &stage{cluster: pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})}
 	must(t, s.cluster.Primary().Exec(t.Context(), "postgres",
 		"CREATE ROLE tenant_a; GRANT tenant_a TO app; ALTER ROLE app SET lock_timeout = '300ms'"))
@@ -106,20 +107,20 @@ func newStage(t *testing.T, pool string) *stage {
 	return s
 }
 
-// reset makes the world anew.
+// reset drops and recreates the schema "world".
 func (s *stage) reset(t *testing.T) {
 	t.Helper()
 	must(t, s.direct(t.Context(), "SET ROLE app; "+world+"; GRANT ALL ON SCHEMA world TO tenant_a; GRANT ALL ON ALL TABLES IN SCHEMA world TO tenant_a"))
 }
 
-// awaitSchema waits until pgproxy knows the schema as it is now.
+// awaitSchema waits until pgproxy has loaded the current catalog.
 func (s *stage) awaitSchema(ctx context.Context) error {
 	conn, err := connect(ctx, s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if err != nil {
 		return err
 	}
 	if err := rig.Poll(ctx, "pgproxy knows the schema", func(ctx context.Context) error {
-		query(ctx, conn, "SELECT world.tenant()") // its verdict depends on the catalog
+		query(ctx, conn, "SELECT world.tenant()") // The classification of this query depends on the catalog.
 		if route := query(ctx, conn, "SHOW pgproxy_route"); route.code != "" || strings.Contains(route.text, "the catalog is being read again") {
 			return errors.New(route.text)
 		}
@@ -133,19 +134,20 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 	return nil
 }
 
-// awaitTold waits until pgproxy has been told of all schema changes so far, which takes a moment where they go
-// past it. It does not wait until these are known, nor where pgproxy does not listen.
-func (s *stage) awaitTold(ctx context.Context) error {
+// awaitNotified waits until pgproxy has received the notifications for all schema changes so far. It sends a
+// marker on the same channel and waits for it in pgproxy's log. It does not wait for the catalog to be
+// reloaded, and it returns immediately if pgproxy is not listening.
+func (s *stage) awaitNotified(ctx context.Context) error {
 	for {
-		s.words++
-		word := fmt.Sprintf("test %d.", s.words)
+		s.markers++
+		word := fmt.Sprintf("test %d.", s.markers)
 		told := s.proxy.Logged(word)
 		listens, err := s.cluster.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT count(*) || pg_notify('pgproxy_ddl', '"+word+"')::text FROM pg_stat_activity "+
 			"WHERE datname = current_database() AND usename = '"+pgtest.MonitorUser+"' AND query LIKE '%pgproxy_ddl%'")
 		if err != nil || listens == "0" {
 			return err
 		}
-		again := time.NewTimer(time.Second) // the connection may just have ended
+		again := time.NewTimer(time.Second) // Retry, because pgproxy's listening connection may just have closed.
 		defer again.Stop()
 		select {
 		case <-told:
@@ -157,20 +159,20 @@ func (s *stage) awaitTold(ctx context.Context) error {
 	}
 }
 
-// catalogGap is how long pgproxy waits at most before it reads the catalog again (proxy,
-// maxCatalogGap), with some time for the reading.
+// catalogGap is the longest time that pgproxy waits before it reloads the catalog (maxCatalogGap in package
+// proxy), plus some time for the reload.
 const catalogGap = 2500 * time.Millisecond
 
-// awaitRest waits until pgproxy knows all it wants to know: the schema, and what the last statements have
-// done to their sessions. It reads the catalog once more for those that ran while it did not know the schema.
-// A session that is in doubt ends with its server.
-func (s *stage) awaitRest(ctx context.Context) error {
+// awaitQuiescence waits until pgproxy has loaded the catalog and has determined how recent statements changed
+// their sessions. For statements that ran without a catalog, that takes one more reload. A session whose
+// state is still unknown would be closed by a restart of its server.
+func (s *stage) awaitQuiescence(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	if err := s.awaitSchema(ctx); err != nil {
 		return err
 	}
-	if err := rig.Poll(ctx, "no idle session is in doubt", s.nobodyDoubts); err != nil {
+	if err := rig.Poll(ctx, "no idle session is in doubt", s.checkNoUnknownState); err != nil {
 		return err
 	}
 	return s.cluster.Primary().AwaitTrue(ctx, fmt.Sprintf(`SELECT clock_timestamp() > '%s' AND NOT EXISTS (
@@ -178,9 +180,9 @@ func (s *stage) awaitRest(ctx context.Context) error {
 		s.migrated.Add(catalogGap).Format(time.RFC3339Nano), pgtest.AppDatabase))
 }
 
-// nobodyDoubts returns an error while pgproxy does not know what an idle session has done. In session mode,
-// where everybody keeps a connection, there is no answer.
-func (s *stage) nobodyDoubts(ctx context.Context) error {
+// checkNoUnknownState returns an error if an idle session is pinned because its state is unknown. In session
+// mode, where every session keeps its connection, it cannot detect this.
+func (s *stage) checkNoUnknownState(ctx context.Context) error {
 	all, err := s.operator.Sessions(ctx)
 	if err != nil {
 		return err
@@ -200,22 +202,22 @@ func (s *stage) direct(ctx context.Context, sql string) error {
 	return s.cluster.Primary().Exec(ctx, pgtest.AppDatabase, sql)
 }
 
-// differs plays a script through pgproxy, then on PostgreSQL, and returns the first step
-// with another answer, and what was answered up to there. Empty: none.
+// differs runs a script through pgproxy and then directly on PostgreSQL. It returns the index of the first
+// step with a different response, and a transcript up to that step. If no step differs, why is empty.
 func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	t.Helper()
 	ctx := t.Context()
 	got := make([]reply, len(script))
 	s.reset(t)
-	must(t, s.awaitTold(ctx))
+	must(t, s.awaitNotified(ctx))
 	proxied := &cast{dsn: s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser) + " search_path=world", actors: make(map[int]*actor)}
 	for i, step := range script {
 		switch step.verb {
 		case migrates:
 			got[i] = s.migrate(ctx, step)
-			must(t, s.awaitTold(ctx))
+			must(t, s.awaitNotified(ctx))
 		case restarts:
-			must(t, s.awaitRest(ctx))
+			must(t, s.awaitQuiescence(ctx))
 			must(t, s.cluster.Primary().Restart(ctx, pgtest.StopFast))
 			s.migrated = time.Now()
 		default:
@@ -227,7 +229,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	s.reset(t)
 	direct := &cast{dsn: s.cluster.Primary().DSN(pgtest.AppDatabase, pgtest.AppUser) + " search_path=world", actors: make(map[int]*actor)}
 	defer direct.close(ctx)
-	var known [actors]circumstances
+	var known [actors]clientState
 	var transcript strings.Builder
 	for i, step := range script {
 		fmt.Fprintf(&transcript, "%s\n", step)
@@ -236,8 +238,10 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 		switch step.verb {
 		case migrates:
 			want = s.migrate(ctx, step)
-			if want != got[i] && slices.ContainsFunc(known[:], func(k circumstances) bool { return k.restarted && (k.status == 'T' || k.status == 'E') }) {
-				return 0, "" // the restart has ended the transaction that is in its way here; from now on the schemas differ
+			if want != got[i] && slices.ContainsFunc(known[:], func(k clientState) bool { return k.restarted && (k.status == 'T' || k.status == 'E') }) {
+				// In the run through pgproxy, the restart ended a transaction that blocks the migration here.
+				// The schemas differ from now on, so stop comparing.
+				return 0, ""
 			}
 		case restarts:
 			for c := range known {
@@ -252,7 +256,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 			if excused(step, got[i], k) {
 				fmt.Fprintf(&transcript, "   -> %s\n", got[i])
 				must(t, direct.follow(ctx, c, got[i]))
-				*k = circumstances{state: k.state && got[i].status != 0, status: got[i].status, lost: got[i].code == "40001" && got[i].status == 'E'}
+				*k = clientState{state: k.state && got[i].status != 0, status: got[i].status, lost: got[i].code == "40001" && got[i].status == 'E'}
 				continue
 			}
 			want = direct.play(ctx, step)
@@ -269,13 +273,13 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 	return 0, ""
 }
 
-// migrate runs DDL past pgproxy.
+// migrate runs DDL directly on the primary.
 func (s *stage) migrate(ctx context.Context, step step) reply {
 	return reply{status: 'I', answer: answerOf(nil, s.direct(ctx, "SET ROLE app; SET lock_timeout = '300ms'; "+step.sql))}
 }
 
-// shrink drops steps as long as the script still fails at its end: all of a client, then
-// ever smaller pieces.
+// shrink removes steps from a failing script for as long as it still fails. It first tries to remove whole
+// clients, and then ever smaller ranges of steps.
 func (s *stage) shrink(t *testing.T, script []step, why string) (shorter []step, reason string) {
 	t.Helper()
 	end := time.Now().Add(*shrinking)

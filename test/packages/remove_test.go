@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Results of serviceState.
+// These constants are results of serviceState.
 const (
 	enabledAndActive    = "enabled\nactive\n"
 	enabledAndInactive  = "enabled\ninactive\n"
@@ -28,7 +28,7 @@ func (m *machine) enabledUnits() string {
 func (m *machine) remove() {
 	t := m.t
 	t.Helper()
-	// Somebody's idea of a good place.
+	// Simulate an operator who put a data directory inside pgproxy's state directory.
 	m.run("install -d -o postgres /var/lib/pgproxy/server; echo 15 >/var/lib/pgproxy/server/PG_VERSION")
 	data := func() string {
 		return m.run("cd /; sudo -u postgres psql -At -c 'SELECT system_identifier FROM pg_control_system()'; getent passwd postgres; " + postmaster)
@@ -78,7 +78,7 @@ func (m *machine) scriptsAsRPM() {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return m.answer(string(text), "sh -s "+versions)
+		return m.runWithInput(string(text), "sh -s "+versions)
 	}
 	config := m.files("/etc/pgproxy")
 

@@ -21,61 +21,62 @@ import (
 )
 
 var (
-	length  = flag.Duration("length", 10*time.Minute, "how long to go on")
-	seed    = flag.Uint64("seed", 1, "of the order of the changes")
-	clients = flag.Int("clients", 200, "through pgproxy; as many are connected directly")
-	every   = flag.Duration("every", 20*time.Second, "time from one change to the next")
+	length  = flag.Duration("length", 10*time.Minute, "duration of the run")
+	seed    = flag.Uint64("seed", 1, "seed for the order of the changes")
+	clients = flag.Int("clients", 200, "number of clients of pgproxy; the same number connect directly")
+	every   = flag.Duration("every", 20*time.Second, "interval between changes")
 )
 
-// drivers share the clients in equal parts. A quarter of them listens.
+// drivers lists the drivers, among which the clients are divided equally. A quarter of the clients are
+// listeners.
 var drivers = []string{"pgx", "node", "psycopg", "psycopg2"}
 
-// share is the part of the clients that one driver has on one side.
+// A share describes the clients of one driver on one side, which is either "direct" or "proxy".
 type share struct {
 	Driver    string  `json:"driver"`
-	Role      string  `json:"role"` // SIDE_DRIVER
+	Role      string  `json:"role"` // side and driver, such as "proxy_pgx"
 	Port      int     `json:"port"`
 	Clients   int     `json:"clients"`
-	Listeners int     `json:"listeners"` // of the clients
-	Pace      float64 `json:"pace"`      // seconds between two statements of a client, about
-	Passwords string  `json:"passwords"` // directory with a file for each role
+	Listeners int     `json:"listeners"` // how many of the clients use LISTEN
+	Pace      float64 `json:"pace"`      // mean pause between a client's operations, in seconds
+	Passwords string  `json:"passwords"` // directory with a password file for each role
 }
 
-// event is a line that a client prints.
+// An event is an error or notification that a client reports, as one line of JSON.
 type event struct {
 	Client string `json:"client"`
-	Op     string `json:"op"` // what has failed; listening, notified
-	ID     int    `json:"id"` // of the notification
+	Op     string `json:"op"` // "listening", "notified", or the operation that failed
+	ID     int    `json:"id"` // number of the notification
 	State  string `json:"state"`
 	Text   string `json:"text"`
 }
 
-// complaint is an error that a client was told of.
-type complaint struct{ driver, op, state, text string }
+// A clientError identifies a kind of error that a client received.
+type clientError struct{ driver, op, state, text string }
 
-func (c complaint) String() string {
+func (c clientError) String() string {
 	return fmt.Sprintf("%s %s: %s %s", c.driver, c.op, c.state, c.text)
 }
 
-func compareComplaints(a, b complaint) int { return strings.Compare(a.String(), b.String()) }
+func compareErrors(a, b clientError) int { return strings.Compare(a.String(), b.String()) }
 
-// journal has what the clients of one side were told.
+// A journal collects the errors and notifications of either the direct or the proxied clients.
 type journal struct {
 	mu struct {
 		sync.Mutex
-		errors   map[complaint]int      // how often
-		examples map[complaint]string   // when it came first, and to whom
-		heard    map[string]map[int]int // by listener and notification, how often
+		errors   map[clientError]int    // number of occurrences
+		examples map[clientError]string // time and client of the first occurrence
+		received map[string]map[int]int // delivery counts, by listener and notification
 	}
 }
 
 func newJournal() *journal {
 	j := &journal{}
-	j.mu.errors, j.mu.examples, j.mu.heard = map[complaint]int{}, map[complaint]string{}, map[string]map[int]int{}
+	j.mu.errors, j.mu.examples, j.mu.received = map[clientError]int{}, map[clientError]string{}, map[string]map[int]int{}
 	return j
 }
 
-// varying is what differs in texts that mean the same: numbers and the names of sides.
+// varying matches the parts that differ between equivalent error messages: numbers and role names.
 var varying = regexp.MustCompile(`\d+|(direct|proxy)_\w+`)
 
 func (j *journal) add(driver string, e event) {
@@ -83,15 +84,15 @@ func (j *journal) add(driver string, e event) {
 	defer j.mu.Unlock()
 	switch e.Op {
 	case "listening":
-		j.mu.heard[e.Client] = map[int]int{}
+		j.mu.received[e.Client] = map[int]int{}
 	case "notified":
-		j.mu.heard[e.Client][e.ID]++
+		j.mu.received[e.Client][e.ID]++
 	default:
 		text := e.Text
-		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq says in front of it where it connects to
+		if _, said, ok := strings.Cut(text, "FATAL:  "); ok { // libpq prefixes the message with the server's address.
 			text = said
 		}
-		kind := complaint{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
+		kind := clientError{driver, e.Op, e.State, varying.ReplaceAllString(text, "#")}
 		if j.mu.errors[kind]++; j.mu.errors[kind] == 1 {
 			j.mu.examples[kind] = time.Now().UTC().Format("15:04:05.000 ") + e.Client
 		}
@@ -101,7 +102,7 @@ func (j *journal) add(driver string, e event) {
 func (j *journal) listening() int {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return len(j.mu.heard)
+	return len(j.mu.received)
 }
 
 func TestSoak(t *testing.T) {
@@ -148,13 +149,14 @@ func TestSoak(t *testing.T) {
 	judge(t, sides["direct"], sides["proxy"])
 }
 
-// missing names a listener that has not got each notification once.
+// missing describes the first listener that has not received each notification exactly once. It returns "" if
+// there is none.
 func (j *journal) missing(notified int) string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	for _, client := range slices.Sorted(maps.Keys(j.mu.heard)) {
+	for _, client := range slices.Sorted(maps.Keys(j.mu.received)) {
 		for id := 1; id <= notified; id++ {
-			if n := j.mu.heard[client][id]; n != 1 {
+			if n := j.mu.received[client][id]; n != 1 {
 				return fmt.Sprintf("%s has got notification %d of %d %d times", client, id, notified, n)
 			}
 		}
@@ -162,22 +164,24 @@ func (j *journal) missing(notified int) string {
 	return ""
 }
 
-// judge fails for what only clients of pgproxy were told.
+// judge fails the test for every error that only clients of pgproxy received.
 func judge(t *testing.T, direct, proxy *journal) {
 	t.Helper()
-	known := map[string]bool{} // drivers differ in when they prepare and connect, not in what they may be told
-	for _, kind := range slices.SortedFunc(maps.Keys(direct.mu.errors), compareComplaints) {
+	// Compare messages across drivers. Drivers prepare and connect at different times, but the same errors
+	// are legitimate for all of them.
+	known := map[string]bool{}
+	for _, kind := range slices.SortedFunc(maps.Keys(direct.mu.errors), compareErrors) {
 		known[kind.text] = true
 		t.Logf("%5d directly, %5d through pgproxy: %s", direct.mu.errors[kind], proxy.mu.errors[kind], kind)
 	}
-	for _, kind := range slices.SortedFunc(maps.Keys(proxy.mu.errors), compareComplaints) {
+	for _, kind := range slices.SortedFunc(maps.Keys(proxy.mu.errors), compareErrors) {
 		if !known[kind.text] {
 			t.Errorf("%5d through pgproxy only: %s (first %s)", proxy.mu.errors[kind], kind, proxy.mu.examples[kind])
 		}
 	}
 }
 
-// await waits for a minute at most.
+// await waits until done returns true, and fails the test after a minute.
 func await(t *testing.T, what string, done func() bool) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -194,7 +198,7 @@ func await(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// writePassword replaces the file from which clients read a password when they connect.
+// writePassword atomically replaces the file from which clients read the role's password when they connect.
 func writePassword(dir, role, password string) error {
 	next := filepath.Join(dir, "next")
 	if err := os.WriteFile(next, []byte(password), 0o600); err != nil {

@@ -13,7 +13,8 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// TestMoves: what begins on a standby and goes on on the primary has the same answers as there alone.
+// TestMoves checks that work that starts on a standby and continues on the primary gives the same results as
+// on the primary alone.
 func TestMoves(t *testing.T) {
 	f := newFixture(t, `CREATE TABLE item (v int); INSERT INTO item VALUES (0); CREATE SEQUENCE number; CREATE TYPE mood AS ENUM ('a'); CREATE TYPE gone AS ENUM ('a');
 		CREATE FUNCTION one() RETURNS int STABLE LANGUAGE sql AS 'SELECT 1'`)
@@ -22,7 +23,7 @@ func TestMoves(t *testing.T) {
 	reader, writer := connect(t, p), connect(t, p)
 	run := func(conn *pgconn.PgConn, sql string) string {
 		t.Helper()
-		got, err := ask(t.Context(), conn, simple, "", sql)
+		got, err := queryValue(t.Context(), conn, simple, "", sql)
 		must(t, err)
 		return got
 	}
@@ -35,14 +36,14 @@ func TestMoves(t *testing.T) {
 
 	t.Run("now() does not change in a transaction", func(t *testing.T) {
 		var before, v, after string
-		await(t, "a transaction without 40001", func(ctx context.Context) bool { // the standby may need more time than it gets
+		await(t, "a transaction without 40001", func(ctx context.Context) bool { // Retry if the standby is too slow.
 			run(reader, "BEGIN READ ONLY")
 			defer run(reader, "COMMIT")
 			before = run(reader, "SELECT now()")
 			run(writer, "UPDATE item SET v = 1")
 			v = run(reader, "SELECT v FROM item")
 			var lost error
-			after, lost = ask(ctx, reader, simple, "", "SELECT now()")
+			after, lost = queryValue(ctx, reader, simple, "", "SELECT now()")
 			return code(lost) != "40001"
 		})
 		if v != "1" || after != before {
@@ -70,7 +71,7 @@ func TestMoves(t *testing.T) {
 			{"SELECT 1", "", "1", "standby"},
 			{"SELECT 'b'::varchar(3)", "", "b", "standby"},
 		}
-		clients := make([]*pgconn.PgConn, len(answers)+1) // each has been answered by a standby only
+		clients := make([]*pgconn.PgConn, len(answers)+1) // These clients have only read from a standby.
 		for i := range clients {
 			await(t, "a client that a standby answers", func(context.Context) bool {
 				clients[i] = connect(t, p)
@@ -98,7 +99,7 @@ func TestMoves(t *testing.T) {
 				result := clients[i].ExecParams(t.Context(), marked, [][]byte{[]byte(a.mood)}, []uint32{uint32(oid)}, nil, nil).Read()
 				must(t, result.Err)
 				got = string(result.Rows[0][0])
-			} else if answer, err := ask(t.Context(), clients[i], simple, "", marked); err != nil {
+			} else if answer, err := queryValue(t.Context(), clients[i], simple, "", marked); err != nil {
 				got = code(err)
 			} else {
 				got = answer
@@ -156,7 +157,7 @@ func TestMoves(t *testing.T) {
 	})
 }
 
-// until receives messages until one is the last.
+// until receives messages until last returns true.
 func until(t *testing.T, f *pgproto3.Frontend, last func(pgproto3.BackendMessage) bool) {
 	t.Helper()
 	for {
