@@ -3,8 +3,8 @@ package lb
 import "strings"
 
 // Catalog describes the functions and relations of one database. It is immutable. Names are compared without
-// their schemas, so search_path does not matter. If an object in one schema prevents a read, so does the same
-// name in every other schema.
+// their schemas, so search_path does not matter. If an object in one schema requires the primary, so does the
+// same name in every other schema.
 type Catalog struct {
 	id               [16]byte            // digest of the contents, so that equal catalogs share cached verdicts
 	functions        map[string]function // only names that have a user-defined function; see Catalog.function

@@ -80,7 +80,7 @@ func builtinFacts(name string, volatile bool) facts {
 // extension describes the behavior of the functions of one extension.
 type extension struct {
 	listed          bool // the functions leave no session state, apart from the exceptions
-	survivesReset   bool // any function may leave state that DISCARD ALL does not remove
+	survivesReset   bool // the functions may leave state that DISCARD ALL does not remove
 	takesTableNames bool // the functions take table names as arguments
 	exceptions      map[string]extensionFunction
 }

@@ -32,7 +32,8 @@ func (s *scan) run(st statement) {
 	}
 }
 
-// keyword checks whether the word at i is a keyword that prevents a read.
+// keyword records a reason to run the statement on the primary if the word at i is a keyword that calls for
+// it, such as INTO or the FOR of a locking clause.
 func (s *scan) keyword(st statement, i int) {
 	switch next := st.at(i + 1); st[i].text {
 	case "into":
@@ -51,7 +52,7 @@ func (s *scan) keyword(st statement, i int) {
 	}
 }
 
-// name checks whether the identifier at i names a function or system object that prevents a read.
+// name checks whether the identifier at i names a function or system object that requires the primary.
 func (s *scan) name(st statement, i int) {
 	t := st[i]
 	call, parenthesis := isCall(st, i), st.at(i+1).self('(')
@@ -121,7 +122,8 @@ func (s *scan) function(name string) function {
 	return f
 }
 
-// addProof adds the effects and reasons that follow from the facts found in the catalog.
+// addProof merges the result of the catalog analysis into s. It adds the statement's effects and any reason
+// why the statement must run on the primary.
 func (s *scan) addProof(proven *proof) {
 	s.effects |= proven.facts.effects()
 	s.sideEffects = s.sideEffects || proven.facts&factSideEffects != 0

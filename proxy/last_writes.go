@@ -40,7 +40,7 @@ func (w *lastWrites) note(at *userLastWrite, user userDatabase, mark uint64) *us
 	return at
 }
 
-// record records a write. It returns false if the entry has been evicted.
+// record advances the user's last write to mark. It returns false if the entry has been evicted.
 func (u *userLastWrite) record(mark uint64) bool {
 	storeMax(&u.mark, mark+1) // cannot overwrite evictedMark, which is the largest value
 	return u.mark.Load() != evictedMark

@@ -91,7 +91,7 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 			again = s.readServer(l, sv)
 		case k == s.client.sock:
 			again = s.readClient(l)
-			if s.mu.core.Closed() && l.canDefer(s) { // defer the close like a write, because it also sends a packet
+			if s.mu.core.Closed() && l.canDefer(s) { // closing sends a packet, so batch it with the deferred writes
 				l.deferSession(s)
 			}
 		}

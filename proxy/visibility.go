@@ -226,8 +226,9 @@ func runningBelow(snapshot, xmax []string) (xids []string, err error) {
 	return xids, nil
 }
 
-// checkVisibility submits the session core's request for a visibility check, unless it was submitted already.
-// s.mu must be held.
+// checkVisibility starts a check that every commit visible on the given standby is also visible on the
+// primary, unless this request was already submitted. The session core receives the result. s.mu must be
+// held.
 func (s *clientSession) checkVisibility(question session.ShownQuestion) {
 	if question.Number == s.mu.visibilityRequest || s.over() {
 		return

@@ -128,7 +128,9 @@ func (x *Exchange) loadRole(ctx context.Context) *Error {
 	if x.role.user != "" {
 		return nil
 	}
-	if x.current.Remembered { // keep a stale role out of the cache, which also serves database logins
+	// While no server responds, a console login uses the last known role data. That data may be stale, so it
+	// must not enter the cache, which database logins use too.
+	if x.current.Remembered {
 		x.role = cachedRole{user: x.conn.User, role: *x.current.Fresh, at: x.current.Asked}
 		return nil
 	}

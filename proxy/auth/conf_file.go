@@ -158,7 +158,8 @@ func (r *confReader) line(l confLine, fields [][]token) {
 		}
 	}
 	if r.errorCount() == before {
-		l.quotable = r.quotable(fields) // an expanded @file may have added a secret
+		// Decide again what error messages may quote, because an expanded @file may have added a secret.
+		l.quotable = r.quotable(fields)
 		r.each(l, fields)
 	}
 }

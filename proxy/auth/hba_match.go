@@ -65,7 +65,8 @@ var errWouldBlock = errors.New("a rule needs a lookup that could block")
 // supply them.
 var errRoleUnknown = fmt.Errorf("look up the role's privileges: %w", ErrNoServer)
 
-// visit returns an hbaLookup for a connection. now is the current information about the client's role.
+// visit returns an hbaLookup, which matches the connection c against the rules. now holds what a server has
+// just reported about the client's role, if anything.
 func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory) *hbaLookup {
 	return &hbaLookup{hba: h, ctx: ctx, conn: c, current: now, dir: dir}
 }

@@ -142,8 +142,9 @@ func (p *Pool) firstUnblocked() (first *Waiter) {
 	return first
 }
 
-// requeueForPrimary moves the unblocked waiters for a primary to the queue of the primary's pool, if that can
-// be used. Each waiter is woken only when it is served.
+// requeueForPrimary moves the requests that are waiting for a primary to the queue of the primary's pool, if
+// a primary is usable. Requests that the cluster state still blocks stay where they are. Moving a request
+// does not wake its caller.
 func (p *Pool) requeueForPrimary() []*BackendConn {
 	w := p.firstUnblocked()
 	if w == nil {

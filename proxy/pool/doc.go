@@ -21,6 +21,8 @@
 //
 //   - A connection is checked out from the time it is acquired until it is released or closed. The caller
 //     that acquired it is its holder.
+//   - A [Key] identifies interchangeable connections. It covers the database, the role, the startup
+//     parameters and the server-side settings.
 //   - A backend pool holds the connections to one server. A user pool is the part of it for one database and
 //     user.
 //   - A reservation counts against the pool's limits. Every open connection has one, and so does every login
@@ -55,8 +57,8 @@
 //   - Pool.Run expires connections and ends the primary's term. It wakes up on changes of the cluster state
 //     or the lease, on timers and on Pool.wake. It returns when its context is done and the goroutines below,
 //     except the last, have ended.
-//   - Pool.clean resets one released connection or waits out a cancel request for it. It ends when the
-//     connection is idle or closed.
+//   - Pool.clean resets one released connection, or waits until a cancel request for it has finished. It
+//     ends when the connection is idle or closed.
 //   - backendPool.suspectIdle checks a server once after that server has closed a connection.
 //   - backendPool.closeAndWait closes an idle connection after the server has refused a login for lack of
 //     slots. It ends when the server has freed the slot.

@@ -21,7 +21,8 @@ type InitialParams struct {
 // cleared when it is full.
 const maxInitialParams = 10_000
 
-// ParamsOf returns the InitialParams for the key of lc and marks them as current.
+// ParamsOf returns the parameters that the server reports at login for the key of lc. It also renews their
+// cache entry, so that KnownParams returns them for another Settings.Trust.
 func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -99,7 +99,8 @@ type backendPool struct {
 	conns    map[*BackendConn]struct{} // all established connections: idle, checked out or being reset
 	users    map[User]*userPool
 	byLimit  []int // number of reservations for each entry of `limits`
-	// initialParams caches the login parameters by key. An entry is current only if its gen matches.
+	// initialParams caches the parameters that the server reported at login, by connection key. An entry from
+	// an earlier generation of this pool is stale.
 	initialParams map[Key]*InitialParams
 
 	queues         []*userPool    // user pools that have waiters without a reservation
@@ -344,7 +345,7 @@ func (bp *backendPool) checkOut(c *BackendConn, fresh bool) *LeasedConn {
 	return c.checkout
 }
 
-// removeClosed removes a connection that its holder has closed from the pool.
+// removeClosed removes lc from the pool after its holder has closed it.
 func (bp *backendPool) removeClosed(lc *LeasedConn) {
 	bp.parent.locked(func() []*BackendConn {
 		bp.forget(lc.BackendConn)

@@ -72,8 +72,8 @@ func (p *Pool) nextWakeup() time.Duration {
 	return next
 }
 
-// acknowledge closes the connections of ended terms. If a failover or switchover has begun its barrier, it
-// then records that this member can no longer write to the old primary.
+// acknowledge closes the connections of the primary's ended terms. If a failover or switchover has reached
+// cluster.PhaseBarrier, it then records that this member can no longer write to the old primary.
 func (p *Pool) acknowledge() {
 	p.mu.Lock()
 	state, leaving := p.mu.state, slices.Clone(p.mu.leaving)
@@ -206,8 +206,8 @@ func (p *Pool) settings() Settings {
 }
 
 // current returns the pool for b if the backend still has the address and role given in b and, if it is the
-// primary, the term is valid. It returns nil otherwise, or if the cluster state has changed since the last
-// reconcile.
+// primary, the term is valid. It returns nil otherwise, after shutdown, or if the cluster state has changed
+// since the last reconcile.
 func (p *Pool) current(b cluster.Backend) *backendPool {
 	if p.mu.shutdown || p.deps.Cluster.State() != p.mu.state {
 		return nil

@@ -22,8 +22,8 @@ func (own *settings) missing(key string) ([]setting, bool) {
 	return nil, false
 }
 
-// loginSettings returns the settings key of a connection that has just logged in with opener as its
-// application_name.
+// loginSettings returns the key that describes the settings of a connection right after its login. opener is
+// the application_name with which the connection logged in, which may be that of another client.
 func (own *settings) loginSettings(opener string) string {
 	if own.appNameSQL == "" {
 		return ""

@@ -145,8 +145,9 @@ func (own *settings) predictCallPins(s *server, b []byte) {
 // predictTextPins calls predictPins and adds the effects that only the query string reveals, such as the
 // settings changed by set_config. st is the prepared statement for sql, or nil.
 func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sql []byte) {
-	// If the catalog lacks the statement's functions, postpone the decision until it has been read. This
-	// includes a state query for a standby, which cannot be run later.
+	// If the statement calls a function that is not in the cached catalog, decide whether to pin the session
+	// after the catalog has been reloaded. Also postpone the decision if the statement runs on a standby and
+	// would need a state query, because that query cannot be run there later.
 	if v != nil && v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater || v.Asks && s.slot != Primary) && own.recheckLater(sql) {
 		known := *v
 		known.Asks = false

@@ -73,7 +73,7 @@ type readOnlySession struct {
 	on      bool
 	set     bool // the session may have changed a setting at some point
 	changed bool // default_transaction_read_only may have been turned off again
-	ended   bool // the batch may have ended a transaction while changed was true
+	ended   bool // the batch may have ended a transaction, and the next one may default to read-write
 	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
 	// read-only mode (rule 5).
 	unproven bool

@@ -126,9 +126,10 @@ func (pl *router) tooLarge() bool {
 	return pl.input.batch.large || pl.exchange.tooLarge(pl.input.queuedLen)
 }
 
-// chooseRead returns Standby if the chosen standby has replayed the WAL that the read must see. Otherwise it
-// returns Primary, or None if the read should wait for a new WAL position sample. The standby that answered
-// last needs no new sample.
+// chooseRead returns Standby if a usable standby has replayed the WAL that the read must see. Otherwise it
+// returns Primary, or None if the read should wait for a new sample of the WAL positions. A standby that sent
+// the session's last response already has everything that the session has seen, so it is checked only for the
+// writes of other sessions.
 func (pl *router) chooseRead() Slot {
 	s := pl.exchange.conn(Standby)
 	attached := ""

@@ -95,7 +95,8 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 	own.pins &^= pinNeedsQuery
 	// If the connection is listening but no channel is known, a function must have run LISTEN.
 	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0
-	if own.pinsBeforeTx&pinUnknown == 0 { // the result predates any transaction that began after the query was sent
+	// The query ran before any transaction that is open now, so the pins that it found survive a ROLLBACK.
+	if own.pinsBeforeTx&pinUnknown == 0 {
 		own.pinsBeforeTx = own.pinsBeforeTx&^(pinNeedsQuery|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
 	}
 	if q.pins || q.changed || q.inFlight > 0 {
