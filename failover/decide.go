@@ -22,7 +22,7 @@ type Input struct {
 	// Reports holds the latest report of each member, including the leader, by member name.
 	Reports       map[string]cluster.Reported
 	Voters        []string // names of all voting members, including unreachable ones
-	BarrierPassed bool     // no member can use the old primary of State.Operation anymore (S2)
+	BarrierPassed bool     // all leases on the primary that State.Operation replaces have ended (rule S2)
 
 	Backends []cluster.Spec    // backends in the leader's configuration file; nil keeps those of the State
 	Rule     *cluster.SyncRule // failover.synchronous in the leader's configuration file; nil if it is off

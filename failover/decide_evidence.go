@@ -202,8 +202,8 @@ func postmasterStopped(e *evidence) finding {
 	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
 }
 
-// cutOff matches if the server is running but a majority cannot connect to it, for example because of a
-// firewall or a change of listen_addresses.
+// cutOff returns verdictDead if the server is running but a majority cannot connect to it, for example
+// because of a firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
 		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probeAge < e.runningFor || l.unacknowledged >= e.hungAfter)

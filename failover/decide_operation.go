@@ -336,7 +336,8 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 }
 
 // whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
-// can continue. agents is how long after the start of the phase it waits for an agent that is not reporting.
+// can continue. The agents parameter is a timeout, measured from the start of the phase, after which a
+// missing report from either server's agent aborts the switchover.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
@@ -452,8 +453,8 @@ func finishRestartPhase(p *pass) {
 	}
 }
 
-// restarted reports whether the agent has restarted the old primary for this operation. A probe is not
-// enough, because it may predate the shutdown.
+// restarted reports whether the agent has restarted the old primary for the operation with the given ID. It
+// uses the agent's report, because a successful health probe may date from before the server was shut down.
 func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
 	l := p.agentReport(old)
 	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary

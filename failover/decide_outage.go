@@ -102,7 +102,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		if a.Holder != "" && !p.in.present(a.Holder) {
 			since, why = p.lastReport(a.Holder), a.Holder+" is unreachable"
 		}
-		// an unassigned virtual IP gets its holder later in this pass
+		// A virtual IP without a holder is not an outage if a member is fit to hold it, because it is
+		// assigned later in this pass.
 		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
 			return writeGap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true

@@ -61,7 +61,7 @@ func (p *pass) readRank(r *readHolder) int {
 	case r.standby() && r.reads.Late == 0:
 		return 1
 	case r.server == nil && slices.ContainsFunc(p.state.Backends, inUseAsStandby):
-		// the member forwards the sessions to a standby on another host
+		// This member has no local server, but it can forward reads to a standby on another host.
 		return 2
 	case !r.reads.StandbysOnly && (r.server == nil || r.server.Name == p.state.Primary):
 		return 3
@@ -100,7 +100,8 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 	case all[i].standby() && all[i].reads.Late == 0:
 		return
 	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly):
-		// a move would end the holder's sessions
+		// The holder's standby was promoted. Moving the virtual IP would end the sessions that began before
+		// that.
 		return
 	case all[i].standby():
 		// If a majority cannot reach the lagging standby, even a host without a standby is better.

@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// silentFor returns how long the oldest probe of a backend has been waiting for a response. The history
-// counts that time as time without writes. It returns 0 before SecondRelease, which introduced
-// Command.Silent.
+// silentFor returns how long the oldest unanswered probe of b has been waiting. The recorded write outage is
+// backdated by that time. It returns 0 while the format level of the State is below SecondRelease, which
+// introduced Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	if p.state.Format < cluster.SecondRelease {
 		return 0

@@ -41,9 +41,9 @@ func recordObservedSync(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
 }
 
-// withKnownBackends returns v without the standbys that are not in the State. One member's configuration may
-// list a new server before the others do. Those standbys may have confirmed commits, so Num is reduced
-// accordingly.
+// withKnownBackends returns v without the standbys that are not in the State. Such standbys appear when one
+// member's configuration lists a new server before the others do. They may have confirmed commits, so v.Num,
+// the number of confirmations to rely on, is reduced by one for each of them, but not below 1.
 func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
 	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
 	if others := len(v.Standbys) - len(known); others > 0 {

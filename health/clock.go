@@ -3,8 +3,9 @@ package health
 import "time"
 
 const (
-	// maxClockOffset is the largest tolerated offset between a standby's clock and the primary's. It is less
-	// than the time that a newly written, timestamped row needs to be read on another server.
+	// maxClockOffset is the largest tolerated offset between a standby's clock and the primary's. Writing a
+	// row on one server and reading it on another is assumed to take longer than this, so the row's timestamp
+	// does not appear to be in the future.
 	maxClockOffset = 5 * time.Millisecond
 	// maxClockUncertainty is the largest tolerated uncertainty (plus or minus) of the measured offset.
 	maxClockUncertainty = 25 * time.Millisecond

@@ -110,8 +110,8 @@ type Change struct {
 	Reason   string    `json:"reason"`
 	By       string    `json:"by"`                // operator who requested the change, if any
 	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
-	Lost     *Loss     `json:"lost"`              // null if the loss is not known; Unknown then has the reason
-	Unknown  string    `json:"unknown,omitempty"`
+	Lost     *Loss     `json:"lost"`              // data that To did not receive; null if that cannot be determined
+	Unknown  string    `json:"unknown,omitempty"` // why Lost is null
 }
 
 // KindOutage is the Kind of a Change that is an outage without a failover or switchover.

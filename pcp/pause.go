@@ -116,8 +116,9 @@ func (r stillRunning) String() string {
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
 
-// awaitPause waits until the pause recorded at epoch is in effect on all members. It then waits until no
-// transaction runs on the primary or wait has elapsed, and returns the remaining transactions.
+// awaitPause waits until the pause recorded at epoch is in effect on all members. It then waits for the
+// transactions on the primary to end, and returns those that are still running. The wait parameter limits the
+// time for the transactions, measured from the start of the call.
 func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait time.Duration) (stillRunning, error) {
 	tick := time.NewTicker(pauseInterval)
 	defer tick.Stop()

@@ -13,7 +13,7 @@ import (
 )
 
 // promote performs a switchover. It waits until the operation has finished and the other servers stream from
-// the new primary.
+// the new primary. If the request sets AcceptLoss, promote replaces a lost primary instead.
 func (s *Server) promote(ctx context.Context, r *request) error {
 	o, err := s.decodeNodeRequest(r)
 	if err != nil {

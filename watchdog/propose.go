@@ -154,13 +154,14 @@ type Check struct {
 	Primary string `json:"primary,omitempty"`
 	// Vacant requires that there is no primary, and that Former and Timeline describe the last one.
 	Vacant bool `json:"vacant,omitempty"`
-	// Former is the last primary, or "" if there was none. It is used only with Vacant.
+	// Former is the backend that must have been the last primary, or "" if there must have been none. It is
+	// checked only if Vacant is set.
 	Former string `json:"former,omitempty"`
-	// Timeline is the timeline of the last primary. It is used only with Vacant.
+	// Timeline is the timeline that the last primary must have had. It is checked only if Vacant is set.
 	Timeline uint32 `json:"timeline,omitempty"`
-	// Backend, if not empty, is a backend whose recovery must be in progress.
+	// Backend, if not empty, is a backend that must have a rebuild (cluster.Recovery) in progress.
 	Backend string `json:"backend,omitempty"`
-	// Recovery is the ID that the recovery of Backend must have.
+	// Recovery is the ID that the rebuild of Backend must have.
 	Recovery uint64 `json:"recovery,omitempty"`
 }
 

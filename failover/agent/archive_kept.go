@@ -90,7 +90,8 @@ func (a *Agent) keepForArchive(names []string, size uint64) error {
 	return nil
 }
 
-// keptWALDir returns the directory in which kept WAL files wait to be archived.
+// keptWALDir returns the directory that holds copies of a former primary's unarchived WAL files until they
+// are archived.
 func (a *Agent) keptWALDir() string {
 	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix

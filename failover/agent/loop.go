@@ -518,7 +518,8 @@ func (l *loop) report() {
 	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
 		r.Task, r.Trouble = l.lastAction.String(), ""
 		if mayStopServer(l.lastAction) {
-			// The inspection may predate the step.
+			// The last inspection may have run before this action stopped or restarted the server, so do not
+			// report what it found as the action's result.
 			r.Restarted = false
 			if !r.Stopped && (r.Server == cluster.ServerStopped || r.Server == cluster.ServerMissing) {
 				r.Server = cluster.ServerBusy

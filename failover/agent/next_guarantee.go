@@ -125,8 +125,9 @@ func (v GuaranteeView) chosen(s *Sender) bool {
 	return slices.ContainsFunc(v.State.Guarantee.Standbys, func(by cluster.GuaranteedBy) bool { return v.serves(s, by.Backend) })
 }
 
-// serves reports whether s is the connection of backend: it uses the backend's slot, has a name under which
-// the backend may confirm commits, and is not an impostor.
+// serves reports whether the WAL sender s streams to backend. That requires the backend's replication slot,
+// an application_name under which the backend may confirm commits, and no suspicion that another client is
+// posing as the backend.
 func (v GuaranteeView) serves(s *Sender, backend string) bool {
 	return s.Slot == slotName(backend) && v.hasAcceptedName(s, backend) && !s.impostor()
 }

@@ -66,9 +66,10 @@ func (a Action) String() string {
 	return "unknown"
 }
 
-// Irreversible reports whether the leader must confirm the action less than one lease duration before it runs
-// (S3). A fence needs no confirmation, because it happens when no leader is reachable. Starting, detaching or
-// redirecting a standby needs none, because those steps can be undone.
+// Irreversible reports whether the action needs the leader's confirmation, which must be less than one lease
+// duration old when the action runs (rule S3 in docs/failover.md). Fencing needs no confirmation, because it
+// happens when no leader is reachable. Starting, detaching or redirecting a standby needs none, because those
+// steps can be undone.
 func (a Action) Irreversible() bool {
 	switch a {
 	case ActionStartPrimary, ActionRestartPrimary, ActionStopClean, ActionStopHard, ActionKill, ActionPromote,

@@ -115,8 +115,9 @@ func killAll(ctx context.Context, dir string) error {
 				return false, err
 			}
 		}
-		// An exiting process loses its executable, by which pgproc.In recognizes it, before it closes its
-		// sockets. It loses its working directory only afterwards, so wait for that too.
+		// pgproc.In finds processes by their executable, so it misses an exiting postmaster whose sockets are
+		// still open. Also wait for postmaster(), which checks the working directory: the kernel releases
+		// that only after it has closed the sockets.
 		dying, err := postmaster(dir)
 		return len(pids) == 0 && dying == 0, err
 	})

@@ -24,7 +24,7 @@ type senderWatch struct {
 	stuck       []int     // result of stuckSenders at the previous check
 }
 
-// oldestCommitQuery finds the transaction that has waited longest for a synchronous standby.
+// oldestCommitQuery returns the oldest transaction ID among the commits that wait for a synchronous standby.
 const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY age(backend_xid) DESC LIMIT 1)`
 
 // watchSenders marks the senders in v whose standbys have stalled, and terminates the senders that are stuck.

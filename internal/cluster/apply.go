@@ -119,7 +119,7 @@ func (e *edit) addEvent(event Event) {
 // setStatusAndRole sets the status and role of b, and updates b.Since if either changes.
 func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 	if b.Status != status {
-		// the event for the new status supersedes them
+		// Drop the backend's problems, because the event for its new status supersedes them.
 		e.dropProblems(func(p Problem) bool { return p.Backend == b.Name })
 	}
 	if b.Status != status || b.Role != role {
@@ -430,9 +430,9 @@ func (e *edit) historyTimeline() uint32 {
 	return 0
 }
 
-// checkAdoption returns an error if the current operation does not allow b to become the primary (S3). It
-// allows the candidate during PhasePromote, and the old primary on the recorded timeline if no other server
-// was promoted.
+// checkAdoption returns an error if the current operation does not allow b to become the primary (rule S3 in
+// docs/failover.md). During PhasePromote, only the candidate is allowed. During PhaseRestart, only the old
+// primary is allowed, and it must still be on the recorded timeline.
 func (e *edit) checkAdoption(b *Backend, c Command) error {
 	o := e.Operation
 	switch {

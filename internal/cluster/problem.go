@@ -170,7 +170,7 @@ func (s *State) Standing() []Problem {
 	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
 		p := Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until}
-		if s.Outage != nil && p.Until.IsZero() { // clients are being refused, and the operator gave no duration
+		if s.Outage != nil && p.Until.IsZero() { // an open-ended pause that causes an outage is overdue at once
 			p.Until = p.Since
 		}
 		all = append(all, p)

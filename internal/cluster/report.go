@@ -134,7 +134,7 @@ type ServerState uint8
 // The states of a local server.
 const (
 	ServerUnknown  ServerState = iota
-	ServerMissing              // the data directory is missing or empty
+	ServerMissing              // the data directory is missing or has no PG_VERSION file
 	ServerStopped              // not running; Local.Clean reports whether it was shut down cleanly
 	ServerStarting             // running, but not accepting connections yet
 	ServerPrimary              // running and writable

@@ -44,7 +44,8 @@ func (g *Guarantee) StandbyName(backend string) string {
 // uniquePrefix leaves room for eight digits, because PostgreSQL truncates an application_name to 63 bytes.
 func uniquePrefix(backend string) string { return backend[:min(len(backend), 63-9)] + "_" }
 
-// IsUniqueName reports whether name has the form that StandbyName gives to a backend with some token.
+// IsUniqueName reports whether name has the form of a unique application_name for backend: the backend's name
+// (truncated if necessary), an underscore and eight hexadecimal digits. See Guarantee.StandbyName.
 func IsUniqueName(name, backend string) bool {
 	digits, ok := strings.CutPrefix(name, uniquePrefix(backend))
 	return ok && len(digits) == 8 && strings.Trim(digits, "0123456789abcdef") == ""

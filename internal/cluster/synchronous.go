@@ -15,7 +15,7 @@ type SyncRule struct {
 }
 
 // Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. A
-// failover relies on State.Sync, which also covers the commits that were made before this choice.
+// failover uses State.Sync instead, because commits from before this choice may be on other standbys.
 type Guarantee struct {
 	Rule SyncRule `json:"rule"`
 	// ID is the epoch at which Standbys were chosen. The primary's agent reports this ID when the choice is

@@ -293,7 +293,8 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 // firstLineWidth is the number of columns that the first line of status should fit in.
 const firstLineWidth = 80
 
-// headline returns the summary above the table: the first line, followed by lines with the details.
+// headline returns the text above the status table: a one-line summary of the cluster, followed by one line
+// for each detail, such as an outage, an operation in progress or a pause.
 func headline(s clusterStatus, v view) string {
 	first, addressesFit := firstLine(s, v)
 	lines := []string{first}

@@ -13,8 +13,8 @@ type Grant struct {
 	Length   time.Duration `json:"length"`             // counted from when the member sent its request
 }
 
-// Stretched returns d plus one percent. The leader waits that long for d to pass on another host's clock, to
-// allow for drift.
+// Stretched returns d plus one percent to allow for clock drift. After waiting that long, the leader can
+// assume that d has also elapsed on another host's clock.
 func Stretched(d time.Duration) time.Duration { return d + d/100 }
 
 // shrunk returns d minus one percent. A member uses only that much of a lease of length d, to allow for clock

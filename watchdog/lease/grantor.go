@@ -26,7 +26,7 @@ type Grantor struct {
 	granted map[string]grantedLease
 }
 
-// grantedLease records the last lease that named a primary for one member.
+// grantedLease records the most recent lease that allowed a given member to use a primary.
 type grantedLease struct {
 	primary string
 	end     time.Time // expiry on the leader's clock, with the allowance for drift
