@@ -207,7 +207,7 @@ type Local struct {
 	History   []Fork        `json:"history,omitempty"`    // timeline history of Timeline, oldest first
 	Marker    bool          `json:"marker,omitempty"`     // the marker file of an unfinished rewind exists (S9)
 	DiskSlow  bool          `json:"disk_slow,omitempty"`  // the agent's test write with fsync has exceeded the probe timeout
-	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // how long that test write has been pending
+	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // how long that write has been pending without any WAL being flushed
 	// Storage is the reason why the agent expects the server's writes to fail: a disk is full or read-only,
 	// or the agent's test write has failed.
 	Storage string `json:"storage,omitempty"`
