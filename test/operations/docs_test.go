@@ -166,7 +166,7 @@ func TestDocumentedMessagesExist(t *testing.T) {
 	if found < 40 {
 		t.Errorf("%d messages found in docs/messages.md: the pattern misses them", found)
 	}
-	own := regexp.MustCompile(`"(pgproxy: [^"%\\]+)|\b(?:ownError|closeConn)\([^"\n]*"([^"]+)"`).FindAllStringSubmatch(made, -1)
+	own := regexp.MustCompile(`"(pgproxy: [^"%\\]+)|\b(?:proxyError|closeConn)\([^"\n]*"([^"]+)"`).FindAllStringSubmatch(made, -1)
 	if len(own) < 20 {
 		t.Errorf("%d messages found in the source: the pattern misses them", len(own))
 	}
@@ -176,7 +176,7 @@ func TestDocumentedMessagesExist(t *testing.T) {
 	}
 	for _, m := range logged {
 		// A row with an ellipsis stands for all that begin so.
-		text := regexp.MustCompile(`^(BUG:|virtual address: cannot) .*`).ReplaceAllString(m[1], "$1 ...")
+		text := regexp.MustCompile(`^(BUG:|virtual IP: cannot) .*`).ReplaceAllString(m[1], "$1 ...")
 		if !strings.Contains(page, "`"+text+"`") {
 			t.Errorf("docs/messages.md lacks %q", text)
 		}
@@ -200,6 +200,8 @@ func sources(t *testing.T) string {
 			return fs.SkipDir
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil
+		case d.Name() == "legacy_texts.go" || d.Name() == "phrases_earlier.go":
+			return nil // these files hold the wording of earlier releases
 		}
 		data, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
