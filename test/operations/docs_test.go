@@ -29,10 +29,10 @@ func pages(t *testing.T) []string {
 	return all
 }
 
-// TestDocumentedCommandsExist: what stands behind pgproxy and pgproxy-pcp in the
-// pages is a command of theirs, and every option one of that command.
+// TestDocumentedCommandsExist checks that every pgproxy and pgproxy-pcp command in the documentation exists
+// and accepts the options shown with it.
 func TestDocumentedCommandsExist(t *testing.T) {
-	dir := filepath.Dir(os.Getenv(proxytest.BinaryVariable)) // make has built both
+	dir := filepath.Dir(os.Getenv(proxytest.BinaryVariable)) // make builds both binaries into this directory
 	if _, err := os.Stat(filepath.Join(dir, "pgproxy-pcp")); err != nil {
 		dir = t.TempDir()
 		build := exec.Command("go", "build", "-o", dir+"/", "./cmd/...")
@@ -63,8 +63,9 @@ func TestDocumentedCommandsExist(t *testing.T) {
 	}
 }
 
-// checkCommand asks the program for the help of the longest command that words
-// begin with; the rest are arguments, where that command has no others below it.
+// checkCommand returns the reason why a documented command line is invalid, or "" if it is valid. It reads
+// the help of the longest command that is a prefix of words. If that command has no subcommands, the remaining
+// words count as arguments. Every option in rest must appear in the help.
 func checkCommand(dir, program string, words []string, rest string) string {
 	help := ""
 	for n := min(2, len(words)); n > 0 && help == ""; n-- {
@@ -87,7 +88,7 @@ func checkCommand(dir, program string, words []string, rest string) string {
 	return ""
 }
 
-// TestDocumentedKeysExist: `section.key` in the pages is a key of the configuration.
+// TestDocumentedKeysExist checks that every `section.key` in the documentation is a configuration key.
 func TestDocumentedKeysExist(t *testing.T) {
 	found := 0
 	for _, page := range pages(t) {
@@ -95,7 +96,7 @@ func TestDocumentedKeysExist(t *testing.T) {
 			path := strings.Split(m[1], ".")
 			section, ok := yamlField(reflect.TypeFor[configs.Config](), path[0])
 			if !ok || strings.HasSuffix(m[1], ".conf") {
-				continue // a file, a package
+				continue // not a key, but for example a file name or a Go identifier
 			}
 			found++
 			for _, key := range path[1:] {
@@ -132,7 +133,7 @@ func yamlField(t reflect.Type, name string) (reflect.Type, bool) {
 	return nil, false
 }
 
-// TestDocumentedMetricsExist: a metric of the pages is made somewhere.
+// TestDocumentedMetricsExist checks that the name of every documented metric occurs in the source code.
 func TestDocumentedMetricsExist(t *testing.T) {
 	made := sources(t)
 	for _, page := range pages(t) {
@@ -144,8 +145,8 @@ func TestDocumentedMetricsExist(t *testing.T) {
 	}
 }
 
-// TestDocumentedMessagesExist: docs/messages.md has no message that pgproxy does not have, and all of those to clients
-// and of the errors in the log.
+// TestDocumentedMessagesExist checks that every message in the tables of docs/messages.md occurs in the source
+// code. It also checks that the page lists pgproxy's own client errors and every message passed to log.Error.
 func TestDocumentedMessagesExist(t *testing.T) {
 	page, made := readFile(t, root+"/docs/messages.md"), sources(t)
 	found := 0
@@ -156,7 +157,7 @@ func TestDocumentedMessagesExist(t *testing.T) {
 		}
 		for _, m := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cell, -1) {
 			found++
-			for _, part := range regexp.MustCompile(`\.\.\.|: | within |, try again$`).Split(m[1], -1) { // put together from parts
+			for _, part := range regexp.MustCompile(`\.\.\.|: | within |, try again$`).Split(m[1], -1) { // the source may build a message from parts
 				if part = strings.Trim(part, " ,;()"); !strings.Contains(made, part) {
 					t.Errorf("docs/messages.md: %q: nothing says %q", m[1], part)
 				}
@@ -175,7 +176,7 @@ func TestDocumentedMessagesExist(t *testing.T) {
 		t.Errorf("%d errors of the log found in the source: the pattern misses them", len(logged))
 	}
 	for _, m := range logged {
-		// A row with an ellipsis stands for all that begin so.
+		// One row, which ends in an ellipsis, covers all messages with each of these prefixes.
 		text := regexp.MustCompile(`^(BUG:|virtual IP: cannot) .*`).ReplaceAllString(m[1], "$1 ...")
 		if !strings.Contains(page, "`"+text+"`") {
 			t.Errorf("docs/messages.md lacks %q", text)
@@ -188,7 +189,7 @@ func TestDocumentedMessagesExist(t *testing.T) {
 	}
 }
 
-// sources returns the product's source.
+// sources returns the concatenated Go source files of the product, without tests.
 func sources(t *testing.T) string {
 	t.Helper()
 	var all strings.Builder
@@ -205,7 +206,7 @@ func sources(t *testing.T) string {
 		}
 		data, err := os.ReadFile(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			return nil // another test's
+			return nil // a concurrent test has removed its temporary file
 		}
 		all.Write(data)
 		return err
@@ -216,8 +217,8 @@ func sources(t *testing.T) string {
 	return all.String()
 }
 
-// TestDocumentedConfigurationLoads: the configuration of the ten steps has no fault,
-// and the fragments are parts of one that has none.
+// TestDocumentedConfigurationLoads checks that the example configuration in docs/installation.md parses without
+// errors or warnings, both alone and combined with the documented fragments for a witness and for systemctl.
 func TestDocumentedConfigurationLoads(t *testing.T) {
 	doc := readFile(t, root+"/docs/installation.md") + readFile(t, root+"/docs/administration.md")
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(doc, -1)
@@ -242,14 +243,14 @@ func TestDocumentedConfigurationLoads(t *testing.T) {
 	parse("systemctl", strings.Replace(whole, "agent:\n", blocks[2][1], 1))
 }
 
-// TestDocumentedFilesExist: a path in the pages leads somewhere.
+// TestDocumentedFilesExist checks that every repository path in the documentation exists.
 func TestDocumentedFilesExist(t *testing.T) {
 	found := 0
 	for _, page := range pages(t) {
 		text := readFile(t, filepath.Join(root, page))
 		for _, m := range regexp.MustCompile("`([a-z_]+(?:/[A-Za-z0-9_.*-]+)+)`").FindAllStringSubmatch(text, -1) {
 			if _, err := os.Stat(filepath.Join(root, strings.Split(m[1], "/")[0])); err != nil || strings.HasPrefix(m[1], "bin/") || strings.HasSuffix(m[1], "/...") {
-				continue // another project's; made by make build; a whole tree
+				continue // a path outside this repository, a build output or a Go package pattern
 			}
 			found++
 			if files, err := filepath.Glob(filepath.Join(root, m[1])); err != nil || len(files) == 0 {
