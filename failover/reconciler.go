@@ -150,7 +150,7 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 		r.waiting.Reset()
 	default:
 		if n := r.waiting.Count(d.Waiting); n > 0 {
-			r.log.Warn("waiting", "why", d.Waiting, "times", n)
+			r.log.Warn("the leader is waiting before it can act", "why", d.Waiting, "times", n)
 		}
 	}
 	for _, b := range d.Probe {
@@ -165,7 +165,7 @@ func (r *Reconciler) reconcile(ctx context.Context, since time.Time) time.Durati
 		}
 		if err != nil {
 			if n := r.refused.Count(err.Error()); n > 0 {
-				r.log.Error("propose command", "command", c.String(), "err", err, "times", n)
+				r.log.Error("cannot change the cluster state", "command", c.String(), "err", err, "times", n)
 			}
 			return tick
 		}

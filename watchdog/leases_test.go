@@ -224,7 +224,7 @@ func TestConfirm(t *testing.T) {
 		vacant.Vacant, vacant.Former, vacant.Timeline = true, "a", s.Timeline
 		confirm(follower, vacant, "")
 		vacant.Former = "b"
-		confirm(follower, vacant, `after "a"`)
+		confirm(follower, vacant, `former primary "a"`)
 		confirm(follower, Check{Operation: s.Operation.ID, Phase: cluster.PhasePromote}, "is in phase")
 		confirm(follower, Check{Idle: true}, "is under way")
 		confirm(follower, Check{Primary: "a"}, "not the primary")

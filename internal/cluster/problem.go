@@ -249,7 +249,7 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemServerRestart:
 		return "PostgreSQL no longer needs a restart"
 	case ProblemSyncChanged:
-		return "synchronous_standby_names has pgproxy's value again"
+		return "pgproxy has restored its value of synchronous_standby_names"
 	case ProblemImpostor:
 		return "no unknown server uses the slot or name of a standby anymore"
 	case ProblemGuaranteeVoid:

@@ -339,7 +339,7 @@ func firstLine(s clusterStatus, v view) (line string, addressesFit bool) {
 	primary, addresses := "NO PRIMARY", strings.Join(s.virtualIPs(), "; ")
 	switch c := s.Change; {
 	case s.primaryDown():
-		primary, since = primary+": "+s.Primary+" is down", " since "+shortTime(*s.Since, v.now)
+		primary, since = primary+": "+s.Primary+" down", " since "+shortTime(*s.Since, v.now)
 	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
 		primary, since = "primary "+s.Primary, " since "+shortTime(c.At, v.now)
 	case s.Primary != "":

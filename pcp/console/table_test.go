@@ -180,7 +180,7 @@ func TestHeadline(t *testing.T) {
 	s := clusterStatus{Primary: "h1", Since: &up, Nodes: []pcp.Node{{Name: "h1", Status: "down"}}, Watchdog: pcp.Watchdog{Failover: true}}
 	s.Change = &pcp.Change{At: became, From: "h2", To: "h1", Kind: "switchover", By: "anna"}
 	for status, want := range map[string]string{
-		"down": "NO PRIMARY: h1 is down since " + shortTime(up, testView.now),
+		"down": "NO PRIMARY: h1 down since " + shortTime(up, testView.now),
 		"up":   "primary h1 since " + shortTime(became, testView.now) + "\nLast change of primary: switchover by anna",
 	} {
 		if s.Nodes[0].Status = status; headline(s, testView) != want {

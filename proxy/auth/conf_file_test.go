@@ -21,7 +21,7 @@ func TestFilesAreLimited(t *testing.T) {
 	}{
 		{"include_dir d", "in a loop", 1},
 		{"local @self all md5", "in a loop", 1},
-		{"include deep0", "more than 10 deep", 1},
+		{"include deep0", "more than 10 levels deep", 1},
 		{"include n0", "more than 100000 files", 1},
 		{strings.Repeat("include large\n", 6), "bytes in total", 1},
 		{strings.Repeat("local @words all md5\n", 6), "more than 500000 words", 1},
