@@ -67,8 +67,9 @@ func fromHost(hostport string) (id, target string, err error) {
 
 func (c *caller) close() { c.transport.CloseIdleConnections() }
 
-// call sends the request in to the Raft server at the given address and decodes the response into out. If the
-// remote member returns one of codedErrors, errors.Is matches it in the result.
+// call sends a request with the body in to the member at the given Raft address, and decodes the response
+// into out. If that member fails with one of the sentinel errors in codedErrors, the returned error wraps the
+// same sentinel.
 func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, in, out any) error {
 	body, err := json.Marshal(in)
 	if err != nil {
@@ -80,7 +81,8 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	}
 	answer, err := c.client.Do(r)
 	if err != nil {
-		if cause := errors.Unwrap(err); cause != nil { // drop the URL from the message
+		// Unwrap the *url.Error, whose message would show the unreadable hex-encoded host.
+		if cause := errors.Unwrap(err); cause != nil {
 			err = cause
 		}
 		return fmt.Errorf("call %s on %s: %w", verb, nameOf(to), err)

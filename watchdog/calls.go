@@ -186,11 +186,11 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	}
 	rw.Header().Set("Content-Type", "application/json")
 	rw.WriteHeader(status)
-	rw.Write(b.Bytes()) // the caller detects an incomplete response itself
+	rw.Write(b.Bytes()) // a write error is ignored; the calling member detects a truncated response
 }
 
-// callLeader runs a request on the leader. If this member is the leader, it calls here directly. Otherwise it
-// sends q over the network.
+// callLeader runs a request on the leader. If this member is the leader, it calls the function here.
+// Otherwise it sends q to the leader over the network.
 func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	var answer A
 	if l := w.leader.Load(); l != nil {
@@ -219,8 +219,8 @@ func callLeaderWithRetry[A any](ctx context.Context, w *Watchdog, verb string, q
 		if !errors.Is(err, ErrNoLeader) && !errors.Is(err, ErrNotLeader) {
 			return answer, err
 		}
-		// Both errors mean that nothing was written, so it is safe to retry. A follower that called a former
-		// leader learns of the new one soon.
+		// ErrNoLeader and ErrNotLeader mean that the request was not carried out, so it is safe to retry. A
+		// follower that called a former leader learns of the new one soon.
 		retry := time.NewTimer(retryInterval)
 		select {
 		case <-ctx.Done():

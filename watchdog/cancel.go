@@ -43,7 +43,8 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 		asked.Go(func() { answers <- w.cancelOnMember(ctx, s, cancelRequest{PID: pid, Secret: secret}) })
 	}
 	for ; open > 0; open-- {
-		if <-answers { // every call returns when ctx ends, at the latest
+		// This receive needs no timeout, because every call returns when ctx ends, at the latest.
+		if <-answers {
 			return true
 		}
 	}

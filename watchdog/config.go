@@ -21,7 +21,8 @@ type Config struct {
 	// LeaderLease is how long a leader may go without contact with a majority before it steps down, from 20ms
 	// to Heartbeat. Zero means Heartbeat.
 	LeaderLease time.Duration `yaml:"leader_lease"`
-	// Lease is the length L of a routing lease, from 200ms to 60s.
+	// Lease is the length of a routing lease, from 200ms to 60s. A member needs such a lease from the leader
+	// to send to the primary or hold a virtual IP.
 	Lease time.Duration `yaml:"lease"`
 }
 

@@ -17,8 +17,8 @@ import (
 )
 
 // ineligibleFor is how long a member does not stand for election after a write to its Raft log has failed.
-// The time is limited because a member writes again, and so notices a repaired disk, only while the cluster
-// has a leader.
+// The ban must expire by itself: without a leader the member writes nothing, so it would never notice that
+// its disk works again.
 const ineligibleFor = 5 * time.Second
 
 // diskWatch observes whether writes to the Raft log succeed. It is safe for concurrent use.
@@ -26,7 +26,8 @@ type diskWatch struct {
 	dir     string
 	log     *slog.Logger
 	changed func() // called when writes start or stop failing
-	// lastWrite is when an earlier process last wrote the Raft log, or zero. A leader writes every writeInterval.
+	// lastWrite is when an earlier process last wrote the Raft log, or zero if there was no log. A leader
+	// commits an entry every writeInterval, so this is roughly when that process last had a leader.
 	lastWrite time.Time
 
 	mu struct {
@@ -74,8 +75,8 @@ func (d *diskWatch) observe(write func() error) error {
 	return err
 }
 
-// causeOf returns the text of the disk-related errno in err, or a pointer to the pgproxy log if there is
-// none. It also searches the error text, because bbolt does not wrap all errors.
+// causeOf describes a failed write for the operator. It returns the text of the disk-related errno in err, or
+// "see its log" if there is none. It also searches the error text, because bbolt does not wrap all errors.
 func causeOf(err error) string {
 	for _, errno := range []syscall.Errno{syscall.ENOSPC, syscall.EDQUOT, syscall.EROFS, syscall.EIO} {
 		if errors.Is(err, errno) || strings.Contains(err.Error(), errno.Error()) {
@@ -134,12 +135,13 @@ type termStore struct {
 	raft.StableStore
 	fail func(error)
 	dir  string
-	// started is closed when Raft is running. Before that, Watchdog.open recovers from Raft's panic and
-	// reports it.
+	// started is closed when Raft is running. Before that, a failed write is left to make Raft panic, and
+	// Watchdog.open turns the panic into an error.
 	started <-chan struct{}
 }
 
-// SetUint64 implements raft.StableStore. If the write fails while Raft is running, it blocks forever.
+// SetUint64 implements raft.StableStore. If the write fails while Raft is running, SetUint64 stops the member
+// and never returns, because Raft would panic on the error.
 func (s termStore) SetUint64(key []byte, value uint64) error {
 	err := s.StableStore.SetUint64(key, value)
 	select {

@@ -19,7 +19,8 @@ type fsm struct {
 	publish func(cluster.State)
 	state   func() *cluster.State
 	fail    func(error) // makes Run return the error
-	// halted is set after an entry or snapshot that this version does not understand.
+	// halted is set when a log entry or snapshot arrives that this version does not understand. No further
+	// entries are applied after that.
 	halted atomic.Bool
 }
 

@@ -52,9 +52,10 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 	}
 }
 
-// confirmPrimaryWithPeers tells the other members that this member has lost contact with the leader. If one
-// of them has a leader, an equal or newer epoch, and the same primary and timeline, it updates
-// confirmedByPeer.
+// confirmPrimaryWithPeers tells the other members that this member has lost contact with the leader, and
+// checks whether they still have the same primary and timeline. Only a member of this cluster that has a
+// leader and an equal or newer cluster state counts. A match is recorded in confirmedByPeer, which postpones
+// fencing the primary.
 func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	asked := time.Now()
 	state := w.State()
@@ -65,9 +66,10 @@ func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	}
 }
 
-// QuorumUntil returns the later of two times: the end of this member's lease, and the last time that another
-// member in contact with the leader confirmed the primary. The agent does not fence the primary before that
-// time (S7).
+// QuorumUntil returns the time up to which this member is known to agree with the majority. That is the end
+// of its lease or, if later, the last time that the leader or a member in contact with it confirmed the
+// primary. The agent, which manages the local PostgreSQL server, does not fence the primary before that time
+// (S7).
 func (w *Watchdog) QuorumUntil() time.Time {
 	end := w.LeaseEnd()
 	if v := w.confirmedByPeer.Load(); v != nil && v.After(end) {
@@ -76,8 +78,8 @@ func (w *Watchdog) QuorumUntil() time.Time {
 	return end
 }
 
-// noteStranded records that a member has lost contact with the leader. If this member has a leader, it
-// reports that at once.
+// noteStranded records that another member has lost contact with the leader. If this member has a leader, it
+// passes the news on to the leader at once.
 func (w *Watchdog) noteStranded(member string) {
 	w.strandedAt.Store(member, time.Now())
 	if w.leaderAddress() != "" {
@@ -110,8 +112,9 @@ func (w *Watchdog) reachableMembers(ctx context.Context) reachableResponse {
 	return a
 }
 
-// runHandover runs handOver for each member that reports a stranded peer, since that member may be better
-// connected than this leader. It returns when ctx ends.
+// runHandover considers transferring the leadership whenever a member reports a peer that has lost contact
+// with this leader. The reporting member still reaches that peer, so it may make a better leader. runHandover
+// returns when ctx ends.
 func (l *leadership) runHandover(ctx context.Context) {
 	for {
 		select {
@@ -153,7 +156,8 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 		return nil
 	}
 	l.w.log.Info("watchdog: transferring leadership to a member that reaches more members", "to", member, "hears", others, "heard_here", own)
-	return l.n.raft.LeadershipTransferToServer(to.ID, to.Address).Error() // Raft gives up after an election timeout
+	// The wait needs no timeout, because Raft abandons a transfer after an election timeout.
+	return l.n.raft.LeadershipTransferToServer(to.ID, to.Address).Error()
 }
 
 // connectedVoters returns this leader and the voters that have requested a lease within the last lease

@@ -17,7 +17,8 @@ const (
 	// writeTimeout is how long a write to the leader's Raft log may take. Heartbeats do not touch the disk,
 	// so without this limit a leader with a hung disk would stay the leader forever.
 	writeTimeout = 2 * time.Second
-	// writeGrace is the part of writeTimeout that is reserved for a second attempt.
+	// writeGrace is the part of writeTimeout that is reserved for a second attempt at the leader's test
+	// write, in case the first one timed out only because the process was paused.
 	writeGrace = 500 * time.Millisecond
 	// standaloneWriteTimeout is how long the only member of a cluster waits for a hung write before it logs
 	// another warning and retries.
@@ -38,8 +39,8 @@ type leadership struct {
 	wg             sync.WaitGroup
 	quorum         quorumRounds
 	membershipWake chan struct{} // wakes runMembership; capacity 1
-	// handoverCandidate passes runHandover the name of a member that has reported a stranded peer. Its
-	// capacity is 1.
+	// handoverCandidate sends runHandover the name of a member that might take over as leader, because it
+	// reaches a peer that has lost contact with this leader. The channel's capacity is 1.
 	handoverCandidate chan string
 	// wrote is true after an entry of this term has been committed and applied. Only run's goroutine uses it.
 	wrote bool
@@ -48,7 +49,7 @@ type leadership struct {
 		sync.Mutex
 		grantor  *lease.Grantor
 		members  map[string]*memberContact // by member name
-		hardware []string                  // sorted MAC addresses of all links ever reported
+		hardware []string                  // sorted MAC addresses of all virtual IP interfaces ever reported
 		joining  map[string]joinRequest
 	}
 }
@@ -66,8 +67,8 @@ type memberContact struct {
 	lastRequestAt  time.Time
 }
 
-// followLeader tracks leader changes, and starts and ends this member's leadership. It must not block,
-// because Raft waits until its notifications are read.
+// followLeader tracks leader changes until ctx ends, and starts and ends this member's leadership. Its loop
+// must do nothing slow, because Raft waits until its notifications are read.
 func (w *Watchdog) followLeader(ctx context.Context) {
 	n := w.node.Load()
 	var l *leadership
@@ -108,8 +109,8 @@ func (w *Watchdog) followLeader(ctx context.Context) {
 	}
 }
 
-// logLeader logs a change of the leader. If this member is the new leader, leadership.run logs that when it
-// is ready.
+// logLeader logs a change of the leader. It logs nothing if this member is the new leader, because
+// leadership.run does so once the member is ready to lead.
 func (w *Watchdog) logLeader(name string, term uint64) {
 	switch name {
 	case "":
@@ -141,7 +142,7 @@ func (l *leadership) run(ctx context.Context) {
 		return
 	}
 	w := l.w
-	// Set this only now, so that members do not count as silent for the time in which they could not report.
+	// Members are judged silent from l.since, so set it only now that this leader can accept their reports.
 	l.since = time.Now()
 	w.leader.Store(l)
 	if ctx.Err() != nil { // the leadership ended in the meantime
@@ -208,7 +209,9 @@ func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (o
 			if l.wrote {
 				return true, false
 			}
-			select { // a transfer started in an earlier term ends within one heartbeat timeout
+			// This leader has not committed an entry yet, so it must retry. The transfer that blocks the
+			// write began in an earlier term and ends within one heartbeat timeout.
+			select {
 			case <-ctx.Done():
 				return false, false
 			case <-time.After(l.w.cfg.Heartbeat):
@@ -260,7 +263,8 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 	}
 	for {
 		done := make(chan error, 1)
-		go func() { done <- n.raft.LeadershipTransfer().Error() }() // Raft gives up after an election timeout
+		// This goroutine does not leak, because Raft abandons a transfer after an election timeout.
+		go func() { done <- n.raft.LeadershipTransfer().Error() }()
 		var err error
 		select {
 		case <-ctx.Done():
@@ -270,7 +274,9 @@ func (w *Watchdog) Transfer(ctx context.Context) error {
 		if err == nil || !n.leads(l.term) {
 			return nil
 		}
-		select { // retry: the other members were busy, or the last attempt is still finishing
+		// Wait and retry the transfer. The other members may have been busy, or the last attempt may still be
+		// finishing.
+		select {
 		case <-ctx.Done():
 			return fmt.Errorf("transfer leadership: %w", err)
 		case <-time.After(w.cfg.Heartbeat / 4):

@@ -30,12 +30,13 @@ type leaseRequest struct {
 // leaseResponse is the leader's response to a leaseRequest.
 type leaseResponse struct {
 	Grant    lease.Grant `json:"grant"`
-	Hardware []string    `json:"hardware,omitempty"` // MAC addresses of all members' links
-	// WritesFail is true if some member reports failing write probes, so that every member should run its
-	// own.
+	Hardware []string    `json:"hardware,omitempty"` // MAC addresses of all members' virtual IP interfaces
+	// WritesFail is true if some member reports that its test writes on the primary fail. Every member should
+	// then run test writes of its own.
 	WritesFail bool `json:"writes_fail,omitempty"`
 
-	// Primary is nil if no member reaches the primary, or if the leader runs an older version.
+	// Primary is the newest successful probe of the primary that any member has reported. It is nil if there
+	// is none, or if the leader runs an older version.
 	Primary *primaryProbe `json:"primary,omitempty"`
 }
 
@@ -52,7 +53,9 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 		next := interval
 		if err == nil {
 			nudge = false
-		} else if !errors.Is(err, ErrNoLeader) { // without a leader, wait: followLeader calls Nudge after an election
+		} else if !errors.Is(err, ErrNoLeader) {
+			// Retry soon after a failure, unless there is no leader. In that case followLeader wakes this
+			// loop once one is elected.
 			next = interval / 8
 		}
 		t.Reset(max(next-time.Since(asked.Time), interval/16))
@@ -128,7 +131,8 @@ func (w *Watchdog) logRemoval(err error) {
 // report builds this member's report for the leader.
 func (w *Watchdog) report() cluster.Report {
 	var r cluster.Report
-	// Read the epoch first, so that the report's contents are at least as new as its epoch.
+	// Read the epoch (the version of the cluster state) before building the report, so that the report never
+	// claims a newer state than the one it is based on.
 	epoch := w.State().Epoch
 	if w.deps.Report != nil {
 		r = w.deps.Report()
@@ -138,9 +142,9 @@ func (w *Watchdog) report() cluster.Report {
 	return r
 }
 
-// acceptGrant extends this member's lease with a grant. If the grant's epoch is not applied yet, the grant is
-// kept until publish applies that epoch. A grant is ignored if the machine was suspended after the request
-// was sent.
+// acceptGrant extends this member's lease with a grant from the leader. If the grant is based on a cluster
+// state that this member has not applied yet, it is kept until that state is applied. A grant is ignored if
+// the machine was suspended after the request was sent.
 func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 	if w.suspendClock.suspendedSince(asked, time.Now()) {
 		return
@@ -160,7 +164,8 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 		w.mu.pending = nil
 	} else {
 		w.mu.pending = &pendingGrant{g, asked.Time}
-		// A member that cannot store the Raft log gets no lease, but need not fence a primary that the leader still names (S7).
+		// The grant cannot be used yet, but it confirms that the primary is unchanged. A member that cannot
+		// store the Raft log never catches up, and this keeps it from fencing a valid primary (S7).
 		if g.Primary != "" && g.Primary == s.Primary && g.Timeline == s.Timeline {
 			w.confirmedByPeer.Store(&asked.Time)
 		}
@@ -177,8 +182,8 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 // Left returns how much longer this member may use the backend as the primary. A result of zero or less means
 // that it must not. The caller must check this before each send to the primary and after each receive (S1).
 func (w *Watchdog) Left(backend string) time.Duration {
-	// Load the request time before the holder, so that the time is never newer than the lease that it is
-	// checked for.
+	// Load the request time before the lease. In the other order, a grant that arrives in between could pair
+	// an old lease with a newer request time and hide a suspend of the machine.
 	asked := w.grantRequestedAt.Load()
 	h := w.holder.Load()
 	primary, timeline := h.Primary()
@@ -193,7 +198,9 @@ func (w *Watchdog) Left(backend string) time.Duration {
 // LeaseEnd returns when this member's lease ends, whether or not the lease names a primary. The member may
 // hold virtual IPs until then.
 func (w *Watchdog) LeaseEnd() time.Time {
-	asked := w.grantRequestedAt.Load() // load before the holder, as in Left
+	// Load the request time before the lease, so that a concurrent grant cannot hide a suspend of the
+	// machine.
+	asked := w.grantRequestedAt.Load()
 	end := w.holder.Load().End()
 	if w.suspendClock.suspendedSince(*asked, time.Now()) && end.After(asked.Time) {
 		return asked.Time // a suspend of the machine invalidates the lease
@@ -208,7 +215,8 @@ func (w *Watchdog) LeaseChanged() <-chan struct{} { return w.leaseChanged.Next()
 // Nudge makes this member send its report to the leader immediately. It does not block.
 func (w *Watchdog) Nudge() { wake(w.nudged) }
 
-// Hardware returns the MAC addresses of all members' links, as last received from the leader.
+// Hardware returns the MAC addresses of the interfaces that the members use for virtual IPs, as last received
+// from the leader.
 func (w *Watchdog) Hardware() []string {
 	if p := w.hardwareAddrs.Load(); p != nil {
 		return *p
@@ -216,8 +224,9 @@ func (w *Watchdog) Hardware() []string {
 	return nil
 }
 
-// lease handles a member's lease request (S1). It waits for a quorum round that starts after the request
-// arrived, and then grants a lease based on the current cluster state.
+// lease handles a member's lease request. It first waits until a majority has confirmed this leader after the
+// request arrived, so that a deposed leader grants nothing (S1). It then grants a lease based on the current
+// cluster state.
 func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (leaseResponse, error) {
 	if err := l.acceptLeaseRequest(member, q); err != nil {
 		return leaseResponse{}, err
@@ -244,7 +253,8 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	return leaseResponse{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail()}, nil
 }
 
-// writesFail reports whether the write probes of a connected member fail. The caller holds l.mu.
+// writesFail reports whether a connected member has reported that its test writes on the primary fail. The
+// caller holds l.mu.
 func (l *leadership) writesFail() bool {
 	for _, h := range l.mu.members {
 		if f := h.report.Outcome.Failing(); f != nil && f.Step.Probed() && time.Since(h.lastRequestAt) < l.w.cfg.Lease {
@@ -254,7 +264,8 @@ func (l *leadership) writesFail() bool {
 	return false
 }
 
-// WritesFail reports whether some member's write probes are failing, according to the last lease response.
+// WritesFail reports whether some member's test writes on the primary are failing, according to the leader's
+// last lease response.
 func (w *Watchdog) WritesFail() bool { return w.writesFail.Load() }
 
 // acceptLeaseRequest stores the report in a lease request. It returns an error if the sender is not a member,
@@ -297,8 +308,8 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	return nil
 }
 
-// addHardware records the MAC addresses of the links. The caller holds l.mu. The slice is copied before a
-// change, because lease responses share it.
+// addHardware records the MAC addresses of a member's virtual IP interfaces. The caller holds l.mu. The slice
+// is copied before a change, because lease responses share it.
 func (l *leadership) addHardware(links []cluster.Link) {
 	for _, link := range links {
 		if at, known := slices.BinarySearch(l.mu.hardware, link.Hardware); !known && link.Hardware != "" {
@@ -307,9 +318,11 @@ func (l *leadership) addHardware(links []cluster.Link) {
 	}
 }
 
-// BarrierPassed reports whether all leases on the primary that op replaces have expired or been given up
-// (S2). If not, wait is the longest time to wait before calling again. op must come from this member's State,
-// and its barrier must have begun. done is always false if this member is not the leader.
+// BarrierPassed reports whether all leases on the primary that op replaces have expired or been given up, so
+// that no member can still write to it (S2). If not, wait is the longest time to wait before calling again.
+// done is always false if this member is not the leader.
+//
+// op must come from this member's State, and must have reached cluster.PhaseBarrier or a later phase.
 func (w *Watchdog) BarrierPassed(op *cluster.Operation) (done bool, wait time.Duration) {
 	l := w.leader.Load()
 	if l == nil {
@@ -320,7 +333,8 @@ func (w *Watchdog) BarrierPassed(op *cluster.Operation) (done bool, wait time.Du
 	return l.mu.grantor.BarrierPassed(op, time.Now())
 }
 
-// Missing returns the members that BarrierPassed is still waiting for. It is meant for log messages.
+// Missing returns the members that may still hold a lease on the primary that op replaces. It is meant for
+// log messages, and returns nil if this member is not the leader.
 func (w *Watchdog) Missing(op *cluster.Operation) []string {
 	l := w.leader.Load()
 	if l == nil {

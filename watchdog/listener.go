@@ -50,8 +50,8 @@ type listener struct {
 // newListener returns a listener for port. The listener closes port when run returns.
 func newListener(port net.Listener, id *identity.Identity, authFailures prometheus.Counter, log *slog.Logger) *listener {
 	return &listener{
-		// At the limit, silent connections are dropped in favor of members, which start the handshake at
-		// once.
+		// When too many handshakes are pending, drop connections that have sent nothing. Members start the
+		// handshake at once, so idle connections cannot lock them out.
 		port: halfopen.Listen(port, halfopen.Limits{Max: maxHandshakes}),
 		tls:  id.ServerTLS(protocolRaft, protocolCall), log: log, authFailures: authFailures,
 		raft: newConnQueue(port.Addr()), calls: newConnQueue(port.Addr()),
@@ -119,7 +119,8 @@ func (l *listener) logHandshakeFailure(from net.Addr, err error) {
 	_, foreign := errors.AsType[tls.RecordHeaderError](err)
 	_, timeout := errors.AsType[net.Error](err)
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
-		timeout = false // a TLS alert: the peer has a different secret
+		// This net.Error is not a network failure but a TLS alert from a peer that has a different secret.
+		timeout = false
 	}
 	if foreign || timeout || errors.Is(err, io.EOF) || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		l.log.Debug("watchdog: connection refused", "from", from.String(), "err", err)

@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	membershipInterval = 5 * time.Second // between periodic checks of the membership
+	membershipInterval = 5 * time.Second // time between periodic checks of the membership
 	discoverTimeout    = time.Second
-	discoverInterval   = 250 * time.Millisecond // between attempts to join a cluster or find the leader
+	discoverInterval   = 250 * time.Millisecond // time between attempts to join or find the leader
 	warnDelay          = 3 * time.Second        // how long a membership problem lasts before it is logged
-	warnInterval       = 30 * time.Second       // between repeated warnings while waiting to join
+	warnInterval       = 30 * time.Second       // time between warnings while waiting to join
 )
 
 // memberInfo is the response to the "hello" call. A member returns it even before it has joined a cluster.
@@ -94,8 +94,8 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 	return out
 }
 
-// watchMembers makes an empty member join or create a cluster. After that, it periodically warns about
-// differences between the configured members and the Raft configuration.
+// watchMembers makes a member that started with an empty data_dir join or create a cluster. After that, it
+// periodically compares the configured members with the Raft configuration and warns about differences.
 func (w *Watchdog) watchMembers(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
@@ -134,10 +134,10 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 	}
 }
 
-// joinCluster makes one attempt to bring an empty member into a cluster. If another member knows a leader, it
-// sends that leader a join request. If all configured members are empty, the one whose name sorts first
-// creates a new cluster. The result is the reason why this member is still waiting, or "" if there is nothing
-// to report.
+// joinCluster makes one attempt to bring this member, which has no Raft data yet, into a cluster. If another
+// member knows a leader, it sends that leader a join request. If no configured member has ever been in a
+// cluster, the one whose name sorts first creates a new cluster. The result is the reason why this member is
+// still waiting, or "" if there is nothing to report.
 func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	others := w.discoverMembers(ctx, helloRequest{})
 	var absent []string // members that did not respond; nil if a cluster exists
@@ -230,9 +230,10 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	return strings.Join(parts, "; ")
 }
 
-// refuseForeignClusters stops this member if one of the missing members belongs to another cluster, because
-// two clusters must not manage the same servers. If this member's cluster has several members and a leader,
-// it keeps running and returns a warning instead.
+// refuseForeignClusters checks the members in missing, which are configured but not part of this cluster. If
+// one of them belongs to another cluster, it stops this member, because two clusters must not manage the same
+// servers. If this member's cluster has several members and a leader, the member keeps running and a warning
+// is returned instead.
 func (w *Watchdog) refuseForeignClusters(ctx context.Context, n *node, missing []string) (warnings []string) {
 	others := w.discoverMembers(ctx, helloRequest{})
 	for _, name := range missing {
@@ -272,7 +273,7 @@ func (l *leadership) applyMembership() error {
 	clear(l.mu.joining)
 	addresses := map[string]string{}
 	for _, h := range l.mu.members {
-		if h.address != "" { // empty until the member's first lease request
+		if h.address != "" { // the address is unknown until the member's first lease request
 			addresses[h.id] = h.address
 		}
 	}
@@ -357,8 +358,9 @@ func (l *leadership) installVoter(q joinRequest) error {
 	return nil
 }
 
-// changeConfiguration performs one step of installVoter. It returns ErrNotLeader if the leadership was lost
-// or is being transferred. The next leader must then start over, whether or not the step was committed.
+// changeConfiguration makes one change to the Raft configuration while a voter is being added. It returns
+// ErrNotLeader if the leadership was lost or is being transferred. The next leader must then add the voter
+// again, whether or not this change was committed.
 func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	err := l.n.write(begin)
 	if errors.Is(err, raft.ErrLeadershipLost) || errors.Is(err, raft.ErrNotLeader) || errors.Is(err, raft.ErrLeadershipTransferInProgress) {

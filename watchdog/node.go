@@ -28,8 +28,9 @@ var (
 const (
 	// openTimeout is how long to wait for another process to release its lock on raft.db.
 	openTimeout = 3 * time.Second
-	// commitTimeout is how often an idle leader resends its commit index. It does not delay commands, because
-	// propose follows each one with a raft.Barrier entry.
+	// commitTimeout is how often an idle leader resends its commit index. Followers do not wait that long to
+	// apply a command, because propose follows each command with a raft.Barrier entry that carries the new
+	// commit index.
 	commitTimeout = 250 * time.Millisecond
 	// closeTimeout limits the wait for Raft to shut down, so that a hung disk cannot keep the process from
 	// exiting.
@@ -49,15 +50,15 @@ type node struct {
 	leaderObservations chan raft.Observation
 	address            raft.ServerAddress
 	started            chan struct{} // closed when the raft field is set
-	// pendingWrites lets close wait for writes. Each write holds one unit until Raft completes it, and close
-	// acquires all units.
+	// pendingWrites lets the close method wait for Raft writes in progress. Each write holds one unit of the
+	// semaphore until Raft completes it, and close acquires all units.
 	pendingWrites *semaphore.Weighted
 }
 
 // open opens the files in data_dir and starts Raft.
 func (w *Watchdog) open(in *listener) (n *node, err error) {
 	defer func() {
-		// bbolt panics on corrupt pages.
+		// bbolt panics on corrupt pages, so report a panic as an error in data_dir.
 		if r := recover(); r != nil {
 			err = dataDirError(w.deps.DataDir, fmt.Errorf("%v", r))
 		}
@@ -246,7 +247,8 @@ func (n *node) clusterID() string {
 }
 
 // checkHandshake returns an error if an incoming Raft connection is meant for another server or comes from
-// another cluster. An empty member adopts the ID of the first cluster that contacts it.
+// another cluster. A member that has never been in a cluster adopts the ID of the first cluster that contacts
+// it.
 func (n *node) checkHandshake(g raftHandshake) error {
 	select {
 	case <-n.started:
@@ -323,7 +325,9 @@ func (n *node) close() error {
 	defer cancel()
 	done := make(chan error, 1)
 	drain := make(chan struct{})
-	go func() { // Raft may report a last leadership change during shutdown, and blocks until it is read
+	// Drain leadershipCh during shutdown. Raft may report a last leadership change, and blocks until it is
+	// read.
+	go func() {
 		for {
 			select {
 			case <-n.leadershipCh:
@@ -341,7 +345,7 @@ func (n *node) close() error {
 		_ = n.pendingWrites.Acquire(context.Background(), math.MaxInt64)
 		giveUp.Stop()
 		ended := n.raft.Shutdown()
-		// Otherwise Raft would wait for responses from unreachable hosts.
+		// Close the connections, or Raft's shutdown would wait for responses from unreachable hosts.
 		n.closeConnections()
 		err := ended.Error()
 		n.pendingWrites.Release(math.MaxInt64)

@@ -108,7 +108,7 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 	}
 	done := make(chan error, 1)
 	var result applyResult
-	go func() { // ends when Raft shuts down, at the latest
+	go func() { // this goroutine ends when Raft shuts down, at the latest
 		var future raft.ApplyFuture
 		err := l.n.write(func() raft.Future {
 			future = l.n.raft.Apply(q.Command, applyTimeout)
@@ -140,13 +140,13 @@ func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResp
 }
 
 // Check lists conditions on the cluster state that must still hold before an agent takes an irreversible step
-// (S3).
+// on its PostgreSQL server, such as a promotion (S3).
 type Check struct {
 	// Operation, if not zero, is the ID of the operation that must be in progress.
 	Operation uint64 `json:"operation,omitempty"`
 	// Phase is the phase that Operation must be in.
 	Phase cluster.Phase `json:"phase,omitempty"`
-	// Candidate is the standby that Operation must be promoting, in PhasePromote.
+	// Candidate is the standby that the operation must be promoting. It applies in PhasePromote.
 	Candidate string `json:"candidate,omitempty"`
 	// Idle requires that no operation is in progress.
 	Idle bool `json:"idle,omitempty"`
@@ -164,9 +164,10 @@ type Check struct {
 	Recovery uint64 `json:"recovery,omitempty"`
 }
 
-// Confirm asks the leader to verify c against its cluster state after a new quorum round. A nil result means
-// that c held at some instant during the call, and that the call took less than one lease. The caller must
-// then take its step immediately.
+// Confirm asks the leader to verify the conditions in c against its cluster state, after a majority has
+// confirmed that it is still the leader. A nil result means that c held at some instant during the call, and
+// that the call took less than one lease period. The caller must then take the step that depends on c
+// immediately.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	asked := w.suspendClock.now()
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)

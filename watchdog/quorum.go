@@ -48,7 +48,8 @@ type nonceResponse struct {
 	Nonce string `json:"nonce"`
 }
 
-// confirmQuorum returns the result of a quorum round that starts after this call.
+// confirmQuorum waits until a majority has confirmed that this member is still the leader. Only a round of
+// confirmations that starts after this call counts.
 func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
 	done := make(chan quorumResult, 1)
 	l.quorum.mu.Lock()
@@ -111,7 +112,8 @@ func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 		open++
 		asked.Go(func() { echoes <- l.sendNonce(ctx, s, nonce) })
 	}
-	l.wg.Go(func() { // release ctx after the slower voters have responded
+	// Cancel ctx only after all voters have responded or timed out. The round itself may return earlier.
+	l.wg.Go(func() {
 		asked.Wait()
 		cancel()
 	})
@@ -120,7 +122,7 @@ func (l *leadership) runQuorumRound(ctx context.Context) quorumResult {
 			r.err = fmt.Errorf("%w: %w", errNoQuorum, errors.Join(refusals...))
 			return r
 		}
-		// Every request returns when ctx ends, at the latest.
+		// This receive needs no timeout, because every nonce request returns when ctx ends, at the latest.
 		if err := <-echoes; err == nil {
 			votes++
 		} else {

@@ -191,9 +191,9 @@ func (w *Watchdog) handleProbe(ctx context.Context, q probeRequest) (leaseReques
 	return leaseRequest{ID: n.id, Boot: w.bootID, Seq: seq, Report: w.report()}, nil
 }
 
-// storeReport stores a report that a member returned from a probe call. It ignores any barrier acknowledgment
-// in the report, because acknowledgments must be processed in order with lease requests, which carry them
-// too.
+// storeReport stores a report that a member returned from a probe call. If the report acknowledges that the
+// member has stopped using the old primary, that is not counted here. Such acknowledgments must be processed
+// in order with the lease grants, so only those in lease requests count.
 func (l *leadership) storeReport(member string, q leaseRequest) {
 	q.Report.Member = member
 	l.mu.Lock()

@@ -6,8 +6,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// minSuspend is the shortest suspend that is detected. Gradual clock adjustments amount to less than this
-// within one lease.
+// minSuspend is the shortest suspend of the machine that is detected. Gradual adjustments of the wall clock
+// add up to less than this within one lease period.
 const minSuspend = 10 * time.Millisecond
 
 // suspendClock detects that the machine was suspended. Leases are measured with the monotonic clock, which

@@ -14,8 +14,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// raftTimeout limits each Raft RPC and each attempt to connect for one. A connection that stalls in a network
-// partition is dropped after this time, so that Raft reconnects soon after the partition heals.
+// raftTimeout limits each Raft RPC and each attempt to open a Raft connection. A connection that stalls in a
+// network partition is dropped after this time, so that Raft reconnects soon after the partition heals.
 const raftTimeout = time.Second
 
 // raftHandshake is the first message that the dialing side sends on a Raft connection. Raft itself does not

@@ -48,7 +48,8 @@ type Deps struct {
 // ErrNoLeader is returned if no leader is known, or none was elected in time.
 var ErrNoLeader = errors.New("no leader: a majority of the members is not connected")
 
-// ErrNotLeader is returned if a request that needs the leader reaches another member.
+// ErrNotLeader is returned if a request that only the leader can handle reaches a member that is not the
+// leader.
 var ErrNotLeader = errors.New("this member is not the leader")
 
 // ErrNotMember is returned if the caller or the named member is not in the Raft configuration.
@@ -82,7 +83,7 @@ type Watchdog struct {
 	// absentMembers lists the members that a new cluster is still waiting for. It is nil before the first
 	// attempt to join.
 	absentMembers atomic.Pointer[[]string]
-	writesFail    atomic.Bool // result of WritesFail
+	writesFail    atomic.Bool // true if some member's test writes on the primary fail
 	disk          *diskWatch
 	// removed is true while the leader rejects this member's lease requests with ErrNotMember.
 	removed atomic.Bool
@@ -106,16 +107,16 @@ type Watchdog struct {
 
 	changed, leaseChanged, leaderChanged, reportsChanged notify.Notifier
 
-	// mu serializes applying a state and accepting a grant. This ensures that a member that has applied a
-	// barrier holds no earlier lease on the primary.
+	// mu serializes applying a cluster state and accepting a lease grant. Once this member has applied a
+	// state that revokes the leases on the primary, a concurrent grant therefore cannot restore its lease.
 	mu struct {
 		sync.Mutex
-		pending *pendingGrant // grant whose epoch this member has not applied yet, or nil
+		pending *pendingGrant // grant based on a cluster state that is not applied yet, or nil
 	}
 }
 
-// pendingGrant is a grant that waits for this member to apply its epoch, with the time at which it was
-// requested.
+// pendingGrant is a lease grant that cannot be used until this member has applied the cluster state that it
+// is based on. It includes the time at which the grant was requested.
 type pendingGrant struct {
 	grant       lease.Grant
 	requestedAt time.Time
@@ -233,8 +234,8 @@ func (w *Watchdog) fail(err error) {
 	}
 }
 
-// Ready returns a channel that is closed when this member first receives a lease whose epoch it has applied,
-// which shows that it has caught up with the leader.
+// Ready returns a channel that is closed when this member has first caught up with the leader. That is the
+// case when it receives a lease that is based on a cluster state that it has already applied.
 func (w *Watchdog) Ready() <-chan struct{} { return w.ready }
 
 // State returns the latest cluster state that this member has applied. The value is shared and must not be
@@ -245,8 +246,8 @@ func (w *Watchdog) State() *cluster.State { return w.state.Load() }
 // call Changed before State.
 func (w *Watchdog) Changed() <-chan struct{} { return w.changed.Next() }
 
-// publish makes s the current cluster state. It updates the lease first, so a reader that sees a barrier in
-// the state never finds an earlier lease on the primary.
+// publish makes s the current cluster state. It updates the lease first, so a reader that sees a state that
+// revokes the lease on the primary never finds that lease still in place.
 func (w *Watchdog) publish(s cluster.State) {
 	w.mu.Lock()
 	before := *w.holder.Load()

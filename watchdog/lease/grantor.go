@@ -9,7 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// ErrRound is returned by Grant if the quorum round for the request is too old.
+// ErrRound is returned by Grant if a majority confirmed the leader so long ago that too little of the lease
+// would remain.
 var ErrRound = errors.New("the quorum round is too old")
 
 // Grantor grants leases during one leadership. Its records are never persisted: a new leader instead waits
@@ -18,8 +19,8 @@ type Grantor struct {
 	length time.Duration
 	term   uint64
 	began  time.Time
-	// lastBarrier is the highest operation ID passed to BarrierPassed. Grant names no primary if it is called
-	// with a state from before that operation's barrier.
+	// lastBarrier is the ID of the latest failover or switchover that was passed to BarrierPassed. It keeps
+	// Grant from naming the old primary again if Grant is called with an outdated cluster state.
 	lastBarrier uint64
 	// granted holds the last lease that named a primary for each member, including members that were removed
 	// since.
@@ -33,11 +34,11 @@ type grantedLease struct {
 	// otherPrimaryEnd is the expiry of an earlier lease on a different primary. The member may still hold
 	// that lease, because the newer grant may have been lost.
 	otherPrimaryEnd time.Time
-	// epoch is the highest operation ID whose acknowledgment does not apply to this lease, because the
-	// operation ended before the lease was granted.
+	// epoch guards against stale acknowledgments. Operations with an ID up to this value had ended before the
+	// lease was granted, so acknowledging one of them does not give up this lease.
 	epoch uint64
-	// acknowledged is the ID of the operation for which the member has closed its connections since this
-	// grant, or 0.
+	// acknowledged is the ID of the failover or switchover for which the member has given up this lease and
+	// closed its connections to the primary. It is 0 if the member has not done so.
 	acknowledged uint64
 }
 
@@ -47,14 +48,14 @@ func NewGrantor(length time.Duration, term uint64, began time.Time) *Grantor {
 	return &Grantor{length: length, term: term, began: began, granted: map[string]grantedLease{}}
 }
 
-// Grant grants a lease to a member. s is the state that the leader has applied, sent is when the leader sent
-// the nonce of the quorum round for this request, and now is a clock reading after that round. The lease ends
-// at most one lease length after sent. Grant returns ErrRound if less than a quarter of that time remains,
-// which is the interval between requests.
+// Grant grants a lease to a member. s is the cluster state that the leader has applied. sent is when the
+// leader asked the majority to confirm its leadership for this request, and now is a time after that
+// confirmation. The lease ends at most one lease length after sent. Grant returns ErrRound if less than a
+// quarter of that time remains, which is the interval between requests.
 //
-// A lease that names the primary is recorded for BarrierPassed. No lease names the primary while another
-// member may still hold a lease on a different server. That can happen after a promotion outside of pgproxy,
-// for which no barrier was awaited.
+// A lease that names the primary is recorded, so that BarrierPassed can wait for it. No lease names the
+// primary while another member may still hold a lease on a different server. That can happen after a
+// promotion outside of pgproxy, because nothing waited for the old leases to end.
 func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (Grant, error) {
 	left := g.length - now.Sub(sent)
 	if left < g.length/4 || left > g.length {
@@ -79,7 +80,8 @@ func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (G
 	if old.primary != s.Primary && old.acknowledged == 0 {
 		next.otherPrimaryEnd = later(old.otherPrimaryEnd, old.end)
 	}
-	// A switchover is draining sessions. Its acknowledgment is still to come and must apply to this lease.
+	// An operation that still allows leases on the primary is a switchover that is draining sessions. The
+	// member will acknowledge it later, and that acknowledgment must count for this lease.
 	if s.Operation != nil {
 		next.epoch = s.Operation.ID - 1
 	}
@@ -87,8 +89,9 @@ func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (G
 	return grant, nil
 }
 
-// mayNamePrimary reports whether a lease may name the primary of s. It may not if a barrier has begun in s,
-// or if s is older than the last barrier (S2).
+// mayNamePrimary reports whether a lease may name the primary of s. It may not once a failover or switchover
+// has begun to revoke the leases on that primary (the barrier, S2). That also applies if s is an outdated
+// state from before the last barrier.
 func (g *Grantor) mayNamePrimary(s *cluster.State) bool {
 	if s.Primary == "" || s.Operation.BarrierBegun() {
 		return false
@@ -109,12 +112,13 @@ func (g *Grantor) Acknowledge(member string, operation uint64) {
 	}
 }
 
-// BarrierPassed reports whether no member can still use the primary that op replaces. That is true when the
-// leadership is older than 1.01 lease lengths, and every lease that it granted on a primary has been
-// acknowledged or has expired. Otherwise wait is the remaining time, which an acknowledgment may shorten.
-// After this call, Grant no longer names the old primary.
+// BarrierPassed reports whether no member can still use the primary that op replaces. Two conditions must
+// hold. This leadership must be older than 1.01 lease lengths, so that the leases of earlier leaders have
+// expired. Every lease that it granted on a primary must have been given up or have expired. Otherwise wait
+// is the remaining time, which an acknowledgment may shorten. After this call, Grant no longer names the old
+// primary.
 //
-// op must come from a state that the leader has applied, and its barrier must have begun.
+// op must come from a state that the leader has applied, and op.BarrierBegun must be true.
 func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool, wait time.Duration) {
 	if !op.BarrierBegun() {
 		return false, Stretched(g.length)
@@ -129,7 +133,8 @@ func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool
 	return wait <= 0, max(wait, 0)
 }
 
-// Missing returns the members that BarrierPassed is still waiting for. It is meant for log messages.
+// Missing returns the members that still hold a lease on a primary and have not given it up for op. It is
+// meant for log messages.
 func (g *Grantor) Missing(op *cluster.Operation, now time.Time) []string {
 	var names []string
 	for name, e := range g.granted {

@@ -11,7 +11,7 @@ import (
 // not modify the receiver.
 type Holder struct {
 	term         uint64    // highest Raft term seen in a grant
-	end          time.Time // end of the lease, with or without a primary
+	end          time.Time // end of the lease, whether or not it names a primary
 	primary      string
 	timeline     uint32
 	diskTerm     uint64
@@ -19,9 +19,11 @@ type Holder struct {
 }
 
 // Accept returns h extended by a grant. requestedAt is when this member sent the request, and applied is the
-// latest state that it has applied. The grant is ignored if its term is lower than one seen before, or if
-// applied is older than the grant's epoch. The grant covers the primary only if applied has the same primary
-// and timeline and no barrier has begun.
+// latest cluster state that it has applied.
+//
+// The grant is ignored if its Raft term is lower than one seen before, or if it is based on a newer state
+// than applied. It permits sending to the primary only if applied has the same primary, timeline and DRBD
+// term, and no failover or switchover has begun to revoke the leases.
 func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) Holder {
 	h = h.Apply(applied)
 	if g.Term < h.term {
@@ -29,7 +31,8 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 	}
 	h.term = g.Term
 	if applied.Epoch < g.Epoch {
-		// The applied state is stale. A virtual IP that it assigns to this member may have moved long ago.
+		// Do not extend the lease while this member's cluster state is behind the leader's. A virtual IP that
+		// the stale state assigns to this member may have moved long ago.
 		return h
 	}
 	end := requestedAt.Add(shrunk(g.Length))
@@ -41,8 +44,9 @@ func (h Holder) Accept(g Grant, requestedAt time.Time, applied *cluster.State) H
 	return h
 }
 
-// Apply returns h updated for a newly applied state. It revokes the lease on the primary if the primary, its
-// timeline or its DRBD term has changed, or if a barrier has begun.
+// Apply returns h updated for a newly applied cluster state. It revokes the lease on the primary if the
+// primary, its timeline or its DRBD term has changed. It also does so if a failover or switchover has reached
+// the barrier, the phase in which members must stop using the primary.
 func (h Holder) Apply(applied *cluster.State) Holder {
 	if h.primary != "" && !hasPrimary(applied, h.primary, h.timeline, h.diskTerm) {
 		h.primary, h.timeline, h.diskTerm, h.primaryUntil = "", 0, 0, time.Time{}
@@ -50,8 +54,8 @@ func (h Holder) Apply(applied *cluster.State) Holder {
 	return h
 }
 
-// Expire returns a Holder without a lease that keeps only the highest term. Use it if time has passed that
-// the monotonic clock did not count, as in a suspend.
+// Expire returns a Holder that has no lease but still remembers the highest Raft term. Use it if time has
+// passed that the monotonic clock did not count, as when the machine was suspended.
 func (h Holder) Expire() Holder { return Holder{term: h.term} }
 
 // Until returns the time until which this member may send to the backend as the primary on the given
@@ -70,8 +74,9 @@ func (h Holder) End() time.Time { return h.end }
 // Primary returns the backend and timeline that the lease names. The backend is "" if it names none.
 func (h Holder) Primary() (backend string, timeline uint32) { return h.primary, h.timeline }
 
-// hasPrimary reports whether s has the given primary and no barrier has begun. It also compares the DRBD
-// term, because the timeline stays the same when a DRBD disk moves to the other host and back.
+// hasPrimary reports whether s has the given primary and no failover or switchover has begun to revoke the
+// leases on it. It also compares the DRBD term, because the timeline stays the same when a DRBD disk moves to
+// the other host and back.
 func hasPrimary(s *cluster.State, primary string, timeline uint32, diskTerm uint64) bool {
 	return s.Primary == primary && s.Timeline == timeline && s.Holding() == diskTerm && !s.Operation.BarrierBegun()
 }

@@ -10,7 +10,8 @@ import (
 // Mode selects how a virtual IP is configured and announced.
 type Mode string
 
-// The modes are described in the package documentation.
+// These are the ways to configure a virtual IP. ModeLayer2 adds the address to the interface and announces
+// it. ModeLayer3 only adds it, and ModeHooks leaves all the work to the up and down commands.
 const (
 	ModeLayer2 Mode = "layer2"
 	ModeLayer3 Mode = "layer3"
@@ -73,7 +74,7 @@ func (c *Config) Validate(addError func(key, format string, args ...any)) {
 	case c.Interface == "":
 		addError("interface", "missing")
 	case len(c.Interface) > 15 || strings.ContainsAny(c.Interface, "/ \t\n:"):
-		// Linux's rules: IFNAMSIZ and dev_valid_name
+		// These are Linux's rules for interface names (IFNAMSIZ and dev_valid_name).
 		addError("interface", "%q is not a valid interface name", c.Interface)
 	}
 	switch c.Mode {

@@ -49,7 +49,7 @@ type gatewayProber struct {
 	// gatewayMAC is the MAC address that last responded. Probes go to it by unicast, so that other hosts are
 	// not disturbed.
 	gatewayMAC net.HardwareAddr
-	misses     int // consecutive unanswered probes; starts at maxMisses
+	misses     int // consecutive unanswered probes; initially maxMisses (unreachable)
 	failures   failureLog
 }
 
@@ -139,8 +139,8 @@ func (a *gatewayProber) miss() {
 	}
 }
 
-// setGatewayReachable records whether a gateway responds, and updates the links of the virtual IPs that check
-// it.
+// setGatewayReachable records whether a gateway responds, and updates the reported status of the virtual IPs
+// that check gateways.
 func (h *Holder) setGatewayReachable(gw gateway, answers bool) {
 	h.log.Info("virtual IP: gateway reachability changed", "gateway", gw.addr, "interface", gw.iface, "reachable", answers)
 	h.mu.Lock()

@@ -11,18 +11,19 @@ import (
 )
 
 const (
-	// defendEvery and defendBurst limit the announcements that counter a foreign host's claims. The burst
-	// covers ten claims of two packets each, and after that one packet a second is countered. RFC 5227
-	// section 2.4 allows only one defense in ten seconds, but the foreign host would receive all client
-	// traffic during that time. A limit is still needed, so that two clusters with the same address do not
-	// flood each other.
+	// defendEvery and defendBurst limit the announcements sent in response when a host outside the cluster
+	// claims the virtual IP. The burst covers ten claims of two packets each, and after that one packet a
+	// second gets a response. RFC 5227 section 2.4 allows only one defense in ten seconds, but the other host
+	// would receive all client traffic during that time. A limit is still needed, so that two clusters with
+	// the same address do not flood each other.
 	defendEvery = time.Second
 	defendBurst = 20
 )
 
-// guard listens for other hosts' claims to one virtual IP for as long as Run is running. While this host
-// holds the address, the guard counters a foreign claim at once, so that neighbors switch back before their
-// connections are affected. Only the guard's goroutine uses its socket.
+// guard listens for ARP packets or neighbor advertisements in which another host claims one virtual IP. If
+// this host holds the address and the claim comes from outside the cluster, the guard announces the address
+// again at once. Neighbors then switch back before their connections are affected. Only the guard's goroutine
+// uses its socket.
 type guard struct {
 	holder        *Holder
 	cfg           *Config
@@ -31,10 +32,11 @@ type guard struct {
 	defendLimiter *rate.Limiter
 
 	holds atomic.Bool // true while this host holds the address; set by the keeper
-	// memberHadIt is true if some member is known to have held the address. A foreign host's claim then no
-	// longer prevents acquiring it.
+	// memberHadIt is true if some member is known to have held the address. This member then acquires the
+	// address even if a host outside the cluster claims it.
 	memberHadIt atomic.Bool
-	// foreignClaims sends the keeper the MAC address of each foreign host that claims the address.
+	// foreignClaims sends the keeper the MAC address of a host outside the cluster that claims the virtual
+	// IP. Claims are dropped while the channel is full.
 	foreignClaims chan string
 	// memberClaims notifies the keeper that another member claims the address.
 	memberClaims chan struct{}
@@ -105,7 +107,8 @@ func (g *guard) listen(ctx context.Context, p iface, changed <-chan struct{}) er
 			}
 		}
 		if !g.holder.knowsMembers() {
-			continue // the sender may be a member whose MAC address is not known yet
+			// Do not report a conflict yet. The sender may be a member whose MAC address is not known yet.
+			continue
 		}
 		select {
 		case g.foreignClaims <- owner.String():

@@ -32,7 +32,9 @@ type hooks struct {
 		up bool
 	}
 	changed notify.Notifier // notified when mu.up changes
-	ended   chan struct{}   // closed when the keeper has ended, after which mu.up is final
+	// ended is closed when the goroutine that manages the address (keeper.run) has ended. mu.up does not
+	// change after that.
+	ended chan struct{}
 }
 
 func newHooks(cfg *Config, log *slog.Logger, done func(up bool)) *hooks {
@@ -56,8 +58,9 @@ func (h *hooks) wanted() (bool, <-chan struct{}) {
 	return h.mu.up, h.changed.Next()
 }
 
-// run runs the commands until the keeper has ended and the final down command has run. It ignores the
-// context, so that shutdown does not leave the address up.
+// run runs the up or down command whenever the wanted state changes. It ignores the context, so that shutdown
+// does not skip the final down command. It returns once h.ended is closed and the command for the last wanted
+// state has been tried.
 func (h *hooks) run(context.Context) {
 	known, is := false, false // whether the last command succeeded, and the state that it set
 	for {

@@ -11,23 +11,26 @@ import (
 )
 
 const (
-	// probeWait is how long to wait for another host to respond to a probe for the address (S8).
+	// probeWait is how long to wait for a response to the ARP or neighbor discovery probe that checks whether
+	// another host already uses the virtual IP (S8).
 	probeWait = 100 * time.Millisecond
 	// retryEvery is the delay before a failed action is retried.
 	retryEvery = 200 * time.Millisecond
-	// conflictRetry is the delay before the next probe after a foreign host has claimed the address.
+	// conflictRetry is how long to wait before trying to acquire the address again after a host outside the
+	// cluster has answered the probe for it.
 	conflictRetry = time.Second
-	// conflictTTL is how long a conflict is reported after the foreign host's last claim.
+	// conflictTTL is how long an address conflict is reported after a host outside the cluster last claimed
+	// the address.
 	conflictTTL = 10 * time.Second
 	// refreshEvery is the interval between periodic announcements, for neighbors that missed the initial
 	// ones.
 	refreshEvery = 5 * time.Second
-	// conflictAnnounceEvery is the interval between announcements while a foreign host claims the address. A
-	// probe follows each one, to check whether the conflict persists.
+	// conflictAnnounceEvery is the interval between announcements while a host outside the cluster claims the
+	// address. A probe follows each one, to check whether the conflict persists.
 	conflictAnnounceEvery = time.Second
-	// memberClaimDelay is how long to wait before countering another member's claim with an announcement.
-	// That member may be the new holder, which this member has yet to learn. But the claim may also come from
-	// the kernel of a frozen former holder, and then it must be countered.
+	// memberClaimDelay is how long to wait before announcing the address again after another member has
+	// claimed it. The delay gives this member time to learn that the address was reassigned to that member.
+	// If it was not, the claim came from the kernel of a frozen former holder and must be overridden.
 	memberClaimDelay = 100 * time.Millisecond
 	// formerHolderWindow is how long the former holder's kernel may still claim the address after this member
 	// has acquired it. A later claim by a member comes from a new holder and is not countered, even if this
@@ -64,10 +67,12 @@ type keeper struct {
 	announced    int       // number of announcements sent so far
 	nextAnnounce time.Time // when the next announcement is due
 	retryAt      time.Time // earliest time for the next attempt to acquire the address
-	// lapsedLeaseEnd is the end of the lease during which the address expired in the kernel. The address is
-	// acquired again only with a lease that ends later.
+	// lapsedLeaseEnd is the end of the lease that was current when the address last expired in the kernel for
+	// lack of renewal. The address may have moved to another member since, so it is acquired again only with
+	// a lease that ends later.
 	lapsedLeaseEnd time.Time
-	// lastConflict is when a foreign host last claimed the address, or zero if there is no conflict.
+	// lastConflict is when a host outside the cluster last claimed the address, or zero if there is no
+	// conflict.
 	lastConflict time.Time
 	// pendingRemoval is the interface from which removing the address failed, or nil.
 	pendingRemoval *iface
@@ -123,7 +128,8 @@ func (k *keeper) run(ctx context.Context) {
 // step acquires, renews or releases the address as needed, and returns when it should be called again.
 func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	now := time.Now()
-	// Remember this, because Given is true only until the address is assigned again.
+	// Remember that a member has held the address, because Deps.Given reports that only until the address is
+	// assigned again.
 	if k.holder.deps.Given(k.cfg.Address) {
 		k.guard.memberHadIt.Store(true)
 	}
@@ -169,9 +175,9 @@ func (k *keeper) step(ctx context.Context, p iface) time.Time {
 	return next
 }
 
-// acquire tries to add the address to the interface. If no member is known to have held the address, it waits
-// for a probe and backs off if a foreign host responds (S8). Otherwise it adds the address at once, and a
-// conflict is only reported.
+// acquire tries to add the address to the interface. If no member is known to have held the address, it first
+// probes the network, and backs off if a host outside the cluster already uses the address (S8). Otherwise it
+// adds the address at once, and a conflict is only reported.
 func (k *keeper) acquire(ctx context.Context, p iface) {
 	k.retryAt = time.Now().Add(retryEvery)
 	if k.cfg.Mode == ModeHooks {
@@ -203,9 +209,9 @@ func (k *keeper) acquire(ctx context.Context, p iface) {
 	k.announceIfDue()
 }
 
-// probe sends a probe for the address and reports whether the address may be acquired. If memberHadIt is
-// true, it does not wait for a response, because clients of the old holder are already reconnecting. It opens
-// k.socket and leaves it open.
+// probe sends an ARP or neighbor discovery probe for the address and reports whether the address may be
+// acquired. If a member has held the address before (memberHadIt), probe does not wait for a response,
+// because that member's clients are already reconnecting. It opens k.socket and leaves it open.
 func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free bool, err error) {
 	k.closeSocket()
 	if k.socket, err = openNeighborSocket(k.addr, p); err != nil {
@@ -215,7 +221,8 @@ func (k *keeper) probe(ctx context.Context, p iface, memberHadIt bool) (free boo
 		return false, err
 	}
 	if memberHadIt {
-		return true, nil // the guard receives any response
+		// Do not wait for a response. The guard goroutine receives any response and reports the conflict.
+		return true, nil
 	}
 	for deadline := time.Now().Add(probeWait); ; {
 		owner, err := k.socket.readClaim(ctx, deadline)
@@ -280,7 +287,9 @@ func (k *keeper) followInterfaceChange(p iface) {
 	socket, err := openNeighborSocket(k.addr, p)
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
-		k.iface.hardware = "" // makes the next step try again
+		// Clear the MAC address so that the next step sees a changed interface and tries to open the socket
+		// again.
+		k.iface.hardware = ""
 		return
 	}
 	k.socket, k.announced, k.taken = socket, 0, time.Now()
@@ -315,11 +324,12 @@ func (k *keeper) announceIfDue() {
 		return
 	}
 	err := k.socket.announce()
-	// A foreign host with the same address may reveal itself only in response to a probe, and that response
-	// may be lost, so each periodic announcement includes a probe. The initial announcements do not, because
-	// the former holder's kernel may still respond.
+	// Follow the announcement with a probe, because a host outside the cluster that has the same address may
+	// reveal itself only when probed, and earlier responses may have been lost. Unless a conflict is already
+	// known, skip the probe during the initial announcements, when the former holder's kernel may still
+	// respond.
 	if err == nil && (!k.lastConflict.IsZero() || k.announced >= len(announcements)) {
-		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard receives any response
+		err = k.socket.sendRequest(netip.Addr{}, nil) // the guard goroutine receives any response
 	}
 	if err != nil {
 		k.announceFailures.failed("announce the address", err)
@@ -336,7 +346,7 @@ func (k *keeper) announceIfDue() {
 	}
 }
 
-// recordConflict records that the foreign host with MAC address owner claims the address.
+// recordConflict records that a host outside the cluster, with the MAC address owner, claims the virtual IP.
 func (k *keeper) recordConflict(owner string) {
 	now := time.Now()
 	if k.lastConflict.IsZero() {
@@ -347,7 +357,7 @@ func (k *keeper) recordConflict(owner string) {
 	k.updateLink(func(l *cluster.Link) { l.Foreign = owner })
 }
 
-// clearConflict records that no foreign host is known to have the address.
+// clearConflict records that no host outside the cluster is known to use the virtual IP.
 func (k *keeper) clearConflict() {
 	if !k.lastConflict.IsZero() {
 		k.log.Info("address conflict resolved: no host outside the cluster is using the virtual IP")
@@ -356,7 +366,8 @@ func (k *keeper) clearConflict() {
 	k.updateLink(func(l *cluster.Link) { l.Foreign = "" })
 }
 
-// notifyAndRelease calls Deps.Leaving if the address is held, and then releases the address.
+// notifyAndRelease releases the address. If the address is held, it first calls Deps.Leaving, which is the
+// last chance to send data from that address.
 func (k *keeper) notifyAndRelease(why string) {
 	if k.held && k.holder.deps.Leaving != nil {
 		k.holder.deps.Leaving(k.cfg.Address)
@@ -364,7 +375,8 @@ func (k *keeper) notifyAndRelease(why string) {
 	k.release(why)
 }
 
-// release removes the address from the interface and triggers the down command. why is the reason to log.
+// release removes the address from the interface and triggers the down command. why is the reason that is
+// logged.
 func (k *keeper) release(why string) {
 	if k.held {
 		if k.cfg.Mode != ModeHooks {
@@ -387,7 +399,9 @@ func (k *keeper) remove(p iface) {
 	k.pendingRemoval = nil
 	if err := k.kernel.remove(k.addr, p.index); err != nil {
 		k.failures.failed("remove the address", err)
-		if time.Since(k.renewed) < lifetime+time.Second { // after that, the address has expired in the kernel
+		// Retry only until the address's lifetime is over, because the kernel then removes the address
+		// itself.
+		if time.Since(k.renewed) < lifetime+time.Second {
 			k.pendingRemoval = &p
 		}
 	}

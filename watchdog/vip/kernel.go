@@ -27,8 +27,9 @@ const (
 	// netlinkTimeout limits the wait for a netlink response.
 	netlinkTimeout = time.Second
 
-	// addressFlags are set on each virtual IP. NODAD applies only to IPv6. It skips the kernel's duplicate
-	// address detection, because the keeper sends its own probe.
+	// addressFlags are the netlink flags of each virtual IP. NOPREFIXROUTE keeps the kernel from adding a
+	// route for it. NODAD, used only for IPv6, skips the kernel's duplicate address detection, because this
+	// package sends its own probe.
 	addressFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD
 )
 
@@ -48,8 +49,9 @@ func openKernel() (kernel, error) {
 	return kernel{h}, nil
 }
 
-// netlinkAddr returns a virtual IP in the form in which it is added to an interface. The package
-// documentation explains the flags and the scope.
+// netlinkAddr returns a virtual IP in the form in which it is added to an interface: a /32 or /128 with a
+// short lifetime. The address is deprecated and, for IPv4, has host scope, so that Linux does not use it as
+// the source of outgoing connections.
 func netlinkAddr(addr netip.Addr, index int) *netlink.Addr {
 	bits := addr.BitLen()
 	a := &netlink.Addr{

@@ -35,7 +35,7 @@ type Deps struct {
 	Hardware func() []string
 
 	// Given reports whether the cluster assigned the address to a member before this process started. If so,
-	// the address is acquired even if a foreign host claims it.
+	// the address is acquired even if a host outside the cluster claims it.
 	Given func(address string) bool
 
 	Logger     *slog.Logger
@@ -53,7 +53,7 @@ type Holder struct {
 
 	mu struct {
 		sync.Mutex
-		links             []cluster.Link   // one entry for each element of cfgs
+		links             []cluster.Link   // status of each virtual IP, in the order of cfgs
 		reachableGateways map[gateway]bool // true for each gateway that responds
 		members           map[string]bool  // all MAC addresses that Deps.Hardware has ever returned
 	}
@@ -161,8 +161,8 @@ func (h *Holder) Links() []cluster.Link {
 // LinkChanged before Links.
 func (h *Holder) LinkChanged() <-chan struct{} { return h.linksChanged.Next() }
 
-// updateLinks applies change to each link whose index matches, and notifies LinkChanged if any link has
-// changed.
+// updateLinks applies change to the status (cluster.Link) of each virtual IP whose index matches. It notifies
+// LinkChanged if any status has changed.
 func (h *Holder) updateLinks(match func(i int) bool, change func(*cluster.Link)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -178,7 +178,8 @@ func (h *Holder) updateLinks(match func(i int) bool, change func(*cluster.Link))
 	}
 }
 
-// recordInterface copies an interface's carrier and MAC address to the links that use the interface.
+// recordInterface copies an interface's carrier state and MAC address into the status of each virtual IP on
+// that interface.
 func (h *Holder) recordInterface(name string, p iface) {
 	h.updateLinks(func(i int) bool { return h.cfgs[i].Interface == name }, func(l *cluster.Link) {
 		l.Carrier, l.Hardware = p.carrier, p.hardware
