@@ -3,10 +3,12 @@ package health
 import "time"
 
 const (
-	// maxClockOffset is the largest tolerated offset between a standby's clock and the primary's. It is less
-	// than the time that a newly written, timestamped row needs to be read on another server.
+	// maxClockOffset is the largest tolerated offset between a standby's clock and the primary's. It is
+	// shorter than the time that passes between writing a timestamped row on the primary and reading it on a
+	// standby.
 	maxClockOffset = 5 * time.Millisecond
-	// maxClockUncertainty is the largest tolerated uncertainty (plus or minus) of the measured offset.
+	// maxClockUncertainty is the largest tolerated uncertainty (plus or minus) in the measured offset between
+	// a standby's clock and the primary's.
 	maxClockUncertainty = 25 * time.Millisecond
 	// clockDrift is the assumed maximum drift between two clocks, as a fraction of elapsed time.
 	clockDrift = 1.0 / 5000
@@ -29,7 +31,9 @@ func (c clockRange) withSample(serverTime, asked, answered time.Duration) clockR
 	}
 	drift := time.Duration(float64(answered-c.at) * clockDrift)
 	low, high := max(next.low, c.low-drift), min(next.high, c.high+drift)
-	if low <= high { // an empty intersection means that a clock was set, so start over
+	// Narrow the range only if the sample overlaps it. Otherwise one of the clocks was set, so start over
+	// from this sample.
+	if low <= high {
 		next.low, next.high = low, high
 	}
 	return next

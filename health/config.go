@@ -6,7 +6,7 @@ import "time"
 type Config struct {
 	Interval time.Duration `yaml:"interval"` // time between two probes of a backend
 	Timeout  time.Duration `yaml:"timeout"`  // limit for one probe, including connecting and logging in
-	Retries  int           `yaml:"retries"`  // further failed probes before a backend counts as down
+	Retries  int           `yaml:"retries"`  // retries after a failed probe before a backend counts as down
 }
 
 // Default returns the default configuration.

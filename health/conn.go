@@ -14,8 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
-// connect logs in to a backend. accept is the timeout for establishing the connection. Errors with a local
-// cause wrap errSkipped.
+// connect logs in to a backend. accept is the timeout for establishing the connection. An error with a local
+// cause, such as running out of file descriptors, wraps errSkipped so that it does not count against the
+// backend.
 func connect(ctx context.Context, conn ConnConfig, backend string, accept time.Duration) (*pgconn.PgConn, net.Conn, error) {
 	cfg, err := conn(backend)
 	if err != nil {

@@ -9,13 +9,14 @@ import (
 
 // lastProbe is the latest probe result for one backend.
 type lastProbe struct {
-	obs  cluster.Observation // without the fields that derive computes
-	info *serverInfo         // from the last successful probe; nil before the first
-	seen bool                // true if any probe has found the backend alive
+	// obs lacks the fields that need a comparison with other servers, such as the lag. derive adds those.
+	obs  cluster.Observation
+	info *serverInfo // from the last successful probe; nil before the first
+	seen bool        // true if any probe has found the backend alive
 
 	// The Monitor sets the following fields, not the prober.
 	clock    clockRange
-	caughtUp caughtUp // set only for a standby
+	caughtUp caughtUp // when the standby last had all of the primary's WAL
 }
 
 // standby reports whether the probe succeeded and found a standby.
@@ -41,7 +42,7 @@ type walPosition struct {
 }
 
 // observe returns r updated with s, a successful probe of the current primary. probes holds the latest probes
-// of all backends. The track is copied, so earlier values of r stay valid.
+// of all backends. The list of WAL positions is copied, so earlier values of r stay valid.
 func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryReference {
 	next := primaryReference{name: s.obs.Backend, info: s.info}
 	if r.info != nil && r.name == next.name && r.info.timeline == next.info.timeline {
@@ -51,16 +52,16 @@ func (r primaryReference) observe(s lastProbe, probes []lastProbe) primaryRefere
 		}
 	}
 	next.track = append(next.track[:len(next.track):len(next.track)], walPosition{s.obs.At, next.info.insert})
-	// ignore a syntax that this version cannot parse
+	// If synchronous_standby_names has a syntax that this version cannot parse, keep the previous state.
 	if names, err := cluster.ParseSyncNames(next.info.syncNames); err == nil {
 		next.sync = next.sync.Next(names, next.info.insert, syncStandbys(next.name, next.info.replicas, probes))
 	}
 	return next
 }
 
-// streamedLSN returns the primary's WAL position three seconds (streamDelay) before its last successful
-// probe, or the oldest recorded position if the track is shorter. A streaming standby is expected to have
-// that much WAL, even under load.
+// streamedLSN returns the primary's WAL position from three seconds (streamDelay) before its last successful
+// probe, or the oldest recorded position if the records do not go back that far. A streaming standby is
+// expected to have that much WAL, even under load.
 func (r primaryReference) streamedLSN() cluster.LSN {
 	last := len(r.track) - 1
 	for i := last; i > 0; i-- {
@@ -168,10 +169,10 @@ func incompatibility(standby, primary *serverInfo) string {
 	return ""
 }
 
-// replicaOf returns the pg_stat_replication row for the standby probes[i], or nil if no row can be
-// identified. Pure WAL receivers are ignored, even if they run on the standby's host and use its slot.
-// PostgreSQL has no server name that both sides know, so the first of these criteria that matches exactly one
-// row decides:
+// replicaOf returns the primary's pg_stat_replication row for the standby probes[i], or nil if no row can be
+// identified. Rows of clients such as pg_receivewal are ignored, even if they run on the standby's host and
+// use its slot. PostgreSQL has no server name that both sides know, so the first of these criteria that
+// matches exactly one row decides:
 //  1. The replication slot that the standby reports.
 //  2. The application_name that the standby reports, unless another standby reports the same one.
 //  3. An application_name equal to the standby's name in the configuration.

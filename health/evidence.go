@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// recordEvidence uses the outcome of a probe to update the timestamps from which evidence is computed.
+// recordEvidence uses the outcome of a probe to update the times at which the backend last responded, first
+// failed and first became unreachable. The leader uses these times to decide whether the backend has failed.
 func (p *prober) recordEvidence(a outcome) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -35,15 +36,16 @@ func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
 	p.mu.Unlock()
 	e := &cluster.Evidence{Unacknowledged: since(now, unreached), NoLogin: since(now, noLogin)}
 	if c := p.retained.Load(); c != nil && !c.Ended() {
-		// Prefer the retained connection: its pending query may still get a response, while a failed login
-		// cannot.
+		// While the probe connection is open, measure the server's silence from the query that is pending on
+		// it. That query may still get a response, while a failed login cannot.
 		q := c.Question()
 		asked = q.Asked
 		if q.Answered.After(answered) {
 			answered = q.Answered
 		}
-		// An open connection is better evidence than a failed attempt to connect, because a live host also
-		// drops new connections if its server is too slow to accept them.
+		// To judge whether the host is reachable, use the TCP acknowledgments on the open connection instead
+		// of failed attempts to connect. A live host also drops new connections if its server is too slow to
+		// accept them.
 		e.Unacknowledged = c.Unacknowledged()
 	}
 	e.Answered, e.Unanswered = since(now, answered), since(now, asked)
@@ -53,7 +55,8 @@ func (p *prober) evidence(now time.Time, seen *serverInfo) *cluster.Evidence {
 	return e
 }
 
-// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is zero.
+// since returns the time from t to now, or 0 if t is zero. For any other t it returns at least one
+// nanosecond, so that 0 always means "not set".
 func since(now, t time.Time) time.Duration {
 	if t.IsZero() {
 		return 0

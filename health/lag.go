@@ -46,11 +46,11 @@ func (w *primaryWAL) add(o cluster.Observation) {
 	w.track = append(w.track, walPosition{o.At, o.LSN})
 }
 
-// update records own, this member's last probe of the current primary. If that probe failed or is overdue, it
-// uses another member's probe from c. c may be nil.
+// update records the primary's WAL position from own, this member's last probe of the current primary. If
+// that probe failed or is overdue, it uses another member's probe from c. c may be nil.
 func (w *primaryWAL) update(own cluster.Observation, c Cluster, interval time.Duration) {
-	// Another member's probe can be one interval old, is read here once per interval, and needs two messages
-	// to arrive.
+	// Let a position stay valid long enough for another member's probe to replace it. Such a probe can be one
+	// interval old, is read here only once per interval, and travels through the leader in two messages.
 	w.validFor = 2*interval + 2*time.Second
 	w.up = own.Ready && own.Role == cluster.RolePrimary
 	if w.up {
@@ -61,7 +61,9 @@ func (w *primaryWAL) update(own cluster.Observation, c Cluster, interval time.Du
 	}
 	state := c.State()
 	if b := state.Backend(state.Primary); b == nil || b.Status != cluster.StatusUp {
-		w.up = w.up || time.Now().After(c.LeaseEnd()) // without a lease, this member may have missed a promotion
+		// The cluster state shows no running primary. Without a lease that state may be stale, so assume that
+		// a standby has been promoted and is writing WAL.
+		w.up = w.up || time.Now().After(c.LeaseEnd())
 		return
 	}
 	overdue := !w.up || time.Since(own.At) > 2*interval
@@ -103,8 +105,8 @@ func (w *primaryWAL) lagBytes(s lastProbe) uint64 {
 	return uint64(max(track[len(track)-1].lsn, s.info.replayed) - s.info.replayed)
 }
 
-// caughtUp is the last time at which a standby is known to have had all of the primary's WAL. It is kept even
-// after that position has dropped out of the track.
+// caughtUp is the last time at which a standby is known to have had all of the primary's WAL. The time is
+// kept even after the matching WAL position has dropped out of the primary's recorded history.
 type caughtUp struct {
 	at    time.Time
 	known bool // if false, at is only the time of the standby's first probe

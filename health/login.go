@@ -16,9 +16,9 @@ const (
 	// loginTimeout is how long a login may wait for the server. It is independent of the probe timeout, so
 	// that a slow server can still complete the login.
 	loginTimeout = 10 * time.Second
-	// loginRequestTimeout is how long a prober waits for a caller to request a login. After that, it assumes
-	// that there is no leader or that the leader runs an older version, and logs in on its own every
-	// unrequestedLoginEvery.
+	// loginRequestTimeout is how long a prober goes without a request to test a new login, which normally
+	// comes from the leader. After that, it assumes that there is no leader or that the leader runs an older
+	// version. It then tests a login on its own every unrequestedLoginEvery.
 	loginRequestTimeout   = time.Minute
 	unrequestedLoginEvery = 10 * time.Second
 )
@@ -34,10 +34,12 @@ type login struct {
 // maxLogins limits the concurrent login attempts to one backend.
 const maxLogins = 3
 
-// login starts a login and waits for the result. If ctx ends, it returns errNoLogin and the login continues
-// in the background. If a login is already in progress, it normally waits for that one instead. But if
-// noConnection is true, only a new login can detect that the server is back, so up to maxLogins may run
-// concurrently.
+// login opens a new session, runs the probe query on it and waits for the result. If ctx ends, it returns
+// errNoLogin and the login continues in the background.
+//
+// If a login is already in progress, it normally waits for that one instead. noConnection means that the
+// prober has no working connection. Only a new login can then detect that the server is back, so up to
+// maxLogins may run concurrently.
 func (p *prober) login(ctx context.Context, last *serverInfo, noConnection bool) (*serverInfo, error) {
 	p.mu.Lock()
 	l := p.mu.login
@@ -94,11 +96,14 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	case err == nil || isServerResponse(err):
 		p.mu.loginAnswered, p.mu.noLogin = time.Now(), time.Time{}
 		p.mu.answered = p.mu.loginAnswered
-		if !serverFull(err) && !startingOrStopping(err) { // these errors do not show whether the role may log in
+		// Record whether the server rejects the monitor role. A server that is full, starting or stopping
+		// says nothing about that.
+		if !serverFull(err) && !startingOrStopping(err) {
 			p.mu.loginRefused = loginRefused(err)
 		}
 	case refused(err) || unreached(err) || errors.Is(err, errSkipped):
-		// noLogin is only for a server that accepts connections and then does not respond to the login.
+		// The login did not hang: no connection was established. Clear noLogin, which marks a server that
+		// accepts connections and then does not respond.
 		p.mu.noLogin = time.Time{}
 	default:
 		p.noteLateLogin(l)

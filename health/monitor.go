@@ -43,7 +43,7 @@ type Monitor struct {
 	sampler *Sampler
 	metrics *metrics
 	log     *slog.Logger
-	begin   time.Time // origin of the local times in clockRange
+	begin   time.Time // reference point for local times when measuring clock offsets
 
 	observations atomic.Pointer[map[string]cluster.Observation]
 
@@ -235,8 +235,8 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 		if o.Ready && o.Role == cluster.RolePrimary {
 			r.Sync = &o.Sync
 		} else if ref := m.mu.ref; !o.Ready && o.Backend == ref.name {
-			// Report the unavailable primary's last known position, because a new leader has no other source
-			// for it.
+			// The primary is unavailable. Report the WAL position that it had shortly before its last
+			// successful probe, because a newly elected leader has no other source for it.
 			r.Timeline, r.LSN = ref.info.timeline, ref.streamedLSN()
 		}
 		probes = append(probes, r)

@@ -16,9 +16,9 @@ const (
 	primarySample = `SELECT pg_current_wal_insert_lsn(), pg_walfile_name(pg_current_wal_insert_lsn()),
 		pg_size_bytes(current_setting('wal_segment_size')), current_setting('wal_block_size')`
 
-	// The column order of standbySample matters. A position is in the history of a timeline that is read
-	// after it. If pg_is_in_recovery is still true at the end, the earlier columns were also read during
-	// recovery.
+	// standbySample reads a standby's replay position, and its column order matters. The timeline is read
+	// after the position, so the position is in that timeline's history. pg_is_in_recovery comes last: if it
+	// is still true, the earlier columns were also read during recovery.
 	standbySample = `SELECT pg_last_wal_replay_lsn(), ` + standbyTimeline + `, pg_is_in_recovery()`
 )
 
@@ -27,21 +27,25 @@ const (
 var errReconnectBackoff = errors.New("sample: too soon after a failed connection")
 
 // positionReader keeps a connection to one backend and reads its WAL position: the insert position if the
-// backend is currently the cluster's primary, and the replay position otherwise. Only its goroutine accesses
-// the fields after generation.
+// backend is currently the cluster's primary, and the replay position otherwise. The fields from conn onward
+// belong to the reader's own goroutine.
 type positionReader struct {
 	s      *Sampler
 	target Target
 	name   string        // same as target.Name
 	wake   chan struct{} // requests a sample; capacity 1
 
-	generation uint64 // incremented by Sampler.drop; guarded by Sampler.mu
+	// generation is incremented whenever the reader's connection and published position become invalid. It is
+	// guarded by Sampler.mu.
+	generation uint64
 
 	conn           *pgconn.PgConn // nil while disconnected
 	connGeneration uint64         // value of generation when conn was opened
-	timeline       uint32         // highest timeline seen on conn; the control file's may be outdated
-	started        time.Time      // start of the last sample
-	failed         time.Time      // time of the last failed attempt to connect; zero after a success
+	// timeline is the highest timeline seen on conn. It is remembered because a later sample may get an
+	// outdated one from the control file.
+	timeline uint32
+	started  time.Time // start of the last sample
+	failed   time.Time // time of the last failed attempt to connect; zero after a success
 }
 
 // notify wakes the reader. If the reader is busy, it takes another sample afterward, because the running
@@ -66,7 +70,8 @@ func (a *positionReader) run(ctx context.Context) {
 		}
 		select {
 		case <-a.wake:
-			// Consume the signal before the round is numbered, so that any later signal starts another round.
+			// Consume a pending wake-up, which the coming sample serves. Any request that arrives later
+			// triggers another sample.
 		default:
 		}
 		again = a.readOnce(ctx)
@@ -95,7 +100,9 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 			a.dropConn()
 		}
 		if connected {
-			a.s.requestProbe(a.name) // the prober detects failures to connect by itself
+			// A sample failed on an established connection, so ask for an immediate health check. Failures to
+			// connect need no such request, because the regular probes detect them.
+			a.s.requestProbe(a.name)
 		}
 		return false
 	}
@@ -113,7 +120,8 @@ func (a *positionReader) read(ctx context.Context, primary bool) error {
 }
 
 func (a *positionReader) readPrimary(ctx context.Context) error {
-	// Number the round before sending the query. The guarantee of Sampler.Mark depends on this order.
+	// Assign the round number before sending the query. Sampler.Mark promises that any round with a higher
+	// number than its result queries the primary after the call to Mark.
 	round := a.s.round.Add(1)
 	r, err := a.query(ctx, primarySample)
 	if err != nil {
@@ -173,7 +181,8 @@ func (a *positionReader) open(ctx context.Context) error {
 	if !a.failed.IsZero() && time.Since(a.failed) < reconnectDelay {
 		return errReconnectBackoff
 	}
-	// Read the generation first, so that a drop during the connection attempt invalidates the new connection.
+	// Read the generation before connecting. If the reader is invalidated during the attempt, the new
+	// connection then counts as stale too.
 	generation := a.s.generationOf(a)
 	conn, err := a.connect(ctx)
 	if err != nil {

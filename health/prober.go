@@ -28,7 +28,7 @@ var errSkipped = errors.New("probe not possible")
 // arrives while the first is waiting for a hung server.
 const maxConcurrentProbes = 2
 
-// prober probes one backend. Only its goroutine accesses the fields after outcomes.
+// prober probes one backend. The fields from last onward belong to the prober's own goroutine.
 type prober struct {
 	target Target
 	cfg    *atomic.Pointer[Config]
@@ -57,8 +57,8 @@ type prober struct {
 		loggedIn      time.Time // when the last login started
 		loginAnswered time.Time // when the server last responded to a login
 
-		// evidence combines the following times with the state of the retained connection. A zero time means
-		// that the event has not occurred.
+		// The following four times are reported to the leader, which decides whether the backend has failed.
+		// A zero time means that the event has not occurred.
 		answered  time.Time // when the server last responded to a probe or login
 		failed    time.Time // start of the first failed probe since the last response
 		unreached time.Time // start of the first attempt to connect since the host last responded
@@ -224,7 +224,8 @@ func (p *prober) record(ctx context.Context, a outcome) error {
 		return ctx.Err() // the prober is stopping, so the outcome says nothing about the backend
 	}
 	if a.posted != nil {
-		defer close(a.posted) // on return, this result or a newer one is published
+		// Wake the waiting callers on return. By then, this result or a newer one has been published.
+		defer close(a.posted)
 	}
 	if a.started.Before(p.recorded) {
 		return a.err
@@ -271,9 +272,9 @@ func (p *prober) observation(a outcome) cluster.Observation {
 // query runs the probe query within the configured timeout. last is the previous result, or nil. If
 // forceLogin is true, it also opens a new session.
 //
-// A login costs the server about a hundred times as much as the query, so query prefers the retained
-// connection. If a query there gets no response, the next probe waits for the same query, because another
-// session would only add load.
+// A login costs the server about a hundred times as much as the query, so query prefers the connection that
+// is kept open between probes. If a query there gets no response, the next probe waits for the same query,
+// because another session would only add load.
 func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (*serverInfo, error) {
 	timeout := p.cfg.Load().Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -289,7 +290,9 @@ func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (
 	}
 	f, err := p.login(ctx, last, kept == nil)
 	if startingOrStopping(err) {
-		p.retain(nil) // a smart shutdown would wait for the retained session
+		// Close the probe connection, because a smart shutdown of the server would wait for that session to
+		// end.
+		p.retain(nil)
 	}
 	if kept != nil && (serverFull(err) || loginRefused(err) != "" || errors.Is(err, errSkipped)) {
 		return kept, nil
@@ -304,8 +307,8 @@ func startingOrStopping(err error) bool {
 	return ok && pgErr.Code == pgerrcode.CannotConnectNow
 }
 
-// stuckAfter is the number of probe timeouts that a query may wait on the retained connection before a new
-// connection is tried. It may be only that one session that hangs.
+// stuckAfter is the number of probe timeouts that a query may go unanswered on the existing probe connection
+// before a new connection is tried. The server may be healthy, with only that one session hanging.
 const stuckAfter = 3
 
 // stuck reports whether the retained connection has been unresponsive for so long that a new one should be

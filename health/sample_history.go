@@ -30,7 +30,8 @@ func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cl
 	if r.primary != primary || r.timeline != timeline {
 		r = sampleHistory{primary: primary, timeline: timeline}
 	}
-	if n := len(r.all); n > 0 && r.all[n-1].lsn >= lsn { // no WAL was written since the last round
+	// If no WAL was written since the last round, update that round's entry instead of adding one.
+	if n := len(r.all); n > 0 && r.all[n-1].lsn >= lsn {
 		r.all[n-1].round = round
 		return r
 	}
@@ -41,8 +42,9 @@ func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cl
 	return r
 }
 
-// replayedBy returns the newest round whose WAL position the standby has replayed. s.Round is the previous
-// result, which serves as a lower bound. It returns 0 if the standby is on another timeline.
+// replayedBy returns the newest sampling round whose primary WAL position the standby s has replayed. The
+// result is at least s.Round, the previous result, unless the standby is on another timeline. In that case it
+// is 0.
 func (r sampleHistory) replayedBy(s cluster.Replayed) uint64 {
 	if s.Timeline != r.timeline {
 		return 0

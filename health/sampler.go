@@ -117,7 +117,7 @@ func (s *Sampler) invalidate(backend string) {
 	}
 }
 
-// drop discards the replay position that reader a has published. The reader closes its connection the next
+// drop discards the replay position that the reader has published. The reader closes its connection the next
 // time it wakes.
 func (s *Sampler) drop(a *positionReader) {
 	s.mu.Lock()
@@ -134,7 +134,8 @@ func (s *Sampler) update(change func(*cluster.Samples)) {
 	s.changed.Notify()
 }
 
-// generationOf returns the reader's current generation, which changes with each call to drop.
+// generationOf returns the reader's generation, a counter that changes whenever its connection and published
+// position are invalidated.
 func (s *Sampler) generationOf(a *positionReader) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -164,8 +165,8 @@ func (s *Sampler) publishPrimary(name string, round uint64, timeline uint32, lsn
 	}
 }
 
-// publishReplayed publishes a standby's replay position, unless drop was called for the reader since it
-// connected.
+// publishReplayed publishes a standby's replay position. It does nothing if the reader has been invalidated
+// since it connected, because the standby may have restarted.
 func (s *Sampler) publishReplayed(a *positionReader, generation uint64, r cluster.Replayed) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -181,8 +182,8 @@ func (s *Sampler) publishReplayed(a *positionReader, generation uint64, r cluste
 	})
 }
 
-// without returns the entries of all except the one for the given backend. Neither it nor an append to its
-// result modifies all.
+// without returns the entries in the slice all, except the one for the given backend. It does not modify the
+// slice, and neither does appending to the result.
 func without(all []cluster.Replayed, backend string) []cluster.Replayed {
 	if !slices.ContainsFunc(all, func(r cluster.Replayed) bool { return r.Backend == backend }) {
 		return all[:len(all):len(all)]

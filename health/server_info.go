@@ -20,7 +20,7 @@ type serverInfo struct {
 	role     cluster.Role
 	systemID uint64
 	timeline uint32
-	insert   cluster.LSN // primary's WAL insert position, adjusted by trimHeader
+	insert   cluster.LSN // primary's WAL insert position, excluding an empty page's header
 	// received is a standby's WAL receive position. It is too low if the standby has restarted and not yet
 	// reconnected to its primary.
 	received cluster.LSN
@@ -141,7 +141,7 @@ const standbyTimeline = `COALESCE((SELECT received_tli FROM pg_stat_wal_receiver
 func settingColumns() string {
 	var b strings.Builder
 	for _, name := range outputSettings {
-		// missing_ok is true, so a setting that this server version does not have yields NULL.
+		// The second argument (missing_ok) makes a setting that this server version does not have yield NULL.
 		fmt.Fprintf(&b, ",\n\tcurrent_setting('%s', true)", name)
 	}
 	return b.String()
@@ -173,7 +173,8 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 		f.remote = addr.Addr().Unmap()
 	}
 	if last != nil && last.startedAt.Equal(f.startedAt) && f.role == cluster.RoleStandby {
-		// The timeline in the control file may be outdated, and a running server's timeline never decreases.
+		// Never report a lower timeline than the previous probe did. A running server's timeline does not
+		// decrease, but the value from the control file may be outdated.
 		f.timeline = max(f.timeline, last.timeline)
 	}
 	f.commitStillWaiting = last != nil && slices.ContainsFunc(f.waitingCommits, func(c string) bool { return slices.Contains(last.waitingCommits, c) })

@@ -29,8 +29,9 @@ const (
 // authenticated.
 const operatorHeader = "Pgproxy-Operator"
 
-// withSudoUser combines the authenticated name by with the sudo user from operatorHeader, as in "anna as
-// postgres". If by is "root", it returns the sudo user alone.
+// withSudoUser returns the operator name to record for a request. If the request names the user who ran sudo,
+// that user is combined with the authenticated name by, as in "anna as postgres". If by is "root", the result
+// is the sudo user alone.
 func withSudoUser(by string, h http.Header) string {
 	name := h.Get(operatorHeader)
 	switch {
@@ -110,16 +111,18 @@ func (s *Server) authenticateTLS(r *http.Request, state tls.ConnectionState) (st
 // HasToken reports whether an operator token is configured.
 func (s *Server) HasToken() bool { return s.token.Load() != "" }
 
-// ShowsToken reports whether a request carries the operator token. The request must have arrived over TLS.
-// The result is delayed for an address that keeps sending wrong tokens. The correct token is never delayed:
-// it is too long to guess, and a delay would let other users of that address lock the operator out.
+// ShowsToken reports whether a request carries the operator token. The caller must ensure that the request
+// arrived over TLS. The result is delayed for an address that keeps sending wrong tokens. The correct token
+// is never delayed: it is too long to guess, and a delay would let other users of that address lock the
+// operator out.
 func (s *Server) ShowsToken(r *http.Request) bool {
 	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
 	if !ok || sameToken(token, s.token.Load().(string)) {
 		return ok
 	}
 	from, _ := netip.ParseAddrPort(r.RemoteAddr) // peers without an IP address share one rate limit
-	// Try only adds the delay; the request is refused either way.
+	// Count the wrong token, and delay the response if this address keeps guessing. The request is refused
+	// either way.
 	_, _ = s.guesses.Try(r.Context(), from.Addr(), func() bool { return false })
 	return false
 }

@@ -56,8 +56,7 @@ func (c *Client) Health(ctx context.Context) (all []Health, err error) {
 	return all, c.get(ctx, "health", &all)
 }
 
-// Attach puts a detached backend back into service. Like all commands, it returns a message that describes
-// the result.
+// Attach puts a detached backend back into service. It returns a message that describes the result.
 func (c *Client) Attach(ctx context.Context, node string) (string, error) {
 	return c.command(ctx, "attach", nodeRequest{Node: node})
 }

@@ -203,8 +203,8 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	// An operation keeps waiting for a candidate that cannot be promoted, because the candidate may hold
-	// acknowledged commits. By detaching it, the operator abandons that candidate.
+	// A failover or switchover keeps waiting for its chosen standby even if that standby cannot be promoted,
+	// because it may hold acknowledged commits. Detaching that standby tells the operation to give up on it.
 	if state := s.deps.Cluster.State(); state.Operation != nil && state.Operation.Candidate == o.Node && s.cannotBePromoted(ctx, state) {
 		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAbandon, Backend: o.Node, Expect: state.Epoch}); err != nil {
 			return err
@@ -220,8 +220,8 @@ func (s *Server) detach(ctx context.Context, r *request) error {
 	return r.out.end("%s is detached", o.Node)
 }
 
-// cannotBePromoted reports whether the candidate of the current operation is down, or its agent has reported
-// a failure in this operation.
+// cannotBePromoted reports whether the standby that the current failover or switchover is promoting is down,
+// or its agent has reported a failure in this operation.
 func (s *Server) cannotBePromoted(ctx context.Context, state *cluster.State) bool {
 	b := state.Backend(state.Operation.Candidate)
 	if b.Status == cluster.StatusDown {
@@ -300,8 +300,9 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 	if err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
 		return err
 	}
+	// Clear the problems that the removed member had reported, because it can no longer do so itself.
 	for _, p := range s.deps.Cluster.State().Problems {
-		if p.Member != o.Name { // a removed member cannot clear its own problems, so clear them here
+		if p.Member != o.Name {
 			continue
 		}
 		if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindFault, Member: p.Member, Problem: p.Kind, Off: true}); err != nil {
@@ -311,7 +312,7 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 	return r.out.end("%s was removed from the cluster", o.Name)
 }
 
-// changeMembership calls change with a timeout, after checking that there is a quorum.
+// changeMembership calls change with a timeout, after checking that a majority of the members is connected.
 func (s *Server) changeMembership(ctx context.Context, change func(context.Context) error) error {
 	if err := s.requireQuorum(); err != nil {
 		return err

@@ -10,8 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// CutOffAfter is how long a member must have been without a lease before it reports that it has lost its
-// majority. A leader election takes less time than this.
+// CutOffAfter is how long a member must have been without a lease from the leader before it reports that it
+// has lost contact with the majority. It is longer than a normal leader election, so that an election does
+// not trigger the report.
 const CutOffAfter = 2 * time.Second
 
 // cutOffHeader is the response header that carries a CutOff as JSON.
@@ -23,8 +24,8 @@ type CutOff struct {
 	Member  string    `json:"member"`
 	Since   time.Time `json:"since"`
 	Primary string    `json:"primary"` // last primary that the member knew; empty if there was none
-	// Others lists the other members, which may have a newer state. If New is true, these are the members
-	// that it is waiting for.
+	// Others lists the other members, which may have a newer cluster state. If New is true, these are the
+	// members that this member is waiting for.
 	Others []string `json:"others"`
 	// New is true if the member has never joined a majority, for example while a new cluster is forming.
 	New bool `json:"new,omitempty"`
@@ -53,7 +54,8 @@ func (c *CutOff) Error() string {
 	return text
 }
 
-// cutOff returns a CutOff if this member's lease expired at least CutOffAfter ago, and nil otherwise.
+// cutOff reports whether this member has lost contact with the majority. It returns the details if the
+// member's lease expired at least CutOffAfter ago, and nil otherwise.
 func (d *Deps) cutOff() *CutOff {
 	since := d.LeaseEnd()
 	if time.Since(since) < CutOffAfter {

@@ -132,7 +132,7 @@ func (c *Client) explainError(ctx context.Context, err error) error {
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
 		return fmt.Errorf("cannot verify %s: it is not a pgproxy member, or it uses a different secret or token", c.server)
 	}
-	// crypto/tls reports an alert from the peer with this Op.
+	// crypto/tls reports a TLS alert from the server as a net.OpError whose Op is "remote error".
 	if alert, ok := errors.AsType[*net.OpError](err); ok && alert.Op == "remote error" {
 		return fmt.Errorf("%s rejected the secret or token: %w", c.server, alert.Err)
 	}

@@ -60,8 +60,8 @@ func newEvent(e cluster.Event) Event {
 	return v
 }
 
-// completed returns e with its structured fields set. Members of the first release send only the text, so the
-// fields are parsed from it.
+// completed returns e with its structured fields, such as Kind and Reason, filled in. Members that run the
+// first pgproxy release send only the text, so the fields are then parsed from it.
 func (e Event) completed() Event {
 	if e.Kind != "" {
 		return e
@@ -99,8 +99,8 @@ func (s *Server) events(ctx context.Context, r *request) error {
 // Loss describes the transactions and WAL of a former primary that the new primary did not receive.
 type Loss = cluster.Loss
 
-// Change is an entry of the history: a change of primary, or an outage without one. From and To are equal if
-// the same server remained or again became the primary.
+// Change is an entry in the cluster's history: a change of primary, or a write outage during which the
+// primary did not change. From and To are equal if the same server remained or again became the primary.
 type Change struct {
 	At       time.Time `json:"at"`   // time at which To began to accept writes
 	From     string    `json:"from"` // previous primary; empty if there was none

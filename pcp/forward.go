@@ -15,12 +15,12 @@ import (
 )
 
 // absentHeader is the response header that lists the members missing from an ?all=1 response. Its value is a
-// JSON object that maps each member to the reason. Members of the first release never send it.
+// JSON object that maps each member to the reason. Members that run the first pgproxy release never send it.
 const absentHeader = "Pgproxy-Absent"
 
 // Partial is the error that accompanies a cluster-wide result from which some members are missing.
 type Partial struct {
-	Absent map[string]string // reason why each missing member is missing
+	Absent map[string]string // reason for the absence, by member name
 	Alone  bool              // true if the member runs an earlier release and returned only its own data
 }
 
@@ -51,8 +51,8 @@ func parsePartial(h http.Header) *Partial {
 // errOldRelease is the reason for skipping a member whose release cannot handle forwarded requests.
 var errOldRelease = errors.New("the member runs an earlier release")
 
-// otherMembers returns the other members that serve clients. Each maps to nil if it can be queried, or to the
-// reason why it cannot.
+// otherMembers returns the other members that serve clients, by name. The map value is nil if the member can
+// be queried, and otherwise the reason why it cannot.
 func (s *Server) otherMembers(ctx context.Context) map[string]error {
 	reports, reportsErr := s.reports(ctx)
 	all := make(map[string]error)
@@ -73,8 +73,8 @@ func (s *Server) otherMembers(ctx context.Context) map[string]error {
 	return all
 }
 
-// gather sends the query verb to all other members concurrently. found has the results by member, and absent
-// has the reason for each member that returned none.
+// gather sends the query named verb to all other members that serve clients, concurrently. found has the
+// results by member, and absent has the reason for each member that could not be queried.
 func gather[T any](ctx context.Context, s *Server, verb string) (found map[string][]T, absent map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()

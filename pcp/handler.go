@@ -101,9 +101,9 @@ func (s *Server) verbs() map[string]verb {
 	}
 }
 
-// awaitState wraps a command so that it waits up to reportWait for a current cluster state. A member that is
-// still replaying its Raft log after a start, or that has lost its majority, would otherwise validate the
-// command against a stale state.
+// awaitState wraps a command so that it first waits up to reportWait for this member's cluster state to be
+// current. A member that is still replaying its Raft log after startup, or that has lost contact with the
+// majority, would otherwise validate the command against a stale state.
 func (s *Server) awaitState(run verb) verb {
 	return func(ctx context.Context, r *request) error {
 		late := time.NewTimer(reportWait)
@@ -122,8 +122,9 @@ func (s *Server) awaitState(run verb) verb {
 	}
 }
 
-// awaitMajority returns nil if this member has a majority. If the member lost it within the last
-// commandTimeout, awaitMajority waits for it to return until late fires. Otherwise it fails immediately.
+// awaitMajority returns nil if this member is connected to a majority of the members. If it lost that
+// connection less than commandTimeout ago, awaitMajority waits for the connection to come back, and gives up
+// when late fires. After a longer loss it fails immediately.
 func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error {
 	again := time.NewTicker(reportWait / 20)
 	defer again.Stop()
@@ -203,7 +204,9 @@ func readBody(out *response, r *http.Request) ([]byte, error) {
 	if err != nil {
 		return nil, httpErrorf(http.StatusBadRequest, "read the request: %v", err)
 	}
-	out.readDeadline(time.Time{}) // without a deadline, net/http keeps reading and detects a client disconnect
+	// Clear the read deadline, so that net/http keeps reading in the background and notices if the client
+	// disconnects.
+	out.readDeadline(time.Time{})
 	return body, nil
 }
 

@@ -12,7 +12,7 @@ import (
 type Health struct {
 	Name     string  `json:"name"`
 	Address  string  `json:"address"`
-	Status   string  `json:"status"` // same as Node.Status
+	Status   string  `json:"status"` // backend's status, as in Node.Status
 	Alive    bool    `json:"alive"`  // the server responded to the last probe, even if with an error
 	Ready    bool    `json:"ready"`  // the last probe succeeded completely
 	Error    string  `json:"error"`  // error of the last probe, or the server's reason for refusing the monitor role

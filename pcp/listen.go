@@ -31,7 +31,7 @@ func (s *Server) openTCP(ctx context.Context) (net.Listener, error) {
 type tlsListener struct {
 	net.Listener
 	config func() *tls.Config // returns the current TLS configuration
-	pgpool string             // value of pcp.pgpool.listen, for pgpoolHint
+	pgpool string             // pcp.pgpool.listen; shown to pcp_* tools that use the wrong port
 }
 
 // Accept implements net.Listener. It returns a *tlsConn.
@@ -47,5 +47,5 @@ func (l *tlsListener) Accept() (net.Conn, error) {
 // protocol other than HTTP.
 type tlsConn struct {
 	*tls.Conn
-	pgpool string // value of pcp.pgpool.listen, for pgpoolHint
+	pgpool string // pcp.pgpool.listen; shown to pcp_* tools that use the wrong port
 }

@@ -23,7 +23,9 @@ type localTransport struct {
 // finished or the response body is closed.
 func (l localTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	asked := r.Clone(context.WithValue(r.Context(), peerKey{}, peer{name: l.by}))
-	asked.Header.Del(operatorHeader) // the header would name the user who started pgproxy with sudo
+	// Drop the sudo user header. Client fills it from this process's environment, so it would name whoever
+	// started pgproxy instead of the operator.
+	asked.Header.Del(operatorHeader)
 	if asked.Body == nil {
 		asked.Body = http.NoBody
 	}

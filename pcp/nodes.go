@@ -11,16 +11,17 @@ import (
 type Node struct {
 	Name    string `json:"name"`
 	Address string `json:"address"`
-	// Status is the status in the cluster state. It is "quarantine" if the backend is up there but this
-	// member cannot reach it.
-	Status     string   `json:"status"`
-	Role       string   `json:"role"`
-	Weight     int      `json:"weight"`
-	Timeline   *uint32  `json:"timeline"`    // null if unknown
-	LagBytes   *uint64  `json:"lag_bytes"`   // 0 for the primary; null if unknown or on another timeline
-	LagSeconds *float64 `json:"lag_seconds"` // upper bound on the age of the standby's data; null if LagBytes is
-	// ReplicationState is pg_stat_replication.state. For the passive host of a DRBD disk it is the state of
-	// that host's copy. It is empty if neither applies.
+	// Status is the backend's status according to the cluster state. The exception is "quarantine" for a
+	// backend that the cluster considers up but that this member cannot reach.
+	Status   string  `json:"status"`
+	Role     string  `json:"role"`
+	Weight   int     `json:"weight"`
+	Timeline *uint32 `json:"timeline"`  // null if unknown
+	LagBytes *uint64 `json:"lag_bytes"` // 0 for the primary; null if unknown or on another timeline
+	// LagSeconds is an upper bound on the age of the standby's data. It is null whenever LagBytes is null.
+	LagSeconds *float64 `json:"lag_seconds"`
+	// ReplicationState is pg_stat_replication.state. For a host that keeps the passive copy of a DRBD disk
+	// and runs no server, it is the state of that copy. It is empty if neither applies.
 	ReplicationState string     `json:"replication_state"`
 	SyncState        string     `json:"sync_state"`           // pg_stat_replication.sync_state; empty if not replicating
 	SyncSince        *time.Time `json:"sync_since,omitempty"` // when SyncState began; only set with failover.synchronous
@@ -69,7 +70,8 @@ var reasonKinds = map[cluster.Status][]cluster.EventKind{
 // setReason sets Why, Reason and Problem. They stay empty if the backend is healthy or the event that
 // explains its status is no longer stored. o is the latest observation of the backend.
 func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
-	// For a lost primary, the problem explains why there is no failover.
+	// Show the backend's recorded problem if the backend is up, or if it is a lost primary. For a lost
+	// primary, the problem explains why there is no failover.
 	if p := s.Problem(b.Name); b.Status == cluster.StatusUp || p != nil && b.Name == s.LastPrimary() {
 		if p != nil {
 			n.Why, n.Reason, n.Problem = p.Text(), p.Text(), p.Kind.String()
@@ -77,7 +79,8 @@ func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observa
 		return
 	}
 	if b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild {
-		// A standby that streamed would have the status up.
+		// The standby responds but is still marked down, so it cannot be streaming. Otherwise its status
+		// would be up.
 		n.Why = "the server is running again, but does not stream from " + s.Primary
 		n.Reason = n.Why
 		return
@@ -117,7 +120,9 @@ func (n *Node) applyObservation(s *cluster.State, b *cluster.Backend, o cluster.
 // PostgreSQL reports a standby as synchronous as soon as it is listed there, even though it may still be
 // missing commits that were acknowledged earlier.
 func (n *Node) setSyncState(s *cluster.State, b *cluster.Backend) {
-	primary := s.Backend(s.LastPrimary()) // a new primary starts with a new list of synchronous standbys
+	// Look up the primary, because a standby's sync state cannot be older than the primary: each new primary
+	// starts a new list of synchronous standbys.
+	primary := s.Backend(s.LastPrimary())
 	if n.SyncState == "" || primary == nil {
 		return
 	}

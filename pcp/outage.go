@@ -14,15 +14,16 @@ import (
 type Outage struct {
 	Since    time.Time `json:"since"`
 	Cause    string    `json:"cause"`              // empty if the cause is unknown
-	SQLState string    `json:"sqlstate,omitempty"` // SQLSTATE of the last failed write probe
+	SQLState string    `json:"sqlstate,omitempty"` // SQLSTATE of the last failed test write
 	Text     string    `json:"text"`               // the cause, or "cause unknown" and the SQLSTATE
 }
 
 // CommitsWait reports whether the cause is that commits wait for a synchronous standby.
 func (o *Outage) CommitsWait() bool { return o.Cause == cluster.CauseCommitsWait }
 
-// withOutage returns s with this member's own write failure as its Outage. This is needed only until all
-// members have been upgraded, because older formats of the cluster state cannot record an outage.
+// withOutage returns a copy of s in which Outage describes this member's own failing writes. It returns s
+// itself if this member's writes work, or if the format of the cluster state can record an outage. Older
+// formats cannot, and they stay in use until all members have been upgraded.
 func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
 	f := d.failure()
 	if s.Format >= cluster.FourthRelease || f == nil {
@@ -60,7 +61,9 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 		why = "the servers refuse its monitor role"
 	}
 	if why == "" && d.failure() != nil {
-		reports, _ := d.Reports(ctx) // without a leader this member has no lease, which is reported separately
+		// Ignore the error. If the leader does not respond, this member has no lease either, and that is
+		// reported separately.
+		reports, _ := d.Reports(ctx)
 		why = cluster.Reports(reports).CannotServe(d.Member, time.Now())
 	}
 	if why == "" {
@@ -70,7 +73,8 @@ func (d *Deps) OwnFault(ctx context.Context) error {
 }
 
 // refusedByAll reports whether no server is ready and at least one refuses the monitor role's login. This
-// member then cannot look up roles, which is known without a write probe.
+// member then cannot look up its clients' roles, so it is known to be unusable without waiting for a test
+// write to fail.
 func (d *Deps) refusedByAll() (refused bool) {
 	for _, o := range d.Observations() {
 		if o.Ready {

@@ -21,8 +21,8 @@ type pauseRequest struct {
 const (
 	// pauseInterval is how often pause checks for transactions that still run through this member.
 	pauseInterval = 20 * time.Millisecond
-	// pauseReportInterval is how often pause fetches the other members' reports from the leader. Members
-	// report four times a second.
+	// pauseReportInterval is how often pause fetches the other members' reports from the leader. With the
+	// default lease, members report four times a second.
 	pauseReportInterval = 200 * time.Millisecond
 )
 
@@ -61,7 +61,9 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 		return r.out.end("%s; nothing runs on the primary", word)
 	case wait > 0 && running.total() > 0:
 		return conflict("%s, but after %v %s", word, wait, running)
-	case wait > 0: // a member could not report its transactions, so --wait must not signal success
+	case wait > 0:
+		// A member could not report its transactions, so some may still be running. --wait must not signal
+		// success.
 		return conflict("%s, but %s", word, running)
 	}
 	return r.out.end("%s; %s", word, running)
@@ -84,8 +86,8 @@ func (s *Server) sendRunning(ctx context.Context, r *request) error {
 // stillRunning maps each member to the number of its transactions on the primary.
 type stillRunning map[string]int
 
-// unknownRunning is the count for a member of an earlier release, which pauses but does not report its
-// transactions.
+// unknownRunning stands in for the transaction count of a member that runs an earlier release. Such a member
+// pauses, but does not report its transactions.
 const unknownRunning = -1
 
 // total returns the sum of the known counts.
@@ -116,8 +118,9 @@ func (r stillRunning) String() string {
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
 
-// awaitPause waits until the pause recorded at epoch is in effect on all members. It then waits until no
-// transaction runs on the primary or wait has elapsed, and returns the remaining transactions.
+// awaitPause waits until the pause is in effect on all members. epoch is the version of the cluster state
+// that recorded the pause. It then waits until no transaction runs on the primary or wait has elapsed, and
+// returns the remaining transactions.
 func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait time.Duration) (stillRunning, error) {
 	tick := time.NewTicker(pauseInterval)
 	defer tick.Stop()
@@ -172,8 +175,9 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 	}
 }
 
-// otherMembersPause returns the transaction counts of the other members, and the members that have not
-// confirmed the pause yet. Lost members are skipped: they have no lease, so they cannot use the primary.
+// otherMembersPause returns how many transactions each other member still runs on the primary, and the
+// members that have not confirmed the pause yet. Members that have lost contact with the leader are skipped:
+// they have no lease, so they cannot use the primary.
 func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
 	reports, err := s.reports(ctx)
 	if err != nil {
@@ -215,8 +219,8 @@ func (s *Server) resume(ctx context.Context, r *request) error {
 
 // Pause stops new transactions from starting on the primary, and waits up to wait for running ones. The pause
 // stays in effect even if ctx is canceled or the connection is lost. fn is called with the sessions that are
-// still running, except by members of an earlier release. expected is the planned duration of the pause, or 0
-// if unspecified.
+// still running, unless the member runs an earlier release that does not list them. expected is the planned
+// duration of the pause, or 0 if unspecified.
 func (c *Client) Pause(ctx context.Context, wait, expected time.Duration, fn func([]Session) error) (string, error) {
 	return stream(ctx, c, http.MethodPost, "pause", pauseRequest{Wait: wait.Seconds(), For: expected.Seconds()}, func(p pauseProgress) error { return fn(p.Running) })
 }

@@ -15,9 +15,9 @@ const pgpoolHello = "M\x00\x00\x00\x04"
 // maxPgpoolError is the longest error text that fits the buffer of the pcp_* tools, in bytes.
 const maxPgpoolError = 255
 
-// PgpoolError encodes an error message for pgpool-II's pcp_* tools. The tools look for the next field code
-// inside the text of the previous field, so the text must not start with such a code. The prefix "pgproxy: "
-// ensures that.
+// PgpoolError encodes an error message for pgpool-II's pcp_* tools. The tools misparse the message if its
+// text starts with one of the protocol's one-letter field codes, because they look for the next code inside
+// the previous field's text. The prefix "pgproxy: " prevents that.
 func PgpoolError(severity, text string) []byte {
 	text = "pgproxy: " + text
 	text = strings.ToValidUTF8(text[:min(len(text), maxPgpoolError)], "")

@@ -8,7 +8,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Problem is a lasting condition that needs an operator, or a note about one that does not.
+// Problem is a lasting condition of the cluster. It needs an operator's attention unless Note is true.
 type Problem struct {
 	Kind   string    `json:"kind"`             // name of a cluster.ProblemKind
 	Node   string    `json:"node,omitempty"`   // affected server, if any

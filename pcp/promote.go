@@ -63,7 +63,8 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	// With a shared DRBD disk, the old host runs no server after the switchover.
+	// Expect the old primary to stream from the new one too, unless the two share a DRBD disk. In that case
+	// the old host runs no server after the switchover.
 	if !state.Shares(state.Primary, o.Node) {
 		before = append(before, state.Primary)
 	}
@@ -118,8 +119,8 @@ func (s *Server) diskProblem(ctx context.Context, state *cluster.State, node str
 }
 
 const (
-	// longTransaction is the age from which promote reports a transaction or waits for it. It equals the
-	// default of hold.drain.
+	// longTransaction is the age at which promote starts to report a transaction or wait for it. It equals
+	// the default of hold.drain, the time that a switchover gives transactions to finish.
 	longTransaction = time.Second
 	// transactionsInterval is how often promote polls the members for long transactions.
 	transactionsInterval = 500 * time.Millisecond
@@ -183,7 +184,7 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
 	} else if s.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
-		// Members of an earlier release do not support this request.
+		// Skip the notice if the request fails, as it does on members that run an earlier release.
 		return nil
 	}
 	if names == "" {
@@ -293,7 +294,8 @@ func (s *Server) requireStreaming(ctx context.Context, node string) error {
 		return err
 	}
 	for _, r := range reports {
-		// Failing storage can stop all streaming; rule S5 of docs/failover.md still applies.
+		// If the primary's storage is failing, no standby may be streaming, so allow the switchover anyway.
+		// The checks before a promotion (rule S5 in docs/failover.md) still apply.
 		if f := r.Outcome.Failing(); f != nil && f.Storage {
 			return nil
 		}
@@ -335,8 +337,8 @@ func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) 
 	}
 }
 
-// reportWait is how long a command waits for an agent's report, a majority or the cluster state. For example,
-// a newly elected leader does not have all reports yet.
+// reportWait is how long a command waits for an agent's report, for a connection to the majority, or for the
+// cluster state to catch up. These can be missing briefly, for example just after a leader election.
 const reportWait = 2 * time.Second
 
 // switchoverResult reports whether the switchover with the given ID has ended, and returns an error if it

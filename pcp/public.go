@@ -9,9 +9,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/public"
 )
 
-// Public returns a Deps for unauthenticated readers. It exposes no error texts and no client names, so
-// nothing computed from it can contain them. It supports no sessions, pools or commands. Fields are copied
-// explicitly, so a new field of Deps is private by default.
+// Public returns a restricted copy of d for unauthenticated readers. It exposes no error texts and no client
+// names, so nothing computed from it can contain them. The functions for sessions, pools and commands are
+// left out. Fields are copied one by one, so a new field of Deps is private by default.
 func (d *Deps) Public() Deps {
 	p := Deps{
 		Member: d.Member, Managed: d.Managed, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,

@@ -14,8 +14,8 @@ func (s *Server) nodes(ctx context.Context, r *request) error {
 	return r.out.value(s.currentNodes(ctx, r.cutOff))
 }
 
-// currentNodes returns the backends as this member sees them. For the passive host of a DRBD disk it adds the
-// state of the disk, which is only available from the agents' reports.
+// currentNodes returns the backends as this member sees them. For a host that keeps the passive copy of a
+// DRBD disk, it adds the state of that copy, which is only available from the agents' reports.
 func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 	rows, state := s.deps.nodes(cut), s.deps.Cluster.State()
 	if state.Disk == nil || cut != nil {

@@ -65,8 +65,8 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 
 func (s *Server) proposeRecovery(ctx context.Context, r *request, o nodeRequest) (cluster.State, bool, error) {
 	c := cluster.Command{Kind: cluster.KindRecover, Backend: o.Node, InPlace: o.InPlace}
-	// Check the agent only if the cluster state allows the command, because errors from cluster.Apply are
-	// more helpful.
+	// Wait for the backend's agent only if the cluster state allows the rebuild. Otherwise let propose reject
+	// the command, because its error is more helpful than one about a missing agent.
 	state := s.deps.Cluster.State()
 	if _, err := cluster.Apply(*state, c); err == nil {
 		if err := s.awaitAgents(ctx, state.Backend(o.Node)); err != nil {

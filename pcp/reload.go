@@ -53,7 +53,9 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	}
 	sentence := fmt.Sprintf("%s reloaded its configuration; ", s.deps.Member)
 	changed, before := done.Changed, done.Before
-	if done.Differs != "" { // Differs describes the backend changes in more detail, so omit them here
+	// If the backends in the file differ from the cluster state, drop their keys from the lists, because
+	// done.Differs describes those changes in more detail.
+	if done.Differs != "" {
 		isBackend := func(key string) bool { return strings.HasPrefix(key, "backends") }
 		changed, before = slices.DeleteFunc(slices.Clone(changed), isBackend), slices.DeleteFunc(slices.Clone(before), isBackend)
 	}

@@ -77,6 +77,7 @@ func (a *response) end(format string, args ...any) error {
 
 // fail sends err as the response, or as the last line of a stream.
 func (a *response) fail(err error) {
-	// A write error is ignored: the client may have disconnected, and err then already describes that.
+	// Ignore a write error. It usually means that the client has disconnected, and the caller logs err itself
+	// where needed.
 	_ = a.write(statusOf(err), responseLine{Error: oneLine(err.Error())})
 }

@@ -24,9 +24,11 @@ import (
 
 // These constants limit the resources that a client can use.
 const (
-	maxBody        = 64 << 10
-	maxHeader      = 16 << 10
-	maxConnections = 64               // unauthenticated connections; per listener, so TCP cannot block the Unix socket
+	maxBody   = 64 << 10
+	maxHeader = 16 << 10
+	// maxConnections limits the unauthenticated connections. It applies to each listener separately, so that
+	// TCP clients cannot block the Unix socket.
+	maxConnections = 64
 	maxOperators   = 256              // authenticated connections per listener
 	readTimeout    = 5 * time.Second  // timeout for reading a TLS handshake, a header or a body
 	writeTimeout   = 10 * time.Second // timeout for each write
@@ -38,7 +40,9 @@ const (
 	commandTimeout = 10 * time.Second // timeout for a Raft command, a membership change or a reload
 	reportTimeout  = 2 * time.Second  // timeout for fetching reports or querying other members
 	promoteWait    = 10 * time.Minute // how long promote waits for the operation to succeed or fail
-	staleAfter     = 5 * time.Second  // age at which a report is ignored; members report four times a second
+	// staleAfter is the age at which a member's report is ignored. With the default lease, members report
+	// four times a second.
+	staleAfter = 5 * time.Second
 )
 
 // reopenDelay is the delay between attempts to open a listener. A failure is not fatal, because pgproxy can
@@ -89,13 +93,14 @@ type Deps struct {
 	Fault       func() string
 	Synchronous func() bool
 
-	// The next five functions cover only this member.
+	// Observations, Checks, Pools, Sessions and Kill cover only this member, not the whole cluster.
 	Observations func() map[string]cluster.Observation
 	Checks       func(backend string) Checks
 	Pools        func() []Pool
 	Sessions     func() []Session
 	Kill         func(session uint64) error
-	// Operate forwards a request to another member, which handles it with Answer.
+	// Operate forwards an operator's request to another member, which handles it by calling the function
+	// Answer.
 	Operate func(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error)
 	// Activity queries pg_stat_activity on a backend for the given process IDs.
 	Activity func(ctx context.Context, backend string, pids []uint32) (map[uint32]Activity, error)
@@ -109,8 +114,8 @@ type Deps struct {
 	Running func() Running
 	Stop    func() // starts a graceful shutdown of the process
 
-	// TLS is the member identity's ServerTLS(Protocol) configuration. It is nil if watchdog.secret_file is
-	// not set.
+	// TLS is the server configuration for clients that authenticate with the members' shared secret. It is
+	// nil if watchdog.secret_file is not set.
 	TLS *tls.Config
 	// Token is the content of Config.TokenFile without the trailing newline, or empty if there is no token.
 	Token string
@@ -208,7 +213,8 @@ func (s *Server) Run(ctx context.Context) error {
 	case s.cfg.Listen == "":
 	case s.tls.Load() == nil:
 		level := slog.LevelWarn
-		if s.cfg.Listen == Default().Listen { // the operator did not configure this address, so do not warn
+		// Do not warn about the default address, which the operator did not ask for.
+		if s.cfg.Listen == Default().Listen {
 			level = slog.LevelDebug
 		}
 		s.log.Log(ctx, level, "not listening on pcp.listen: it requires watchdog.secret_file or pcp.token_file", "address", s.cfg.Listen)

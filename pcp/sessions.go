@@ -27,7 +27,7 @@ type Pool struct {
 
 // Session describes one client session on one member.
 type Session struct {
-	ID          uint64    `json:"id"` // unique in the cluster, except on members of the first release
+	ID          uint64    `json:"id"` // unique in the cluster, unless a member runs the first release
 	User        string    `json:"user"`
 	Database    string    `json:"database"`
 	Client      string    `json:"client"` // network address of the client
@@ -37,7 +37,7 @@ type Session struct {
 	Began       time.Time `json:"began"`
 	Pinned      []Pin     `json:"pinned"` // reasons why the session keeps its primary connection between transactions
 
-	// Members of the first release do not send the remaining fields.
+	// The remaining fields are not sent by members that run the first pgproxy release.
 	Member       string   `json:"member,omitempty"`        // member that serves the session; empty means the responding member
 	StateSeconds *float64 `json:"state_seconds,omitempty"` // time spent in State, or in the running statement
 	// TransactionSeconds is the age of the session's transaction block, or 0 outside of one.
@@ -51,7 +51,7 @@ type Session struct {
 // Pin is one reason why a session keeps its server connection between transactions.
 type Pin struct {
 	Reason string `json:"reason"`
-	End    string `json:"end"` // client action that removes the pin
+	End    string `json:"end"` // what the client must do to release the connection
 }
 
 // Activity is the pg_stat_activity information for one server process.
@@ -294,7 +294,9 @@ func (c *Client) Kill(ctx context.Context, member string, session uint64) (strin
 	if member == "" || !isUnknownField(err) {
 		return done, err
 	}
-	asked, runningErr := c.Running(ctx) // a member of an earlier release can terminate only its own sessions
+	// The member runs an earlier release, which can terminate only its own sessions. Find out whether it is
+	// the member that was named.
+	asked, runningErr := c.Running(ctx)
 	switch {
 	case runningErr != nil:
 		return "", runningErr

@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// followInterval is how often a stream polls data outside the cluster state. keepAliveInterval is the time
-// between two keepalive lines of a stream.
+// followInterval is how often a streaming response polls data that is not part of the cluster state, such as
+// probe results. keepAliveInterval is the time between two keepalive lines of such a response.
 const (
 	followInterval    = time.Second
 	keepAliveInterval = 5 * time.Second
@@ -76,8 +76,9 @@ func (s *Server) followEvents(ctx context.Context, r *request) error {
 	return s.follow(ctx, r, s.eventSender(r, 0))
 }
 
-// eventSender returns a callback for follow that sends each event later than the epoch after exactly once.
-// Tracking the epoch is enough because all events of one epoch enter the cluster state together.
+// eventSender returns a callback for follow that sends each new event exactly once. It starts with the events
+// whose epoch (cluster state version) is greater than after. Tracking the epoch is enough because all events
+// of one epoch enter the cluster state together.
 func (s *Server) eventSender(r *request, after uint64) func(*cluster.State) (bool, error) {
 	return func(state *cluster.State) (bool, error) {
 		for _, e := range eventsAfter(state, after) {

@@ -113,7 +113,8 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
 	} else if i := slices.IndexFunc(s.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail }); i >= 0 {
-		// Only the primary's agent has detected this outage.
+		// The cluster state has no outage record, but the primary's agent has reported failing writes. Show
+		// that as the outage.
 		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail}
 	}
 	if s.Paused != nil {
