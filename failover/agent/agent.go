@@ -25,8 +25,8 @@ const (
 	// receiver before it counts as detached. Its startup process may have requested a WAL receiver just
 	// before it read the new setting.
 	receiverGracePeriod = 50 * time.Millisecond
-	// housekeepingInterval is how often the agent updates the replication slots and the saved layout of the
-	// server.
+	// housekeepingInterval is how often the agent updates the replication slots and saves the server's paths
+	// and settings.
 	housekeepingInterval = 5 * time.Second
 	// walCheckDelay is how long a standby must go without streaming before the agent checks whether the
 	// primary still has the WAL that the standby needs.
@@ -47,28 +47,37 @@ type Agent struct {
 	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
 	// nil.
 	password atomic.Pointer[string]
-	// originalName is the application_name that the server has as a standby without pgproxy; this pointer is
-	// never nil. syncListName is the application_name that the server streams with because the primary's
-	// synchronous_standby_names lists it. Either name is "" if there is none.
+	// originalName is the application_name that the server used as a standby before pgproxy managed it. The
+	// pointer is never nil.
+	//
+	// syncListName is an application_name that the server streams with in order to match the primary's
+	// synchronous_standby_names. Either name is "" if there is none.
 	originalName, syncListName atomic.Pointer[string]
 
 	savedLayout atomic.Pointer[layout] // paths and settings last read from the running server; never nil
 	local       atomic.Pointer[localReport]
-	problems    atomic.Pointer[[]cluster.LocalProblem] // result of findProblems; nil until its first run
-	syncReport  atomic.Pointer[syncReport]             // state of synchronous replication; nil until the first check
-	impostors   atomic.Pointer[[]foundImpostor]        // nil until the WAL senders have been checked
-	localWALEnd atomic.Pointer[localWALEnd]            // result of findWALEnd; nil until it has one
-	// inspectRequests carries the requests of Inspect. The loop closes each request's channel when Local has
-	// the result.
-	inspectRequests  chan chan struct{}
-	background       sync.WaitGroup  // background goroutines that Run waits for, such as checkpoints
-	runCtx           context.Context // context of Run, for the background goroutines
-	stopCause        atomic.Uint32   // StopCause that saveStopCause writes to disk
-	restoreCommandMu sync.Mutex      // held while restore_command of the running server is being changed
-	suspendMu        sync.Mutex      // held while archiving is suspended to stop the server
+	// problems holds the problems that housekeeping last found on the server. It is nil until the first
+	// check.
+	problems   atomic.Pointer[[]cluster.LocalProblem]
+	syncReport atomic.Pointer[syncReport] // state of synchronous replication; nil until the first check
+	// impostors lists the replication connections that falsely claim to be one of the standbys. It is nil
+	// until the WAL senders have been checked.
+	impostors atomic.Pointer[[]foundImpostor]
+	// localWALEnd is the end of the WAL that a standby has on disk. It is nil until findWALEnd has determined
+	// that position.
+	localWALEnd atomic.Pointer[localWALEnd]
+	// inspectRequests carries the requests of Inspect to the main loop. Each request is a channel, which the
+	// loop closes once it has published the result of a new inspection.
+	inspectRequests chan chan struct{}
+	background      sync.WaitGroup  // background goroutines that Run waits for, such as checkpoints
+	runCtx          context.Context // context of Run, for the background goroutines
+	// stopCause holds a StopCause, the reason why the server is not running. saveStopCause writes it to disk.
+	stopCause        atomic.Uint32
+	restoreCommandMu sync.Mutex // held while restore_command of the running server is being changed
+	suspendMu        sync.Mutex // held while archiving is suspended to stop the server
 	stopCauseMu      sync.Mutex
-	// readOnly and remoteApply are the values for ReadOnly and RemoteApply in cluster.Local. Housekeeping
-	// sets them.
+	// readOnly and remoteApply cache the values that the agent reports to the leader as
+	// cluster.Local.ReadOnly and RemoteApply. The periodic housekeeping run updates them.
 	readOnly, remoteApply atomic.Bool
 	readingFiles          atomic.Bool // true while an inspection reads the data directory, which may hang
 	// inspectedDir is the data directory that the last inspection read.
@@ -78,19 +87,26 @@ type Agent struct {
 	postmasterPID atomic.Int64
 
 	// Only the housekeeping goroutine uses the fields below.
-	savedConfigSignature   string   // configSignature of the last saved configuration files
-	missingPrerequisites   []string // result of the last check of prerequisites
+	// savedConfigSignature holds the names, sizes and modification times of the configuration files when they
+	// were last saved.
+	savedConfigSignature string
+	// missingPrerequisites lists the requirements for failover that the server did not meet at the last
+	// check.
+	missingPrerequisites   []string
 	prerequisitesCheckedAt time.Time
 	commitLevel            commitLevel
 	overrides              overrides
-	lastSettingProblems    []cluster.Problem  // last successful result of settingProblems
-	upPostmaster           int                // postmaster PID at the last housekeeping run; 0 if the backend was not up
-	unusedSlots            map[string]slotUse // inactive slots of a primary, by slot name
-	// externalSlotsInUse lists the external slots that were active on the previous primary when it was last
-	// observed. A slot is removed from the list when it becomes active on this server.
+	lastSettingProblems    []cluster.Problem // last successful result of settingProblems
+	// upPostmaster is the postmaster's process ID at the last housekeeping run, or 0 if the backend was not
+	// up.
+	upPostmaster int
+	unusedSlots  map[string]slotUse // inactive slots of a primary, by slot name
+	// externalSlotsInUse lists the replication slots of receivers outside the cluster that were active on the
+	// previous primary when it was last observed. A slot is removed from the list when it becomes active on
+	// this server.
 	externalSlotsInUse []string
-	// slotlessReceivers is the corresponding list for WAL receivers that use no slot. lastStandbyAt is when
-	// this server was last seen running as a standby.
+	// slotlessReceivers lists the receivers outside the cluster that streamed from the previous primary
+	// without a replication slot. lastStandbyAt is when this server was last seen running as a standby.
 	slotlessReceivers []string
 	lastStandbyAt     time.Time
 	replayProgress    replayProgress // how far a standby has replayed
@@ -104,7 +120,7 @@ type Agent struct {
 	missingWALSince      time.Time
 }
 
-// localReport is a cluster.Local with the time of the inspection that it is based on.
+// localReport is the agent's report on its server, with the time of the inspection that it is based on.
 type localReport struct {
 	cluster.Local
 	at       time.Time
@@ -173,7 +189,7 @@ func (a *Agent) Local() *cluster.Local {
 	// Use the cached path, because resolving it may hang on the file system.
 	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
 	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
-		// The next inspection provides the details.
+		// Report the postmaster's death right away. The rest of the report is updated by the next inspection.
 		l.Postmaster = cluster.PostmasterKilled
 	}
 	if r.progress != nil {
@@ -182,7 +198,7 @@ func (a *Agent) Local() *cluster.Local {
 	if found := a.problems.Load(); found != nil {
 		switch l.Server {
 		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
-			// A problem is still reported while the server cannot be queried.
+			// Keep reporting the last known problems even if the server cannot be queried at the moment.
 			l.Problems = *found
 		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
 		}
@@ -256,7 +272,8 @@ func (a *Agent) initialize() error {
 		return err
 	}
 	a.archive.load()
-	// The server's disk may be unmounted or read-only, which must not stop pgproxy.
+	// Only log a failure here. The server's disk may be unmounted or read-only, and pgproxy must start
+	// anyway.
 	if err := a.resumeRebuild(); err != nil {
 		a.log.Warn("could not finish or roll back an interrupted rebuild; it will be retried", "err", err)
 	}
@@ -274,13 +291,14 @@ func (a *Agent) startCheckpoint() {
 	}()
 }
 
-// awaitConfirmation calls confirm until the leader confirms the task, the cluster state no longer calls for
-// it, or ctx ends. It is for work that must not be discarded just because there is no leader. It also waits
-// while a failover or switchover is in progress.
+// awaitConfirmation waits until the leader confirms that task t is still wanted and no failover or switchover
+// is in progress. It gives up if the cluster state no longer calls for the task, or if ctx ends. Steps use it
+// when they must not discard finished work just because there is no leader at the moment.
 func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 	for {
 		err := a.confirm(ctx, t)
-		// The operation may need the data of the old server.
+		// Wait for a failover or switchover to end, because it may need the data that this task would
+		// replace.
 		if err == nil && a.deps.State().Operation != nil {
 			err = errors.New("a failover or switchover is in progress")
 		}
@@ -296,13 +314,14 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 	}
 }
 
-// housekeeping updates the replication slots and the saved layout of the running server, and detects
-// problems. If slotsOnly is set, because a step is running, it updates only the slots.
+// housekeeping does the periodic maintenance of the running server. It updates the replication slots, saves
+// the server's paths and settings, and detects problems. slotsOnly limits it to the slots, and is set while a
+// step is running.
 //
-// For a standby that has not streamed since notStreaming, housekeeping also checks whether the primary has
-// removed the WAL that the standby needs. It skips that check while the standby still has local WAL to
-// replay. Such a standby requests no WAL, possibly for hours: because of recovery_min_apply_delay, a
-// conflicting query, or a pause by an operator.
+// walRemoved is true if the primary has removed WAL that this standby needs. That is checked once the standby
+// has gone walCheckDelay without streaming, counted from notStreaming. The check is skipped while the standby
+// has local WAL left to replay. Such a standby may request no WAL for hours, because of
+// recovery_min_apply_delay, a conflicting query, or a pause by an operator.
 func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming time.Time, slotsOnly bool) (walRemoved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
@@ -312,7 +331,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		return a.waitsForRemovedWAL(ctx, source, state.Timeline)
 	}
 	if s.State != cluster.ServerPrimary && s.State != cluster.ServerStandby {
-		// Time during which no standby can connect does not count as time in which a slot was unused.
+		// The server accepts no connections, so restart the measurement of how long each slot has been
+		// unused.
 		a.unusedSlots = nil
 		return false, nil
 	}
@@ -341,7 +361,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	}
 	if a.deps.Managed && source != nil && s.Follows == source.Name && s.waitsForWAL && !notStreaming.IsZero() && time.Since(notStreaming) >= walCheckDelay {
 		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
-		// restore_command is disabled, and the archive may have the WAL.
+		// The agent has disabled restore_command, but the archive may still have the WAL. Enable the command
+		// again before declaring the WAL lost.
 		if gone && exists(a.files.restoreCommandFile()) {
 			return false, errors.Join(err, a.reenableRestore(ctx))
 		}
@@ -377,7 +398,8 @@ func (a *Agent) saveLayout(s inspection) error {
 		}
 	}
 	if a.files.marked(dir) {
-		// During a rewind or rebuild, the configuration files may be those of the source server.
+		// Save nothing during a rewind or rebuild, because the configuration files may have been copied from
+		// another server.
 		return nil
 	}
 	if sig := configSignature(dir); sig != a.savedConfigSignature {
@@ -387,7 +409,8 @@ func (a *Agent) saveLayout(s inspection) error {
 		a.savedConfigSignature = sig
 	}
 	if !l.hasConfigFiles(dir) {
-		// The data directory is being deleted, so its symbolic links may already be missing.
+		// Missing configuration files suggest that the data directory is being deleted. Its symbolic links
+		// may be gone too, so keep the paths that were saved earlier.
 		return nil
 	}
 	a.savedLayout.Store(&l)

@@ -50,20 +50,26 @@ type archiveKeeper struct {
 	a *Agent
 
 	position atomic.Pointer[archivePosition] // nil while archive_mode is off or unknown
-	// formerPosition describes this server's last period as the primary. It is set once all WAL that the
-	// server left unarchived has been copied to keptWALDir.
+	// formerPosition records the timeline on which this server was last the primary, and where its archiving
+	// began. It is set once the WAL that the server left unarchived has been copied out of pg_wal.
 	formerPosition atomic.Pointer[archivePosition]
 	reported       atomic.Pointer[archiveReport]
 
 	// promoted is when the server was first seen as a new primary. It is zero unless the server still has to
 	// take over the unarchived WAL of earlier timelines.
-	promoted     time.Time
-	handingOver  bool                 // true if the server was just replaced and its unarchived WAL is not yet known
-	wasPrimary   time.Time            // when the server was last seen as the primary
-	switchDue    time.Time            // when a new primary has to switch its first WAL segment; zero afterwards
-	failedAt     map[string]time.Time // when archiving last failed, by name of the kept file
-	backlogSince time.Time            // since when kept files have been waiting to be archived
-	lastError    string               // why the kept files are still waiting
+	promoted time.Time
+	// handingOver is true if this server was recently replaced as the primary and the agent has not yet
+	// determined which WAL it left unarchived.
+	handingOver bool
+	wasPrimary  time.Time // when the server was last seen as the primary
+	// switchDue is when a newly promoted primary has to call pg_switch_wal. It is zero if no switch is
+	// pending.
+	switchDue time.Time
+	// failedAt maps the name of a WAL file in keptWALDir to the time when archiving it last failed.
+	failedAt map[string]time.Time
+	// backlogSince is when unarchived WAL files began to wait in keptWALDir. It is zero if there are none.
+	backlogSince time.Time
+	lastError    string // why the WAL files in keptWALDir have not been archived yet
 }
 
 // load reads the archive positions that pgproxy saved in its previous run. An unreadable file counts as
@@ -107,7 +113,8 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 		return nil
 	}
 	primary := l.Server == cluster.ServerPrimary && state.Primary == l.Backend && l.Timeline == state.Timeline
-	// A fenced primary cannot know yet whether its timeline has forked.
+	// The cluster state names this server as the primary, but it is not running as one, for example because
+	// it is fenced. Do nothing, because it is not yet known whether its timeline has forked.
 	if !primary && state.Primary == l.Backend {
 		return nil
 	}
@@ -140,7 +147,7 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 // archiveView is the input of one check of the archive.
 type archiveView struct {
 	state       *cluster.State
-	history     []cluster.Fork // history of the recorded timeline
+	history     []cluster.Fork // history of the cluster's current timeline
 	segmentSize uint64         // size of a WAL segment in bytes
 	kept        []string       // files in keptWALDir that wait to be archived, oldest first
 }
@@ -150,8 +157,9 @@ func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
 	return at - at%cluster.LSN(v.segmentSize)
 }
 
-// firstUnarchived returns the start of the oldest segment in waiting, or the start of the segment that
-// contains end if that is earlier.
+// firstUnarchived returns the WAL position at which archiving has to continue. waiting names the files that
+// are not archived yet, and end is the end of the WAL. The result is the start of the oldest waiting segment,
+// but no later than the start of the segment that contains end.
 func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
 	first := v.segmentStart(end)
 	for _, name := range waiting {
@@ -162,9 +170,10 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 	return first
 }
 
-// covers reports whether a server's archive record proves that the named file is in the archive. A history
-// file is archived before the first segment of its timeline. No restore needs a partial segment or a backup
-// history file, so those count as archived once a later primary has archived past them.
+// covers reports whether a, the range of WAL that a server has archived, proves that the named file is in the
+// archive. A timeline history file counts as archived if the first segment of its timeline is, because
+// PostgreSQL archives it first. No restore needs a partial segment or a backup history file, so those count
+// as archived once a later primary has archived past them.
 func (v archiveView) covers(a *cluster.Archived, name string) bool {
 	f := parseWALFile(name, v.segmentSize)
 	if a == nil || a.Timeline < f.timeline {
@@ -182,7 +191,7 @@ func (v archiveView) covers(a *cluster.Archived, name string) bool {
 	return a.To > f.start && (a.Timeline == f.timeline || a.From <= f.start)
 }
 
-// dropArchived removes the kept files that this server failed to archive and that another server has
+// dropArchived removes the files in keptWALDir that this server failed to archive and that another server has
 // archived. It returns the remaining files.
 func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept []string, err error) {
 	if len(k.failedAt) == 0 {
@@ -202,7 +211,8 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 	return kept, err
 }
 
-// followPrimary copies the archive position from the primary's report, if that position may have changed.
+// followPrimary updates a standby's record of how far the WAL has been archived, from the report of the
+// primary's agent. It does not fetch the report if all complete segments are already known to be archived.
 func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *cluster.Local) error {
 	known := k.position.Load()
 	next := archivePosition{SystemID: v.state.SystemID}
@@ -240,7 +250,7 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 	return p.To
 }
 
-// backlogWait is how long kept WAL may remain unarchived before the agent reports a problem.
+// backlogWait is how long WAL files may wait in keptWALDir to be archived before the agent reports a problem.
 const backlogWait = 45 * time.Second
 
 // publish updates the archive part of the agent's report.
@@ -257,7 +267,8 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	if own && (primary && p.Timeline == v.state.Timeline || !primary && left == nil) {
 		r.archived = &p.Archived
 	} else if !primary && left != nil && left.SystemID == v.state.SystemID && left.Timeline < v.state.Timeline {
-		// Read the directory again, because formerPosition may be newer than v.kept.
+		// List the unarchived files again. More may have been saved since v.kept was read, just before
+		// formerPosition was set.
 		kept, _ := k.pruneKept(v, false)
 		end, _ := cluster.LeftAt(v.history, left.Timeline)
 		r.archived = &cluster.Archived{Timeline: left.Timeline, From: left.From, To: v.firstUnarchived(end, kept), Final: true}

@@ -27,10 +27,12 @@ const (
 	finalWait = 3 * time.Second
 )
 
-// asPrimary hands the unarchived WAL of earlier timelines to the server's own archiver, which works with any
-// archive_command or archive_library. inherits is false if the server has no such WAL to take over. That is
-// the case with archive_mode = always, where it also archived as a standby, and on a DRBD disk, which carries
-// the archive status along.
+// asPrimary tracks how far a primary has archived its WAL. After a promotion, it also hands the unarchived
+// WAL of earlier timelines to the server's own archiver, which works with any archive_command or
+// archive_library.
+//
+// inherits is false if there is no such WAL to take over. With archive_mode = always, the server already
+// archived it as a standby. On a DRBD disk, the new primary has the old primary's archive status files.
 func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster.Local, inherits bool) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()
@@ -56,9 +58,9 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	// Never move the position back, because PostgreSQL may mark an archived file as ready again.
 	next.To = max(next.To, v.firstUnarchived(l.End, slices.Concat(ready, v.kept)))
 	err = errors.Join(err, k.setPosition(&next))
-	// Switch segments early. Until the archive has a segment of the new timeline, a restore uses the old
-	// timeline's segment with the same number. The old primary may have archived that segment with commits
-	// that were discarded.
+	// Switch segments soon after a promotion, so that the first segment of the new timeline is archived.
+	// Until then, a restore uses the old timeline's segment with the same number, which may contain commits
+	// that the failover discarded.
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
 		k.switchDue, err = time.Time{}, errors.Join(err, k.switchSegment(ctx))
 	}
@@ -102,14 +104,16 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 	}
 }
 
-// inherit marks the WAL that earlier primaries may not have archived as ready, and records a hole if some of
-// it is missing. It returns the values for cluster.Archived: From is where this server's own archiving
-// begins, and To is the first position that still has to be archived.
+// inherit runs after a promotion. It marks the WAL that earlier primaries may not have archived as ready for
+// this server's archiver. If some of that WAL is missing, it records a hole in the archive. from is the
+// position where this server's own archiving begins, and to is the first position that still has to be
+// archived.
 func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to cluster.LSN, err error) {
 	last := v.history[len(v.history)-1]
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)
 	if !earlier {
-		// Agents of earlier releases never report an archive position, so its absence means nothing there.
+		// It is unknown how far the previous primary archived. Report that as a possible hole, unless the
+		// cluster may still run an earlier pgproxy release, whose agents never report that position.
 		if v.state.Format >= cluster.FourthRelease {
 			err = k.recordHole("it is unknown how far the previous primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
@@ -139,11 +143,13 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	return from, to, err
 }
 
-// markOldSegmentsDone marks segments as archived if pg_rewind or pg_basebackup left them without an archive
-// status, and if they belong to an earlier timeline or are known to be archived. Otherwise the server would
-// archive them at its next checkpoint as a primary, including the segment with WAL past the fork. inherit
-// marks the segments that the archive does need as ready. A failure is only logged, because it must not keep
-// the server down.
+// markOldSegmentsDone marks old WAL segments as archived if pg_rewind or pg_basebackup left them without an
+// archive status. A segment is old if it belongs to an earlier timeline or is known to be archived. Without
+// the mark, the server would archive these segments at its next checkpoint as a primary, including the one
+// with discarded WAL past the timeline fork.
+//
+// After a promotion, inherit marks the segments that the archive does need as ready again. A failure here is
+// only logged, because it must not keep the server down.
 func (a *Agent) markOldSegmentsDone() {
 	entries, err := os.ReadDir(a.walDir())
 	timeline, segment, archived := a.deps.State().Timeline, a.savedLayout.Load().Segment, a.archive.position.Load()
@@ -190,9 +196,11 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 	return err
 }
 
-// superviseArchiver hands the kept files to the archiver, one at a time. If the archiver fails on an
-// inherited file, superviseArchiver moves that file to keptWALDir. The previous primary may have archived the
-// file already; many archive commands then fail forever, which would block all later WAL.
+// superviseArchiver keeps WAL from earlier timelines from blocking a new primary's archiver. inherited names
+// the files of those timelines that are waiting in pg_wal. The previous primary may have archived one of them
+// already, and many archive commands then fail forever, which would block all later WAL. So superviseArchiver
+// moves a failing file to keptWALDir. When the archiver is working again, it hands those files back one at a
+// time.
 func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
 	row, err := query(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
@@ -216,13 +224,14 @@ func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, in
 	return errors.Join(err, r.err)
 }
 
-// nextDue returns the index of the first kept file whose archiving has not failed recently, or -1.
+// nextDue returns the index of the first WAL file in kept whose archiving has not failed within
+// archiveRetryInterval, or -1 if there is none.
 func (k *archiveKeeper) nextDue(kept []string) int {
 	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveRetryInterval })
 }
 
-// handToArchiver moves a kept file into pg_wal for the archiver. It marks the file as ready first, so that no
-// checkpoint removes it.
+// handToArchiver moves a WAL file from keptWALDir back into pg_wal for the archiver. It marks the file as
+// ready first, so that no checkpoint removes it.
 func (k *archiveKeeper) handToArchiver(name string) error {
 	kept, placed := filepath.Join(k.a.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
 	err := k.markReady(name)

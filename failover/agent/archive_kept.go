@@ -21,7 +21,8 @@ import (
 // those files to a separate directory first, and archives these "kept" files while the server runs as a
 // standby. Hard links would not work, because PostgreSQL recycles WAL files.
 
-// unarchivedSuffix is appended to the path of the data directory to form the directory for kept WAL files.
+// unarchivedSuffix is appended to the path of the data directory to name the directory in which the agent
+// keeps copies of unarchived WAL files.
 const unarchivedSuffix = ".pgproxy-archive"
 
 const (
@@ -36,7 +37,8 @@ const (
 func (a *Agent) keepUnarchived(ctx context.Context) {
 	dir := a.dataDir()
 	ready := readyFiles(dir)
-	// After a rewind or a base backup, the files in pg_wal may be those of the source server.
+	// Copy nothing after a rewind or a base backup, because the files in pg_wal may then come from another
+	// server. There is also nothing to do if the server does not archive.
 	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil {
 		return
 	}
@@ -44,7 +46,8 @@ func (a *Agent) keepUnarchived(ctx context.Context) {
 	if err != nil || !c.wasPrimary() {
 		return
 	}
-	// The cluster has different WAL under the same timeline number, so these files must not be archived.
+	// This server was a second primary in a split brain. The cluster has different WAL under the same
+	// timeline number, so this server's files must not be archived.
 	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) {
 		return
 	}
@@ -90,7 +93,8 @@ func (a *Agent) keepForArchive(names []string, size uint64) error {
 	return nil
 }
 
-// keptWALDir returns the directory in which kept WAL files wait to be archived.
+// keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
+// pg_wal, until they are archived.
 func (a *Agent) keptWALDir() string {
 	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix
@@ -126,8 +130,9 @@ func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 	return ancestor && (!f.segment || f.start+cluster.LSN(segment) <= left)
 }
 
-// pruneKept removes the kept files that lie past a fork, and returns the files that still have to be
-// archived, oldest first. The cluster state must have a primary.
+// pruneKept removes the files in keptWALDir that contain WAL past a timeline fork, which a failover has
+// discarded. It returns the files that still have to be archived, oldest first. The cluster state must have a
+// primary.
 func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
 	dir := k.a.keptWALDir()
 	entries, err := os.ReadDir(dir)
@@ -150,14 +155,16 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}
-	// Remove the empty directory only if no step is running, because a step may be about to fill it.
+	// Remove the empty directory only while the agent runs no step, because a step may be about to copy WAL
+	// into it.
 	if len(entries) == 0 && k.a.local.Load().Task == "" {
 		_ = os.Remove(dir)
 	}
 	return kept, err
 }
 
-// archiveKept runs archive_command on a standby for the kept files that are due.
+// archiveKept runs archive_command on a standby for the WAL files in keptWALDir. It skips files that have
+// failed recently.
 func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	kept, err := k.dropArchived(ctx, v)
 	if len(kept) == 0 {
@@ -173,7 +180,8 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
-	// Return after a short time, so that the report is updated. The new primary depends on that report.
+	// Stop after inspectInterval even if files remain, so that the caller can report the progress. The new
+	// primary uses that report to decide which WAL it has to archive itself.
 	for began := time.Now(); i >= 0 && time.Since(began) < inspectInterval; i = k.nextDue(kept) {
 		name := kept[i]
 		if err := k.runCommand(ctx, row[0], name); err != nil {
@@ -218,7 +226,8 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment()); err != nil {
 		return err
 	}
-	// A standby recycles old segments regardless of their archive status.
+	// A standby recycles old segments regardless of their archive status. If the page header has changed, the
+	// file was overwritten while the command ran, and the archived copy may be corrupt.
 	if !bytes.Equal(before, pageHeaderOf(file)) {
 		return k.recordHole(name+" was overwritten while it was being archived", name)
 	}

@@ -23,7 +23,7 @@ func (a *Agent) command(ctx context.Context, program string, args ...string) *ex
 		path = filepath.Join(a.cfg.BinDirectory, program)
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
-	// PostgreSQL's binaries locate each other through argv[0], which then works without PATH.
+	// Pass the full path as argv[0]. PostgreSQL's binaries use it to locate each other, so they need no PATH.
 	cmd.Args[0] = cmd.Path
 	cmd.Env = a.programEnvironment()
 	cmd.Dir = a.files.dir

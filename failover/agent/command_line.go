@@ -60,9 +60,12 @@ func splitOptions(words []string) (options [][]string) {
 // connectionOption matches an option that affects how clients can connect to the server.
 var connectionOption = regexp.MustCompile(`^(-[hikpl]|(-c ?|--)(port|listen.addresses|unix.socket.\w+|hba.file|ident.file|data.directory|ssl[\w-]*)=)`)
 
-// hostOptions returns the options in seen that count as the host's options. All of them count if this is the
-// first start that the agent sees, or if a service manager started the server. After a later manual start,
-// only the options that were already known or that affect how clients connect count.
+// hostOptions returns the command-line options that the agent should reuse when it starts the server. seen
+// holds the options of the running server, and known describes its previous start.
+//
+// All options are reused if there is no previous start, or if a service manager started the server. Otherwise
+// this was a manual start, possibly for maintenance. Then an option is reused only if it was already known or
+// affects how clients connect.
 func hostOptions(known *startup, seen []string, byService bool) []string {
 	if known == nil || byService {
 		return seen
@@ -80,8 +83,8 @@ func hostOptions(known *startup, seen []string, byService bool) []string {
 // quotedOption matches an argument in postmaster.opts.
 var quotedOption = regexp.MustCompile(` "[^"]*"`)
 
-// forgetOwnOptions removes the agent's own options from postmaster.opts, so that pg_ctl restart does not
-// reuse them.
+// forgetOwnOptions removes the command-line options that the agent added (the port and raised limits) from
+// postmaster.opts, so that pg_ctl restart does not reuse them.
 func forgetOwnOptions(dataDir string) error {
 	path := filepath.Join(dataDir, "postmaster.opts")
 	content, err := os.ReadFile(path)
@@ -103,7 +106,8 @@ func forgetOwnOptions(dataDir string) error {
 	return writeFile(path, []byte(without))
 }
 
-// overrides caches the result of overriddenSettings.
+// overrides caches the description of the settings whose command-line values override the configuration
+// files. overriddenSettings computes it.
 type overrides struct {
 	queryResult string // result of commandLineQuery from which text was computed
 	text        string
@@ -134,7 +138,8 @@ func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string
 		if ctx.Err() != nil {
 			return "", ctx.Err()
 		}
-		// postgres -C fails for the setting of an extension, and if the files have an error.
+		// postgres -C fails for the setting of an extension, and if the configuration files have an error.
+		// Fall back to the value from pg_file_settings.
 		if err != nil {
 			files = row[3]
 		}

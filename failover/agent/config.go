@@ -18,13 +18,15 @@ import (
 
 // Config is the `agent` section of the configuration. It describes the PostgreSQL server on this host.
 type Config struct {
-	DataDirectory string            `yaml:"data_directory"`
-	ConfigFile    string            `yaml:"config_file"`   // if empty, the path that the running server last reported
-	BinDirectory  string            `yaml:"bin_directory"` // if empty, the binaries are found in PATH
-	Connect       string            `yaml:"connect"`       // libpq keyword=value connection string, without a password
-	Replication   ReplicationConfig `yaml:"replication"`
-	StartCommand  string            `yaml:"start_command"` // shell command; if empty, the agent uses pg_ctl
-	StopCommand   string            `yaml:"stop_command"`  // shell command for a fast shutdown; if empty, the agent sends a signal
+	DataDirectory string `yaml:"data_directory"`
+	// ConfigFile is the path of postgresql.conf. If it is empty, the agent uses the path that the running
+	// server last reported.
+	ConfigFile   string            `yaml:"config_file"`
+	BinDirectory string            `yaml:"bin_directory"` // if empty, the binaries are found in PATH
+	Connect      string            `yaml:"connect"`       // libpq keyword=value connection string, without a password
+	Replication  ReplicationConfig `yaml:"replication"`
+	StartCommand string            `yaml:"start_command"` // shell command; if empty, the agent uses pg_ctl
+	StopCommand  string            `yaml:"stop_command"`  // shell command for a fast shutdown; if empty, the agent sends a signal
 	// LogFile is the server log when the agent starts the server with pg_ctl. If it is empty, the agent uses
 	// the log file of the Debian cluster, or else agent/postgresql.log in data_dir.
 	LogFile string `yaml:"log_file"`
@@ -55,8 +57,8 @@ func Default() Config {
 	}
 }
 
-// Validate calls fault for each error in c, with the key relative to the section. The code that loads the
-// configuration file checks for embedded secrets and for the limits of durations.
+// Validate calls fault for each error in c, with the key relative to the section. It does not check for
+// embedded secrets or out-of-range durations; the code that loads the configuration file does that.
 func (c Config) Validate(fault func(key, format string, args ...any)) {
 	switch {
 	case c.DataDirectory == "":
@@ -64,7 +66,8 @@ func (c Config) Validate(fault func(key, format string, args ...any)) {
 	case !filepath.IsAbs(c.DataDirectory):
 		fault("data_directory", "want an absolute path")
 	case filepath.Clean(c.DataDirectory) == "/":
-		// recover --in-place deletes everything in the data directory.
+		// Reject the root directory, because pgproxy recover --in-place deletes everything in the data
+		// directory.
 		fault("data_directory", "want a directory that only the server uses, not /")
 	}
 	const pairs = "want keyword=value pairs such as host=/run/postgresql port=5432 user=postgres"
@@ -122,14 +125,15 @@ type Deps struct {
 	State func() *cluster.State
 	// Changed returns a channel that is closed at the next change of State.
 	Changed func() <-chan struct{}
-	// QuorumUntil returns the time until which a majority vouches, or last vouched, that this member's
-	// cluster state is current. It returns the zero time if that has never happened. The agent fences its
-	// primary when this time is FenceAfter in the past.
+	// QuorumUntil returns the time until which a majority of the members guarantees that this member's
+	// cluster state is current. The time may be in the past, and is zero if there never was such a guarantee.
+	// Once it is FenceAfter in the past, the agent fences its primary so that it accepts no more writes.
 	QuorumUntil func() time.Time
 	// Confirm contacts the leader and returns nil if the leader has the same cluster state that this member
 	// has applied. The parameter what describes the step for log messages.
 	Confirm func(ctx context.Context, what string) error
-	// Nudge signals that Local has changed in a way that the leader is waiting for.
+	// Nudge signals that the agent's report (Agent.Local) has changed in a way that the leader should learn
+	// of promptly.
 	Nudge func()
 	// Loss is called before a rewind or rebuild discards WAL that the current primary never received. It gets
 	// either a summary of that WAL, or the reason why no summary is available. Loss may be nil.

@@ -88,7 +88,8 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	}
 	cfg.ConnectTimeout = connectTimeout
 	if password := *a.password.Load(); password != "" {
-		// The password file that conninfo names does not exist before the agent has run.
+		// Pass the password directly. The connection string names a password file, but that file does not
+		// exist until Agent.Run has created it.
 		cfg.Password = password
 	}
 	if replication {

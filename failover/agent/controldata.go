@@ -22,12 +22,14 @@ type controlData struct {
 	checkpoint  cluster.LSN // position of the latest checkpoint record
 	redo        cluster.LSN // redo position of the latest checkpoint
 	timeline    uint32      // timeline of the latest checkpoint
-	minRecovery cluster.LSN // position up to which a standby has replayed, at least
+	minRecovery cluster.LSN // minimum recovery point; a standby has replayed at least this far
 	minTimeline uint32
 	segmentSize uint64 // size of a WAL segment in bytes
 	checksums   bool
 	rewindable  bool
-	limits      limits // settings of the primary that wrote the WAL
+	// limits holds max_connections and the other settings that a standby must not set lower than the primary.
+	// The values are those of the primary that wrote the WAL.
+	limits limits
 }
 
 // readControl runs pg_controldata and parses its output.
@@ -165,9 +167,9 @@ func walFileName(timeline uint32, number, segment uint64) string {
 	return fmt.Sprintf("%08X%08X%08X", timeline, number/perID, number%perID)
 }
 
-// timelineAt returns the newest timeline for which pg_wal has the segment that ends the WAL at end. It
-// returns 0 if there is no such segment. The control file cannot provide this, because it has the timeline of
-// the last restartpoint.
+// timelineAt returns the newest timeline for which pg_wal has the segment that contains the last byte before
+// end. It returns 0 if there is no such segment. The control file cannot provide this, because it has the
+// timeline of the last restartpoint.
 func timelineAt(dataDir string, end cluster.LSN, segment uint64) (uint32, error) {
 	if end == 0 || segment == 0 {
 		return 0, nil

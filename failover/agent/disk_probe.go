@@ -24,7 +24,7 @@ type diskProbe struct {
 		sync.Mutex
 		began     time.Time // start of the write in progress; zero if there is none
 		took      time.Duration
-		errorText string // value for cluster.Local.Storage
+		errorText string // why the server's writes are expected to fail; "" if the last probe succeeded
 
 		flushedTo  cluster.LSN // WAL position that a primary has flushed; 0 on a standby
 		progressAt time.Time   // when flushedTo last advanced or no WAL was waiting to be flushed
@@ -59,9 +59,10 @@ func (d *diskProbe) recordFlush(to, end cluster.LSN) {
 	}
 }
 
-// hangs returns how long the probe's write has been pending while the server has not flushed any of its
-// waiting WAL either. It returns 0 if no write is pending. The WAL matters because a small write can be slow
-// during a large checkpoint, while commits still succeed.
+// hangs returns how long the disk has appeared stuck, or 0 if no probe write is pending. The time counts from
+// the start of the pending write, or from the last time that a primary's WAL flushing made progress,
+// whichever is later. The WAL matters because a small write can be slow during a large checkpoint, while
+// commits still succeed.
 func (d *diskProbe) hangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -18,8 +18,8 @@ const (
 	rewindSpareBytes = 64 << 20  // for the files that a rewind adds; it overwrites most files in place
 )
 
-// errDiskFull means that a step ran out of disk space. It is not a final error, because an operator can free
-// space.
+// errDiskFull means that a step ran out of disk space. The agent retries the step, because an operator can
+// free space.
 var errDiskFull = errors.New("no space is left on the server's disk; the step will be retried")
 
 // diskSpaceError means that there is too little free disk space to begin a step.
@@ -41,15 +41,15 @@ func freeBytes(dir string) (uint64, error) {
 }
 
 // checkDiskSpace returns a diskSpaceError if the file system of dir has less than the given number of bytes
-// free. The error is not final, because an operator can free space.
+// free. The agent retries a step that fails with this error, because an operator can free space.
 func checkDiskSpace(dir, what string, bytes uint64) error {
 	has, err := freeBytes(dir)
 	if err != nil {
 		return err
 	}
 	if has < bytes {
-		// Leave the free space out of the message. It changes constantly, and each new text would create a
-		// new event.
+		// Leave the free space out of the message. It changes constantly, and each new text would add an
+		// entry to the cluster's event log.
 		needed := fmt.Sprintf("%d MB", bytes>>20)
 		if bytes >= 1<<30 {
 			needed = fmt.Sprintf("%d GB", (bytes+1<<30-1)>>30)
@@ -59,9 +59,9 @@ func checkDiskSpace(dir, what string, bytes uint64) error {
 	return nil
 }
 
-// finalUnlessFull marks the error of a command as final, with two exceptions. If the command ran out of disk
-// space, it returns errDiskFull. If the host lacked a resource to start the command, it returns err
-// unchanged.
+// finalUnlessFull wraps the error of a command in a finalError, so that the step is not retried. There are
+// two exceptions. If the command ran out of disk space, it returns errDiskFull. If the host lacked a resource
+// to start the command, it returns err unchanged.
 func finalUnlessFull(err error) error {
 	if exhaustion.Caused(err) || errors.Is(err, syscall.EAGAIN) { // EAGAIN means that the process limit was reached
 		return err

@@ -64,8 +64,8 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 }
 
 // durabilityProblems finds the settings that let a failover lose acknowledged commits despite synchronous
-// replication. Roles, databases and subscriptions are the same on all servers, so a standby reports them only
-// if catalogs is set.
+// replication. The settings of roles, databases and subscriptions are the same on all servers, so a standby
+// reports them only if the catalogs argument is true.
 func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
 	results, err := conn.exec(ctx, durabilityQuery)
 	if err != nil {
@@ -103,8 +103,9 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *comm
 		}
 	}
 	var found []cluster.Problem
-	// If the operator manages synchronous_standby_names, the intent may be that only selected transactions
-	// wait. A server-wide setting is then reported as the less severe problem.
+	// If the operator manages synchronous_standby_names, a weak server-wide synchronous_commit may be
+	// deliberate, so that only selected transactions wait. Report it as ProblemDurability then, and not as
+	// the more severe ProblemGuaranteeVoid.
 	if !promised {
 		others = append(serverWide, others...)
 	} else if len(serverWide) > 0 {

@@ -29,10 +29,12 @@ type layout struct {
 	WALDirectory  string            `json:"wal_directory"`         // target of pg_wal if it is a symbolic link, or ""
 	Tablespaces   map[string]string `json:"tablespaces,omitempty"` // tablespace directory by OID
 	Startup       *startup          `json:"startup,omitempty"`     // how the host starts the server; nil if unknown
-	// StandbyName is the application_name that the server has as a standby without pgproxy, or "" if it is
-	// unknown.
+	// StandbyName is the application_name that the server used as a standby before pgproxy managed it, or ""
+	// if it is unknown.
 	StandbyName string `json:"standby_name,omitempty"`
-	PrimaryOf   uint32 `json:"primary_of,omitempty"` // see View.PrimaryOf
+	// PrimaryOf is the timeline on which this server was last known to be the primary, or 0 if it was not the
+	// primary.
+	PrimaryOf uint32 `json:"primary_of,omitempty"`
 }
 
 // marker records that a rewind or an in-place rebuild has begun, so the data directory may be unusable. The
@@ -69,7 +71,8 @@ func (f files) prepare(user, password string) error {
 	return writeFile(f.passfile(), fmt.Appendf(nil, "*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password)))
 }
 
-// read returns the recorded state that Next needs.
+// read returns what the agent has recorded on disk about rewinds, rebuilds and fencing. Next needs that to
+// choose a step.
 func (f files) read(dataDir string) (Files, error) {
 	var out Files
 	m, err := readJSON[marker](f.path("marker.json"))
@@ -105,8 +108,9 @@ func (f files) read(dataDir string) (Files, error) {
 	return out, nil
 }
 
-// marked reports whether either marker file exists. One can be missing, because pg_rewind removes the marker
-// in the data directory and pgproxy's data_dir may be lost.
+// marked reports whether a marker file shows that a rewind or an in-place rebuild has begun. It checks both
+// copies of the marker: pg_rewind removes the one in the data directory, and the one in pgproxy's data_dir
+// may be lost.
 func (f files) marked(dataDir string) bool {
 	return exists(f.path("marker.json")) || exists(filepath.Join(dataDir, markerInData))
 }
@@ -118,7 +122,8 @@ func (f files) mark(dataDir string, m marker) error {
 	return f.markData(dataDir)
 }
 
-// markData writes the marker into the data directory, if that directory is initialized.
+// markData writes the file that marks a rewind or rebuild in progress into the data directory. It does
+// nothing if the directory has no PG_VERSION.
 func (f files) markData(dataDir string) error {
 	if !exists(filepath.Join(dataDir, "PG_VERSION")) {
 		return nil
@@ -126,8 +131,9 @@ func (f files) markData(dataDir string) error {
 	return writeFile(filepath.Join(dataDir, markerInData), nil)
 }
 
-// unmark makes the data directory startable and removes both marker files. The marker in the data directory
-// is removed last, so that it remains if unmark is interrupted and pgproxy's data_dir is then lost.
+// unmark allows the server to start on dataDir again, and removes both files that mark a rewind or rebuild in
+// progress. The marker in the data directory is removed last, so that it remains if unmark is interrupted and
+// pgproxy's data_dir is then lost.
 func (f files) unmark(dataDir string) error {
 	if err := setStartable(dataDir, true); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -149,7 +155,8 @@ func (f files) setRebuilt(id uint64) error {
 	return writeFile(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
 }
 
-// mirroredSlots reads the record of the external slots on this server that mirror, or once were, a slot of a
+// mirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
+// outside the cluster. Each is a copy of a slot on the primary, or dates from when this server was the
 // primary.
 func (f files) mirroredSlots() (mirroredSlots, error) {
 	all, err := readJSON[mirroredSlots](f.path("copied_slots.json"))

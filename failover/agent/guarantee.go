@@ -15,7 +15,7 @@ import (
 const (
 	// guaranteeInterval is how often the agent checks the synchronous replication of a running primary.
 	guaranteeInterval = 250 * time.Millisecond
-	// testWriteTimeout limits a test write.
+	// testWriteTimeout limits the test commit that verifies that commits wait for a synchronous standby.
 	testWriteTimeout = 3 * time.Second
 	// changeReportTime is how long the agent keeps reporting that synchronous_standby_names was changed
 	// outside pgproxy.
@@ -24,17 +24,19 @@ const (
 
 // syncReport is the part of the agent's report that concerns a primary's synchronous replication.
 type syncReport struct {
-	id                 uint64 // see cluster.Local.Guaranteed
+	// id identifies the choice of synchronous standbys (cluster.Guarantee) that the primary is known to
+	// enforce. It is reported as cluster.Local.Guaranteed.
+	id                 uint64
 	followers, stalled []string
 	renamed            bool
 	changed            string    // value of synchronous_standby_names that was set outside pgproxy
-	changedAt          time.Time // when that value was last seen
+	changedAt          time.Time // when the outside change was last seen
 }
 
 // replicationWatch is the state that keepGuarantee carries from one check to the next.
 type replicationWatch struct {
 	tested    TestWrite
-	wanted    string // synchronous_standby_names that the Guarantee required at the last check
+	wanted    string // synchronous_standby_names that the cluster state required at the last check
 	setting   string // synchronous_standby_names that the primary had at the last check
 	senders   senderWatch
 	impostors impostorWatch
@@ -79,11 +81,13 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 	}
 }
 
-// reconcileGuarantee checks the server once and performs the step that NextGuarantee returns. If pgproxy does
-// not manage synchronous_standby_names, it only checks for impostors.
+// reconcileGuarantee checks synchronous replication once, and performs the step that NextGuarantee returns.
+// If pgproxy does not manage synchronous_standby_names, it only checks for replication connections that
+// falsely claim to be a standby.
 func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
 	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
-	// The names in the setting can change while the ID of the Guarantee stays the same.
+	// Repeat the test commit whenever the required synchronous_standby_names changes. Comparing Guarantee.ID
+	// would not be enough, because the names can change while the ID stays the same.
 	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted {
 		watch.wanted, watch.tested = g.Setting(), TestWrite{}
 	}
@@ -146,8 +150,9 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 	return nil
 }
 
-// reportGuarantee stores the report and nudges the leader if it has changed. An outside change of the setting
-// is observed only once, so it is carried over into later reports even if those checks fail.
+// reportGuarantee stores the state of synchronous replication for the agent's report, and notifies the leader
+// if it has changed. A change of synchronous_standby_names outside pgproxy is observed only once, so it is
+// carried over into later reports.
 func (a *Agent) reportGuarantee(now syncReport) {
 	before := cmp.Or(a.syncReport.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
@@ -172,9 +177,9 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 	}
 }
 
-// confirmGuarantee asks the leader whether this member's cluster state is current, and checks that it still
-// has the Guarantee of seen. A stale state, such as one from before a restart, could disable a synchronous
-// standby that other members rely on.
+// confirmGuarantee asks the leader whether this member's cluster state is current. It then checks that the
+// state still has the same primary and synchronous standbys as seen. Acting on a stale state, such as one
+// from before a restart, could disable a synchronous standby that other members rely on.
 func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, leaseLength)
 	defer cancel()

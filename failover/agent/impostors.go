@@ -30,7 +30,8 @@ const (
 	impostorReportTime = 10 * time.Second
 )
 
-// Identity is the result of verifying that a WAL sender serves the backend whose slot or name it uses.
+// Identity is the result of checking whether a replication connection really comes from the standby whose
+// slot or application_name it uses.
 type Identity uint8
 
 // These are the values of Identity.
@@ -45,8 +46,9 @@ func (s *Sender) impostor() bool {
 	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
 }
 
-// claimedBackend returns the backend that s appears to serve, or "". The application_name counts as a claim
-// only if commits can wait for s.
+// claimedBackend returns the backend that the replication connection s claims to come from, or "". Using a
+// backend's slot is always a claim. Using its application_name is a claim only if s is a candidate for
+// synchronous standby.
 func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 	// The base backup that rebuilds a backend legitimately uses that backend's slot.
 	if s.Name == backupApplicationName {
@@ -78,7 +80,8 @@ func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 	return cmp.Or(byName, byKeptName)
 }
 
-// standbyStatus is the WAL status of a backend, obtained after its supposed WAL sender was observed.
+// standbyStatus is a standby's own account of its WAL. It is read after the replication connection that
+// claims to be that standby was observed, so the real standby has all WAL that it had confirmed by then.
 type standbyStatus struct {
 	// err is set if the backend could not be queried. In that case walEnd and streamed come from older
 	// observations, and receiver is unset.
@@ -88,27 +91,30 @@ type standbyStatus struct {
 	streamed cluster.LSN // end of the WAL that the backend has received by streaming
 }
 
-// claim is the verification state of one WAL sender.
+// claim tracks whether one replication connection really comes from the backend that it claims to be.
 type claim struct {
 	backend  string
 	identity Identity
 	walEnd   cluster.LSN // flushed WAL position of the primary when the sender was first seen
-	// initialFlush is the flush position of a sender that was already connected at the agent's first check.
-	// Such a connection may be left over from a failed host, so it is doubted only if it confirms more WAL.
+	// initialFlush is the flush position of a WAL sender that was already connected at the agent's first
+	// check. Such a connection may be left over from a failed host. If its standby is unreachable, the
+	// connection becomes suspect only when it confirms WAL beyond this position.
 	initialFlush cluster.LSN
-	// proven is set when the backend has streamed WAL beyond walEnd and the sender uses the backend's slot.
-	// Only one connection can use a slot, so the connection belongs to the backend for as long as it lasts.
+	// proven is true once the connection needs no further checks. That requires that it uses the backend's
+	// slot, and that the backend has streamed WAL written after the connection was first seen. Only one
+	// connection can use a slot, so this one must be the backend's.
 	proven     bool
 	verified   cluster.LSN // highest flush position that the backend was shown to have
 	missingWAL bool        // true if the backend's last status lacked WAL that the sender has confirmed
-	// contradictions counts consecutive results that contradict the claim. A single one may come from a
-	// standby that is just disconnecting.
+	// contradictions counts the consecutive checks which suggested that the connection does not come from the
+	// backend. One is not enough, because the standby may just be disconnecting.
 	contradictions   int
 	unreachableSince time.Time // since when queries to the backend have failed; zero if they succeed
 	queriedAt        time.Time
 }
 
-// due reports whether the backend has to be queried to verify s.
+// due reports whether it is time to query the backend again, to verify that the replication connection s
+// comes from it.
 func (c claim) due(s *Sender, now time.Time) bool {
 	switch {
 	case c.proven, c.identity == IdentityVerified && s.Flush <= c.verified:
@@ -119,7 +125,8 @@ func (c claim) due(s *Sender, now time.Time) bool {
 	return now.Sub(c.queriedAt) >= verifyRetryInterval
 }
 
-// next returns the claim updated with a new status of the backend.
+// next returns c updated with answer, the result of asking the backend how much WAL it has. It compares the
+// answer with the WAL that the replication connection s has confirmed.
 func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 	c.queriedAt = now
 	exclusive := s.Slot == slotName(c.backend)
@@ -161,18 +168,20 @@ type impostorWatch struct {
 	verifiedFlush map[string]cluster.LSN // last verified flush position of each backend
 }
 
-// foundImpostor is the most recent impostor that claimed to be a given backend.
+// foundImpostor describes the most recent replication connection that was found, or is suspected, to falsely
+// claim to be a given backend.
 type foundImpostor struct {
 	cluster.Impostor
 	pid        int // process ID of the impostor's WAL sender
 	address    string
-	seen       time.Time   // when it was last seen as doubted or refuted
-	confirming bool        // true if it could confirm commits at the last check
-	upTo       cluster.LSN // upper limit of the WAL positions that it may have confirmed
+	seen       time.Time   // when the connection was last seen with IdentityDoubted or IdentityRefuted
+	confirming bool        // true if the connection could confirm synchronous commits at the last check
+	upTo       cluster.LSN // upper limit of the WAL positions that the connection may have confirmed
 }
 
-// verify sets the Identity of each sender in v. flushed is the primary's flushed WAL position, and ask
-// queries a backend.
+// verify checks whether each replication connection in v comes from the standby that it claims to be, and
+// stores the result in its Identity. flushed is the primary's flushed WAL position, and ask queries a backend
+// for its WAL status.
 func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyStatus) {
 	claims := make([]claim, len(v.Senders))
 	var asking sync.WaitGroup
@@ -184,8 +193,8 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		case c.backend == "" || s.Flush == 0:
 			// A sender needs no verification if it claims no backend or has confirmed no WAL yet.
 		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
-			// A standby has only one replication connection, and another sender already uses the backend's
-			// slot.
+			// A standby has only one replication connection, and another one already uses this backend's
+			// slot. The empty status counts as evidence that s does not come from the backend.
 			claims[i] = c.next(s, standbyStatus{}, now)
 		case c.due(s, now):
 			asking.Go(func() {
@@ -214,7 +223,8 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 	w.updateFound(v, flushed, now)
 }
 
-// claimOf returns the existing claim of s, or a new pending claim.
+// claimOf returns the verification state of the replication connection s. It starts a new one if s is new or
+// now claims to be a different backend.
 func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN) claim {
 	backend := w.claimedBackend(v, s)
 	if c, known := w.claims[s.PID]; known && c.backend == backend {
@@ -225,15 +235,16 @@ func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN
 		c.initialFlush = s.Flush
 	}
 	if f := w.found[backend]; f.Certain && f.Name == s.Name && f.address == s.Address {
-		// A known impostor has reconnected. Refute it sooner, or the real standby would never get the slot.
+		// A client that was already proven not to be this backend has reconnected. Reject it after one failed
+		// check instead of two, or the real standby would never get its slot back.
 		c.contradictions = 1
 	}
 	return c
 }
 
-// updateFound updates the list of impostors. An impostor stays listed until enough real standbys have the
-// commits that it confirmed. A connection that confirms commits and closes before it is verified also counts
-// as an impostor.
+// updateFound updates the list of impostors, the replication connections that falsely claim to be a standby.
+// An impostor stays listed until enough real standbys have the commits that it confirmed. A connection that
+// confirms commits and closes before it is verified also counts as an impostor.
 func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
 	found := make(map[string]foundImpostor)
 	for backend, f := range w.found {
@@ -300,8 +311,9 @@ func (f foundImpostor) text() string {
 	return text
 }
 
-// watchImpostors verifies the WAL senders of a primary and reports impostors. It terminates a proven impostor
-// that occupies the slot of a standby.
+// watchImpostors checks that each replication connection of a primary comes from the standby that it claims
+// to be, and reports those that do not. If a connection is proven false and occupies the slot of a standby,
+// watchImpostors terminates it.
 func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return a.standbyStatus(ctx, v.State, backend) })
 	a.reportImpostors(w)
@@ -319,7 +331,8 @@ func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *Guarant
 	return nil
 }
 
-// reportImpostors stores the impostors for the agent's report, and nudges the leader if they have changed.
+// reportImpostors stores the replication connections that falsely claim to be a standby, for the agent's
+// report. It notifies the leader if the list has changed.
 func (a *Agent) reportImpostors(w *impostorWatch) {
 	var now []foundImpostor
 	for _, backend := range slices.Sorted(maps.Keys(w.found)) {
@@ -331,7 +344,8 @@ func (a *Agent) reportImpostors(w *impostorWatch) {
 	}
 }
 
-// addImpostors adds the impostors, and a problem that describes them, to the report l.
+// addImpostors adds the replication connections that falsely claim to be a standby to the report l, along
+// with a problem that describes them.
 func (a *Agent) addImpostors(l *cluster.Local) {
 	found := a.impostors.Load()
 	if found == nil || len(*found) == 0 {
@@ -384,8 +398,8 @@ func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbySta
 	return answer
 }
 
-// hasSuspects reports whether an impostor is listed or the next check may refute a sender. The next check
-// should then come soon.
+// hasSuspects reports whether a replication connection has been listed as an impostor, or has failed one
+// identity check. The caller then checks more often.
 func (w *impostorWatch) hasSuspects() bool {
 	return len(w.found) > 0 || slices.ContainsFunc(slices.Collect(maps.Values(w.claims)), func(c claim) bool { return c.contradictions == 1 })
 }

@@ -29,7 +29,7 @@ type inspection struct {
 	Server
 	files      Files
 	filesErr   error
-	layout     layout // zero unless the server responded to the query
+	layout     layout // paths and settings of the server; zero unless it responded to the query
 	noReceiver bool   // true for a standby with an empty primary_conninfo and no WAL receiver
 	err        error  // why the inspection is incomplete; nil if it is complete
 	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
@@ -177,7 +177,8 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 	}
 	clean := c.clean()
 	if err != nil {
-		// Treat the server as crashed. A rewind determines where its WAL ends.
+		// The shutdown checkpoint is unreadable, so treat the server as crashed. A rewind determines where
+		// its WAL ends.
 		clean = false
 		end, timeline = c.checkpoint, c.timeline
 	}
@@ -189,7 +190,7 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 	return err
 }
 
-// inspectHistory reads the history files of the server's timeline and of the recorded timeline.
+// inspectHistory reads the history files of the server's own timeline and of the cluster's current timeline.
 func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err error) {
 	if s.History, err = historyOf(dir, timeline); err != nil {
 		return err
@@ -275,8 +276,9 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		}
 		s.Restores = restores
 		s.noReceiver, s.connected = conninfo == "" && !s.Receiver, received != 0
-		// The startup process requests a WAL receiver once it has replayed all local WAL. If no receiver has
-		// run yet, the wait event of the startup process shows whether it has reached that point.
+		// Find out whether the standby is still replaying the WAL that it had at startup. It has finished if
+		// it has a receive position, because the startup process requests a WAL receiver only at the end of
+		// the local WAL. Otherwise the wait event of the startup process tells.
 		s.Replays = receivedTo == 0 && !walWaitEvents[waits]
 		if known := a.localWALEnd.Load(); s.Replays && s.noReceiver && known != nil && known.pid == s.pid {
 			s.Replays, s.End = false, max(s.End, known.end)
@@ -352,8 +354,9 @@ func stateOf(err error) cluster.ServerState {
 	return cluster.ServerStarting
 }
 
-// upstreamBackend returns the backend for which the agent would write exactly this primary_conninfo and slot
-// name. It returns "" if conninfo is empty, and Elsewhere if no backend matches.
+// upstreamBackend returns the backend that a standby with this primary_conninfo and slot name replicates
+// from. Both values must be exactly what the agent would write for that backend. It returns "" if conninfo is
+// empty, and Elsewhere if no backend matches.
 func (a *Agent) upstreamBackend(conninfo, slot string) string {
 	if conninfo == "" {
 		return ""

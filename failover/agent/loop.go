@@ -16,7 +16,7 @@ type loop struct {
 	view View
 
 	last          inspection
-	fresh         bool // true if the last inspection began after the last step ended
+	fresh         bool // true if the last inspection is recent enough to show the effects of the last step
 	inspecting    bool
 	queuedWaiters []chan struct{} // Inspect calls that need an inspection that has not begun yet
 	activeWaiters []chan struct{} // Inspect calls that wait for the running inspection
@@ -31,10 +31,11 @@ type loop struct {
 	// dataDirMissingAt is when the data directory was last seen to be missing. It is reset to zero when a
 	// step ends or the server runs.
 	dataDirMissingAt time.Time
-	binaryStamp      string    // stamp of the postgres binary when the server was last seen running
-	noReceiverSince  time.Time // since when the standby has had neither primary_conninfo nor a WAL receiver
-	// walRemovedOn identifies, in the form of primaryOf, the primary that has removed WAL that the standby
-	// needs. It is "" if no WAL is known to be missing.
+	// binaryStamp identifies the postgres binary when the server was last seen running, to detect an update.
+	binaryStamp     string
+	noReceiverSince time.Time // since when the standby has had neither primary_conninfo nor a WAL receiver
+	// walRemovedOn identifies the primary that has removed WAL that this standby needs. The value comes from
+	// primaryOf, so it covers the primary's name and timeline. It is "" if no WAL is known to be missing.
 	walRemovedOn       string
 	restoreDisabledFor uint64 // ID of the last switchover for which restore_command was disabled
 	crashedAt          time.Time
@@ -49,7 +50,7 @@ type loop struct {
 
 type housekeepingResult struct {
 	began        time.Time
-	notStreaming time.Time // View.NotStreamingSince when the run began
+	notStreaming time.Time // since when the standby had not streamed, as of the start of the run
 	walRemoved   bool
 	primary      string
 	err          error
@@ -211,8 +212,8 @@ func (l *loop) trackChanges(s inspection) {
 	case s.State != cluster.ServerStopped:
 		l.dataDirMissingAt = time.Time{}
 	case !l.dataDirMissingAt.IsZero() && s.dataDirCreated.After(l.dataDirMissingAt) && l.task == nil && !s.files.Left:
-		// The files were created after the directory was seen to be missing. Older files would mean that its
-		// disk was mounted late.
+		// Someone other than the agent has filled the data directory: its files were created after it was
+		// seen to be missing. Older files would only mean that the disk was mounted late.
 		l.setStopped(StoppedFilled)
 	}
 	if s.inconclusive() {
@@ -225,13 +226,15 @@ func (l *loop) trackChanges(s inspection) {
 	}
 	switch s.State {
 	case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerStarting, cluster.ServerHung, cluster.ServerUnknown:
-		// If the server was already shutting down when the agent started, the previous agent process may have
-		// stopped it. Keep StoppedBeforeAgent in that case.
+		// The server is running, so clear the reason why it was stopped. The exception is a server that was
+		// already shutting down when the agent started. The previous agent process may have stopped it, so it
+		// keeps StoppedBeforeAgent.
 		if v.DownSince = (time.Time{}); !s.shuttingDown() || v.Stopped != StoppedBeforeAgent {
 			l.setStopped(StoppedUnknown)
 		}
 		l.binaryStamp, v.CrashedAgain = s.binaryStamp, false
-		// If a step is running or the server is shutting down, the agent itself may be stopping the server.
+		// The server is running, so no earlier step has stopped it. That does not follow while a step is
+		// running or the server is shutting down, because the agent may be stopping it right now.
 		if l.task == nil && !s.shuttingDown() {
 			l.mayHaveStopped = false
 		}
@@ -252,7 +255,8 @@ func (l *loop) trackChanges(s inspection) {
 	case s.State != cluster.ServerStandby || s.Streaming:
 		v.NotStreamingSince = time.Time{}
 	case v.NotStreamingSince.IsZero() || s.End != l.last.End:
-		// Progress through WAL from the archive also restarts the clock.
+		// Start timing how long the standby has not streamed. Start again whenever its WAL advances, for
+		// example from the archive.
 		v.NotStreamingSince = s.began
 	}
 }
@@ -283,19 +287,22 @@ func (l *loop) applyState(now *cluster.State) {
 		return b != nil && b.Status == cluster.StatusDetached
 	}
 	if isDetached(was) && !isDetached(now) && v.Stopped == StoppedByOperator {
-		// The backend was attached again, so the agent may start the server.
+		// An operator has attached the backend again. Forget the manual shutdown, so that the agent may start
+		// the server.
 		l.setStopped(StoppedUnknown)
 	}
 	if primaryOf(was) != primaryOf(now) {
-		// The time without streaming counts only under the current primary.
+		// The primary has changed, so start over with timing how long the standby has not streamed.
 		v.NotStreamingSince = time.Time{}
 	}
 }
 
-// advance refreshes the view, publishes the report, and starts or preempts a step.
+// advance makes one decision of the main loop. It updates the input of Next, publishes the agent's report,
+// and then starts the next step or cancels the running one if necessary.
 func (l *loop) advance(ctx context.Context) {
 	v := &l.view
-	// An inspection takes at most twice the timeout.
+	// The second argument is the longest expected time between two calls: the inspection interval, plus an
+	// inspection of at most twice the timeout, plus a margin.
 	v.setNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout)
 	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
@@ -339,17 +346,19 @@ func (l *loop) advance(ctx context.Context) {
 	}
 }
 
-// primaryOf returns a string that identifies the recorded primary and its timeline.
+// primaryOf returns a string that identifies the primary and the timeline in the cluster state s.
 func primaryOf(s *cluster.State) string {
 	return Step{Source: s.Primary, Operation: uint64(s.Timeline)}.String()
 }
 
-// preempt cancels the running task if it can wait or has become pointless, and the next step s is urgent.
+// preempt cancels the running task if s, the step that is needed now, is more urgent and the task can safely
+// be interrupted.
 func (l *loop) preempt(s Step) {
 	switch l.task.step.Action {
 	case ActionRebuild, ActionRewind, ActionStartStandby, ActionRestartStandby, ActionFollow, ActionDetach, ActionCheckpoint, ActionCleanUp:
 	case ActionStopClean:
-		// The leader has stopped waiting for the clean shutdown.
+		// The leader has stopped waiting for the clean shutdown and wants this server to be the primary
+		// again.
 		if s.Action == ActionRestartPrimary {
 			l.task.cancel()
 		}
@@ -388,9 +397,9 @@ func (l *loop) taskEnded(err error) {
 	l.task.cancel()
 	l.task = nil
 	if _, ok := errors.AsType[*unconfirmedError](err); ok && !confirmsAfterStop(s.Action) {
-		// The step changed nothing, so the last inspection and any running one are still valid. Requiring a
-		// new inspection would delay the retry, because inspecting a hung server takes longer than contacting
-		// the leader again.
+		// The leader did not confirm the step, so it changed nothing and the last inspection is still valid.
+		// Requiring a new inspection would delay the retry, because inspecting a hung server takes longer
+		// than contacting the leader again.
 		l.fresh = true
 		l.a.metrics.count(s.Action, err)
 		l.recordFailure(s, err)
@@ -401,17 +410,20 @@ func (l *loop) taskEnded(err error) {
 		l.mayHaveStopped = true
 	}
 	l.noReceiverSince, l.housekeepingAt, l.walRemovedOn = time.Time{}, time.Time{}, ""
-	// The step may have pointed the standby at another server.
+	// The step may have pointed the standby at another server, so start over with timing how long it has not
+	// streamed.
 	l.view.NotStreamingSince = time.Time{}
 	if s.Action == ActionDetach && err == nil {
-		// The detach step has already seen the WAL receiver exit.
+		// The detach step has already seen the WAL receiver exit, so the time without a receiver counts from
+		// now and not from the next inspection.
 		l.noReceiverSince = l.taskEndedAt
 	}
 	l.a.metrics.count(s.Action, err)
 	if err == nil {
 		delete(l.view.Tried, s.Action)
 		if s.Action == ActionCheckpoint {
-			// An inspection cannot detect the checkpoint, so record it here.
+			// An inspection cannot detect the checkpoint. Record it as a final attempt, so that Next does not
+			// request it again.
 			l.view.Tried[s.Action] = Attempt{For: s.For, Final: true}
 		}
 		return
@@ -484,8 +496,9 @@ func (l *loop) beginHousekeeping() housekeepingResult {
 func (l *loop) housekeepingEnded(u housekeepingResult) {
 	l.housekeepingRuns = false
 	l.walRemovedOn = ""
-	// Ignore a stale result. Since the run began, a step may have rebuilt the server, or the standby may have
-	// restored the WAL from the archive.
+	// Accept the finding that the primary has removed needed WAL only if it is still current. Since
+	// housekeeping began, a step may have rebuilt the server, or the standby may have restored the WAL from
+	// the archive.
 	if u.walRemoved && u.began.After(l.taskEndedAt) && u.notStreaming.Equal(l.view.NotStreamingSince) {
 		l.walRemovedOn = u.primary
 	}
@@ -518,7 +531,8 @@ func (l *loop) report() {
 	if l.task != nil || !l.fresh && l.lastAction != ActionNone {
 		r.Task, r.Trouble = l.lastAction.String(), ""
 		if mayStopServer(l.lastAction) {
-			// The inspection may predate the step.
+			// The step may stop the server, and the last inspection may predate it. So do not report a
+			// completed restart, and report a server that is down as busy.
 			r.Restarted = false
 			if !r.Stopped && (r.Server == cluster.ServerStopped || r.Server == cluster.ServerMissing) {
 				r.Server = cluster.ServerBusy
@@ -531,9 +545,9 @@ func (l *loop) report() {
 	}
 }
 
-// upstreamStable reports whether the last inspection's view of the standby's source is still valid: no step
-// has changed the source since, and no running step will. Otherwise the standby could receive WAL beyond the
-// End that is reported (S5).
+// upstreamStable reports whether the standby still has the replication settings that the last inspection saw,
+// and no running step will change them. Otherwise the agent must not report the standby as detached. It could
+// receive WAL beyond its reported end, which a failover relies on to choose the new primary (S5).
 func (l *loop) upstreamStable() bool {
 	if l.task == nil {
 		return l.fresh
@@ -553,7 +567,8 @@ func changesDecision(before, after *cluster.Local) bool {
 	for _, l := range []*cluster.Local{&x, &y} {
 		l.Age, l.Progress, l.Detail, l.Streamed = 0, 0, "", 0
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
-			// The WAL position of a running server advances constantly.
+			// Ignore the WAL position of a running server outside a failover or switchover, because it
+			// advances constantly.
 			l.End = 0
 		}
 	}
