@@ -17,9 +17,9 @@ type Server struct {
 	Timeline uint32
 	End      cluster.LSN // end of the server's WAL; see cluster.Local.End
 	History  []cluster.Fork
-	// Recorded is the history of RecordedTimeline, if this server has its history file. It is used when the
-	// cluster state has no history. RecordedTimeline is the timeline that the cluster state had during the
-	// inspection; the state may have a newer one by now.
+	// RecordedTimeline is the cluster's timeline at the time of the inspection; the cluster may be on a newer
+	// one by now. Recorded is the history of that timeline, if this server has its history file. It is the
+	// fallback for a cluster state without a history.
 	Recorded         []cluster.Fork
 	RecordedTimeline uint32
 
@@ -41,8 +41,8 @@ type Server struct {
 	// start with the old value.
 	ReceiverMayStart bool
 	Streaming        bool
-	// Replays is true while the standby has not read all WAL that it had when it started, so End will still
-	// advance.
+	// Replays is true while the standby is still replaying the WAL that it had on disk when it started. End
+	// is not final yet in that case.
 	Replays bool
 	LogGone bool // true if the source has removed the WAL that the standby needs next
 	// Insufficient describes the settings that are lower than on the primary and have therefore paused WAL
@@ -52,7 +52,8 @@ type Server struct {
 	// NoHotStandby is true for a standby that runs with hot_standby = off. Such a standby refuses all logins,
 	// so its State is ServerStarting and Follows is read from its configuration files.
 	NoHotStandby bool
-	Restores     bool // see cluster.Local.Restores
+	// Restores is true for a standby that has a restore_command and can change it without a restart.
+	Restores bool
 	// Streamed is the WAL position that the WAL receiver has reached, or 0 if the server is not streaming.
 	Streamed cluster.LSN
 
@@ -69,12 +70,14 @@ type Files struct {
 	// Marker is true if a rewind or an in-place rebuild has begun. Unless Rewound is also true, only a
 	// rebuild makes the data directory usable again.
 	Marker  bool
-	InPlace bool   // true if the marker belongs to an in-place rebuild
-	Rewound bool   // true if the rewind has finished and the server has not been started since
-	Fenced  bool   // true if the primary was restarted as a standby after losing the majority
-	Left    bool   // true if a rebuild has left directories to remove once the server streams
+	InPlace bool // true if the marker belongs to an in-place rebuild
+	Rewound bool // true if the rewind has finished and the server has not been started since
+	// Fenced is true if the primary was restarted as a standby because this member lost contact with the
+	// majority of the members.
+	Fenced  bool
+	Left    bool   // true if a rebuild is unfinished, or has left old directories to remove
 	Moving  bool   // true if a complete base backup has not been fully moved into place
-	Rebuilt uint64 // ID of the cluster.Recovery that produced the current data directory
+	Rebuilt uint64 // ID of the rebuild request (cluster.Recovery) that produced the current data directory
 }
 
 // Attempt records the failed attempts at a step.
@@ -94,7 +97,9 @@ type View struct {
 	State   *cluster.State // cluster state that this member has applied; nil if there is none yet
 	Server  Server
 	Files   Files
-	Tried   map[Action]Attempt // last failed attempt of each action
+	// Tried holds the last failed attempt of each action. A successful checkpoint is recorded here too,
+	// because no inspection can detect it.
+	Tried map[Action]Attempt
 
 	StoppingSince time.Time // when the shutdown was first seen; zero if the server is not shutting down
 	Stopped       StopCause
@@ -110,7 +115,9 @@ type View struct {
 	PrimaryOf uint32 // timeline on which this server was last known to be the primary; 0 if it was not the primary
 
 	NotStreamingSince time.Time // since when a standby has not streamed; zero while it streams
-	QuorumUntil       time.Time // value of Deps.QuorumUntil, but no earlier than the start of the agent
+	// QuorumUntil is the time until which this member is known to have a majority (Deps.QuorumUntil). It is
+	// moved up to the current time when the agent starts or resumes after a pause.
+	QuorumUntil time.Time
 
 	Disk        DiskView
 	Managed     bool // failover.mode is managed
@@ -127,12 +134,15 @@ const (
 	StoppedUnknown     StopCause = iota // the server is running, has crashed, or was stopped by the agent
 	StoppedBeforeAgent                  // the server has not been seen running since the agent started
 	StoppedByOperator                   // the server was running and was shut down cleanly, but not by the agent
-	StoppedFilled                       // the missing data directory was filled, but not by the agent, and has not been started
+	// StoppedFilled means that the data directory was missing, and someone other than the agent has since put
+	// files there. The server has not been started on them yet.
+	StoppedFilled
 )
 
-// neededAsLastServer reports whether the cluster needs this stopped server, no matter who stopped it. That is
-// the case if no other backend is up, no pause or operation is in progress, and the server has been down for
-// RestartWait. A PostgreSQL update may stop one server after another and start none of them again.
+// neededAsLastServer reports whether the agent should start this server even if an operator stopped it. That
+// is the case if no other backend is up and the server has been down for RestartWait, unless the cluster is
+// paused or a failover or switchover is in progress. The reason is that a PostgreSQL update may stop one
+// server after another and start none of them again.
 func (v View) neededAsLastServer() bool {
 	for i := range v.State.Backends {
 		if b := &v.State.Backends[i]; b.Name != v.Backend && b.Status == cluster.StatusUp {
@@ -166,8 +176,9 @@ func Next(v View) Step {
 	return s
 }
 
-// purpose returns a string that identifies step s in the current cluster state. A failed step is retried
-// immediately only if its purpose has changed.
+// purpose returns a string that identifies step s together with the cluster's current primary and timeline.
+// After a failure, a step with the same purpose has to wait for its retry, whereas a step with a new purpose
+// runs immediately.
 func (v View) purpose(s Step) string {
 	p := fmt.Sprintf("%s from=%q operation=%d recovery=%d in-place=%t", s.Action, s.Source, s.Operation, s.Recovery, s.InPlace)
 	if v.State != nil {
@@ -214,15 +225,15 @@ func next(v View) Step {
 // returns false during a rewind or an in-place rebuild, when the identifier is not meaningful.
 func (v View) isOtherCluster() bool {
 	if b := v.State.Backend(v.Backend); v.Server.SystemID == v.State.Replaced && b != nil && b.Rebuild {
-		// The data is this cluster's own, from before a major upgrade.
+		// The data belongs to this cluster but predates a major upgrade, so the server may be rebuilt.
 		return false
 	}
 	return v.State.SystemID != 0 && v.Server.SystemID != 0 && v.Server.SystemID != v.State.SystemID && !v.Files.Marker
 }
 
-// setNow sets v.Now. If more than the usual time has passed since the last call, the process was paused and
-// could not request a lease. setNow then restarts the FenceAfter period; otherwise every pause would cause a
-// failover (S7).
+// setNow sets v.Now. If more than usual has passed since the last call, this process was suspended and had no
+// chance to contact the other members. setNow then restarts the countdown to fencing a primary that has no
+// majority (S7). Otherwise every such suspension would cause a failover.
 func (v *View) setNow(now time.Time, usual time.Duration) {
 	if !v.Now.IsZero() && now.Sub(v.Now) > usual && now.After(v.QuorumUntil) {
 		v.QuorumUntil = now
@@ -240,11 +251,13 @@ func (s *Server) controlUnreadable() bool {
 // in-place rebuild, because that data is replaced anyway.
 func (v View) controlUnreadable() bool { return v.Server.controlUnreadable() && !v.Files.Marker }
 
-// fenceDue reports whether this member has been without a majority for so long that the other members may
-// have promoted another server (S7). Only the cluster's own primary is fenced, so that the data of an
-// unrelated primary is never mistaken for a standby's.
+// fenceDue reports whether the local primary has to be fenced, that is, restarted as a standby. That is
+// necessary once this member has been without a majority for so long that the others may have promoted
+// another server (S7). Only the cluster's own primary is fenced, so that the data of an unrelated primary is
+// never mistaken for a standby's.
 func (v View) fenceDue() bool {
-	// On a DRBD disk no fence is needed, because DRBD blocks writes that a majority has not approved.
+	// A server on a DRBD disk (Disk.Shared) is never fenced, because DRBD itself blocks writes that a
+	// majority has not approved.
 	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.isPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
 }
 
@@ -299,8 +312,8 @@ func nextRecovery(v View, b *cluster.Backend) Step {
 	}
 }
 
-// nextAsPrimary returns the step for the recorded primary, or for the last primary while there is none. No
-// failover or switchover is in progress.
+// nextAsPrimary returns the step for the server that the cluster state names as the primary, or as the last
+// primary while there is none. No failover or switchover is in progress.
 func nextAsPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
@@ -375,7 +388,7 @@ func (v View) replaceable() bool {
 	return false
 }
 
-// nextAsStandby returns the step for a server that should be a standby of the recorded primary.
+// nextAsStandby returns the step for a server that should be a standby of the cluster's primary.
 func nextAsStandby(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerPrimary:
@@ -385,8 +398,9 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 	case cluster.ServerStopped:
 		s := nextStoppedStandby(v, b)
 		if s.Action == ActionNone && v.startsAsPrimary(b) {
-			// This step has no Source, so its purpose differs from that of stopping a running primary. A
-			// failure of this step therefore does not delay such a stop.
+			// The server is already stopped, so this step only creates standby.signal. Leaving Source empty
+			// makes it distinct from the step that stops a running primary, so that the retry delay after a
+			// failure here does not hold up such a stop.
 			return Step{Action: ActionStopHard, Why: "the server is a replaced primary and must start as a standby"}
 		}
 		return s
@@ -414,7 +428,9 @@ func nextAsStandby(v View, b *cluster.Backend) Step {
 	return wait("the server is starting")
 }
 
-// nextFalsePrimary returns the step for a server that runs as a primary but is not the recorded primary (S6).
+// nextFalsePrimary returns the step for a server that runs as a primary although the cluster state does not
+// name it as the primary. The server is stopped, so that it can return as a standby (S6). If it is on a newer
+// timeline and not marked for a rebuild, an operator has to decide.
 func nextFalsePrimary(v View, b *cluster.Backend) Step {
 	if v.Server.Timeline > v.State.Timeline && !b.Rebuild {
 		return refuse("the server is a primary on timeline %d, which is newer than the cluster's timeline %d: an operator must decide which data to keep", v.Server.Timeline, v.State.Timeline)
@@ -440,8 +456,8 @@ func nameOrNone(name string) string {
 // nextStoppedStandby returns the step for a stopped server that should be a standby. If its WAL has diverged
 // from the primary's, the server is rewound or rebuilt first.
 func nextStoppedStandby(v View, b *cluster.Backend) Step {
-	// If the server has since been promoted by hand, its rewind or rebuild must have finished, even though
-	// the marker still exists.
+	// A server that last ran as a primary on a newer timeline was promoted by hand. Any rewind or rebuild
+	// must have finished before that, even if its marker file still exists.
 	promoted := v.Server.WasPrimary && !v.Server.Backup && v.Server.Timeline > v.State.Timeline && !b.Rebuild
 	switch {
 	case v.Files.Marker && !v.Files.Rewound && !promoted:
@@ -497,8 +513,8 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 }
 
 // divergedTimeline reports whether this server's timeline has the same number as a timeline of the cluster
-// but different WAL (S6). That happens if two servers were primaries on that timeline, or if the two
-// timelines forked at different positions.
+// but different WAL. That happens if two servers were primaries on that timeline, or if the two timelines
+// forked at different positions. pg_rewind cannot detect this, so the server needs a rebuild (S6).
 func (v View) divergedTimeline() bool {
 	s := v.Server
 	if s.WasPrimary && v.State.WasSplitBrain(s.Timeline, v.Backend) {
@@ -507,9 +523,9 @@ func (v View) divergedTimeline() bool {
 	return s.Timeline == v.State.Timeline && (s.State == cluster.ServerStopped && s.WasPrimary || v.State.Differs(s.History))
 }
 
-// canFollow reports whether the recorded timeline continues this server's WAL, so that no rewind is needed.
+// canFollow reports whether the cluster's timeline continues this server's WAL, so that no rewind is needed.
 //
-// If the history of the recorded timeline is unknown, a former primary is assumed to have diverged, because
+// If the history of the cluster's timeline is unknown, a former primary is assumed to have diverged, because
 // an unnecessary rewind changes nothing. A standby is assumed not to have diverged; it receives the history
 // when it connects.
 func (v View) canFollow() bool {
@@ -521,7 +537,7 @@ func (v View) canFollow() bool {
 	return state.Continues(v.Server.Timeline, v.Server.End, v.Server.History)
 }
 
-// history returns the history of the recorded timeline, or nil if it is unknown.
+// history returns the history of the cluster's current timeline, or nil if it is unknown.
 func (v View) history() []cluster.Fork {
 	if len(v.State.History) == 0 && v.Server.RecordedTimeline == v.State.Timeline {
 		return v.Server.Recorded
@@ -529,7 +545,7 @@ func (v View) history() []cluster.Fork {
 	return v.State.History
 }
 
-// describeDivergence describes for the operator how this server's WAL differs from the recorded timeline.
+// describeDivergence describes for the operator how this server's WAL differs from the cluster's timeline.
 func (v View) describeDivergence() string {
 	if left, ok := cluster.LeftAt(v.history(), v.Server.Timeline); ok && v.Server.End > left {
 		return fmt.Sprintf("the cluster forked from timeline %d at %v, but this server's WAL ends at %v: %d bytes are discarded",
@@ -538,9 +554,10 @@ func (v View) describeDivergence() string {
 	return fmt.Sprintf("the server's timeline %d is not in the history of timeline %d", v.Server.Timeline, v.State.Timeline)
 }
 
-// rewindMissesFork reports whether pg_rewind would miss changes on this server. pg_rewind assumes that two
-// servers diverge where the history file ends their last common timeline. But a later history entry can end
-// at an earlier position, and the servers then diverge there (see cluster.LeftAt).
+// rewindMissesFork reports whether pg_rewind would pick too late a fork position, and so leave some of this
+// server's changes in place. pg_rewind assumes that two servers diverge where their last common timeline
+// ends. But a later entry of the primary's history can end at an earlier WAL position, and that is then the
+// real fork (see cluster.LeftAt).
 func (v View) rewindMissesFork() bool {
 	source, own := v.history(), append(slices.Clone(v.Server.History), cluster.Fork{Timeline: v.Server.Timeline, End: math.MaxUint64})
 	common := 0

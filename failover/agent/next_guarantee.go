@@ -7,16 +7,16 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// GuaranteeView is the input of NextGuarantee.
+// GuaranteeView holds the facts from which NextGuarantee decides what to do about synchronous_standby_names.
 type GuaranteeView struct {
 	Backend string
 	State   *cluster.State
 	Standby bool
-	Primary bool      // true if the server runs as the recorded primary on the recorded timeline
+	Primary bool      // true if the server runs as the cluster's primary, on the cluster's timeline
 	Setting string    // current value of synchronous_standby_names
 	Own     bool      // true if pgproxy has set synchronous_standby_names
 	Senders []Sender  // WAL senders of a primary
-	Tested  TestWrite // last successful test write
+	Tested  TestWrite // the agent's last test commit that was seen waiting for a standby
 }
 
 // Sender is a row of pg_stat_replication.
@@ -35,7 +35,9 @@ type Sender struct {
 
 // TestWrite records a commit by the agent that was observed waiting for a synchronous standby.
 type TestWrite struct {
-	ID  uint64      // ID of the Guarantee at the time of the commit; 0 if there was no test write
+	// ID identifies the choice of synchronous standbys (cluster.Guarantee) that the commit tested. It is 0 if
+	// there was no test commit.
+	ID  uint64
 	End cluster.LSN // flushed WAL position after the commit
 }
 
@@ -44,24 +46,24 @@ type TestWrite struct {
 type GuaranteeStep struct {
 	Set      *string // new value for synchronous_standby_names, or nil
 	HandBack bool    // true if synchronous_standby_names is to be reset to the operator's value
-	Test     bool    // true if a TestWrite is needed
-	InForce  uint64  // ID of the Guarantee that is in effect, or 0
+	Test     bool    // true if the agent has to verify that a commit waits for a standby
+	InForce  uint64  // ID of the cluster.Guarantee that the primary is proven to enforce, or 0
 	Changed  bool    // true if Set undoes a change that was made outside pgproxy
 }
 
-// NextGuarantee returns the next step for synchronous_standby_names. A Guarantee is in effect when all of the
-// following hold:
-//  1. The server has the setting, and its WAL senders have applied it: enough of the chosen standbys have a
-//     priority, and no other receiver has one.
-//  2. A commit has since been observed waiting. PostgreSQL's backend processes do not read the setting
-//     itself. They read a flag that the checkpointer sets when it processes the reload, which a long fsync
-//     can delay.
-//  3. Enough standbys have flushed the WAL up to that commit, and so have every commit that was acknowledged
-//     earlier without them.
+// NextGuarantee returns the next step toward enforcing the Guarantee, which is pgproxy's choice of
+// synchronous standbys. A Guarantee is in effect when all of the following hold:
+//  1. The server has the matching synchronous_standby_names, and its WAL senders have applied it: enough of
+//     the chosen standbys have a priority, and no other receiver has one.
+//  2. A commit has since been observed waiting. This test is needed because PostgreSQL's backend processes do
+//     not read the setting itself. They read a flag that the checkpointer sets when it processes the reload,
+//     which a long fsync can delay.
+//  3. Enough standbys have flushed the WAL up to that commit. They then also have all earlier commits, which
+//     did not wait for them.
 //
-// On a standby the setting is never left empty, so that the checkpointer's flag does not have to change after
-// a promotion. A value that came from the primary with a base backup is overwritten, so that it too is reset
-// when pgproxy stops managing the setting.
+// On a standby the setting is never left empty, so that the checkpointer's flag is already set at a
+// promotion. The agent also overwrites a value that a standby got with a base backup. That marks the value as
+// pgproxy's own, to be reset when pgproxy stops managing the setting.
 func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	g := v.State.Guarantee
 	switch {
@@ -71,7 +73,8 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	case g == nil:
 		return GuaranteeStep{HandBack: v.Own}
 	case v.State.Operation.BarrierBegun():
-		// During a change of the primary, the promote step sets the value.
+		// A failover or switchover is replacing the primary. Leave synchronous_standby_names to the
+		// promotion, which sets it.
 		return GuaranteeStep{}
 	case v.Standby && (v.Setting == "" || !v.Own) && v.State.Primary != "" && v.State.Primary != v.Backend:
 		names := cluster.SyncNames{Method: cluster.SyncFirst, Num: 1, Names: []string{v.State.Primary}}.String()
@@ -120,13 +123,13 @@ func (v GuaranteeView) sendersAgree(g *cluster.Guarantee) bool {
 	return there >= g.Num
 }
 
-// chosen reports whether s serves one of the synchronous standbys that the Guarantee lists.
+// chosen reports whether the WAL sender s serves one of the synchronous standbys that pgproxy has chosen.
 func (v GuaranteeView) chosen(s *Sender) bool {
 	return slices.ContainsFunc(v.State.Guarantee.Standbys, func(by cluster.GuaranteedBy) bool { return v.serves(s, by.Backend) })
 }
 
-// serves reports whether s is the connection of backend: it uses the backend's slot, has a name under which
-// the backend may confirm commits, and is not an impostor.
+// serves reports whether the WAL sender s is connected to the given backend. It must use the backend's slot
+// and one of its accepted application names, and the identity check must not have doubted or refuted it.
 func (v GuaranteeView) serves(s *Sender, backend string) bool {
 	return s.Slot == slotName(backend) && v.hasAcceptedName(s, backend) && !s.impostor()
 }
@@ -141,7 +144,8 @@ func (v GuaranteeView) hasAcceptedName(s *Sender, backend string) bool {
 	return slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(s.Name, name) })
 }
 
-// Renamed reports whether all connected synchronous standbys have switched to their unique application names.
+// Renamed reports whether all connected synchronous standbys have switched from their backend names to the
+// unique application names that pgproxy has assigned to them.
 func (v GuaranteeView) Renamed() bool {
 	g := v.State.Guarantee
 	return g != nil && g.Token != "" && !slices.ContainsFunc(v.Senders, func(s Sender) bool { return v.chosen(&s) && g.By(s.Name) != nil })
@@ -171,9 +175,9 @@ func (v GuaranteeView) stalled() []string {
 	return all
 }
 
-// stuckSenders returns the process IDs of the WAL senders of stalled standbys that have not applied the
-// current synchronous_standby_names. Each WAL sender computes its own priority, so commits keep waiting for a
-// sender that is stopped and cannot reload the setting.
+// stuckSenders returns the process IDs of the WAL senders that commits still wait for, although their stalled
+// standbys have been removed from synchronous_standby_names. Each WAL sender computes its own priority when
+// it reloads the setting, so a frozen sender keeps its old one.
 func (v GuaranteeView) stuckSenders() (pids []int) {
 	g := v.State.Guarantee
 	if g == nil || !v.Primary || v.Setting != g.Setting() {

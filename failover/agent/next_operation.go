@@ -32,22 +32,24 @@ func nextInOperation(v View, b *cluster.Backend) Step {
 	return s
 }
 
-// nextBeforeBarrier returns the step for the phases of an operation in which the old primary is still in
-// service. Standbys behave as usual. The primary runs a checkpoint before any client has to wait.
+// nextBeforeBarrier returns the step for the early phases of a failover or switchover, in which the old
+// primary is still in service. Standbys behave as usual. The primary runs a checkpoint before any client has
+// to wait, which shortens its shutdown.
 func nextBeforeBarrier(v View, b *cluster.Backend, o *cluster.Operation) Step {
 	if o.Old != v.Backend {
 		return nextAsStandby(v, b)
 	}
-	// Skip the checkpoint during an outage. No client would benefit, and on a full disk it would crash the
-	// server.
+	// Run one checkpoint per operation, but none during an outage. No client would benefit then, and on a
+	// full disk the checkpoint would crash the server.
 	if v.Server.State == cluster.ServerPrimary && !v.stepDone(ActionCheckpoint, o.ID) && v.State.Outage == nil {
 		return Step{Action: ActionCheckpoint, Why: "the server is about to be stopped for a switchover"}
 	}
 	return wait("waiting for the sessions to drain")
 }
 
-// stepDone reports whether a step whose effect no inspection can detect has succeeded in the given operation.
-// The loop records such a step as a final Attempt without an error.
+// stepDone reports whether action a has succeeded in the given failover or switchover. It is for actions such
+// as a checkpoint, whose effect cannot be observed on the server. The main loop records their success as a
+// final Attempt without an error.
 func (v View) stepDone(a Action, operation uint64) bool {
 	t, ok := v.Tried[a]
 	return ok && t.Final && t.For == v.purpose(Step{Action: a, Operation: operation})
@@ -128,8 +130,9 @@ func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	return wait("a failover is replacing this server")
 }
 
-// nextOtherStandby returns the step for a standby that is neither the candidate nor the failed primary. In a
-// failover it is detached from the old primary, so that the WAL position that it reports stays valid (S5).
+// nextOtherStandby returns the step for a standby that is not being promoted in the current failover or
+// switchover. In a failover, the standby is disconnected from the old primary. That fixes its WAL position,
+// so that the leader can promote the most advanced standby (S5).
 func nextOtherStandby(v View, o *cluster.Operation) Step {
 	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
 	switch v.Server.State {
@@ -164,10 +167,12 @@ func nextAwaitingRebuild(v View, b *cluster.Backend, o *cluster.Operation) Step 
 	return wait("the server will be rebuilt when there is a primary")
 }
 
-// Report derives the report for the leader from v. The caller adds Age, Task, Progress and Detail.
+// Report derives the agent's report for the leader from v. The caller adds the fields that v does not
+// determine, such as Age, Task and Progress.
 func Report(v View) cluster.Local {
 	s := v.Server
-	// The data directory may be incomplete, so report it as missing.
+	// Someone other than the agent is filling the data directory and may not have finished, so report it as
+	// missing.
 	if v.Stopped == StoppedFilled {
 		s = Server{State: cluster.ServerMissing, DiskSlow: s.DiskSlow}
 	}
@@ -194,8 +199,9 @@ func Report(v View) cluster.Local {
 	return l
 }
 
-// reportOperation adds this server's progress in the operation to l. Progress is derived from the observed
-// condition of the server rather than from the steps that were run.
+// reportOperation adds this server's progress in the failover or switchover o to the report l. Except for the
+// checkpoint, progress is derived from the observed condition of the server rather than from the steps that
+// were run.
 func reportOperation(v View, o *cluster.Operation, l *cluster.Local) {
 	s := v.Server
 	switch o.Phase {

@@ -38,9 +38,9 @@ type slotView struct {
 	state    *cluster.State
 	standby  bool
 	timeline uint32
-	// keepFrom is the redo position of a standby's last checkpoint. The standby retains WAL from there on for
-	// all backends: if it is promoted, a server that is rewound to it replays from a checkpoint that both
-	// servers have.
+	// keepFrom is the redo position of a standby's last checkpoint. The standby retains all WAL from there
+	// on, in case it is promoted. A server that is then rewound needs that WAL, because it replays from the
+	// last checkpoint that both servers share.
 	keepFrom cluster.LSN
 	// unarchived is the position from which a standby retains WAL because the primary has not archived it, or
 	// 0.
@@ -55,16 +55,18 @@ type slotView struct {
 	maxSlots    int    // max_replication_slots
 	maxRetained uint64 // failover.slot_keep in bytes; 0 means no limit
 
-	// The last three fields are about external slots. On a standby, primarySlots maps each external slot of
-	// the primary to its restart_lsn, and is nil if they are unknown. activeOnPrimary lists the ones that are
-	// in use. mirrored lists the local slots that mirror, or once were, a slot of a primary.
+	// The last three fields concern external slots, which belong to receivers outside the cluster. On a
+	// standby, primarySlots maps each external slot of the primary to its restart_lsn, and is nil if they are
+	// unknown. activeOnPrimary lists the ones that are in use. mirrored lists the local slots that are copies
+	// of a primary's slot, or that date from when this server was the primary.
 	primarySlots    map[string]cluster.LSN
 	activeOnPrimary []string
 	mirrored        mirroredSlots
 }
 
-// mirroredSlots maps the name of an external slot to the timeline of the last primary that was seen to have
-// it. The value is 0 if the slot's receiver streams from this standby.
+// mirroredSlots records the slots that this server keeps for receivers outside the cluster. It maps each slot
+// name to the timeline of the last primary that was seen to have the slot. The value is 0 if the slot's
+// receiver streams from this standby.
 type mirroredSlots map[string]uint32
 
 // nextSlots returns the changes that keep one replication slot for every other backend. Standbys keep these
@@ -120,8 +122,9 @@ func nextSlots(v slotView) []slotChange {
 	return append(all, nextExternalSlots(v)...)
 }
 
-// keepsOwn reports whether the server keeps a slot under its own name. A primary with standbys does so,
-// unless max_replication_slots leaves no room for that slot.
+// keepsOwn reports whether the server keeps a replication slot under its own name, to retain the WAL that
+// pg_rewind would need after a failover. A primary with standbys does so, unless the cluster uses a DRBD disk
+// or max_replication_slots leaves no room.
 func (v slotView) keepsOwn(standbys int) bool {
 	foreign := 0
 	for _, s := range v.slots {
@@ -132,10 +135,12 @@ func (v slotView) keepsOwn(standbys int) bool {
 	return !v.standby && standbys > 0 && v.state.Disk == nil && v.maxSlots > standbys+foreign+spareSlots
 }
 
-// advanceOwn advances a primary's own slot to the last checkpoint that a standby has received. pg_rewind
-// reads the old primary's WAL from the last checkpoint before the fork. Without the slot, any checkpoint
-// after the fork would remove that WAL: a timed checkpoint, the shutdown checkpoint of a fence, or the
-// checkpoint at the end of crash recovery.
+// advanceOwn advances the slot that a primary keeps under its own name. The slot moves to the last checkpoint
+// once a standby has received that checkpoint, or when it retains more than failover.slot_keep.
+//
+// The slot exists because pg_rewind reads the old primary's WAL from the last checkpoint before the fork.
+// Without it, any later checkpoint would remove that WAL, including those at shutdown and at the end of crash
+// recovery.
 func (v slotView) advanceOwn(own slot) []slotChange {
 	received := slices.ContainsFunc(v.slots, func(s slot) bool { return s.active && !isExternalSlot(s.name) && s.restart > v.checkpoint })
 	if v.redo > own.restart && (received || v.maxRetained > 0 && own.retainedBytes > v.maxRetained) {
@@ -148,10 +153,11 @@ func (v slotView) advanceOwn(own slot) []slotChange {
 // has created its own slot.
 const spareSlots = 1
 
-// nextExternalSlots returns the changes that mirror the primary's external slots on a standby, so that
-// receivers outside the cluster can continue after the standby is promoted. The rules are:
-//  1. A mirror is advanced to the position of the primary's slot, within the same limits as other slots. It
-//     passes that position only if it retains more than failover.slot_keep.
+// nextExternalSlots returns the changes that keep a copy (a mirror) on a standby of each slot that the
+// primary has for a receiver outside the cluster. Those receivers can then continue after the standby is
+// promoted. The rules are:
+//  1. A mirror is advanced to the position of the primary's slot, but not beyond this server's last
+//     checkpoint. It passes the primary's slot only if it retains more than failover.slot_keep.
 //  2. A mirror is dropped when the primary's slot is dropped. It stays if the current primary never had the
 //     slot, or if the receiver streams from this standby.
 //  3. After a promotion, failover.slot_keep applies to a mirror until a receiver uses it, because the
@@ -189,8 +195,9 @@ func nextExternalSlots(v slotView) []slotChange {
 	return all
 }
 
-// nextMirrored returns the updated record of mirrored slots. The external slots of a primary are recorded
-// too, so that they count as mirrors as soon as the server becomes a standby.
+// nextMirrored returns the updated record of the slots that this server keeps for receivers outside the
+// cluster. A primary records its slots too, so that they are treated as copies of the new primary's slots as
+// soon as it becomes a standby.
 func (v slotView) nextMirrored() mirroredSlots {
 	next := make(mirroredSlots)
 	for name := range v.primarySlots {
@@ -241,12 +248,14 @@ func (v slotView) advance(s slot, to cluster.LSN) []slotChange {
 // advanceTarget returns the position to which a standby may advance the slot of backend, or 0 if the slot
 // must not move.
 func (v slotView) advanceTarget(s slot, backend string) cluster.LSN {
-	// Give up the excess WAL, so that the disk does not fill.
+	// The slot retains more than failover.slot_keep. Advance it to the last checkpoint, so that the disk does
+	// not fill.
 	if v.maxRetained > 0 && s.retainedBytes > v.maxRetained {
 		return v.keepFrom
 	}
 	to := min(v.keepFrom, cmp.Or(v.unarchived, v.keepFrom))
-	// The primary has all WAL that this standby has.
+	// The primary already has all WAL that this standby has, so its slot need not wait for any replay
+	// position.
 	if backend == v.state.Primary {
 		return to
 	}

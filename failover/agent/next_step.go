@@ -3,8 +3,8 @@ package agent
 // Action is the kind of a Step.
 type Action uint8
 
-// These are the values of Action. The leader must confirm an irreversible action before it runs (S3); see
-// Irreversible.
+// These are the values of Action. Before an irreversible action runs, the leader must confirm that the
+// cluster state is current (S3); see Irreversible.
 const (
 	ActionNone           Action = iota
 	ActionStartPrimary          // start the server without standby.signal
@@ -21,8 +21,8 @@ const (
 	ActionFollow                // set primary_conninfo and primary_slot_name to replicate from Source
 	ActionRewind                // stop the server, run pg_rewind against Source, and start it as a standby
 	ActionRebuild               // run pg_basebackup from Source and replace the old directories
-	ActionFence                 // restart the primary as a standby without a source
-	ActionCleanUp               // remove the marker files and old directories once the server works again
+	ActionFence                 // stop writes by restarting the primary as a standby without primary_conninfo
+	ActionCleanUp               // remove what a rewind, rebuild or fence left on disk, once the server works again
 )
 
 // String returns the name of the action as used in test scripts, the pgproxy log and cluster.Local.Task.
@@ -66,9 +66,10 @@ func (a Action) String() string {
 	return "unknown"
 }
 
-// Irreversible reports whether the leader must confirm the action less than one lease duration before it runs
-// (S3). A fence needs no confirmation, because it happens when no leader is reachable. Starting, detaching or
-// redirecting a standby needs none, because those steps can be undone.
+// Irreversible reports whether the action needs the leader's confirmation, obtained less than leaseLength
+// before it runs (S3). That keeps the agent from acting on a stale cluster state. A fence needs no
+// confirmation, because it happens when no leader is reachable. Starting, detaching or redirecting a standby
+// needs none, because those steps can be undone.
 func (a Action) Irreversible() bool {
 	switch a {
 	case ActionStartPrimary, ActionRestartPrimary, ActionStopClean, ActionStopHard, ActionKill, ActionPromote,
@@ -85,9 +86,11 @@ type Step struct {
 	Action    Action
 	Source    string // backend to replicate, rewind or rebuild from
 	Operation uint64 // ID of the failover or switchover that the step belongs to, or 0
-	Recovery  uint64 // ID of the cluster.Recovery that the step belongs to, or 0
+	Recovery  uint64 // ID of the rebuild request (cluster.Recovery) that the step belongs to, or 0
 	InPlace   bool   // true if ActionRebuild removes the old data first
-	For       string // purpose of the step, for comparison with Attempt.For
-	Why       string
-	Trouble   string
+	// For identifies the step and the cluster state that it is meant for. If it equals Attempt.For, the step
+	// is a retry.
+	For     string
+	Why     string
+	Trouble string
 }

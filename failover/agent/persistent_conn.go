@@ -74,7 +74,8 @@ func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result
 		if err == nil || ctx.Err() != nil {
 			return results, err
 		}
-		// AdminShutdown may have terminated only this session, so it is retried on a new connection.
+		// Return errors that the server reported, except AdminShutdown. That error may have ended only this
+		// session, so the query is retried on a new connection.
 		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown {
 			return nil, err
 		}
@@ -159,8 +160,9 @@ func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.Pr
 	}
 	state, q := stateOfProcess(dir, conn.PID()), conn.Question()
 	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
-	// A running statement may legitimately sleep for a long time, for example on a lock. So a sleeping
-	// process counts as idle only if it has not begun to respond, which it does as soon as it is scheduled.
+	// Decide whether the server process is ignoring a pending query. A statement that has begun may
+	// legitimately sleep for a long time, for example on a lock. So a sleeping process counts as idle only if
+	// it has not begun to respond, which a healthy process does as soon as it is scheduled.
 	idle := !q.Asked.IsZero() && (state.stopped() || state.sleeps() && !q.Begun)
 	c.mu.process = c.mu.process.observe(now, state, idle)
 	e.Idle = since(now, c.mu.process.idle)

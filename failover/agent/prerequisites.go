@@ -85,9 +85,9 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	return all
 }
 
-// Missing returns the results of Lacks and Weaknesses for a server whose agent is not running. Since no
-// probes are running either, it also reports unreachable servers. If the local server cannot be queried,
-// Missing returns an error together with the results from the other servers.
+// Missing returns the missing prerequisites and the unsafe settings of a server whose agent is not running.
+// It also reports unreachable servers, because no health checks are running that would do so. If the local
+// server cannot be queried, Missing returns an error together with the results from the other servers.
 func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
 	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
 	a.password.Store(&password)
@@ -121,13 +121,15 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 	if err == nil {
 		all = append(all, a.lowLimits(own, backends, theirs)...)
 	}
-	// An unreachable server yields the same message for both logins.
+	// Remove duplicates. Each server is tried with two logins, and an unreachable one yields the same message
+	// for both.
 	refusals = slices.Compact(refusals)
 	return append(all, slices.DeleteFunc(refusals, func(r string) bool { return r == "" })...), err
 }
 
-// lowLimits returns a message for each of the standbyLimits that is lower on the local server than on another
-// server. Any of the other servers may become its primary.
+// lowLimits returns a message for each setting in standbyLimits, such as max_connections, that is lower on
+// the local server than on another server. A standby must not have a lower value than its primary, and any
+// other server may become the primary.
 func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limits) []string {
 	var all []string
 	for i, l := range standbyLimits {
@@ -245,7 +247,8 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if update := releaseWithSyncFix(r.number()); update != "" && a.deps.Bounds().Synchronous {
 		add("this PostgreSQL version does not wait for synchronous standbys for a moment after each start (failover.synchronous): update it to PostgreSQL %s", update)
 	}
-	// If pgproxy manages the setting, the promotion sets it correctly.
+	// Check that synchronous_standby_names would list enough other servers if this one became the primary.
+	// Skip that if pgproxy manages the setting, because the promotion then sets it.
 	if namesErr == nil && !a.files.ownsSyncNames() {
 		if otherNames := slices.DeleteFunc(names.Names, a.isOwnName); len(otherNames) < names.Num && !slices.Contains(otherNames, "*") {
 			add("synchronous_standby_names lists %d other servers but requires %d: if this server became the primary, commits would wait forever", len(otherNames), names.Num)
@@ -293,11 +296,14 @@ func releaseWithSyncFix(version uint64) (newer string) {
 }
 
 // loginError logs in to b as the replication role and describes why that fails. If theirs is nil, it opens a
-// replication connection. Otherwise it opens an SQL connection and reads b's limits into theirs.
+// replication connection. Otherwise it opens an SQL connection and reads settings such as max_connections
+// into theirs.
 //
-// It returns "" on success, for transient errors, and for invalid connection options, which Config.Lacks
-// reports. It also returns "" for an unreachable server if probes are running, which report that, or if b is
-// a DRBD host, because only one of the two hosts runs a server.
+// It returns "" on success, and for these failures:
+//   - a transient error;
+//   - invalid connection options, which Config.Lacks reports;
+//   - an unreachable server while health checks are running, because they report it;
+//   - an unreachable DRBD host, because only one of the two hosts runs a server.
 func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, theirs *limits) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()

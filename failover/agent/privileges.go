@@ -21,7 +21,8 @@ func withoutPrivileges(run func() error) error {
 			ended <- fmt.Errorf("clear ambient capabilities: %w", err)
 			return
 		}
-		// The system call returns 20 minus the nice value.
+		// Reset a raised priority. Getpriority returns 20 minus the nice value, so a result above 20 means a
+		// negative nice value.
 		if raised, err := unix.Getpriority(unix.PRIO_PROCESS, 0); err == nil && raised > 20 {
 			if err := unix.Setpriority(unix.PRIO_PROCESS, 0, 0); err != nil {
 				ended <- fmt.Errorf("lower priority: %w", err)

@@ -53,7 +53,8 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
 	full, _ := fullDisks(tablespaces(a.dataDir()))
-	// Write probes do not touch tablespaces, so they would miss a full one.
+	// Report a full tablespace here, because the test writes that detect other write failures do not touch
+	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
@@ -85,8 +86,8 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 			waited = oldestReadyAge(status)
 		}
 		a.reportedArchiveDelay = delayToReport(a.reportedArchiveDelay, waited)
-		// archiveKeeper handles a failing file of an earlier timeline, and reports it if the failure
-		// persists.
+		// Do not report an archiving failure for a file of an earlier timeline. archiveKeeper retries such
+		// files, and reports them itself if the failure persists.
 		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
@@ -107,7 +108,8 @@ func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
 		add(cluster.ProblemServerRestart, row[0])
 	}
 	found, err := a.settingProblems(ctx)
-	// After an error, the previous result remains in the report.
+	// Update the list of problematic settings only if the check succeeded. Otherwise keep reporting the
+	// previous list.
 	if err == nil {
 		a.lastSettingProblems = found
 	}
@@ -151,9 +153,10 @@ func oldestReadyAge(status string) (longest time.Duration) {
 	return longest
 }
 
-// delayToReport rounds an archiving delay down to archiveDelayThreshold times a power of two. It returns 0 if
-// no delay should be reported. Each change of the result creates an event, so the result never drops below
-// previous until the archiver has clearly caught up.
+// delayToReport returns the archiving delay to report, or 0 for none. waited is the actual delay, and
+// previous is the last result. Each change of the result adds an entry to the cluster's event log, so changes
+// are kept rare. The delay is rounded down to archiveDelayThreshold times a power of two, and does not
+// decrease until the archiver has clearly caught up.
 func delayToReport(previous, waited time.Duration) time.Duration {
 	if waited < archiveDelayThreshold/2 || previous == 0 && waited < archiveDelayThreshold {
 		return 0

@@ -62,7 +62,8 @@ func killed(dir string, pid int) bool {
 }
 
 // postmasterStartTime is how long a new postmaster may take from entering the data directory to writing
-// postmaster.pid. Only postgres --single looks like such a postmaster for longer.
+// postmaster.pid. The wait needs a limit, because postgres --single looks like a starting postmaster for as
+// long as it runs.
 const postmasterStartTime = time.Second
 
 // findServer returns the process ID of the postmaster in dir, or 0 if there is none. orphans is true if
@@ -115,8 +116,9 @@ func killAll(ctx context.Context, dir string) error {
 				return false, err
 			}
 		}
-		// An exiting process loses its executable, by which pgproc.In recognizes it, before it closes its
-		// sockets. It loses its working directory only afterwards, so wait for that too.
+		// Also wait until the postmaster has lost its working directory, which shows that its sockets are
+		// closed. pgproc.In is not enough: it recognizes a process by its executable, which an exiting
+		// process releases before its sockets.
 		dying, err := postmaster(dir)
 		return len(pids) == 0 && dying == 0, err
 	})

@@ -39,7 +39,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	}
 	a.markOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
-		// A primary without the chosen synchronous standbys is better than no primary.
+		// Promote even if the command line prevents setting synchronous_standby_names. A primary without the
+		// chosen synchronous standbys is better than no primary.
 		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
 			a.log.Warn("promoting anyway; commits will not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
@@ -52,7 +53,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
-	// Confirm only now, after all slow preparations.
+	// Ask the leader for confirmation only after the slow preparations, so that it is still fresh at the
+	// promotion.
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
@@ -63,7 +65,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	} {
 		row, err := query(ctx, &a.localConn, sql)
 		if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
-			// A previous agent process has already started the promotion.
+			// Recovery is ending, because a previous agent process has already started the promotion.
 			continue
 		}
 		if err != nil {
@@ -103,7 +105,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			var names []string
 			replayed, names, err = a.blockers(bounded, replayed, true)
 			for _, name := range names {
-				// A session that is already listed is still terminating.
+				// Log each session once. A session is returned again until it has finished terminating.
 				if !slices.Contains(sessions, name) {
 					a.log.Warn("terminated a session that blocked WAL replay during the promotion", "session", name)
 					sessions = append(sessions, name)
@@ -144,9 +146,9 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	return a.alterSystem(ctx, []setting{{"synchronous_standby_names", names.String()}})
 }
 
-// reserveRecordedTimeline writes the history file of the recorded timeline into pg_wal if it is missing. A
-// promotion picks the first timeline number that has no history file (findNewestTimeLine in xlog.c), so a
-// candidate that never followed the last primary would otherwise reuse that primary's number.
+// reserveRecordedTimeline writes the history file of the cluster's current timeline into pg_wal if it is
+// missing. A promotion picks the first timeline number that has no history file (findNewestTimeLine in
+// xlog.c). A standby that never followed the last primary would otherwise reuse that primary's number.
 func (a *Agent) reserveRecordedTimeline() error {
 	state := a.deps.State()
 	if state.Timeline < 2 || len(state.History) == 0 {

@@ -39,16 +39,17 @@ type rebuildPlan struct {
 	bytes       uint64 // size without the external tablespaces; 0 if unknown
 }
 
-// rebuild takes a base backup of source with pg_basebackup and starts the server on it (S9). Unless the
-// rebuild is in place, the old server keeps running until the backup is complete, and the old directories are
-// kept until the new server streams.
+// rebuild takes a base backup of source with pg_basebackup, and starts the server on it once it is complete
+// (S9). An in-place rebuild removes the old data first. Otherwise the old server keeps running until the
+// backup is complete, and the old directories are kept until the new server streams.
 func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) error {
 	old, err := a.files.swap()
 	if err != nil {
 		return err
 	}
 	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || exists(a.dataDir()+newSuffix) && old.checkDirs() == nil) {
-		// The existing backup also satisfies a later recover command.
+		// An earlier attempt left a complete base backup. Use it, even if the operator has since requested
+		// another rebuild.
 		old.Recovery = t.step.Recovery
 		return a.finishMove(ctx, t, source, old)
 	}
@@ -107,8 +108,9 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	return a.startStandby(ctx, source)
 }
 
-// withLeftovers returns dirs, preceded by the directories of a former rebuild whose old versions still have
-// to be removed. dirs may not list those, because the source may have dropped a tablespace since.
+// withLeftovers returns dirs, preceded by those directories in former, the list of an earlier rebuild, whose
+// replaced data still has to be removed. dirs may lack such a directory if its tablespace has been dropped
+// since.
 func withLeftovers(dirs, former []string) []string {
 	var all []string
 	for _, d := range former {
@@ -150,7 +152,7 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 	if err := p.querySizes(ctx, conn); err != nil {
 		return rebuildPlan{}, err
 	}
-	// This also tests the replication login, without which the rebuilt server could not stream.
+	// Creating the slot also tests the replication login, without which the rebuilt server could not stream.
 	return p, a.createSlot(ctx, source)
 }
 
@@ -318,8 +320,8 @@ func (a *Agent) inPlaceHint() string {
 	return "pgproxy recover --in-place " + a.deps.Backend + " removes the old data first"
 }
 
-// beginInPlace stops the server and removes its data. It sets the marker first, so that an interrupted
-// rebuild is repeated.
+// beginInPlace stops the server and removes its data, for a rebuild that writes to the same directories. It
+// writes a marker file before removing anything, so that an interrupted rebuild is repeated.
 func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swap) error {
 	for _, d := range p.dirs() {
 		if err := checkRefillable(d); err != nil {
@@ -351,7 +353,8 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 			return errors.Join(err, restoreUserFiles(p.data))
 		}
 	}
-	// The old directory is left from an earlier rebuild whose server never streamed.
+	// An earlier rebuild whose server never streamed has left the previous data directory behind. Save the
+	// files in it that do not belong to PostgreSQL, before it is removed below.
 	if exists(p.data + oldSuffix) {
 		if err := rescueUserFiles(p.data+oldSuffix, p.data+asideSuffix); err != nil {
 			return err
@@ -418,7 +421,7 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 		}
 	})
 	if err != nil {
-		// The old server keeps running, so give it its slot back.
+		// The backup failed and the old standby keeps running, so let it use its replication slot again.
 		if !inPlace && ctx.Err() == nil {
 			a.useSlot(ctx, slot)
 		}
@@ -441,7 +444,8 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	if err := a.files.restoreConfiguration(dir); err != nil {
 		return err
 	}
-	// The backup may contain the marker of the source server.
+	// The backup may have copied the file that marks a rewind on the source server. It does not apply to this
+	// server.
 	if err := remove(filepath.Join(dir, markerInData)); err != nil {
 		return err
 	}
@@ -482,10 +486,11 @@ func relink(link, to string) error {
 	return syncDir(filepath.Dir(link))
 }
 
-// replaceDataDir stops the old server and moves the new directories into place. After an in-place rebuild, it
-// only removes the markers and restores the user files.
+// replaceDataDir stops the old server and moves the new directories into place. An in-place rebuild has
+// nothing to move, so it only removes the marker files and puts back the files that do not belong to
+// PostgreSQL.
 func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Backend, p rebuildPlan, s *swap) error {
-	// The primary may have changed during the base backup.
+	// If the primary has changed during the base backup, point the new data directory at the current primary.
 	if now := a.deps.State(); now.Primary != "" && now.Primary != source.Name {
 		if b := now.Backend(now.Primary); b != nil && now.Primary != a.deps.Backend {
 			dir := p.data

@@ -49,8 +49,8 @@ func (f files) setSwap(s *swap) error {
 	return writeJSON(f.path("rebuild.json"), s)
 }
 
-// resumeRebuild completes or rolls back a rebuild that was interrupted when pgproxy was killed. It runs
-// before the first inspection. If it fails, the next rebuild does the work, or the cleanup step once the
+// resumeRebuild completes or rolls back a rebuild that was interrupted when pgproxy was killed. It runs when
+// the agent starts. If it fails, the work is left to the next rebuild, or to the cleanup that runs once the
 // server streams.
 func (a *Agent) resumeRebuild() error {
 	s, err := a.files.swap()
@@ -69,22 +69,24 @@ func (a *Agent) resumeRebuild() error {
 	}
 	switch {
 	case s == nil:
-		// There is no record, but a directory with newSuffix is always safe to remove.
+		// No rebuild is recorded. Remove any leftover base backup, which is safe because no server has run on
+		// it.
 		return removeAll(dir + newSuffix)
 	case s.Phase == swapMoving && exists(dir+newSuffix) && len(running) > 0:
-		// The old server has been started again. Its data directory is the first to be renamed, so nothing
-		// has been moved yet.
+		// The old server has been started again, so discard the base backup. Nothing has been moved yet,
+		// because the old data directory is the first to be renamed.
 		a.log.Warn("rebuild: the old server is running again; removing the base backup", "after", "an interruption")
 		return a.removeNewDirs(s)
 	case s.Phase == swapMoving:
 		a.log.Info("rebuild: replacing the old directories with the new ones", "after", "an interruption")
-		// If this fails, finishMove retries it.
+		// If moving the directories fails, the next rebuild step retries it in finishMove.
 		return a.moveIntoPlace(s)
 	case s.Phase == swapCopying && !s.InPlace:
 		a.log.Info("rebuild: removing the incomplete base backup", "after", "an interruption")
 		return a.removeNewDirs(s)
 	}
-	// Either the rebuild is done, or it was in place and the marker causes it to be repeated.
+	// There is nothing to clean up. Either the rebuild is done, or it was an in-place rebuild, whose marker
+	// file makes the agent repeat it.
 	return nil
 }
 
@@ -123,8 +125,9 @@ func (e *missingDirError) Error() string {
 	return e.dir + " does not exist: its disk may not be mounted"
 }
 
-// checkDirs returns a missingDirError if one of the directories cannot be found. For a tablespace that the
-// source has dropped, the directory with oldSuffix is sufficient.
+// checkDirs returns a missingDirError if a directory of the rebuild exists neither under its own name nor as
+// a new copy. Except for the data directory, a renamed old copy is sufficient too, because the source may
+// have dropped a tablespace.
 func (s *swap) checkDirs() error {
 	data := s.Dirs[len(s.Dirs)-1]
 	for _, d := range s.Dirs {
@@ -149,7 +152,8 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	// The host may have just restarted the old server, which would keep the port and the socket in use.
+	// Kill any server that still runs in the old data directory. The host may have just restarted it, and it
+	// would keep the port and the socket in use.
 	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
 	defer cancel()
 	if err := killAll(ctx, data+oldSuffix); err != nil {
@@ -173,7 +177,7 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 			return err
 		}
 	}
-	// The markers applied to the old data directory, not to the new one.
+	// Clear the records of a rewind or a fence. They applied to the old data directory, not to the new one.
 	if err := errors.Join(a.files.unmark(data), a.files.setFenced(false)); err != nil {
 		return err
 	}

@@ -26,8 +26,9 @@ var neutralTargets = []setting{
 	{"recovery_target_timeline", "latest"},
 }
 
-// targetOverrides returns the overrides that a standby needs because postgresql.conf sets a recovery target,
-// and the names of the targets that need none. configFile is "" if postgresql.conf is in the data directory.
+// targetOverrides returns the settings that a standby needs in postgresql.auto.conf to cancel the recovery
+// targets in postgresql.conf. others names the targets that need no override. If the file cannot be read, all
+// targets are overridden. configFile is "" if postgresql.conf is in the data directory.
 func targetOverrides(dataDir, configFile string) (needed []setting, others []string) {
 	files, err := readSettings(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
 	for _, t := range neutralTargets {
@@ -47,8 +48,9 @@ func writeStandbySettings(dataDir, configFile string, settings ...setting) error
 	return writeSettings(dataDir, slices.Concat(settings, needed), others...)
 }
 
-// removeOverrides removes the recovery target overrides that the running server does not need. A primary
-// needs none.
+// removeOverrides removes the neutral recovery target values, such as recovery_target = ”, from
+// postgresql.auto.conf where they are not needed. A standby needs one only to cancel a target in
+// postgresql.conf, and a primary needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
 	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
 	var reset []string

@@ -18,8 +18,9 @@ import (
 
 var errNotProven = errors.New("the slot could not be proven to belong only to this standby")
 
-// findReplacedSlot returns the slot through which this standby streams from the server at the other end of
-// conn. It returns "" if the slot is pgproxy's own, or cannot be attributed to this standby with certainty.
+// findReplacedSlot returns the replication slot that this standby used before pgproxy adopted it, so that the
+// slot can be dropped. conn is a connection to the server that has the slot. It returns "" if the standby
+// already uses one of pgproxy's slots, or if the slot cannot be attributed to this standby with certainty.
 func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, slotPrefix) {
 		return "", nil
@@ -57,7 +58,8 @@ func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 func (a *Agent) logReplacedSlot(slot string, err error) {
 	switch {
 	case slot == "", strings.HasPrefix(slot, slotPrefix):
-		// A slot of pgproxy is maintained by the agent of the server that has it.
+		// There is nothing to log if the standby used no slot or one of pgproxy's own, which the agents
+		// maintain.
 	case err == nil:
 		a.log.Info("dropped the standby's previous replication slot", "slot", slot)
 	default:
@@ -66,13 +68,14 @@ func (a *Agent) logReplacedSlot(slot string, err error) {
 	}
 }
 
-// idleSlotThreshold is the amount of WAL, in bytes, from which Lacks reports an inactive external slot.
+// idleSlotThreshold is how much WAL, in bytes, an inactive slot that does not belong to pgproxy must retain
+// before the agent warns about it.
 const idleSlotThreshold = 1 << 30
 
-// idleSlots returns a message for each inactive external slot that retains WAL. It reports physical slots
-// that retain at least threshold bytes, such as the slot of a standby that was down when pgproxy adopted it.
-// It also reports logical slots that are left on a former primary. It skips the slots that PostgreSQL 17
-// synchronizes, and the mirrored slots of a standby.
+// idleSlots returns a warning for each inactive slot that retains WAL and does not belong to pgproxy. It
+// reports physical slots that retain at least threshold bytes, such as the slot of a standby that was down
+// when pgproxy adopted it. It also reports logical slots that are left on a former primary. It skips the
+// slots that PostgreSQL 17 synchronizes, and those that the agent has copied from the primary to a standby.
 func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirroredSlots) ([]string, error) {
 	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,

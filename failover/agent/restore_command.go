@@ -50,9 +50,9 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 	return a.start(ctx)
 }
 
-// removeNewerHistories removes the history files of timelines that are newer than the recorded timeline. Such
-// files come from an archive that is shared with another cluster, and PostgreSQL follows the newest timeline
-// that it finds.
+// removeNewerHistories removes the history files of timelines that are newer than the cluster's timeline.
+// Such files come from an archive that is shared with another cluster, and PostgreSQL follows the newest
+// timeline that it finds.
 func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	state := a.deps.State()
 	if state.Primary == "" || state.Operation != nil {
@@ -151,7 +151,8 @@ func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) err
 	if err != nil || row[0] == "" {
 		return err
 	}
-	// recovery_end_command is part of the promotion and must not be killed.
+	// The startup process also runs recovery_end_command, which is part of the promotion and must not be
+	// killed. Recognize it by its text up to the first placeholder.
 	last, _, _ := strings.Cut(row[1], "%")
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
 	for _, path := range stats {

@@ -14,8 +14,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// rewind discards the server's changes after the fork and starts it as a standby of source (PostgreSQL
-// manual, "pg_rewind"). The marker exists from before the first irreversible change until the server streams.
+// rewind discards the server's changes after the timeline fork and starts it as a standby of source
+// (PostgreSQL manual, "pg_rewind"). It writes a marker file before the first irreversible change, so that an
+// interrupted rewind can be detected. The file remains until the server streams.
 func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) error {
 	a.preventPrimaryStart()
 	// Check the disk space first, because a rewind that fails halfway leaves an unusable data directory.
@@ -26,7 +27,9 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	}
 	if err := a.checkUserFiles(a.dataDir()); err != nil {
 		if a.checkSiblingDir(a.dataDir()) == nil {
-			// Fall back to a rebuild, which leaves the old directory untouched until the new server streams.
+			// A final error makes the agent rebuild the server instead. A rebuild need not move the
+			// operator's files aside, because it leaves the old directory untouched until the new server
+			// streams.
 			return &finalError{err}
 		}
 		return err
@@ -53,7 +56,8 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	}
 	if err := a.checkWALAvailable(ctx, t, source); err != nil {
 		if _, ok := errors.AsType[*finalError](err); ok {
-			// Only a rebuild can make this data directory usable again.
+			// The WAL that the rewound server needs is gone, so only a rebuild helps. Prevent the server from
+			// being started meanwhile.
 			return errors.Join(err, setStartable(dir, false))
 		}
 		return err
@@ -127,7 +131,7 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	}
 	dir := a.dataDir()
 	if err := errors.Join(a.files.mark(dir, marker{}), setStartable(dir, false)); err != nil {
-		// One of the two marker files may have been written.
+		// The rewind has not begun, so remove any marker file that was written before the error.
 		return errors.Join(err, a.files.unmark(dir))
 	}
 	if err := a.putAsideUserFiles(dir); err != nil {
@@ -143,12 +147,14 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	return a.restoreRewound(ctx, t, dir)
 }
 
-// restoreRewound restores the configuration and user files of the rewound server and marks it as a standby.
-// It retries after an error, such as a full disk, until ctx ends, because giving up would force a rebuild.
+// restoreRewound puts the configuration and the other non-PostgreSQL files back into the rewound data
+// directory, and creates standby.signal. It retries after an error, such as a full disk, until ctx ends,
+// because giving up would force a rebuild.
 func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 	for lastLogged, cleared := "", false; ; {
 		err := a.files.markData(dir)
-		// Remove the source's files only once, before this server's own files are back.
+		// Remove the files that pg_rewind copied from the source only once. On a retry, this server's own
+		// files may already be back and would be removed too.
 		if err == nil && !cleared {
 			err = a.files.removeSourceFiles(dir)
 			cleared = err == nil
@@ -202,7 +208,8 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	cmd := a.command(ctx, "postgres", args...)
 	err = runChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
-			// If this fails, the call below retries it.
+			// Replay has begun, so recreate standby.signal. An error is ignored, because markStandby is
+			// called again when postgres exits.
 			_ = a.markStandby()
 		}
 	})

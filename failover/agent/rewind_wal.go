@@ -18,9 +18,10 @@ import (
 // provide.
 const archiveRestoreTimeout = 30 * time.Second
 
-// checkWALAvailable returns a final error if source has removed WAL that the rewound server has to replay.
-// pg_rewind does not check that, and the server would request the WAL forever without accepting connections.
-// If the server has a restore_command, the WAL may be in the archive; waitsForRemovedWAL covers that case.
+// checkWALAvailable returns a finalError, which leads to a rebuild, if source has removed WAL that the
+// rewound server has to replay. pg_rewind does not check that, and the server would request the WAL forever
+// without accepting connections. The check is skipped if the server has a restore_command, because the WAL
+// may be in the archive; waitsForRemovedWAL covers that case.
 func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.Backend) error {
 	if command, err := a.configuredValue(ctx, a.configOption(), "restore_command"); err != nil || command != "" {
 		// If the configuration cannot be read, the server reports the error when it starts.
@@ -100,7 +101,8 @@ func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, fro
 	if err != nil {
 		return 0, false, err
 	}
-	// The server has no history file for a timeline that began after its rewind.
+	// Fall back to the history in the cluster state. The server has no history file for a timeline that began
+	// after its rewind.
 	if state := a.deps.State(); history == nil && state.Timeline == timeline {
 		history = state.History
 	}

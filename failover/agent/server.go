@@ -28,7 +28,8 @@ const (
 	pidFileTimeout = 5 * time.Second
 	// immediateShutdownTimeout is how long an immediate shutdown may take before the agent sends SIGKILL.
 	immediateShutdownTimeout = 5 * time.Second
-	// killTimeout limits how long a failover waits for the processes of the failed primary to die (S6).
+	// killTimeout limits how long a failover waits for the processes of the failed primary to die after
+	// SIGKILL (S6).
 	killTimeout = 300 * time.Millisecond
 )
 
@@ -39,8 +40,8 @@ type configurationError struct{ err error }
 func (e *configurationError) Error() string { return e.err.Error() }
 func (e *configurationError) Unwrap() error { return e.err }
 
-// start starts the server in the role that its signal files specify. It returns when the server accepts
-// connections or has stayed alive for startWatchTime.
+// start starts the server in the role that its signal files specify. It returns once the server has finished
+// starting up, or has stayed alive for startWatchTime.
 func (a *Agent) start(ctx context.Context) error {
 	dir := a.dataDir()
 	orphans, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
@@ -72,7 +73,8 @@ func (a *Agent) start(ctx context.Context) error {
 	if err != nil {
 		return failed(err)
 	}
-	// If this fails, housekeeping retries it.
+	// Remove the agent's options from postmaster.opts afterward. An error is ignored, because the periodic
+	// housekeeping does this too.
 	defer func() { _ = forgetOwnOptions(dir) }()
 	// seen is true once the postmaster has been seen or pg_ctl has exited.
 	began, seen := time.Now(), false
@@ -82,7 +84,8 @@ func (a *Agent) start(ctx context.Context) error {
 			seen = true
 		default:
 		}
-		// Check for the postmaster after checking pg_ctl, so that a missing postmaster means a failed start.
+		// Look for the postmaster only after checking whether pg_ctl has exited. If pg_ctl had exited by
+		// then, a missing postmaster means that the start failed.
 		pid, err := postmaster(dir)
 		switch alive := pid != 0; {
 		case err != nil:
@@ -104,7 +107,8 @@ func (a *Agent) start(ctx context.Context) error {
 			return true, nil
 		}
 		if pg, ok := asPgError(err); ok {
-			// The server may log this message in a language other than English.
+			// Remember the text of this refusal, so that it is not reported as the cause of a failed start.
+			// The built-in English text does not match if the server logs in another language.
 			refusals = append(refusals, pg.Message)
 		}
 		return stateOf(err) == cluster.ServerUnknown, nil
@@ -178,7 +182,8 @@ func runShell(ctx context.Context, command, dir string, environment []string) er
 	cmd.Env, cmd.Dir = environment, dir
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	// A process that the command started may keep the output pipes open.
+	// Do not wait long for the output after the shell exits, because a process that the command started may
+	// keep the pipes open.
 	cmd.WaitDelay = time.Second
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
@@ -217,7 +222,7 @@ func (a *Agent) logFile() string {
 	if file := a.configFile(); log == "" && isDebianCluster(file) {
 		log = debianLogFile(file)
 	}
-	// logrotate may have created the file for another user.
+	// Use the log file only if it is writable. logrotate may have created it for another user.
 	if log != "" && writable(log) {
 		return log
 	}
@@ -310,7 +315,8 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 		return done()
 	})
 	if cancel(); !requestReturned {
-		// Canceling ctx has ended the stop command.
+		// Wait for the goroutine that requested the shutdown. It returns soon, because canceling ctx kills a
+		// running stop command.
 		<-requestDone
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -335,8 +341,9 @@ func (a *Agent) requestStop(ctx context.Context, pid int) error {
 		return nil
 	}
 	if a.cfg.StopCommand != "" {
-		// During a host shutdown, systemctl waits for pgproxy to exit, while pgproxy waits for the server to
-		// move to the other host. The signal breaks that deadlock.
+		// On a DRBD disk, also signal the postmaster if the stop command takes too long. During a host
+		// shutdown, systemctl waits for pgproxy to exit, while pgproxy waits for the server to move to the
+		// other host. The signal breaks that deadlock.
 		if a.deps.Disk != nil {
 			defer time.AfterFunc(stopCommandWait, func() { _ = signal(pid, syscall.SIGINT) }).Stop()
 		}
@@ -480,18 +487,20 @@ func (a *Agent) kill(ctx context.Context) error {
 
 // markStandby prepares a stopped server to start as a standby, no matter which program starts it.
 func (a *Agent) markStandby() error {
-	// On a DRBD disk, the next owner must be able to start the server as a primary.
+	// Never create standby.signal on a DRBD disk, because the host that takes the disk over must start the
+	// server as a primary.
 	if a.deps.Disk != nil || !exists(filepath.Join(a.dataDir(), "PG_VERSION")) {
 		return nil
 	}
 	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), setSignal(a.dataDir(), true))
 }
 
-// preventPrimaryStart calls markStandby on a stopped server before a long step, because the host may start
-// the old server meanwhile. A failure, such as a full disk, is only logged and does not prevent the step.
+// preventPrimaryStart creates standby.signal for a stopped server before a long step, because the host may
+// start the old server meanwhile. A failure, such as a full disk, is only logged and does not prevent the
+// step.
 func (a *Agent) preventPrimaryStart() {
 	if pid, err := postmaster(a.dataDir()); pid != 0 || err != nil {
-		// The role of a running server cannot be changed this way.
+		// The server may be running, and standby.signal cannot change the role of a running server.
 		return
 	}
 	if err := a.markStandby(); err != nil {

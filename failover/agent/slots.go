@@ -67,7 +67,8 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 			}
 		}
 	}
-	// Save the record before creating slots. A slot that is not recorded as a mirror would never be dropped.
+	// Record which slots are copies of the primary's slots before creating them. The agent would never drop a
+	// copy that is missing from that record.
 	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) {
 		if err := a.files.setMirroredSlots(next); err != nil {
 			return err
@@ -83,8 +84,8 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	return failed
 }
 
-// externalSlots returns the restart_lsn of each external slot of the primary, and records the active ones in
-// a.externalSlotsInUse.
+// externalSlots returns the restart_lsn of each slot in all that does not belong to pgproxy, by slot name. It
+// also records the active ones in a.externalSlotsInUse.
 func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
 	a.externalSlotsInUse = nil
@@ -99,12 +100,13 @@ func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	return found
 }
 
-// slotlessReportTime is how long after a promotion a missing receiver without a slot is reported. It needs a
-// limit, because nothing shows that such a receiver has been removed for good.
+// slotlessReportTime is how long after a promotion the agent reports that a WAL receiver without a
+// replication slot has not reconnected. The report has to expire, because nothing would show that the
+// operator has removed that receiver for good.
 const slotlessReportTime = 15 * time.Minute
 
-// lostReceivers returns the external receivers that streamed from the previous primary and now stream from no
-// server of the cluster.
+// lostReceivers returns the WAL receivers outside the cluster that streamed from the previous primary and now
+// stream from no server of the cluster.
 func (a *Agent) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
 	for _, o := range a.deps.Observations() {
@@ -114,7 +116,8 @@ func (a *Agent) lostReceivers() []string {
 		for _, s := range o.KeepsLog {
 			elsewhere[s.Name] = elsewhere[s.Name] || s.Active
 		}
-		// A receiver that has connected to this server is not reported if it disconnects later.
+		// Stop tracking the receivers that have reconnected to this server, so that a later disconnect is not
+		// blamed on the change of primary.
 		if o.Backend == a.deps.Backend {
 			a.slotlessReceivers = slices.DeleteFunc(a.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}

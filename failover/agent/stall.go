@@ -21,13 +21,14 @@ type senderWatch struct {
 	stalls      stalls
 	commit      string    // transaction ID of the oldest commit that waits for a standby, or ""
 	commitSince time.Time // since when that commit has been the oldest waiting one
-	stuck       []int     // result of stuckSenders at the previous check
+	stuck       []int     // process IDs of the WAL senders that were stuck at the previous check
 }
 
 // oldestCommitQuery finds the transaction that has waited longest for a synchronous standby.
 const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHERE wait_event = 'SyncRep' ORDER BY age(backend_xid) DESC LIMIT 1)`
 
-// watchSenders marks the senders in v whose standbys have stalled, and terminates the senders that are stuck.
+// watchSenders sets Stalled for each WAL sender in v whose standby has stopped confirming WAL. It terminates
+// a stalled sender if commits still wait for it after its standby was removed from synchronous_standby_names.
 func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
@@ -60,7 +61,8 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 // endStuckSender terminates a WAL sender, even if it was stopped by a signal. Its standby then reconnects.
 func (a *Agent) endStuckSender(pid int) error {
 	own, err := pgproc.In(a.dataDir())
-	// Verify the process ID, because a server in a container has its own PID namespace.
+	// Signal the process only if it belongs to the local server. The ID comes from pg_stat_replication, and
+	// may mean another process here if the server runs in a container.
 	if err != nil || !slices.Contains(own, pid) {
 		return err
 	}
@@ -76,9 +78,9 @@ type stalls map[int]progress
 type progress struct {
 	flush, replay           cluster.LSN
 	flushSince, replaySince time.Time // when each position last advanced or was fully caught up
-	// replayTo is set when a commit has waited too long for the standby's replay. The standby counts as
-	// stalled until it has replayed up to this position. Waiting commits cannot be used to decide that,
-	// because they stop waiting as soon as the standby is no longer synchronous.
+	// replayTo is set when a commit has waited too long for the standby to replay it. The standby then counts
+	// as stalled until it has replayed up to this position. The absence of waiting commits would not show
+	// that it has recovered, because commits stop waiting as soon as the standby is no longer synchronous.
 	replayTo cluster.LSN
 }
 

@@ -12,8 +12,8 @@ import (
 )
 
 // standbyName returns the application_name with which this server streams. If pgproxy manages synchronous
-// replication, the Guarantee determines the name. Otherwise it is the backend name, or the server's original
-// name if the operator's synchronous_standby_names lists that one.
+// replication, the name comes from the cluster state. Otherwise it is the backend name, unless the operator's
+// synchronous_standby_names lists the server under the name that it used before pgproxy managed it.
 func (a *Agent) standbyName() string {
 	if a.deps.State == nil { // pgproxy check runs without a cluster state
 		return a.deps.Backend
@@ -32,9 +32,9 @@ func (a *Agent) isOwnName(name string) bool {
 	return strings.EqualFold(name, a.standbyName()) || strings.EqualFold(name, a.deps.Backend)
 }
 
-// recordOriginalName records the application_name that this server has as a standby without pgproxy. It takes
-// the name from the WAL receiver's connection string, from primary_conninfo or from cluster_name, in that
-// order.
+// recordOriginalName remembers the application_name that this server used as a standby before pgproxy managed
+// it. It takes the name from the WAL receiver's connection string, from primary_conninfo or from
+// cluster_name, in that order. It ignores names that pgproxy has assigned.
 func (a *Agent) recordOriginalName(receiver, conninfo, clusterName string) {
 	if name := cmp.Or(libpq.ReceiverName(receiver), libpq.ApplicationName(conninfo), clusterName); name != "" && name != a.deps.Backend && !cluster.IsUniqueName(name, a.deps.Backend) {
 		a.originalName.Store(&name)
@@ -46,7 +46,8 @@ func (a *Agent) recordOriginalName(receiver, conninfo, clusterName string) {
 // this server's names.
 func (a *Agent) matchSyncList(list string) error {
 	names, err := cluster.ParseSyncNames(list)
-	// A Guarantee determines the names itself.
+	// If pgproxy manages synchronous replication, it assigns the application names, so there is nothing to
+	// match.
 	if err != nil || a.deps.State().Guarantee != nil {
 		// A parse error is ignored: PostgreSQL has accepted the list, so it uses a syntax that pgproxy does
 		// not know.

@@ -42,7 +42,7 @@ func (a *Agent) startup() (startup, error) {
 // and messages are untranslated.
 func (a *Agent) programEnvironment() []string {
 	s, err := a.startup()
-	// The error is reported when the server is started.
+	// Fall back to pgproxy's own environment. The error is reported when the agent starts the server.
 	if err != nil {
 		s.Environment = ownEnvironment()
 	}
@@ -81,9 +81,10 @@ func isPrivateVariable(e string) bool {
 	return false
 }
 
-// hostStartup returns the environment and options to save for the postmaster pid. known is the previously
-// saved value. If there is one, it is kept unless the backend has been up with this postmaster since the last
-// housekeeping run, because the server may have been started only for maintenance.
+// hostStartup returns the environment and options with which the agent should start the server in the future.
+// It reads them from the running postmaster pid. That server may have been started only for maintenance, so a
+// previously saved value, known, is replaced only if the backend was up with this postmaster at two
+// consecutive calls.
 func (a *Agent) hostStartup(pid int, known *startup) *startup {
 	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
 	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))

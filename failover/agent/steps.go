@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// leaseLength is the duration of a lease. The leader's confirmation must be younger than this when the step
-// runs (S3).
+// leaseLength is the duration of the lease that the leader grants to a member. It is also the maximum age of
+// the leader's confirmation when an irreversible step runs (S3).
 const leaseLength = time.Second
 
 // finalError marks a failure that would recur if the step were retried.
@@ -46,8 +46,8 @@ type task struct {
 
 // runStep executes the step of t.
 func (a *Agent) runStep(ctx context.Context, t *task) error {
-	// A rebuild and a promotion ask for confirmation later: a rebuild after its reversible work, and a
-	// promotion after it has connected and prepared the server.
+	// Get the leader's confirmation before an irreversible step. A rebuild and a promotion ask for it later,
+	// after their slow but reversible preparations.
 	if t.step.Action.Irreversible() && t.step.Action != ActionRebuild && t.step.Action != ActionPromote {
 		if err := a.confirm(ctx, t); err != nil {
 			return err
@@ -124,7 +124,8 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 	if time.Since(asked) >= leaseLength {
 		return &unconfirmedError{errors.New("the confirmation took longer than one lease")}
 	}
-	// The leader confirmed the state that is applied now, which may be newer than the task's.
+	// Check that the task is still wanted. The leader confirmed this member's current cluster state, which
+	// may be newer than the state that the task was derived from.
 	if !stillWanted(t, a.deps.State(), a.deps.Backend) {
 		return &unconfirmedError{errStateChanged}
 	}
@@ -135,10 +136,12 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 func stillWanted(t *task, now *cluster.State, self string) bool {
 	was := t.state
 	if t.step.Action == ActionRebuild {
-		// A base backup takes a long time, so it stays valid as long as this server is neither the primary
-		// nor the candidate. If the primary has changed meanwhile, a rewind corrects that. The backup also
-		// satisfies a repeated recover command. Only an in-place rebuild, which removes the old data first,
-		// requires the exact command that started it.
+		// A base backup takes a long time, so it survives most changes of the cluster state:
+		//   - It is abandoned if this server is removed, becomes the primary or is chosen for promotion, or
+		//     if the rebuild request is withdrawn.
+		//   - It survives a change of the primary, because a rewind can correct that.
+		//   - It also satisfies a newer rebuild request. The exception is an in-place rebuild, which removes
+		//     the old data first and so requires the very request that started it.
 		b := now.Backend(self)
 		return b != nil && now.Primary != self && (now.Operation == nil || now.Operation.Candidate != self) &&
 			(t.step.Recovery == 0 || b.Recovery != nil && (!t.step.InPlace || b.Recovery.ID == t.step.Recovery))
@@ -157,8 +160,8 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 	if err := a.endLingering(ctx, fastShutdownTimeout); err != nil {
 		return err
 	}
-	// postmaster.pid names a process on the other DRBD host, and an unrelated process may have that ID on
-	// this host.
+	// On a DRBD disk, remove postmaster.pid. It may have been written on the other host, and an unrelated
+	// process may have that ID on this one.
 	if a.deps.Disk != nil {
 		if err := os.Remove(filepath.Join(a.dataDir(), "postmaster.pid")); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove postmaster.pid of the other DRBD host: %w", err)
@@ -211,7 +214,7 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 		return err
 	}
 	return a.reconnect(ctx, source, func() error {
-		// Canceling halfway could leave the server stopped.
+		// Ignore cancellation from here on, because stopping halfway could leave the server down.
 		whole := context.WithoutCancel(ctx)
 		// Prefer a clean shutdown. Otherwise the standby replays from its last restartpoint and is
 		// unavailable for a long time.
@@ -224,11 +227,12 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 	})
 }
 
-// fence restarts the primary as a standby without a source (S7). It first records the fence on disk, so that
-// the agent can undo it later.
+// fence stops the primary from accepting writes after this member has lost the majority (S7). It restarts the
+// server as a standby with an empty primary_conninfo. It first records the fence on disk, so that the agent
+// can undo it later.
 func (a *Agent) fence(ctx context.Context) error {
-	// If this fails, for example on a full disk, the server is stopped and stays down until the majority is
-	// back.
+	// If the fence cannot be recorded, for example on a full disk, the server is only stopped. It then stays
+	// down until the majority is back.
 	markErr := a.files.setFenced(true)
 	if err := a.stopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
@@ -239,8 +243,8 @@ func (a *Agent) fence(ctx context.Context) error {
 	return a.startStandby(ctx, nil)
 }
 
-// clearMarkers removes the marker files and old directories that are kept until the server streams or is the
-// primary again.
+// clearMarkers removes what a fence, rewind or rebuild has left on disk: marker files and old directories. It
+// runs once the server streams or is the primary again.
 func (a *Agent) clearMarkers() error {
 	if err := a.files.setFenced(false); err != nil {
 		return err

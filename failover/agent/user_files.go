@@ -22,8 +22,8 @@ import (
 // during a rewind or an in-place rebuild.
 const asideSuffix = ".pgproxy-aside"
 
-// userFiles returns the top-level names in dataDir that do not belong to PostgreSQL and contain more than
-// configuration files.
+// userFiles returns the top-level files and directories in dataDir that the operator keeps there, such as
+// dumps or logs. It excludes PostgreSQL's own files, and entries that hold only configuration files.
 func userFiles(dataDir string) ([]string, error) {
 	entries, err := os.ReadDir(dataDir)
 	if err != nil {
@@ -59,9 +59,10 @@ func userFiles(dataDir string) ([]string, error) {
 	return all, nil
 }
 
-// checkUserFiles returns an error that lists the user files that cannot be moved aside. Directories that this
-// user may not write cannot be moved. If no sibling directory can be created, as for a mount point, nothing
-// can be moved, and only log files are accepted as expendable.
+// checkUserFiles returns an error if dataDir has non-PostgreSQL files that cannot be moved aside for a rewind
+// or an in-place rebuild. A directory cannot be moved without write permission. Nothing can be moved if no
+// directory can be created next to dataDir, as for a mount point. In that case log files cause no error,
+// because losing them is acceptable.
 func (a *Agent) checkUserFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
 	if err != nil {
@@ -80,7 +81,8 @@ func (a *Agent) checkUserFiles(dataDir string) error {
 	return fmt.Errorf("%s in %s does not belong to PostgreSQL and cannot be moved aside for a rewind: move it out of the data directory", strings.Join(names, ", "), dataDir)
 }
 
-// putAsideUserFiles moves the user files out of a data directory that is about to be rewound or emptied.
+// putAsideUserFiles moves the files that do not belong to PostgreSQL, such as dumps or logs, out of a data
+// directory that is about to be rewound or emptied.
 func (a *Agent) putAsideUserFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
 	if err != nil || len(names) == 0 {
@@ -114,7 +116,8 @@ func restoreUserFiles(dataDir string) error {
 	return removeAll(dataDir + asideSuffix)
 }
 
-// rescueUserFiles moves the user files out of a directory that is about to be removed.
+// rescueUserFiles moves the files that do not belong to PostgreSQL, such as dumps or logs, out of a data
+// directory that is about to be removed.
 func rescueUserFiles(from, to string) error {
 	names, err := userFiles(from)
 	if err != nil || len(names) == 0 {
