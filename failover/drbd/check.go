@@ -66,11 +66,12 @@ func (d xmlResource) values(section, name string) []string {
 	return append(all, d.Connections.values(section, name)...)
 }
 
-// Lacks returns the result of LacksInFiles, plus the unsafe options that the kernel is running the resource
-// with. Acknowledged commits are at risk until all of these are corrected.
+// Lacks returns a message for each problem in this host's DRBD setup: those that LacksInFiles finds, plus any
+// unsafe options that the kernel is running the resource with. Acknowledged commits are at risk until all of
+// these are corrected.
 func (c Config) Lacks(ctx context.Context, run Run) []string {
 	all := c.LacksInFiles(ctx, run)
-	// The kernel module is not loaded yet.
+	// Without /proc/drbd, the kernel module is not loaded yet, so there are no active options to check.
 	if _, err := run(ctx, "cat", "/proc/drbd"); err != nil {
 		return all
 	}
@@ -109,8 +110,8 @@ func readResource(ctx context.Context, run Run, name string) (xmlResource, error
 		// The resource's own options come first and so take precedence.
 		d.Sections = append(d.Sections, common...)
 	default:
-		// A template replaces `common`, and the dump omits the template's options. With --dry-run, drbdadm
-		// merges them into the resource.
+		// The resource inherits from a template file instead of the `common` section, and the dump omits the
+		// template's options. Dump again with --dry-run, which makes drbdadm merge them into the resource.
 		d, _, err = dumpResource(ctx, run, name, "--dry-run")
 	}
 	return d, err
@@ -235,7 +236,8 @@ func (c Config) conflictsWithUnit(unit string) bool {
 	case "pacemaker.service", "heartbeat.service", "drbd.service", "drbd-promote@" + c.Resource + ".service", mount + ".mount", mount + ".automount":
 		return true
 	case "postgresql.service":
-		// On Debian, this unit skips clusters whose start.conf contains "manual".
+		// On Debian, this unit skips clusters whose start.conf contains "manual". autostartConflicts checks
+		// those files separately.
 		return false
 	}
 	return strings.HasPrefix(unit, "postgresql") && strings.HasSuffix(unit, ".service")

@@ -30,8 +30,8 @@ func (c Client) Look(ctx context.Context) (Look, error) {
 	return *a.Look, nil
 }
 
-// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
-// longer receives writes.
+// Do asks the Service to execute a step. alone permits a promotion without the peer. Set it only after a
+// majority of the members has recorded that the peer's disk no longer receives writes.
 func (c Client) Do(ctx context.Context, action Action, alone bool) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+busyTimeout)
 	defer cancel()

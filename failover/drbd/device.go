@@ -105,8 +105,9 @@ func (d *Device) Look(ctx context.Context) (Look, error) {
 	if l.Mounted, err = d.mounted(ctx); err != nil {
 		return Look{}, err
 	}
-	// Skip these commands during a takeover. Each one would delay it, and only an operator needs their
-	// results.
+	// Read the data generations and the amount of unreplicated data only while the hosts are disconnected and
+	// no takeover is in progress. Each command would delay a takeover, and the results are needed only to
+	// diagnose a split brain or a lagging peer.
 	if l.Mounted && !l.Frozen && l.Connection != Connected || l.Role == Secondary && l.Connection == StandAlone {
 		text, _ := d.run(ctx, "drbdadm", "get-gi", d.cfg.Resource)
 		l.Generations = parseGenerations(text)
@@ -180,8 +181,9 @@ func (d *Device) resume(ctx context.Context) error {
 	return d.drbdadm(ctx, "resume-io")
 }
 
-// renew attaches the disk again. It takes the resource down first only if the host is disconnected, because a
-// DRBD 9 primary refuses to disconnect from a diskless peer.
+// renew attaches a detached disk again. If the host is disconnected from its peer, it first takes the
+// resource down. It skips that while connected, because a DRBD 9 primary refuses to disconnect from a
+// diskless peer.
 func (d *Device) renew(ctx context.Context) error {
 	now, err := d.status(ctx)
 	if err == nil && now.Connection != Connected {
@@ -193,8 +195,8 @@ func (d *Device) renew(ctx context.Context) error {
 	return d.drbdadm(ctx, "adjust")
 }
 
-// abandon makes the frozen writes fail. It detaches the disk before it resumes I/O; otherwise the writes
-// would complete and be acknowledged.
+// abandon makes the writes that DRBD has frozen fail, on a host that no longer owns the disk. It detaches the
+// disk before it resumes I/O; otherwise the writes would complete and be acknowledged.
 func (d *Device) abandon(ctx context.Context) error {
 	// Without --force, a primary that is still connected would mark the next owner's disk Outdated.
 	// codeError is expected if the host is already disconnected.
@@ -204,7 +206,8 @@ func (d *Device) abandon(ctx context.Context) error {
 	if err := d.drbdadm(ctx, "detach", "--force"); err != nil {
 		return err
 	}
-	// The disk passes through the state Failed before it becomes Diskless.
+	// Wait until the disk is Diskless before resuming I/O. A detached disk first passes through the state
+	// Failed.
 	for began := time.Now(); ; {
 		switch now, err := d.Look(ctx); {
 		case err != nil:

@@ -19,8 +19,8 @@ const (
 	// the disk. After that, the new owner assumes that pgproxy on the peer is not responding, and disconnects
 	// by force.
 	GiveUpWait = 10 * time.Second
-	// repeatDelay is the minimum time before a successful Adjust or Renew step is repeated. That is needed,
-	// for example, while the peer keeps refusing the connection.
+	// repeatDelay is the minimum time before a successful Adjust or Renew step is repeated. These steps can
+	// succeed without lasting effect, for example while the peer keeps refusing the connection.
 	repeatDelay   = 5 * time.Second
 	maxRetryDelay = time.Minute
 )
@@ -28,8 +28,8 @@ const (
 // Deps holds the Keeper's dependencies on the rest of pgproxy.
 type Deps struct {
 	Self string // name of this host in the ownership record
-	// Record returns the ownership record that this member has applied, and the epoch of the cluster state
-	// that contains it.
+	// Record returns the part of the cluster state that says which host owns the disk and which disks are up
+	// to date. It also returns the epoch of that state.
 	Record func() (diskowner.Disk, uint64)
 	// Changed returns a channel that is closed at the next change of the record.
 	Changed func() <-chan struct{}
@@ -41,14 +41,14 @@ type Deps struct {
 	// AwaitUnfence blocks until DRBD calls its unfence-peer handler. It may also return earlier, so the
 	// Keeper treats it only as a reason to inspect the disk.
 	AwaitUnfence func(ctx context.Context) error
-	// Do asks the Service to execute a step. alone means that a majority has recorded that the peer's disk no
-	// longer receives writes.
+	// Do asks the Service to execute a step. alone permits a promotion without the peer. It is set only after
+	// a majority of the members has recorded that the peer's disk no longer receives writes.
 	Do func(ctx context.Context, action Action, alone bool) error
 	// Rely records in the cluster state that writes reach only the disk of the named host, and returns when a
 	// majority has stored that. Each call must create a new Raft log entry.
 	Rely func(ctx context.Context, term uint64, on string) error
-	// Rejoin records in the cluster state that both disks are up to date again. seen is the epoch that this
-	// member had applied when it observed that.
+	// Rejoin records in the cluster state that both disks are up to date again. seen is the epoch of this
+	// member's cluster state at the time when it observed the disks in sync.
 	Rejoin func(ctx context.Context, term, seen uint64) error
 
 	Logger *slog.Logger
@@ -57,7 +57,7 @@ type Deps struct {
 // Report is the state of the local disk as last observed by a Keeper.
 type Report struct {
 	Look
-	Term    uint64 `json:"term"`              // term of the ownership record that the Keeper acted on
+	Term    uint64 `json:"term"`              // ownership term in the cluster state when the disk was inspected
 	Trouble string `json:"trouble,omitempty"` // problem that needs an operator's attention, or ""
 }
 
@@ -101,7 +101,7 @@ type attempt struct {
 // keeperLoop holds the state that only the goroutine of Keeper.Run accesses.
 type keeperLoop struct {
 	*Keeper
-	since   time.Time // when the current term was first seen
+	since   time.Time // when the current ownership term was first seen
 	term    uint64    // current term of the ownership record
 	tried   map[Action]attempt
 	running []Action
@@ -170,14 +170,16 @@ func (r *keeperLoop) advance(ctx context.Context) {
 	record, epoch := r.deps.Record()
 	look, err := r.deps.Look(ctx)
 	if err != nil {
-		// Keep the previous state. An inspection can fail on a busy host, which must not stop the server.
+		// Keep reporting the last known state of the disk. An inspection can fail on a busy host, and that
+		// must not stop the server.
 		report := r.Report()
 		report.Trouble = err.Error()
 		r.publish(report)
 		return
 	}
 	if last := r.Report(); look.Connection != Connected && len(look.Generations) == 0 {
-		// Keep the previous values while the host tries to connect, because its data has not changed.
+		// The inspection does not read the data generations while the host tries to connect. Keep the
+		// previous values, because its data has not changed.
 		look.Generations, look.Ahead = last.Generations, last.Ahead
 	}
 	v := r.view(record, look)
@@ -219,13 +221,15 @@ func ViewOf(record diskowner.Disk, host string, look Look) View {
 	}
 }
 
-// orderOf returns the Order that the ownership record implies for host.
+// orderOf returns what host has to do with the disk according to record: hold it, give it up, or leave it
+// alone.
 func orderOf(record diskowner.Disk, host string) Order {
 	switch {
 	case record.Holder == host:
 		return Hold
 	case record.Holder == "" && !record.Aside(), !slices.Contains(record.Hosts, host):
-		// A host that the record does not list may be the owner under another name.
+		// Change nothing if no owner is known, or if the record does not list this host. An unlisted host may
+		// be the owner under another name.
 		return Leave
 	}
 	return GiveUp
@@ -255,8 +259,9 @@ func (r *keeperLoop) stepEnded(o outcome) {
 	r.tried[o.action] = t
 }
 
-// Take executes a step that was derived from the inspection l and from record, which is the ownership record
-// at epoch seen.
+// Take executes action, either by changing the cluster state or through the Service. l and record are the
+// state of the disk and its ownership from which the action was chosen. seen is the epoch of the cluster
+// state that record came from.
 func (d Deps) Take(ctx context.Context, l Look, action Action, record diskowner.Disk, seen uint64) error {
 	term := record.Term
 	switch action {

@@ -24,7 +24,7 @@ const (
 	Rejoin  Action = "rejoin"   // record that both disks are up to date again
 )
 
-// Order is the role that the ownership record assigns to this host.
+// Order says what this host has to do with the disk, according to the owner that the cluster state records.
 type Order uint8
 
 // These are the values of Order.
@@ -39,13 +39,13 @@ type Look struct {
 	Status
 	Mounted bool `json:"mounted,omitempty"`
 	// Generations lists DRBD's data generation identifiers, newest first. Ahead is the number of bytes that
-	// the peer is missing. Both are set only while the hosts are disconnected and this host is not taking
+	// the peer is missing. Both are read only while the hosts are disconnected and this host is not taking
 	// over.
 	Generations []uint64 `json:"generations,omitempty"`
 	Ahead       uint64   `json:"ahead,omitempty"`
-	// Unsafe describes the active settings with which this host could acknowledge a write that the peer's
-	// disk lacks, and how to correct them. Unchecked is the error of the last attempt to read the settings;
-	// if it is set, Unsafe is the result of an earlier attempt.
+	// Unsafe describes the active DRBD settings that could let this host acknowledge a write that the peer's
+	// disk lacks, and how to correct them. Unchecked is the error of the last attempt to read the settings.
+	// If it is set, Unsafe may be the result of an earlier attempt.
 	Unsafe    string `json:"unsafe,omitempty"`
 	Unchecked string `json:"unchecked,omitempty"`
 }
@@ -54,8 +54,8 @@ type Look struct {
 type View struct {
 	Look
 	Order Order
-	// Own is true if the ownership record shows that the local disk has every acknowledged commit. Peer is
-	// the same for the peer's disk.
+	// Own is true if the cluster state records that the local disk has every acknowledged commit. Peer is the
+	// same for the peer's disk.
 	Own, Peer bool
 	// Accepted is true if an operator has told this host to take over even though its disk is missing
 	// commits.
@@ -89,7 +89,7 @@ func Next(v View) Step {
 	case v.Order == Hold:
 		return nextAsCandidate(v)
 	case v.Role == Primary && (v.Frozen || v.Suspended):
-		// A disk with blocked writes cannot be unmounted.
+		// Make the blocked writes fail first, because the disk cannot be unmounted while they are pending.
 		return Step{Action: Abandon, Why: "this host no longer owns the disk, so its blocked writes must fail"}
 	case v.Role == Primary:
 		return releaseDisk(v, "this host no longer owns the disk")
@@ -109,17 +109,20 @@ func nextAsOwner(v View) Step {
 	case v.Disk == Diskless && v.PeerDisk == UpToDate:
 		return refuse("the local disk has failed, and DRBD is using the peer's disk: move the server to the peer")
 	case v.Disk == Diskless:
-		// The disk was detached by Abandon, while the peer was to own it, or by an I/O error.
+		// The disk was detached, either by an I/O error or by an Abandon step while the peer was the owner.
+		// Become a secondary, so that it can be attached again.
 		return releaseDisk(v, "the local disk is detached, so every write fails")
 	case v.Frozen && v.Disk == Inconsistent:
-		// An inconsistent disk is unusable, regardless of the ownership record.
+		// An inconsistent disk is unusable, even if the cluster state names this host as its owner.
 		return refuse("the local disk is only partly synchronized, and the peer with the complete data is unreachable: bring the peer back")
 	case v.Disk == Outdated && v.PeerDisk != UpToDate:
 		return refuse("DRBD has marked the local disk Outdated because the peer has newer data: every write fails")
 	case v.Frozen && (!v.Suspended || v.Peer):
-		// Write a new record even if the peer's disk is already listed as out of date, because a Rejoin from
-		// before the disconnect may still be in flight. During an operator's suspend-io, this step changes
-		// only the record. It cannot wait, because the operator's resume-io also ends DRBD's freeze.
+		// Record that the peer's disk is out of date, and then resume writes. Record it even if the cluster
+		// state already says so, because a Rejoin from before the disconnect may still be in flight.
+		//
+		// While an operator has suspended I/O, the step only updates the cluster state. That update cannot
+		// wait, because the operator's resume-io would also release the writes that DRBD has frozen.
 		return Step{Action: GoAlone, Why: "the peer is unreachable, and writes are frozen"}
 	case v.Disk == UpToDate && !v.inSync() && v.Peer:
 		return Step{Action: GoAlone, Why: "the peer's disk is not receiving writes"}
@@ -137,8 +140,8 @@ func nextAsOwner(v View) Step {
 	return wait("this host owns the disk and has mounted it")
 }
 
-// nextAsCandidate returns the step for a host that owns the disk but is not the DRBD primary yet. The
-// ownership record has approved its disk, but DRBD's own disk state can still prevent the promotion.
+// nextAsCandidate returns the step for a host that owns the disk but is not the DRBD primary yet. Although
+// the cluster state names it as the owner, DRBD's own disk state can still prevent the promotion.
 func nextAsCandidate(v View) Step {
 	switch {
 	case v.Disk == Diskless:

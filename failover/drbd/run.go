@@ -16,7 +16,8 @@ import (
 // Execute implements Run with real processes. When ctx ends, it kills the process but does not wait for it,
 // because a process that is blocked on a frozen disk cannot exit until the disk is unfrozen.
 func Execute(ctx context.Context, program string, args ...string) (string, error) {
-	// With CommandContext, the caller would wait for a process that cannot be killed.
+	// Do not use exec.CommandContext, because it waits for the process to exit, and a process that is blocked
+	// on a frozen disk cannot be killed.
 	cmd := exec.Command(findProgram(program), args...)
 	cmd.Env = []string{"PATH=" + strings.Join(searchPath, ":"), "LC_ALL=C"}
 	cmd.Dir = "/"

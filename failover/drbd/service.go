@@ -28,7 +28,8 @@ const (
 	stepTimeout = time.Minute
 	// fenceTimeout limits a request that the Service answers from memory.
 	fenceTimeout = 2 * time.Second
-	// awaitTimeout limits an Await request, because its client may have disconnected.
+	// awaitTimeout limits how long the Service holds a request that waits for DRBD's unfence-peer handler.
+	// The limit is needed because the client may have disconnected.
 	awaitTimeout = time.Minute
 )
 
@@ -44,8 +45,8 @@ const (
 type request struct {
 	Look   bool   `json:"look,omitempty"`
 	Action Action `json:"action,omitempty"`
-	// Alone means that a majority has recorded that the peer's disk no longer receives writes. It applies
-	// only to Promote.
+	// Alone permits a Promote without the peer. The client sets it after a majority of the members has
+	// recorded that the peer's disk no longer receives writes.
 	Alone bool `json:"alone,omitempty"`
 	// Fence is the resource for which DRBD has called the fence-peer handler.
 	Fence string `json:"fence,omitempty"`
@@ -190,7 +191,7 @@ func (s *Service) Look(ctx context.Context) (Look, error) {
 func (s *Service) shuttingDown(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	// systemctl exits with an error in every state except "running".
+	// Ignore the error, because systemctl fails in every state except "running".
 	state, _ := s.device.run(ctx, "systemctl", "is-system-running")
 	return slices.Contains(strings.Split(state, "\n"), "stopping")
 }
@@ -224,11 +225,13 @@ func (s *Service) Do(ctx context.Context, action Action, alone bool) error {
 	return err
 }
 
-// MayGoAlone answers DRBD's fence-peer handler. DRBD calls the handler when a secondary is to be promoted
-// without its peer, and when a primary has lost its peer. MayGoAlone returns true only in the first case, and
-// only while a Promote that a majority has recorded is running. A primary stays frozen until a Resume step.
-// The handler therefore never waits for the leader, and DRBD, which calls it only once, always gets a
-// response.
+// MayGoAlone reports whether this host may continue without its peer. It answers DRBD's fence-peer handler,
+// which DRBD calls in two cases:
+//   - A secondary is being promoted without its peer. The answer is true only while the Service is running a
+//     Promote for which a majority has recorded the peer's disk as out of date.
+//   - A primary has lost its peer. The answer is false, and the primary stays frozen until a Resume step.
+//
+// The handler therefore never waits for the leader. DRBD calls it only once, and always gets a response.
 func (s *Service) MayGoAlone(resource string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -62,7 +62,8 @@ type settingsWatch struct {
 	}
 }
 
-// check returns the values for Look.Unsafe and Look.Unchecked.
+// check inspects DRBD's active settings. unsafe describes the settings that put acknowledged commits at risk,
+// and unchecked is the reason why the settings could not be read. Each is "" if it does not apply.
 func (w *settingsWatch) check(ctx context.Context, d *Device, isV9 bool) (unsafe, unchecked string) {
 	w.mu.Lock()
 	filesDue := time.Since(w.mu.filesRead) >= handlerCheckInterval
