@@ -48,7 +48,7 @@ func writeStandbySettings(dataDir, configFile string, settings ...setting) error
 	return writeSettings(dataDir, slices.Concat(settings, needed), others...)
 }
 
-// removeOverrides removes the neutral recovery target values, such as recovery_target = ”, from
+// removeOverrides removes the neutral recovery target values, such as an empty recovery_target, from
 // postgresql.auto.conf where they are not needed. A standby needs one only to cancel a target in
 // postgresql.conf, and a primary needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {

@@ -107,7 +107,7 @@ func (d *Device) Look(ctx context.Context) (Look, error) {
 	}
 	// Read the data generations and the amount of unreplicated data only while the hosts are disconnected and
 	// no takeover is in progress. Each command would delay a takeover, and the results are needed only to
-	// diagnose a split brain or a lagging peer.
+	// detect and describe a split brain.
 	if l.Mounted && !l.Frozen && l.Connection != Connected || l.Role == Secondary && l.Connection == StandAlone {
 		text, _ := d.run(ctx, "drbdadm", "get-gi", d.cfg.Resource)
 		l.Generations = parseGenerations(text)
