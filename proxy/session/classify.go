@@ -97,7 +97,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 			n.retainParse(st, b)
 		}
 	}
-	if len(st.parse) == 0 { // the message was not retained; drop the empty reused buffer
+	if len(st.parse) == 0 { // the message was not retained, which is represented by nil
 		st.parse = nil
 	}
 	m.st, m.verdict, m.name = st, st.verdict, st.name
@@ -143,7 +143,8 @@ func (n *statements) renewShow(st *statement) {
 	st.version = n.nextVersion()
 }
 
-// reclassify classifies a prepared statement again if Sharing.Schema has changed since its last verdict.
+// reclassify classifies a prepared statement again if the schema, or any other input to classification, has
+// changed since it was last classified.
 func (n *statements) reclassify(st *statement) {
 	if st == nil || st.schema == n.schema {
 		return
@@ -161,7 +162,8 @@ func (n *statements) reclassify(st *statement) {
 	}
 }
 
-// withExecuted returns v extended by the effects of the prepared statements that the query runs with EXECUTE.
+// withExecuted returns the classification v of a query, extended by the effects of the prepared statements
+// that the query runs with EXECUTE.
 func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 	for _, name := range v.Executes {
 		if st := n.lookup([]byte(name)); st != nil {
@@ -169,7 +171,9 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 			v = v.Executing(st.executed())
 		}
 	}
-	if n.renames && len(v.Executes) > 0 && v.InnerQuiet { // the name may refer to another statement by now
+	// Earlier SQL in the batch may have given the name to another statement, so do not assume that the
+	// EXECUTE changes nothing.
+	if n.renames && len(v.Executes) > 0 && v.InnerQuiet {
 		w := *v
 		w.InnerQuiet = false
 		v = &w
@@ -187,8 +191,8 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Effects == lb.EffectExecute && v.Inner {
 		st := n.lookup([]byte(v.Name))
 		n.reclassify(st)
-		// A function may have prepared the statement on the primary. If none did, every server rejects the
-		// EXECUTE.
+		// The core does not know the name, but a function may have prepared such a statement on the primary.
+		// So use the primary, unless a transaction is already open on the standby.
 		if st == nil {
 			return onStandby
 		}
@@ -244,7 +248,8 @@ func (n *statements) commandOf(m *message) txCommand {
 		return commandWrite
 	}
 	v := m.verdict
-	// These effects are confined to the session and are safe to repeat.
+	// These effects are confined to the session, so a statement that has only these commits nothing and is
+	// safe to repeat.
 	const own = lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectIsolation | lb.EffectPrepare | lb.EffectDeallocate
 	switch {
 	case v == nil:
@@ -274,8 +279,8 @@ func (n *statements) commandOf(m *message) txCommand {
 }
 
 // provenQuiet reports whether a statement is proven to change no data, take no locks and leave no state.
-// Verdict.Read is not sufficient: an operator can declare a statement to be a read, relying on the standby to
-// reject any write.
+// Verdict.Read is not sufficient, because an administrator can declare a statement to be a read and rely on
+// the standby to reject any write.
 func (n *statements) provenQuiet(v *lb.Verdict) bool {
 	if v.Effects != lb.EffectExecute || !v.InnerQuiet {
 		return v.Quiet

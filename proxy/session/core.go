@@ -9,7 +9,7 @@ import (
 // Slot identifies one of the two server connections that a session can hold.
 type Slot uint8
 
-// The Primary slot can run any statement. The Standby slot runs only statements that are known to be reads.
+// The Primary slot can run any statement. The Standby slot runs reads and read-only transactions.
 const (
 	None Slot = iota
 	Primary
@@ -28,10 +28,11 @@ const (
 	// replay buffer.
 	maxQueued = 64 << 10
 	// maxWholeMessage is the size up to which the core waits for a complete message. Larger messages are
-	// forwarded in pieces, with the exceptions in wholeMessageLimit and classifyNext.
+	// forwarded in pieces. A higher limit applies to the messages that the core must inspect as a whole, such
+	// as Query and RowDescription (see wholeMessageLimit and classifyNext).
 	maxWholeMessage = 8 << 10
-	// errorPrefixLen is how much of a larger server message the core waits for. It is enough for the first
-	// fields of an ErrorResponse, which include the SQLSTATE.
+	// errorPrefixLen is how many bytes of a server message the core waits for if the message is too large to
+	// wait for in full. They hold the first fields of an ErrorResponse, which include the SQLSTATE.
 	errorPrefixLen = 512
 )
 
@@ -50,13 +51,17 @@ type Core struct {
 	statements statements
 	settings   settings
 	sequences  sequences
-	rare       *rareState // noRareState until writableRare is called
+	// rare points to the shared, read-only noRareState until writableRare allocates a private one.
+	rare *rareState
 
-	detached      []Detachment
-	releasedCount int32    // length of detached at the end of the last Settle
-	buffers       *buffers // borrowed for input and exchange; nil while both are empty
-	// stalled is true if Client stopped before the next message, to wait for pending responses or to yield
-	// the event loop.
+	detached []Detachment
+	// releasedCount is the number of leading entries of detached that the last Settle made visible to the
+	// caller.
+	releasedCount int32
+	// buffers is message storage borrowed from bufferPool. An idle session has none.
+	buffers *buffers
+	// stalled is true if Core.Client stopped consuming input, either to wait for pending responses or to let
+	// other sessions use the event loop.
 	stalled    bool
 	phase      phase
 	clientLeft bool // the client itself ended the session
@@ -88,7 +93,8 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.settings.restoreLogin(a.Restores)
 	}
 	c.exchange.toClient(None, c.settings.reportDefaults(slot, a.Defaults))
-	if !c.sequences.isNextUse(s.use) { // the residue was left by another session
+	// Unless this session was the connection's last user, any leftover state belongs to another session.
+	if !c.sequences.isNextUse(s.use) {
 		s.residue, s.inherited = 0, s.inherited|s.residue
 	}
 	c.statements.forgetRejections()
@@ -96,20 +102,22 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.router.clearRequest()
 	}
 	if c.exchange.replayPending() && slot == Primary {
-		c.listenOnOwnConn() // LISTEN must precede the replayed batches
+		c.listenOnOwnConn() // LISTEN must run before the batches that are sent again
 		c.sendReplay()
 	}
 	c.listenOnOwnConn()
 }
 
 // AttachFailed informs the core that the requested connection could not be acquired. If slot is Primary, raw
-// is the ErrorResponse to send to the client. If slot is Standby, the batch goes to the primary instead, or
-// to another standby while the primary is draining.
+// is the ErrorResponse to send to the client. If slot is Standby, the batch goes to the primary instead.
+// While the primary accepts no new work (SetDraining), the core first tries a standby again, up to
+// maxConnectFailures attempts in all.
 func (c *Core) AttachFailed(slot Slot, raw []byte) {
 	c.router.clearRequest()
 	switch {
 	case slot == Primary && c.settings.ownListenRequired() && len(c.input.queued) == 0 && !c.exchange.replayPending():
-		// the connection was needed only for LISTEN
+		// The connection was requested only to run LISTEN again. Without it the client would miss
+		// notifications, so end the session.
 		c.End(pinListen.lostError())
 	case slot == Standby:
 		if b := &c.input.batch; b.slot == Standby {
@@ -134,7 +142,8 @@ func (c *Core) Settle() {
 	}
 	c.rare.listens.settle()
 	c.releaseIdle()
-	// Internal messages must be complete as well before the connections can return to the pool.
+	// A session whose client has left closes only after all responses have arrived. This includes the
+	// responses to internal messages, because the connections cannot return to the pool before then.
 	answered := !c.awaitsProtocolError() && c.exchange.busy() == None && !c.exchange.replayPending() && c.exchange.conn(Primary).pending() == 0 &&
 		(!c.exchange.pooled() || c.exchange.conn(Standby).pending() == 0)
 	if c.phase == clientGone && answered {

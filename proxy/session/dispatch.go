@@ -59,7 +59,9 @@ func (c *Core) routeQueued(base []byte) sendStep {
 // prepareServer gives the chosen connection the session's state before the queued messages are sent, and
 // requests a connection if the slot is empty. base is the input that starts with the queued messages.
 func (c *Core) prepareServer(base []byte) sendStep {
-	if next := c.replaceStaleTypes(base); next != sendNow { // also determines which connection is requested
+	// Avoid a connection whose functions were compiled for another search_path. This must come first, because
+	// it also determines which connection is requested below.
+	if next := c.replaceStaleTypes(base); next != sendNow {
 		return next
 	}
 	slot, begins := c.input.batch.slot, !c.input.batch.begun()
@@ -68,7 +70,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case !s.attached():
 		c.router.requestConn(slot)
 		if slot == Primary && begins {
-			c.router.awaitsVisibility() // start the visibility check while waiting for the connection
+			// While waiting for the connection, start checking that the commits seen on a standby are visible
+			// on the primary.
+			c.router.awaitsVisibility()
 		}
 		// If the messages need currval or lastval, request the connection that ran the session's last write.
 		c.router.wantLastWrite(slot == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
@@ -76,7 +80,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case s.status != serverReady: // the server is about to close the connection
 		return sendLater
 	case c.router.standbyMayHaveRestarted():
-		c.input.batch.standbyRun, c.input.batch.slot = s.run, None // reroute only once per server run
+		// The standby may have restarted and lost replay progress, so route the batch again. Record the
+		// standby's run ID, so that this happens only once per restart.
+		c.input.batch.standbyRun, c.input.batch.slot = s.run, None
 		return sendRoute
 	case slot == Primary && begins && c.router.awaitsVisibility():
 		return sendLater
@@ -103,14 +109,15 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	}
 	switch {
 	case s.setupPending > 0 && !c.exchange.canReplayQueued():
-		// Messages may follow an unanswered setup query only if they can be replayed on another connection.
-		// If the setup fails, a write must not run under the wrong settings or role.
+		// The primary has not yet answered the queries that reset the connection or apply settings. If they
+		// fail, the messages behind them must go to another connection, so wait unless the messages can be
+		// kept for a replay. A write must never run under the wrong settings or role.
 		return sendLater
 	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
 		return sendLater
 	}
 	switch {
-	case c.exchange.awaitsTxCheck(): // the transaction may turn out to have failed
+	case c.exchange.awaitsTxCheck(): // an internal query in flight may abort the transaction
 		return sendLater
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
@@ -124,8 +131,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 }
 
 // replaceStaleTypes closes the batch's connection if PL/pgSQL functions were compiled on it for another
-// search_path (see search_path.go). A batch that has already started fails without waiting for its pending
-// responses, because the server would not send them before the rest of the batch.
+// search_path (see search_path.go). It normally waits for pending responses first. It does not wait in the
+// middle of a batch, because the server would not send the responses before the batch ends. Such a batch is
+// handled as if its connection were lost.
 func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	slot := c.input.batch.slot
 	if !c.exchange.batchSharing().TypesByPath || !c.exchange.pooled() || !c.router.hasStaleTypes(slot, base) {
@@ -144,8 +152,8 @@ func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	return sendNothing
 }
 
-// sendQueued sends the queued messages to the server in the batch's slot. Its results are the same as those
-// of dispatch.
+// sendQueued sends the queued messages to the server in the batch's slot. If some of them must wait, it
+// returns false and the number of bytes that it did send.
 func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	slot, s := c.input.batch.slot, c.exchange.conn(c.input.batch.slot)
 	begun := batchOnPrimary

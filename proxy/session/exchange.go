@@ -19,22 +19,27 @@ type exchange struct {
 	readOnlyTx      standbyTransaction
 	inFlightEffect  batchEffect // effect of the batches in flight on the session's state
 	readOnlySession readOnlySession
-	// txCheckPending is true while an internal query is in flight that decides whether the transaction on the
-	// primary can continue.
+	// txCheckPending is true while an internal query that may abort the primary's open transaction is in
+	// flight. Client messages wait for its result.
 	txCheckPending bool
 	partialReply   Slot // slot whose message is partly forwarded to the client, or None
 
-	reportedPID uint32     // process ID reported to the client; 0 if it is the server's own
-	sharing     Sharing    // Env.Sharing from just before the last batch was classified
-	cold        *coldState // noColdState until writableCold is called
+	reportedPID uint32 // process ID reported to the client; 0 if it is the server's own
+	// sharing holds the schema version and database traits, as read just before the last batch was
+	// classified.
+	sharing Sharing
+	// cold points to the shared, read-only noColdState until writableCold allocates a private one.
+	cold *coldState
 }
 
 // coldState holds the fields of exchange that few sessions need. It is allocated on first write.
 type coldState struct {
-	lostTx   lostTx
-	retimed  retimedTx
-	long     *longStatement // long statement being streamed to the server, or nil
-	deferred []byte         // messages for the client, held until partialReply is complete
+	lostTx  lostTx
+	retimed retimedTx
+	long    *longStatement // long statement being streamed to the server, or nil
+	// deferred holds messages for the client that must wait until a partly forwarded server message is
+	// complete.
+	deferred []byte
 }
 
 // noColdState is the empty coldState that sessions share. It must not be modified.
@@ -92,8 +97,8 @@ func (x *exchange) refusesWrites() bool { return x.readOnlySession.on }
 // inLostTx reports whether the client is still inside a transaction that was lost with its server.
 func (x *exchange) inLostTx() bool { return x.cold.lostTx.open() }
 
-// setSharing stores the Sharing value under which the next batch is classified. batchSharing returns that
-// value.
+// setSharing stores the schema version and database traits under which the next batch is classified.
+// batchSharing returns them.
 func (x *exchange) setSharing(s Sharing)   { x.sharing = s }
 func (x *exchange) batchSharing() *Sharing { return &x.sharing }
 
@@ -126,8 +131,8 @@ func (x *exchange) txSlot() Slot {
 	return None
 }
 
-// toClient writes complete messages to the client. If a message from a slot other than from is only partly
-// forwarded, they are held until it is complete.
+// toClient writes complete messages to the client. from is the server that caused them, or None. If another
+// server's message is only partly forwarded, the new messages are held until it is complete.
 func (x *exchange) toClient(from Slot, b []byte) {
 	if x.partialReply != None && x.partialReply != from {
 		cold := x.writableCold()

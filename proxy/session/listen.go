@@ -29,11 +29,15 @@ import (
 
 // listenState tracks a session's use of the shared LISTEN connection.
 type listenState struct {
-	shared         []string // channels on which the shared connection listens for the session
-	wanted         []string // channels on which the shared connection should listen
-	changed        bool     // wanted must be sent to the proxy, as an update or for confirmation
-	requested      bool     // value of changed at the last Settle; read by Requests
-	joining        bool     // the session is waiting for ChannelsJoined
+	shared []string // channels on which the shared connection listens for the session
+	wanted []string // channels on which the shared connection should listen
+	// changed is true if the proxy must be sent the wanted channels, because they changed or because the
+	// session needs to know that earlier notifications were delivered.
+	changed bool
+	// requested is true while Core.Requests reports the wanted channels to the proxy, from one Settle to the
+	// next.
+	requested      bool
+	joining        bool     // the session is waiting for the proxy to confirm the wanted channels
 	mayNotify      bool     // the current transaction may have run NOTIFY
 	deferredStatus byte     // transaction status of the delayed ReadyForQuery; 0 if none is delayed
 	lost           bool     // notifications were lost, so the session must end
@@ -70,14 +74,16 @@ func (l *listenState) want(channels []string, ended bool) {
 	}
 }
 
-// settle makes a pending change visible to Requests, until the next call to settle.
+// settle publishes a pending change of channels, so that Core.Requests reports it to the proxy until the next
+// call to settle.
 func (l *listenState) settle() {
 	if l.requested || l.changed {
 		l.requested, l.changed = l.changed, false
 	}
 }
 
-// joined records the result that the proxy reported through ChannelsJoined.
+// joined records whether the shared LISTEN connection is now listening on the wanted channels. If ok is
+// false, it listens on none for this session.
 func (l *listenState) joined(ok bool) {
 	l.joining = false
 	if l.shared = nil; ok {
@@ -255,7 +261,8 @@ func ForChannels(command string, channels []string) string {
 	return sql.String()
 }
 
-// excludeShared rewrites sql, which is queryPins, to ignore the channels that the shared connection handles.
+// excludeShared rewrites the query that fetches the session's pins (queryPins), so that channels served by
+// the shared LISTEN connection do not pin the session.
 func (l *listenState) excludeShared(sql string) string {
 	if len(l.shared) == 0 {
 		return sql

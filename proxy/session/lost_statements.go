@@ -31,8 +31,8 @@ import (
 // ServerClosed informs the core that the server connection in slot has been closed.
 func (c *Core) ServerClosed(slot Slot) { c.serverLost(slot, "") }
 
-// closeConn asks the proxy to close an unusable connection and treats it as lost. why is passed to
-// serverLost.
+// closeConn asks the proxy to close an unusable connection and treats it as lost. why is the reason given in
+// the client's errors, or "" for the default text.
 func (c *Core) closeConn(slot Slot, why string) {
 	c.detached = append(c.detached, Detachment{Slot: slot})
 	c.serverLost(slot, why)
@@ -51,7 +51,9 @@ func (c *Core) serverLost(slot Slot, why string) {
 		return
 	}
 	refused := s.status == serverRefused
-	if refused { // nothing ran after the failed setup query
+	// The server ran nothing after the failed reset or setting, so the session has no state in this
+	// connection.
+	if refused {
 		c.settings.unpin(pinBound)
 	}
 	if s.clientPending > 0 || s.writing || s.input == inputSkipped || s.unsynced {
@@ -61,7 +63,9 @@ func (c *Core) serverLost(slot Slot, why string) {
 		c.exchange.conn(Primary).reportLostWrites(c.env)
 	}
 	if slot == Primary && !refused {
-		c.exchange.setupDone() // messages after an unanswered setup query may have run
+		// The server may have run the client's messages even if it never answered the internal queries before
+		// them.
+		c.exchange.setupDone()
 	}
 	c.exchange.clearSlot(slot)
 	c.exchange.output(slot).discard()
@@ -97,13 +101,14 @@ func (c *Core) serverLost(slot Slot, why string) {
 	if c.exchange.recoverBatches(slot, s, open, l) {
 		c.replayOnPrimary()
 	}
-	c.resumeReplay() // do not rely on Client for this, because the client may be gone
+	// Resume any waiting replay now. The client may be gone, so no further input may arrive to trigger it.
+	c.resumeReplay()
 	c.listenOnOwnConn()
 }
 
-// recheckWrites classifies the messages in the replay buffer again before they are replayed. After a schema
-// change, a supposed read may have written. If so, the batches are not replayed and are treated as possible
-// writes.
+// recheckWrites classifies the messages in the replay buffer again before they are sent a second time. After
+// a schema change, a statement that was classified as a read may have written. If so, the batches are not
+// sent again and are treated as possible writes.
 func (x *exchange) recheckWrites(gone *server) {
 	replay := &x.replay
 	if replay.slot != Primary || replay.incomplete || !slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return replay.mayWriteNow(x.statements, m) }) {
@@ -135,9 +140,9 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	}
 	switch {
 	case !unfinished:
-	case !repeatable: // rules 3 and 4: report errors
+	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		x.failLostBatches(slot, gone, open, l)
-	default: // rule 2: replay the batches
+	default: // the batches are safe to run again (rule 2)
 		x.rollbackSettings()
 		return true
 	}
@@ -162,7 +167,7 @@ type lostBatch struct {
 	fromClient bool    // the client awaits a response; false for an internal batch
 	open       bool    // the client's final Sync for the batch was not sent
 	failed     bool    // the client has already received an error for the batch
-	errorState txState // transaction state in which that error occurred
+	errorState txState // transaction state at the time of the batch's error
 }
 
 // lostBatches groups a connection's pending responses into batches. open is true if the end of the last batch
@@ -216,8 +221,8 @@ func firstUncertain(all []lostBatch, state txState) int {
 	return len(all)
 }
 
-// failLostBatches sends the client an error for each batch that a lost server did not complete, following
-// rules 3 and 4.
+// failLostBatches sends the client an error for each batch that a lost server did not complete. The SQLSTATE
+// is 08007 if the batch may have committed (rule 3), and 40001 otherwise (rule 4).
 func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossError) {
 	x.forgetTransaction(slot)
 	x.writableCold()
@@ -269,7 +274,8 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
 		x.cold.lostTx.set(state, l.error(pgerrcode.SerializationFailure))
 	}
-	// the queued messages were classified for a state that is gone
+	// Classify the queued messages again, because they were classified for a transaction or connection that
+	// no longer exists.
 	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() {
 		x.input.requeue(x.statements)
 	}

@@ -22,7 +22,7 @@ const (
 	pinLock                         // session-level advisory locks
 	pinCursor                       // WITH HOLD cursors
 	pinSettings                     // a standby rejected the session's settings
-	pinUnclassified                 // a statement awaits the catalog, which decides whether pinUnknown applies
+	pinUnclassified                 // a statement called unknown functions and must be classified again
 	pinNeedsQuery                   // the server must be queried for the session's pins and settings
 
 	pinReads = pinUnknown | pinTemporary | pinIsolation | pinSettings | pinUnclassified | pinNeedsQuery
@@ -51,8 +51,9 @@ func (own *settings) pinned(by pin) bool { return own.pins&by != 0 }
 func (own *settings) pin(by pin)   { own.pins |= by }
 func (own *settings) unpin(by pin) { own.pins &^= by }
 
-// predictPins sets every pin that a statement could cause, whether or not it succeeds. It is called when the
-// statement is sent. A later state query may clear the pins that turn out not to apply.
+// predictPins pins the session for all state that a statement could create, whether or not the statement
+// succeeds. It is called when the statement is sent. The core may later ask the server which state really
+// exists, and clear the other pins.
 func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v == nil {
 		return
@@ -67,7 +68,9 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	if v.Unread {
 		own.ensureRare()
 		own.query.changed = true
-		s.markDirty(connUnusable) // the state query cannot detect PREPARE or setseed
+		// The statement's text was not analyzed. It may have run PREPARE or setseed, which no later query can
+		// detect, so no other session may use the connection.
+		s.markDirty(connUnusable)
 	}
 	if v.Effects&(lb.EffectUnpin|lb.EffectTemp|lb.EffectListen|lb.EffectSessionLock|lb.EffectWithHold) != 0 {
 		own.recheckPins = true
@@ -98,10 +101,13 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 	}
 }
 
-// scheduleStateQuery records which pins and settings must be queried from the server after the transaction. A
-// statement on a standby sets pinUnknown instead.
+// scheduleStateQuery handles a statement that may change session state in ways that its text does not reveal.
+// It records what the core must fetch from the primary after the transaction. That query cannot run on a
+// standby, so a statement on a standby pins the session with pinUnknown instead.
 func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
-	if s.slot == Standby { // for noServer, the next primary connection runs the query
+	// s may also be the placeholder for an empty slot. In that case the next primary connection runs the
+	// query.
+	if s.slot == Standby {
 		own.pins |= pinUnknown
 		return
 	}
@@ -109,16 +115,17 @@ func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
 	own.query.pins = own.query.pins || !v.OnlySettings
 }
 
-// maxQueriedSettings limits the number of settings in one state query. PostgreSQL allows at most 1664 result
-// columns.
+// maxQueriedSettings limits the number of settings that the core fetches from the server in one query.
+// PostgreSQL allows at most 1664 result columns.
 const maxQueriedSettings = 1024
 
-// querySettings schedules a state query after the transaction, and adds the named settings to it.
+// querySettings arranges for the core to fetch the values of the named settings from the primary after the
+// transaction.
 func (own *settings) querySettings(names ...string) {
 	own.pins |= pinNeedsQuery
 	own.recheckPins = true
 	own.ensureRare()
-	// recording session_authorization drops the role; see setting.overrides
+	// Recording a new session_authorization discards the recorded role, so fetch the role as well.
 	if slices.Contains(names, sessionAuthorization) {
 		names = append(slices.Clone(names), "role")
 	}
@@ -133,8 +140,8 @@ func (own *settings) querySettings(names ...string) {
 	}
 }
 
-// predictCallPins is predictPins for a FunctionCall message. It assumes the worst for any function other than
-// the large object functions.
+// predictCallPins pins the session for a FunctionCall message b. Any function other than the large object
+// functions is assumed to leave unknown session state.
 func (own *settings) predictCallPins(s *server, b []byte) {
 	body := b[pgwire.HeaderLen:]
 	if len(body) < 4 || !slices.Contains(largeObjects, binary.BigEndian.Uint32(body)) {
@@ -142,8 +149,9 @@ func (own *settings) predictCallPins(s *server, b []byte) {
 	}
 }
 
-// predictTextPins calls predictPins and adds the effects that only the query string reveals, such as the
-// settings changed by set_config. st is the prepared statement for sql, or nil.
+// predictTextPins pins the session for the state that a statement could create, as predictPins does. It also
+// records the effects that only the SQL text reveals, such as the settings changed by set_config. st is the
+// prepared statement for sql, or nil.
 func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sql []byte) {
 	// If the catalog lacks the statement's functions, postpone the decision until it has been read. This
 	// includes a state query for a standby, which cannot be run later.
@@ -211,7 +219,9 @@ func (own *settings) recheckLater(sql []byte) bool {
 		}
 		own.unclassified = append(own.unclassified, unclassified{sql: bytes.Clone(sql)})
 	}
-	own.unclassifiedUntil = own.env.CatalogReads() + 2 // a read already in progress may predate this statement
+	// Wait for two catalog reads, because one that is already in progress may have started before this
+	// statement.
+	own.unclassifiedUntil = own.env.CatalogReads() + 2
 	own.pins |= pinUnclassified
 	return true
 }
@@ -269,9 +279,10 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 	}
 }
 
-// dropLostPins clears the pins that were tied to the lost primary connection, and returns those that count as
-// lost state. If undone is true, the open transaction was rolled back and its pins do not count, except
-// advisory locks, which survive a ROLLBACK.
+// dropLostPins clears the pins for state that lived in the lost primary connection, and returns the pins
+// whose state the client has lost. undone means that the open transaction was rolled back. The state that it
+// created is then not lost, because it would be gone anyway. Advisory locks are the exception, because they
+// survive a ROLLBACK.
 func (own *settings) dropLostPins(undone bool) pin {
 	lost := own.pins & pinBound
 	if undone {
@@ -286,7 +297,7 @@ type Pin struct {
 	Reason string // for example "temporary table" or "LISTEN"
 	End    string // how the client can remove the pin
 
-	pin    pin       // 0 for a prepared statement that is too large to retain
+	pin    pin       // 0 in the entry for a prepared statement that is too large to retain
 	effect lb.Effect // effect of the statements that cause the pin
 	word   string    // word that represents the pin in the result of queryPins
 }
@@ -335,14 +346,16 @@ func (own *settings) allowedInStandbyTx(m *message) bool {
 	return v != nil && v.Statements == 1 && !v.Evaluates && v.Effects != 0 && v.Effects&^allowed == 0 && !own.onlyOnPrimary(v)
 }
 
-// recheck schedules a state query if the session has any of the given pins, to find out whether they still
-// apply.
+// recheck schedules a query that asks the server whether the state behind the given pins still exists. It
+// does nothing if the session has none of these pins.
 func (own *settings) recheck(by pin) { own.recheckPins = own.recheckPins || own.pinned(by) }
 
-// mayRelease reports whether the session is not pinned to its connection, or a state query is due that may
-// unpin it. canRecheckPins reports whether such a query is due and is able to remove the pins.
+// mayRelease reports whether the session may be able to release its primary connection. Either it is not
+// pinned, or a query is due that checks whether its pins still apply.
 func (own *settings) mayRelease() bool { return !own.pinned(pinBound) || own.recheckPins }
 
+// canRecheckPins reports whether a query that checks the session's pins is due and could remove them. No
+// query can rule out unknown state.
 func (own *settings) canRecheckPins() bool {
 	return own.recheckPins && own.pinned(pinBound) && !own.pinned(pinUnknown|pinUnclassified)
 }

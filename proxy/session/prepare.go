@@ -23,10 +23,12 @@ const namedStatementEffects = lb.EffectPrepare | lb.EffectExecute | lb.EffectDea
 // preparer prepares the session's statements on one server connection.
 type preparer struct {
 	*statements
-	s         *server
-	parseKey  string // parse key currently in effect on the connection, or unsettledParseKey
-	inBatch   bool   // a client batch has started, so use Flush rather than Sync to get responses
-	replaying bool   // batches are waiting for replay and may need several statements at once
+	s *server
+	// parseKey identifies the connection's current settings that affect parsing. It is unsettledParseKey if
+	// they are uncertain.
+	parseKey  string
+	inBatch   bool // a client batch has started, so use Flush rather than Sync to get responses
+	replaying bool // batches are waiting for replay and may need several statements at once
 }
 
 func (x *exchange) preparer(slot Slot) preparer {
@@ -72,8 +74,8 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 	return text
 }
 
-// ensureForMessage calls ensureStatement for the message's statement, unless the server is known to have it.
-// It returns the statement's name on the server.
+// ensureForMessage prepares the message's statement on the server if it is missing there. It returns the
+// statement's name on the server.
 func (p preparer) ensureForMessage(m *message) string {
 	if m.prepared {
 		return m.st.nameOn(m.name)
@@ -143,7 +145,8 @@ func (p preparer) ensureUnderName(name string, st *statement) {
 	}
 }
 
-// ensureQueried is the counterpart of ensureNamed for a simple query.
+// ensureQueried gets the connection ready for a simple query that refers to prepared statements by name
+// (EXECUTE, PREPARE or DEALLOCATE).
 func (p preparer) ensureQueried(m *message) {
 	v := m.verdict
 	if v.Effects&namedStatementEffects == 0 {
@@ -154,8 +157,9 @@ func (p preparer) ensureQueried(m *message) {
 	// TRANSACTION in the query. In that case a missing statement is not prepared, and the server rejects the
 	// EXECUTE.
 	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.clientPending > 0)
-	// If an earlier message fails and the client sent no Sync, the server must skip this query. An internal
-	// Sync would make it run.
+	// After an error in the extended protocol, the server skips everything up to the next Sync, including
+	// this query. So if the client's earlier messages have no Sync yet, do not add one: the query would then
+	// run despite an error.
 	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.responses[len(s.responses)-1].kind)
 	for _, name := range p.namedBy(v) {
 		pushed := len(s.responses)
@@ -194,14 +198,15 @@ func (p preparer) prepareAll() {
 	}
 }
 
-// settingsDiffer reports whether name is a shared name and the connection's current parse key differs from
-// the one that the name represents.
+// settingsDiffer reports whether name is the statement's shared server-side name and stands for other parse
+// settings, such as search_path, than the connection currently has.
 func (p preparer) settingsDiffer(name string, st *statement) bool {
 	return st.shared != nil && name == st.shared.name && st.shared.parseKey != p.parseKey
 }
 
-// chooseName gives a shared statement a private name if it is about to be parsed while the settings are
-// uncertain. A statement that already has a private name, as in a replay, keeps it. b is the Parse message.
+// chooseName gives st a server-side name that no other session uses, if the settings that affect parsing are
+// currently uncertain. A statement that already has such a name keeps it, for example when its Parse is sent
+// again. b is the Parse message.
 func (p preparer) chooseName(st *statement, b []byte) {
 	if p.parseKey == unsettledParseKey && st.shared.parseKey != unknownSettings {
 		own := p.store.unshare(b)
@@ -224,9 +229,9 @@ func (p preparer) hasStatement(name string, st *statement) bool {
 	return true
 }
 
-// statementReady reports whether the message can be sent as far as its prepared statement is concerned. If
-// the statement must first be prepared again and its result compared, statementReady sends those messages and
-// returns false.
+// statementReady reports whether the server is ready for the prepared statement that the message uses. If the
+// server lacks the statement, statementReady prepares and describes it, and returns false. The message then
+// waits until the result columns have been compared with those that the client knows.
 func (p preparer) statementReady(m *message) bool {
 	st := m.st
 	name := m.name
@@ -339,9 +344,10 @@ func (p preparer) readyToReplay(messages []message) bool {
 	return s.describing == 0
 }
 
-// rejectStatement sends a message that fails in place of one that uses a rejected statement, so that the
-// server skips the rest of the batch. The client receives the rejection's error instead of the server's. It
-// returns false if the statement is not rejected.
+// rejectStatement handles a message that uses a prepared statement whose next use must fail, for example
+// because its result columns changed. It sends the server a failing message, so that the server skips the
+// rest of the batch. The client receives the error saved for the statement. rejectStatement returns false if
+// the statement is usable.
 func (p preparer) rejectStatement(typ byte, st *statement) bool {
 	if !p.isRejected(st) {
 		return false
@@ -352,8 +358,8 @@ func (p preparer) rejectStatement(typ byte, st *statement) bool {
 	return true
 }
 
-// describePrepared describes a statement created by PREPARE, so that its result can later be compared on
-// other connections.
+// describePrepared sends a Describe for a statement created by PREPARE. The result columns are recorded, so
+// that a change can be detected when the statement is prepared on another connection.
 func (p preparer) describePrepared(st *statement) {
 	if s := p.s; p.store != nil && s.clientPending == 0 && !p.inBatch && s.version(st.name) == st.version {
 		p.describe(st.name, st, describeLearn)

@@ -8,31 +8,35 @@ import (
 )
 
 // readPosition is the WAL position that a standby must have replayed before the session may read from it. The
-// position covers everything that the session has seen or written on other servers. It is stored as a
-// sampling round (see package health), because each round corresponds to a WAL position.
+// position covers everything that the session has seen or written on other servers. Package health samples
+// the servers' WAL positions in numbered rounds, and the position is stored as the number of such a round.
 type readPosition struct {
-	answeredBy uint64 // server run that sent the session's last response
+	// answeredBy identifies the server that sent the session's last response. The ID changes when that server
+	// restarts.
+	answeredBy uint64
 	standby    string // name of the standby that responded last
-	standbyRun uint64 // server run of that standby
+	standbyRun uint64 // run ID of the standby that responded last; changes when it restarts
 
 	// primaryReads counts the reads sent to the primary because the standby was not known to have caught up.
-	// After maxPrimaryReads such reads, a read waits for the next sample instead.
+	// After maxPrimaryReads such reads, the next read waits for a new sample of the WAL positions, so that
+	// the session can return to the standby.
 	primaryReads, maxPrimaryReads int32
 	waiting                       bool // the queued messages are waiting for a WAL position sample
 
 	// notified is true if the primary has sent a notification since a standby was last known to have caught
 	// up.
 	notified bool
-	// firstRead is true until the session's first read, if Start.FirstReadWaits is set. That read waits for a
-	// sample instead of going to the primary, because many sessions read only once.
+	// firstRead is true until the session's first read, if Start.FirstReadWaits is set. If no standby is
+	// known to have caught up, that read waits for a new WAL position sample instead of going to the primary,
+	// because many sessions read only once.
 	firstRead bool
 
 	set   bool
-	round uint64 // a standby must have replayed a later sampling round than this
+	round uint64 // a standby must have replayed the WAL position of a later round than this
 }
 
-// noteResponse advances the read position after the server in slot has responded. Before any other server
-// serves a read, it must replay a sample taken after this moment.
+// noteResponse advances the read position after the server in slot has responded. Any other standby may serve
+// the session's next read only after it has replayed a WAL position sampled after this moment.
 func (pl *router) noteResponse(slot Slot) {
 	position := &pl.readPosition
 	position.answeredBy = pl.exchange.conn(slot).run
@@ -61,10 +65,10 @@ func (pl *router) noteNotification() {
 	pl.noteResponse(Primary)
 }
 
-// minPrimaryReads and primaryReadsCap are the lower and upper limits of maxPrimaryReads. Taking a sample is
-// slower than a read on the primary, so reads do not always wait for one. But each response from the primary
-// advances the read position, so a session that reads continuously would never return to a standby without
-// waiting.
+// minPrimaryReads and primaryReadsCap bound the number of reads that go to the primary before one waits for
+// the standby to catch up. Reads do not always wait, because sampling the WAL positions is slower than a read
+// on the primary. But some must wait: each response from the primary advances the position that the standby
+// must reach, so a session that reads continuously would never return to it.
 const (
 	minPrimaryReads = 4
 	primaryReadsCap = 4096
@@ -79,16 +83,17 @@ func (pl *router) begin(s *Start) {
 	}
 }
 
-// StopWaiting ends the wait for a WAL position sample and sends the waiting read to the primary, unless the
-// primary is draining. Because the standby may be far behind, more reads than before will use the primary
-// before the next wait.
+// StopWaiting ends the wait for a WAL position sample and sends the waiting read to the primary. The read
+// keeps waiting if the primary accepts no new work (SetDraining). A timeout suggests that the standby is far
+// behind, so the session then sends more reads to the primary before it waits again.
 func (c *Core) StopWaiting() {
 	if c.router.stopWaiting() {
 		c.resumeReplay()
 	}
 }
 
-// stopWaiting implements StopWaiting. It returns true if a failed visibility check should now be retried.
+// stopWaiting ends the wait for a WAL position sample. It returns true if the batch was waiting to check
+// again whether the commits seen on a standby are visible on the primary.
 func (pl *router) stopWaiting() (again bool) {
 	position := &pl.readPosition
 	switch {
@@ -97,7 +102,8 @@ func (pl *router) stopWaiting() (again bool) {
 		position.waiting = false
 		return true
 	case position.waiting:
-		// do not back off if the read waited for another reason, such as a busy pool
+		// Wait less often from now on, but only if the read waited because the session had used up its reads
+		// on the primary. It may also have waited for another reason, such as a busy pool.
 		if position.primaryReads >= position.maxPrimaryReads {
 			position.maxPrimaryReads = min(4*position.maxPrimaryReads, primaryReadsCap)
 		}
@@ -112,8 +118,9 @@ func (pl *router) readQueued() bool {
 	return pl.draining && pl.readPosition.waiting && !pl.awaitsVisibilityRetry() && len(pl.input.queued) > 0
 }
 
-// caughtUp reports whether the standby is known to have replayed the session's read position. If not, it
-// requests a new sample. run is the standby's server run, or 0 if unknown.
+// caughtUp reports whether the standby is known to have replayed everything that the session has seen or
+// written. If not, it requests a new sample of the WAL positions. run is the ID of the standby's current run,
+// which changes on restart, or 0 if unknown.
 func (pl *router) caughtUp(backend string, run uint64) bool {
 	position := &pl.readPosition
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
@@ -122,13 +129,13 @@ func (pl *router) caughtUp(backend string, run uint64) bool {
 	return replayed(pl.env, backend, position.round+1)
 }
 
-// InFlight is the sampling round assigned to a write that has not completed. No sample can include such a
-// write.
+// InFlight stands in for the WAL sampling round of a write that has not completed. It is higher than any real
+// round, because no standby can be known to have replayed such a write.
 const InFlight = math.MaxUint64
 
 // hasOthersWrites reports whether the standby has replayed other sessions' writes to the tables that the
-// queued messages read. Only writes known at the first check for the batch count, unless one of them was
-// still in flight.
+// queued messages read. The required position is computed once per batch, so later writes do not raise it. It
+// is computed again only while one of the writes is still in flight.
 func (pl *router) hasOthersWrites(backend string) bool {
 	b := &pl.input.batch
 	if b.writesRound == InFlight {
@@ -195,8 +202,8 @@ func dependsOnTime(queued []message) bool {
 	return false
 }
 
-// replayed reports whether the standby has replayed the sample of the given round or a later one, and
-// requests a new sample if that could help. Round 0 is always satisfied.
+// replayed reports whether the standby has replayed the WAL position sampled in the given round or a later
+// one. If not, it requests a new sample, unless round is InFlight. It returns true for round 0.
 func replayed(env Env, backend string, round uint64) bool {
 	if round == 0 {
 		return true
@@ -214,13 +221,15 @@ func replayed(env Env, backend string, round uint64) bool {
 	return false
 }
 
-// mustWait reports whether a read should wait for a new sample instead of going to the primary, when its
-// standby is not known to have caught up.
+// mustWait decides what a read does when its standby is not known to have caught up. It returns true to wait
+// for a new WAL position sample, and false to use the primary.
 //
-// written means that other sessions have written to the tables being read. They may do so continuously, so
-// the read normally does not wait. crowded means that the primary would not respond soon, because it is
-// draining or its pool has a long queue. The read then waits, since a sample arrives sooner and a response
-// from the primary would send the next reads there too.
+// written means that the standby lacks other sessions' writes to the tables being read. Such writes may never
+// stop, so the read normally does not wait.
+//
+// crowded means that the primary would not respond soon, because it accepts no new work or its pool has a
+// long queue. The read then waits. A sample arrives sooner, and a response from the primary would send the
+// next reads there too.
 func (position *readPosition) mustWait(written, crowded bool) bool {
 	position.maxPrimaryReads, position.waiting = max(position.maxPrimaryReads, minPrimaryReads), false
 	switch {
@@ -242,9 +251,9 @@ func (position *readPosition) standbyCaughtUp() {
 	position.notified, position.firstRead = false, false
 }
 
-// standbyMayHaveRestarted reports whether the standby may have restarted since it was chosen, in which case
-// its replay position may have moved backward. In session mode this matters only if the standby sent the
-// session's last response.
+// standbyMayHaveRestarted reports whether the standby may have restarted since it was chosen for the batch. A
+// restart can move its replay position backward, so the batch must be routed again. In session mode this
+// matters only if the standby sent the session's last response.
 func (pl *router) standbyMayHaveRestarted() bool {
 	position, b, s := &pl.readPosition, &pl.input.batch, pl.exchange.conn(Standby)
 	relies := pl.exchange.pooled() || s.backend == position.standby && position.standbyRun == position.answeredBy

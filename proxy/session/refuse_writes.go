@@ -72,10 +72,11 @@ func (r refusal) error() []byte {
 type readOnlySession struct {
 	on      bool
 	set     bool // the session may have changed a setting at some point
-	changed bool // default_transaction_read_only may have been turned off again
+	changed bool // default_transaction_read_only may have been turned off since the core set it
 	ended   bool // the batch may have ended a transaction while changed was true
-	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
-	// read-only mode (rule 5).
+	// unproven is true if the open transaction ran a statement on a standby that may have left read-only
+	// mode. If the standby is promoted, the transaction may only end or run statements that change nothing
+	// (rule 5).
 	unproven bool
 }
 
@@ -87,9 +88,9 @@ func (c *Core) SetWritable(on bool) {
 	}
 }
 
-// beginReadOnly turns default_transaction_read_only on before a batch of a read-only session (rule 1). It may
-// be called again while the batch waits. If other batches are in flight, they have changed no setting (see
-// pipeline.go), so the SET that preceded them is still in effect.
+// beginReadOnly turns default_transaction_read_only on before a batch of a read-only session (rule 1). It is
+// safe to call again while the batch waits. No new SET is needed while other batches are in flight, because
+// batches are pipelined only behind batches that change no setting (see pipeline.go).
 func (x *exchange) beginReadOnly() {
 	s, r := x.server[Primary], &x.readOnlySession
 	if !r.on || s.input != inputMessages {
@@ -114,9 +115,9 @@ func (x *exchange) defaultToReadOnly(s *server) {
 	s.defaultsReadOnly = true
 }
 
-// checkReadOnly decides whether to refuse the next message of a read-only session (rules 2 to 5) and stores
-// the result in m.refused. b is the message, or the start of a large message. It returns false if the message
-// must wait for the catalog.
+// checkReadOnly decides whether to refuse the next message of a read-only session because it could lead to a
+// write (rules 2 to 5). It stores the result in m.refused. b is the message, or the start of a large message.
+// It returns false if the message must wait until the catalog has been read.
 func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	runs := m.typ == pgwire.Query || m.typ == pgwire.Execute
@@ -140,7 +141,9 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	case m.typ == pgwire.Query:
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		return x.checkText(m, v, sql, false)
-	case m.st == nil: // a cursor that was checked at DECLARE, or an unknown name
+	case m.st == nil:
+		// The message names either a cursor, whose query was checked at DECLARE, or something that does not
+		// exist.
 	case m.st.userTypes && x.sharing.TypesEscape:
 		m.refused = refusedUnproven
 	default:
@@ -149,8 +152,9 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	return true
 }
 
-// mayHaveEffects reports whether the message may change something, so that rule 5 refuses it. This includes
-// COMMIT if a WITH HOLD cursor is open, because COMMIT runs the cursor to completion.
+// mayHaveEffects reports whether the message may change something. A transaction that may have left read-only
+// mode must not run such a message after a promotion (rule 5). COMMIT counts if a WITH HOLD cursor is open,
+// because COMMIT runs the cursor to completion.
 func (x *exchange) mayHaveEffects(m *message) bool {
 	v := m.verdict
 	if m.st != nil {
@@ -219,7 +223,9 @@ func (x *exchange) noteReadOnly(m *message) {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	s.defaultsReadOnly = false
 	if m.typ == pgwire.Bind && m.st != nil {
-		v = m.st.verdict // count the statement now; Execute may reach its portal by another name
+		// Record the statement's effects at Bind, because a later Execute may reach the portal under another
+		// name.
+		v = m.st.verdict
 	}
 	switch {
 	case m.refused != notRefused, m.typ == pgwire.Parse:
@@ -229,7 +235,8 @@ func (x *exchange) noteReadOnly(m *message) {
 	case v != nil:
 		unknown := mayChangeDefault(v)
 		r.set, r.unproven = r.set || unknown, r.unproven || !s.writable && !v.SurelyReadOnly()
-		// On the primary, only SET can change the default, because unproven statements are refused.
+		// On the primary, only an explicit SET can turn the default off, because statements that might do so
+		// indirectly are refused there. On a standby, those statements count too.
 		r.changed = r.changed || v.ReadWriteDefault || unknown && !s.writable
 	}
 	r.ended = r.ended || r.changed && m.typ == pgwire.Execute

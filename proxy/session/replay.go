@@ -15,19 +15,20 @@ import (
 type replayBuffer struct {
 	messageBuffer
 	done int // messages[:done] have been answered
-	// from is the index of the first message that is still needed. messages[from:done] belong to a
-	// transaction that is still open.
+	// from is the index of the first message to send again in a replay. messages[from:done] have been
+	// answered, but are kept because their transaction is still open.
 	from int
 
 	forwarded  responseCount // responses of the oldest unanswered batch that the client has received
-	resultSent bool          // the client has received a row or an error for that batch
+	resultSent bool          // the client has received a row or an error for the oldest unanswered batch
 	slot       Slot          // slot to which the messages were sent
 	incomplete bool          // a message was too large to keep or must not run again
 	pending    bool          // the batches are waiting to be sent to the primary
 	toSkip     responseCount // responses to skip during replay, because the client already has them
 }
 
-// responseCount counts the notices of a batch, and its other responses apart from rows and errors.
+// responseCount counts the responses of a batch that the client has received, so that they can be skipped if
+// the batch runs again. Rows and errors are not counted.
 type responseCount struct {
 	responses, notices int32
 	columns            uint32 // sum of the checksums of the RowDescription messages
@@ -36,7 +37,7 @@ type responseCount struct {
 
 func (a *responseCount) any() bool { return a.responses > 0 || a.refused }
 
-// reset empties the buffer and copies its other fields from next.
+// reset empties the buffer but keeps its storage. All other fields take their values from next.
 func (l *replayBuffer) reset(next replayBuffer) {
 	next.messageBuffer = l.messageBuffer
 	next.clear()
@@ -107,7 +108,8 @@ func (m *message) isRead() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute:
 		v := m.verdict
-		// standbyCanRun has checked the statement that EXECUTE runs
+		// An EXECUTE counts as a read, because the prepared statement that it runs was checked before the
+		// message was sent to the standby.
 		return v != nil && (v.Read || v.Quiet || v.Effects == lb.EffectExecute && v.Inner)
 	case pgwire.Parse, pgwire.Bind:
 		return m.st != nil && m.st.verdict.Read
@@ -167,15 +169,16 @@ func (c *Core) sendReplay() {
 	if c.exchange.conn(Primary).status != serverReady { // the connection is closing; replay on the next one
 		return
 	}
-	// commits seen on the standby may not be visible on the primary yet
+	// Wait until the commits that the session saw on the standby are visible on the primary. If that check
+	// has finally failed, fail the batches instead.
 	if c.exchange.replayNeedsData() && (c.router.awaitsVisibility() || c.exchange.failReplayIfRejected()) {
 		return
 	}
 	c.exchange.sendReplayBuffer()
 }
 
-// failReplayIfRejected fails the batches in the replay buffer if batch.failure is set, and reports whether it
-// did.
+// failReplayIfRejected checks whether the core has already decided to fail the current batch (batch.failure).
+// If so, it answers the batches in the replay buffer with that error and returns true.
 func (x *exchange) failReplayIfRejected() bool {
 	raw := x.input.batch.failure
 	if raw == nil {
@@ -198,7 +201,8 @@ func (x *exchange) sendReplayBuffer() {
 	x.beginReadOnly()
 	if replay.from < len(replay.messages) {
 		x.sequences.discardForeign(p, replay.messages[replay.from:])
-		// must precede readyToReplay, because a Query drops the unnamed statement
+		// Send DISCARD PLANS before the statements are prepared below, because any simple query drops the
+		// unnamed statement.
 		p.discardForeignPlans(x.env, replay.messages[replay.from:], x.settings.currentParseKey(p))
 	}
 	if !x.preparer(Primary).readyToReplay(replay.messages[replay.from:]) {
@@ -215,7 +219,9 @@ func (x *exchange) sendReplayBuffer() {
 	for i := replay.from; i < len(replay.messages); i++ {
 		m := replay.messages[i] // copy, because send may rewrite the message for this connection
 		if i < replay.done && m.deallocates() {
-			continue // the name is already deallocated, and the primary may not have it
+			// Skip a DEALLOCATE that has already succeeded. It could fail on the primary, which may not have
+			// the statement.
+			continue
 		}
 		if fresh {
 			x.applySettings(Primary)
@@ -232,8 +238,9 @@ func (x *exchange) sendReplayBuffer() {
 	if p.clientPending == 0 {
 		replay.toSkip = responseCount{}
 	}
-	// A transaction that has returned results can continue only at READ COMMITTED, and the primary may have
-	// another default. Check the isolation level while the client's messages wait.
+	// A transaction that has returned results on the standby can continue on the primary only at READ
+	// COMMITTED. The primary may have a different default isolation level, so send a query that fails at any
+	// higher level. The client's messages wait for its result.
 	if answered {
 		const sql = "SELECT 1 / (pg_catalog.current_setting('transaction_isolation') LIKE 'read %')::pg_catalog.int4"
 		p.inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: first})
@@ -241,8 +248,9 @@ func (x *exchange) sendReplayBuffer() {
 	}
 }
 
-// replayNeedsData reports whether the batches to replay access data, or further messages of their transaction
-// are queued.
+// replayNeedsData reports whether the primary may be about to access data for the replay. That is the case if
+// an unanswered message accesses data, or if the client has queued more messages for the read-only
+// transaction.
 func (x *exchange) replayNeedsData() bool {
 	replay := &x.replay
 	return x.readOnlyTx.open && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
@@ -260,12 +268,15 @@ func columnsIn(typ byte, body []byte) uint32 {
 // would usually miss the CPU cache.
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// skipResponse discards a response from the primary that the client already received before the replay.
+// skipResponse discards a response from the primary that the client already received before the batch was
+// sent again.
 //
-// The columns may have changed in between, since a schema change is one reason why a standby cancels a read.
-// The new rows would not match the RowDescription that the client has, so the client receives an error
-// instead. The error is omitted inside a transaction and in a batch that is still open or writes, because the
-// server would continue after it, unlike after a real error.
+// The result columns may have changed in between, because a schema change is one reason why a standby cancels
+// a read. The new rows would then not match the client's RowDescription, so the client receives an error
+// instead.
+//
+// No error is sent inside a transaction, or for a batch that is still open or may write. The server does not
+// know about the error and would keep running statements that the client considers aborted.
 func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay, p := &x.replay, x.server[Primary]
 	if replay.toSkip.refused {
@@ -284,8 +295,9 @@ func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay.toSkip.refused = true
 }
 
-// resumeReplay continues a replay that was waiting, for example for a visibility check. It requests a new
-// primary connection if the session no longer has one.
+// resumeReplay tries again to send the batches that are waiting to be replayed on the primary, for example
+// after the primary has made a standby's commits visible. It requests a primary connection if the session has
+// none.
 func (c *Core) resumeReplay() {
 	switch p := c.exchange.conn(Primary); {
 	case !c.exchange.replayPending() || c.router.requestedSlot() != None:
@@ -322,8 +334,8 @@ func (x *exchange) recordOnPrimary(m *message, b []byte) {
 	}
 }
 
-// failReplay answers the batches in the replay buffer with the error raw, because they cannot run on the
-// primary. If they belong to a transaction that was already open, the transaction is lost and the queued
+// failReplay answers the batches in the replay buffer with the ErrorResponse raw, because they cannot run on
+// the primary. If they belong to a transaction that was already open, the transaction is lost and the queued
 // messages fail too.
 func (x *exchange) failReplay(raw []byte) {
 	replay := &x.replay
@@ -360,8 +372,9 @@ func (l *replayBuffer) readOnlyInFlight() bool {
 	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsReadOnlyTx() })
 }
 
-// txMoving reports whether a transaction from the standby has been replayed on the primary, and the primary
-// has not completed a client batch of it yet.
+// txMoving reports whether a read-only transaction is in the middle of moving from the standby to the
+// primary. Its earlier statements have been sent to the primary, which has not completed a new client batch
+// yet.
 func (x *exchange) txMoving() bool { return x.replay.slot == Primary && x.replay.from < x.replay.done }
 
 // replayComplete reports whether the replay buffer holds every message in flight.
@@ -370,9 +383,10 @@ func (x *exchange) replayComplete() bool { return !x.replay.incomplete }
 // tooLarge reports whether size more bytes would overflow the replay buffer.
 func (x *exchange) tooLarge(size int) bool { return len(x.replay.buf)+size > maxQueued }
 
-// setupDone is called when the primary has answered all setup queries, or may have run the messages after
-// them. The buffered messages may have run from this point on, so setupDone empties the replay buffer if any
-// of them is not repeatable.
+// setupDone is called once the primary may have started to run the client's messages, normally when it has
+// answered the queries that reset the connection and apply settings. Until then, even writes are safe to send
+// again. From now on they are not, so setupDone empties the replay buffer if it holds a message that must not
+// run twice.
 func (x *exchange) setupDone() {
 	l := &x.replay
 	if l.slot != Primary || l.incomplete || l.pending {
@@ -400,7 +414,8 @@ func (l *replayBuffer) primaryAnswered(all bool) {
 	}
 }
 
-// denyOnStandby passes the statements of the failed batch to Env.DenyOnStandby.
+// denyOnStandby reports the statements of the batch that failed on the standby to Env.DenyOnStandby, so that
+// they go to the primary from now on.
 func (l *replayBuffer) denyOnStandby(env Env) {
 	var last *statement
 	for i := l.done; i < len(l.messages); i++ {

@@ -43,7 +43,8 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		}
 		body := b[pos+pgwire.HeaderLen : pos+have]
 		if typ == pgwire.RowDescription && n > maxQueued {
-			// use the same prefix however the message was split across reads
+			// Use a prefix of fixed length, so that the checksum of the columns does not depend on how the
+			// message was split across reads.
 			body = body[:errorPrefixLen-pgwire.HeaderLen]
 		}
 		if typ == pgwire.ErrorResponse && unread.set && isFatal(body) {
@@ -62,7 +63,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 		s.bytesLeft, s.dropping = n-have, !forward
 		if forward {
 			if typ == pgwire.DataRow || typ == pgwire.CopyData {
-				have += sameTypeRun(b[pos+have:], typ) // forward consecutive rows without handleReply
+				have += sameTypeRun(b[pos+have:], typ) // fast path: forward the following rows without inspecting them
 			}
 			c.exchange.forwardReply(slot, b, pos, have)
 		}
@@ -74,12 +75,12 @@ func (c *Core) Server(slot Slot, b []byte) int {
 	return pos
 }
 
-// unsentRows marks the first rows of the oldest batch while they are still at the end of the current call's
-// output. The client has not received them, so they can be withdrawn.
+// unsentRows marks where the first rows of a result begin in the client's output. The rows are not written
+// until the current call into the core returns, so they can still be withdrawn if the server fails.
 type unsentRows struct {
 	set      bool
 	at       outputEnd // output position of the first row
-	answered bool      // value of standbyTransaction.answered before the rows
+	answered bool      // whether the read-only transaction had returned a result before these rows
 }
 
 // isFatal reports whether an ErrorResponse has severity FATAL or PANIC, after which the server closes the
@@ -240,8 +241,8 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 			return false
 		}
 	}
-	// The setup failed without ending the connection, so the server may have run the messages that followed
-	// it.
+	// A reset or setting failed without ending the connection. Close it, because the server may have gone on
+	// to run the client's messages with the wrong state.
 	if slot == Primary && e.purpose.setsUp() {
 		c.setupFailed(e, code)
 		if s.status = serverEnding; s.clientPending == 0 {
@@ -250,7 +251,9 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
-	if e.purpose == purposeLocalWarnings { // a following COMMIT would silently roll back
+	// The internal SET LOCAL failed and aborted the client's transaction. Close the connection, because the
+	// client's COMMIT would otherwise roll back without an error.
+	if e.purpose == purposeLocalWarnings {
 		c.closeConn(slot, "")
 		return false
 	}

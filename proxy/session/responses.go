@@ -34,7 +34,8 @@ func (x *exchange) endPartialReply(slot Slot) {
 	}
 }
 
-// beforeRows records the current output position, so that rows added after it can be withdrawn.
+// beforeRows returns the current position in the client's output, so that rows added after it can be
+// withdrawn.
 func (x *exchange) beforeRows() unsentRows {
 	return unsentRows{set: !x.replay.resultSent && x.partialReply == None, at: x.out[None].end(), answered: x.readOnlyTx.answered}
 }
@@ -112,7 +113,7 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
 		x.readOnlyTx.suspended = x.readOnlyTx.suspended || slot == Standby && x.readOnlyTx.open
-		// the client fetched one row, so set_config has run
+		// The portal has returned its row, so set_config has run even though no CommandComplete has arrived.
 		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 {
 			x.settings.setByConfig(s, e.st, e.st.sqlText())
 		}
@@ -159,7 +160,7 @@ func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte)
 	if x.settings.trackTxCommand(e.verdict, tag) {
 		x.toClient(slot, x.settings.commit(x.server[slot]))
 	}
-	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // with AND CHAIN, a new transaction has begun
+	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // even with AND CHAIN, the old transaction has ended
 		x.endRetimed()
 	}
 	x.settings.noteListen(e.verdict, tag)
@@ -187,7 +188,8 @@ func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 			x.sequences.handleLastval(x.server[slot], columns[0])
 		}
 	case purposeWarnings:
-		// false if a later batch has changed the setting again
+		// The core has lowered client_min_messages, so hide the extra warnings from the client. sendsWarnings
+		// is false if a later batch has changed the setting again.
 		x.server[slot].hidesWarnings = x.server[slot].sendsWarnings
 		x.server[slot].markDirty(connResettable)
 	default:
@@ -233,7 +235,8 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	}
 	tx := x.server[slot].tx
 	if tx == pgwire.TxIdle {
-		x.settings.recheck(pinNeedsQuery)            // retry a state query that returned no result
+		// If an earlier query for the session's state returned no result, schedule it again.
+		x.settings.recheck(pinNeedsQuery)
 		if x.busy() == None && !x.input.batch.open { // an open batch may still use the portals
 			x.statements.forgetPortals()
 		}
@@ -322,9 +325,10 @@ func (x *exchange) skipToSync(slot Slot) {
 	}
 }
 
-// handleParameterStatus records a reported parameter value and returns true if the message is to be
-// forwarded. The client receives reports from the primary, and reports caused by its own statements in a
-// transaction on the standby. e is the oldest pending response, or nil.
+// handleParameterStatus handles a ParameterStatus message and returns true if it is to be forwarded to the
+// client. The client receives the reports that its own statements cause on the primary or in a transaction on
+// the standby, and the primary's unsolicited reports. Reports caused by internal queries are hidden, unless
+// they reveal a changed server default. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
 	internal := e != nil && e.hidden
 	forward := !internal && (slot == Primary || e != nil && x.readOnlyTx.sets && x.answeringStandbyTx())

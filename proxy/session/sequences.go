@@ -34,13 +34,14 @@ type sequences struct {
 	last, before string
 	lastWrite    connUse // connection that ran the session's last write
 
-	// lingers is true while the session keeps its connection after a write (rule 4). Every session lingers
-	// until it has had maxMisses misses. A session that has queried uncached sequence values (needsConn)
-	// always lingers.
+	// lingers is true while the session keeps its connection for a moment after a write, in case the client
+	// asks for currval or lastval (rule 4). The session stops doing so after maxMisses waits in vain.
+	// needsConn is true once the client has queried a value that only the connection holds, and then the
+	// session always waits.
 	lingers        bool
 	needsConn      bool
 	queriedLastval bool  // the session has run a plain SELECT lastval()
-	misses         uint8 // times the session lingered without querying a sequence value
+	misses         uint8 // times the session kept its connection but no sequence query followed
 }
 
 // discardForeign sends DISCARD SEQUENCES if other sessions left sequence values in the connection and the
@@ -69,8 +70,8 @@ func (q *sequences) mayUse(next []message) bool {
 	return !next[len(next)-1].endsBatch()
 }
 
-// needsUncachedValues reports whether the queued messages are certain to read uncached sequence values before
-// they generate new ones.
+// needsUncachedValues reports whether the queued messages will certainly read a sequence value that only a
+// server connection holds, such as currval, before any of them may call nextval.
 func (q *sequences) needsUncachedValues(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
@@ -125,9 +126,10 @@ var constantVerdict = &lb.Verdict{
 // queryLastval fetches lastval before a connection is released (rule 2).
 const queryLastval = "SELECT pg_catalog.lastval()"
 
-// noteUse records a successful statement that probably used a sequence. If nothing is proven about the
-// statement, as after a schema change, an INSERT is assumed to have used one. Other unproven statements count
-// only if the session has queried sequence values before.
+// noteUse records a successful statement if it probably used a sequence, so that lastval is fetched before
+// the connection is released. If the statement could not be analyzed, as after a schema change, an INSERT is
+// assumed to have used one. Other such statements count only if the session has queried sequence values
+// before.
 func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
 	// a tag ending in 0 means that no rows were affected
 	if v == nil || v.NoNextval || bytes.HasSuffix(tag, []byte(" 0")) {
@@ -138,8 +140,9 @@ func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
 	}
 }
 
-// fetchLastval queries lastval if the session has probably used a sequence (rule 2). A failure appears in the
-// server log, so after one the query is skipped for the same statement for a while.
+// fetchLastval queries lastval before the connection is released, if the session has probably used a sequence
+// (rule 2). A failed query clutters the server log. After a failure, the query is therefore skipped for a
+// while for the same statement, unless the client is known to ask for lastval.
 func (q *sequences) fetchLastval(env Env, s *server) {
 	switch {
 	case s.sequenceUser == nil:
@@ -153,7 +156,7 @@ func (q *sequences) fetchLastval(env Env, s *server) {
 // handleLastval caches the result of queryLastval.
 func (q *sequences) handleLastval(s *server, value []byte) {
 	s.sequenceUser = nil
-	if !s.usedSequences { // a statement sent after the query may have changed lastval
+	if !s.usedSequences { // otherwise a statement sent after the query may have changed lastval
 		q.last = string(value)
 	}
 }
@@ -172,14 +175,15 @@ func (q *sequences) handleLastvalError(env Env, s *server, code string) {
 	s.sequenceUser = nil
 }
 
-// invalidateLastval is called when a statement that may use a sequence is sent. It saves the cached lastval,
-// which is still valid if the statement turns out to use none. A second such statement discards the saved
-// value.
+// invalidateLastval clears the cached lastval when a statement that may use a sequence is sent. The old value
+// is saved, because it is still valid if the statement turns out to use none. A second such statement
+// discards the saved value.
 func (q *sequences) invalidateLastval() { q.last, q.before = "", q.last }
 
-// discarded is called when the client has discarded the sequence values on connection s. The session may also
-// have values on another connection. It therefore stops requesting the connection of its last write. If s is
-// the standby, it also discards the values on the primary connection that it still holds.
+// discarded is called after the client has run DISCARD SEQUENCES or DISCARD ALL on connection s. The
+// session's sequence values on other connections must become unreachable too. It therefore stops requesting
+// the connection of its last write. If s is the standby, it also discards the values on any primary
+// connection that it holds.
 func (q *sequences) discarded(s, primary *server) {
 	s.sequenceUser = nil
 	q.last, q.before, q.lastWrite = "", "", connUse{}
@@ -202,8 +206,8 @@ func (q *sequences) isNextUse(use connUse) bool {
 // values next.
 const LingerTime = 20 * time.Millisecond
 
-// maxMisses is the number of times that a session may linger without querying a sequence value before it
-// stops lingering.
+// maxMisses is the number of times that a session keeps its connection after a write without a sequence query
+// following. After that, it releases the connection immediately.
 const maxMisses = 2
 
 // needsLastWriteConn reports whether the queued messages read sequence values that only the connection of the
@@ -218,16 +222,17 @@ func needsLastWriteConn(queued []message) bool {
 	return false
 }
 
-// lingersOn starts lingering if the session may have used a sequence on s and is likely to query its value
-// (rule 4). It reports whether the session is lingering and so keeps the connection.
+// lingersOn reports whether the session keeps connection s for a moment instead of releasing it. It starts
+// this wait if the session may have used a sequence on s and is likely to query its value next (rule 4).
 func (q *sequences) lingersOn(s *server) bool {
 	q.lingers = q.lingers || s.residue&residueSequences != 0 && s.usedSequences && (q.needsConn || q.misses < maxMisses)
 	s.usedSequences = false
 	return q.lingers
 }
 
-// batchSent ends lingering when a batch is sent. asks is true if the batch reads uncached sequence values.
-// That is recorded even if the connection was already released, so that the session lingers the next time.
+// batchSent is called when the client's next batch is sent, which ends any wait for a sequence query. asks is
+// true if the batch reads sequence values that only a server connection holds. The session then keeps its
+// connection for a moment after every later use of a sequence.
 func (q *sequences) batchSent(asks bool) {
 	switch {
 	case asks:
@@ -238,7 +243,8 @@ func (q *sequences) batchSent(asks bool) {
 	q.lingers = false
 }
 
-// StopLingering ends the wait requested by Requests.Linger, so that the session can release its connection.
+// StopLingering ends the short wait in which the session keeps its connection for a possible currval or
+// lastval query (Requests.Linger). The session can then release the connection.
 func (c *Core) StopLingering() {
 	if c.sequences.lingers {
 		c.sequences.batchSent(false)

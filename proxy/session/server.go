@@ -11,11 +11,14 @@ type server struct {
 	out     *Output // bytes to write to this connection
 	status  serverStatus
 	backend string
-	run     uint64 // ID of the server run, or of the connection if the run is unknown
-	pid     uint32
+	// run changes whenever the PostgreSQL server restarts. If restarts cannot be detected, run is the
+	// connection ID with the unknownRun bit set.
+	run uint64
+	pid uint32
 	// writable is true if the server is the primary, or may be promoted at any moment.
 	writable bool
-	// defaultsReadOnly is true if no client message has been sent since the SET from defaultToReadOnly.
+	// defaultsReadOnly is true if the core has turned default_transaction_read_only on and has sent no client
+	// message since.
 	defaultsReadOnly bool
 	loginAppName     string // application_name sent when the connection was opened
 	use              connUse
@@ -25,20 +28,25 @@ type server struct {
 	head          int
 	clientPending int // number of pending responses that the client will see
 
-	names    map[string]*serverStatement // named statements, assuming that all messages in flight succeed
-	shared   map[string]*serverStatement // the entries of names that were named by Statements
-	unshared int                         // number of statements that must be closed before release
-	// parseSettingsDiffer is true if a setting that affects parsing may have changed in a way that the
-	// session's parse key does not reflect yet.
+	names map[string]*serverStatement // named statements, assuming that all messages in flight succeed
+	// shared is the subset of names whose statements have pgproxy-generated names, which sessions share.
+	shared map[string]*serverStatement
+	// unshared is the number of prepared statements that must be closed before another session gets the
+	// connection.
+	unshared int
+	// parseSettingsDiffer is true if a setting that affects parsing, such as search_path, may have changed on
+	// this connection and the session has not recorded the change yet.
 	parseSettingsDiffer bool
 	uses                uint64 // counts uses of named statements, for LRU eviction
 	unnamed             uint64 // version of the unnamed statement; 0 if there is none
 
 	residue, inherited residue // state left by this session and by earlier sessions
-	proof              uint64  // Sharing.Proof for the first statement since the last reset
-	proven             bool    // the proof field is valid
-	// path is the key of the search_path under which functions were compiled, or "" if none were. See
-	// search_path.go.
+	// proof is the schema version (Sharing.Proof) for which the first statement since the last reset was
+	// classified.
+	proof  uint64
+	proven bool // the proof field is valid
+	// path identifies the search_path under which PL/pgSQL functions may have been compiled on this
+	// connection. It is "" if none were. See search_path.go.
 	path          string
 	inheritsTypes bool        // earlier sessions may have compiled functions here
 	plans         cachedPlans // plans cached by PL/pgSQL functions; see plans.go
@@ -46,36 +54,42 @@ type server struct {
 	// release the connection.
 	usedSequences bool
 	// movedPath is true if a statement in flight or in the open transaction may have changed search_path, so
-	// that settings.pathKey may be out of date.
+	// that the value recorded for the session may be out of date.
 	movedPath    bool
 	sequenceUser *lb.Verdict     // last statement that probably used a sequence; nil once lastval is fetched
 	settings     string          // key of the connection's current settings; see settings.key
 	custom       map[string]bool // custom settings that any session has named on this connection
-	// sendsWarnings is true if client_min_messages is known to let warnings through. hidesWarnings is true if
-	// that is only because the core lowered the setting. raisedToError is true if the last batch set it to
-	// error or higher. See cancelled_wait.go.
+	// These fields track client_min_messages (see cancelled_wait.go). sendsWarnings is true if the setting is
+	// known to let warnings through. hidesWarnings is true if the core lowered the setting, so the client
+	// must not see the warnings. raisedToError is true if the last batch raised the setting to error or
+	// higher.
 	sendsWarnings, hidesWarnings, raisedToError bool
 
-	setupPending int    // number of unanswered setup queries; used on the primary only
-	describing   int    // pending responses for internal Describes that block client messages
-	types        []byte // parameter types of the statement being described
+	// setupPending counts the unanswered internal queries that reset the connection or apply settings to it.
+	// It is maintained only for the primary.
+	setupPending int
+	// describing counts the responses that must arrive before the core can compare a statement's result
+	// columns. Client messages that use prepared statements wait for them.
+	describing int
+	types      []byte // parameter types of the statement being described
 
 	bytesLeft int  // remaining bytes of the server message being streamed
 	dropping  bool // the message being streamed is discarded, not forwarded
-	full      bool // the pipeline is full; see awaitsPipelineRoom
+	full      bool // too many responses are pending, so client messages must wait
 	input     inputMode
 	unsynced  bool // the server ignored a Sync during COPY, so its transaction is open
 
 	cleanliness cleanliness // whether the connection needs DISCARD ALL or must be closed
 	writing     bool        // a statement that may write is in flight
-	committed   bool        // a transaction committed since the last call to Env.NoteWrites
+	committed   bool        // a transaction has committed since the writes were last reported
 	writes      []lb.Tables // tables written by the open transaction and the statements in flight
 	// commitUnconfirmed is true if a commit's wait for a synchronous standby was canceled and the client has
 	// not been told yet.
 	commitUnconfirmed bool
-	openOutcome       txOutcome // outcome of the batch whose last message has not been sent yet
-	txState           txState   // transaction state, updated by command tags between ReadyForQuery messages
-	rollingBack       bool      // an internal ROLLBACK is in flight; the transaction counts as ended
+	// openOutcome is the effect on the transaction of the batch that has been sent only in part.
+	openOutcome txOutcome
+	txState     txState // transaction state, updated by command tags between ReadyForQuery messages
+	rollingBack bool    // an internal ROLLBACK is in flight; the transaction counts as ended
 }
 
 // ConnState is the core's record of a pooled connection. It is passed from one session to the next.
@@ -88,10 +102,11 @@ const (
 	serverGone    serverStatus = iota // the slot is empty, or the session has released the connection
 	serverReady                       // the connection is usable
 	serverEnding                      // the server sent FATAL or PANIC and will close the connection
-	serverRefused                     // the server rejected a setup query and ran nothing after it
+	serverRefused                     // the server failed to reset or apply settings, and ran nothing afterward
 )
 
-// cleanliness describes how much state the session has left in a connection. It only increases.
+// cleanliness describes how much state the session has left in a connection. A higher value means more state,
+// and the value never decreases while the session holds the connection.
 type cleanliness uint8
 
 const (
@@ -100,7 +115,8 @@ const (
 	connUnusable                      // state that cannot be removed; no other session may use the connection
 )
 
-// markDirty raises the connection's cleanliness level to at least what.
+// markDirty records that the session has left state of the given level in the connection. It never lowers the
+// level.
 func (s *server) markDirty(what cleanliness) { s.cleanliness = max(s.cleanliness, what) }
 
 // attached reports whether the connection is currently in one of the session's slots.
@@ -117,30 +133,46 @@ const (
 
 // pendingResponse describes the response that the core expects for one message sent to a server.
 type pendingResponse struct {
-	kind          byte      // type of the message sent; copyEnd for CopyDone and CopyFail
-	hidden        bool      // the response is not forwarded to the client
-	purpose       purpose   // why an internal message was sent
-	failed        bool      // for Query and Sync, the batch has returned an error
-	replacesFlush bool      // the Sync was sent in place of the client's Flush
-	outcome       txOutcome // for Query, FunctionCall and Sync, the outcome of the batch
+	kind    byte    // type of the message sent; copyEnd for CopyDone and CopyFail
+	hidden  bool    // the response is not forwarded to the client
+	purpose purpose // why an internal message was sent
+	// failed is true if the batch that this Query or Sync ends has returned an error.
+	failed        bool
+	replacesFlush bool // the Sync was sent in place of the client's Flush
+	// outcome is the effect on the transaction of the batch that this Query, FunctionCall or Sync ends.
+	outcome txOutcome
 
-	verdict        *lb.Verdict    // verdict for a Query or Execute
-	st             *statement     // statement of a Parse, Bind, Execute or Describe
-	changeSeq      uint64         // the nameChange that the response confirms; 0 if none
-	named          bool           // the Parse, Close or internal PREPARE creates or drops the statement name
-	name           string         // statement name on the server; for purposeSetting, the SQL that was sent
-	prevVersion    uint64         // version that the server had under name before the message
-	settingsDiffer bool           // for Parse, the value for serverStatement.settingsDiffer
+	verdict *lb.Verdict // classification of the statement that a Query or Execute runs
+	st      *statement  // statement of a Parse, Bind, Execute or Describe
+	// changeSeq identifies the change to the session's prepared statements that the response confirms. It is
+	// 0 if there is none.
+	changeSeq uint64
+	// named is true if the message (Parse, Close or an internal PREPARE) creates or drops the prepared
+	// statement given by the name field.
+	named bool
+	name  string // statement name on the server; for purposeSetting, the SQL that was sent
+	// prevVersion is the version of the statement that the server had under this name before the message. It
+	// is restored if the message fails.
+	prevVersion uint64
+	// settingsDiffer is true if a Parse prepares a shared statement under other settings than its name stands
+	// for.
+	settingsDiffer bool
 	reason         describeReason // why the core describes the statement of a Parse or Describe
 	portal         bool           // the Describe refers to a portal, and st is the portal's statement
 	awaited        bool           // client messages wait for this response
-	rejects        bool           // the message is meant to fail because st is in statements.rejections
-	refused        refusal        // the message is meant to fail in place of a refused client message
-	text           []byte         // copy of the query string of a Query, if needsText is true
+	// rejects is true if the core sent a deliberately failing message, because the prepared statement st can
+	// no longer be used.
+	rejects bool
+	// refused is set if the core sent a deliberately failing message in place of one that a read-only session
+	// may not run.
+	refused refusal
+	// text is a copy of a Query's SQL. It is kept only if it is needed to track the query's effect on the
+	// session.
+	text []byte
 }
 
-// purpose is the reason for an internal message, and determines how its response is handled. A client message
-// whose response was hidden later has purposeNone.
+// purpose is the reason why the core sent a message of its own, and determines how the response is handled.
+// Client messages have purposeNone, even if their responses are hidden.
 type purpose uint8
 
 const (
@@ -158,11 +190,13 @@ const (
 	purposeLocalWarnings                   // lower client_min_messages for the open transaction
 )
 
-// setsUp reports whether p marks a setup query. If a setup query fails, later messages would run with the
-// wrong settings or with another session's state.
+// setsUp reports whether p marks a setup query, which resets a connection or applies the session's settings
+// to it. If such a query fails, later messages would run with the wrong settings or with another session's
+// state.
 func (p purpose) setsUp() bool { return p == purposeSetting || p == purposeReset }
 
-// unknownRun is set in server.run if the value is a connection ID, because the server run is unknown.
+// unknownRun is a flag bit in server.run. It means that server restarts cannot be detected, so the other bits
+// hold the connection ID instead.
 const unknownRun = 1 << 63
 
 // noServer is the placeholder for an empty slot. It must not be modified.
@@ -275,9 +309,9 @@ func (s *server) injectSync() {
 	s.inject(pgwire.AppendSync(nil), pendingResponse{kind: pgwire.Sync})
 }
 
-// dropToSync removes the pending responses up to the next Sync after an error on a standby. Unlike
-// skipToSync, it does not cancel changes to the session's prepared statements, because the primary's
-// responses will decide them.
+// dropToSync removes the pending responses up to the next Sync, because the standby skips those messages
+// after an error. The messages will run again on the primary, so their changes to the session's prepared
+// statements stay pending.
 func (s *server) dropToSync() {
 	if e := s.next(); e.kind == pgwire.Query {
 		return

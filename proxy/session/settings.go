@@ -16,14 +16,17 @@ import (
 // newly opened connection. It also holds the session's pins, LISTEN channels and reported parameters.
 type settings struct {
 	env     Env
-	appName string // the client's application_name; set only if Start.Renames is true
+	appName string // the client's application_name, if connections may log in with another one
 
-	entries    []setting
-	key        string // the entries' SQL, joined; equal keys mean equal settings
-	parseKey   string // like key, but only for the entries that affect parsing
+	entries []setting
+	// key is the SQL of all entries, joined. Two equal keys stand for the same settings.
+	key string
+	// parseKey is the joined SQL of the entries that affect how statements are parsed, such as search_path.
+	parseKey   string
 	appNameSQL string // SQL that sets appName; "" if connections already log in with that name
-	// login holds settings that applied at the session's login but not at later logins, because the role or
-	// database was altered. Each applies unless the client has set the same parameter.
+	// login holds settings that the session got at login but newer connections do not get, because ALTER ROLE
+	// or ALTER DATABASE ran in between. The core applies each one to the session's connections, unless the
+	// client has set the same parameter.
 	login []setting
 	// uncommitted holds the changes made by the open transaction. They take effect when it commits.
 	uncommitted       []setting
@@ -34,32 +37,46 @@ type settings struct {
 	sharesListens     bool            // the shared LISTEN connection serves the session; see listen.go
 	sharesParams      bool            // reported.params is shared with other sessions; copy it before writing
 	unknownSavepoints bool            // the transaction has a savepoint whose name is unknown
-	resetsName        bool            // the transaction reset application_name to the connection's login value
-	resetsLogin       bool            // the transaction reset an entry of login to the connection's login value
-	failed            bool            // the current batch has returned an error
-	unknownChannels   bool            // the session may be listening on channels with unknown names
-	needsOwnListen    bool            // the session's own connection must still run LISTEN for all channels
+	// resetsName is true if the open transaction reset application_name. The connection then has the name
+	// that it logged in with, which may be another client's.
+	resetsName bool
+	// resetsLogin is true if the open transaction reset one of the settings in the login field. The
+	// connection may then have a different value than the session had at login.
+	resetsLogin     bool
+	failed          bool // the current batch has returned an error
+	unknownChannels bool // the session may be listening on channels with unknown names
+	// needsOwnListen is true if the core has yet to run LISTEN for the session's channels on the session's
+	// own primary connection.
+	needsOwnListen bool
 
 	pins         pin
-	pinsBeforeTx pin  // pins that would remain after a ROLLBACK of the open transaction
-	recheckPins  bool // a state query is due, because a pin may no longer apply
+	pinsBeforeTx pin // pins that would remain after a ROLLBACK of the open transaction
+	// recheckPins is true if the server must be asked whether the session still has the state that pins it to
+	// its connection, such as a temporary table.
+	recheckPins bool
 
-	reported      reportedParams
-	*rareSettings // noRareSettings until ensureRare is called
+	reported reportedParams
+	// rareSettings points to the shared, read-only noRareSettings until ensureRare allocates a private copy.
+	*rareSettings
 }
 
 // rareSettings holds the fields of settings that few sessions need. Call ensureRare before writing to them.
 type rareSettings struct {
 	// custom lists the custom settings (such as "a.b") that the session has named. After one is set on a
 	// connection, it stays defined until the connection closes.
-	custom       []string
-	channels     []string          // channels from the session's committed LISTEN statements
-	config       []byte            // last DataRow returned by a set_config query
-	query        stateQuery        // contents of the next state query, while pinNeedsQuery is set
-	unchanged    map[string]string // login values of settings that a state query found unchanged
-	unclassified []unclassified    // statements waiting for the catalog; see pinUnclassified
-	// unclassifiedUntil is the value of Env.CatalogReads at which the unclassified statements stop waiting.
-	// By then, a catalog read has started after the last of them ran.
+	custom   []string
+	channels []string // channels from the session's committed LISTEN statements
+	config   []byte   // last DataRow returned by a set_config query
+	// query describes what the next internal query for the session's state must fetch.
+	query stateQuery
+	// unchanged caches the values of settings that the server reported as unchanged since login.
+	unchanged map[string]string
+	// unclassified holds the statements that called unknown functions. They are classified again after the
+	// catalog has been reloaded.
+	unclassified []unclassified
+	// unclassifiedUntil is the count of catalog reads (Env.CatalogReads) at which the statements in
+	// unclassified stop waiting for the catalog. At that count, at least one read has started after the last
+	// of those statements ran.
 	unclassifiedUntil uint64
 	// reportedBefore holds the previous values of the reported parameters that the open transaction has
 	// changed.
@@ -84,7 +101,7 @@ type setting struct {
 // savepointMark is a savepoint of the open transaction.
 type savepointMark struct {
 	name string
-	at   int // uncommitted[:at] precede the savepoint
+	at   int // number of uncommitted changes that precede the savepoint
 }
 
 // overrides reports whether e completely replaces the effect of an earlier entry.
@@ -117,14 +134,14 @@ func (e *setting) sets(name string) bool { return slices.Contains(e.names, name)
 // is pinned.
 const maxSettings = 64 << 10
 
-// maxSettingNames limits the number of setting names in the entries, because add compares each new entry with
-// all of them. A session that exceeds it is pinned.
+// maxSettingNames limits the number of setting names that a session tracks, because each new setting is
+// compared with all earlier ones. A session that exceeds the limit is pinned to its connection.
 const maxSettingNames = 256
 
 // unknownSettings is the key of a connection whose settings are unknown. It never equals a session's key.
 const unknownSettings = "\x01"
 
-// keySeparator separates the statements in a key. SQL text cannot contain it.
+// keySeparator separates the SQL statements that make up a settings key. SQL text cannot contain a zero byte.
 const keySeparator = "\x00"
 
 // add appends an entry and removes the earlier entries that it overrides. If the entry would exceed
@@ -144,8 +161,9 @@ func (own *settings) add(e setting) bool {
 	if e.kind == lb.EffectSet {
 		own.entries = append(own.entries, e)
 	}
-	// An overridden setting that affects lexing is removed only if no entry between it and its replacement
-	// depends on it.
+	// Settings such as client_encoding change how the server reads the SQL of later entries. Remove such a
+	// setting only if a later entry replaces it and the entries in between contain no backslash or non-ASCII
+	// character.
 	for i := len(own.entries) - 2; i >= 0; i-- {
 		if e := &own.entries[i]; e.affectsLexing() {
 			behind := own.entries[i+1:]
@@ -167,8 +185,8 @@ func (e *setting) affectsLexing() bool {
 
 func (e *setting) plain() bool { return ascii(e.sql) && !strings.Contains(e.sql, `\`) }
 
-// addLoginSettings inserts the login settings and the application_name at the front of the entries, unless
-// the client has set those parameters.
+// addLoginSettings makes the entries start with the client's startup application_name and with the login
+// settings that newer connections lack. It skips any parameter that already has an entry.
 func (own *settings) addLoginSettings() {
 	for _, e := range own.login {
 		if e.sql != "" && !own.has(e.names[0]) {
@@ -203,7 +221,8 @@ func setAppNameSQL(name string) string {
 	return "SET application_name = " + sqlquote.ASCIILiteral(name)
 }
 
-// rekey recomputes key and parseKey from the entries. It must be called after add.
+// rekey recomputes the strings that identify the session's settings (key and parseKey). It must be called
+// after the entries change.
 func (own *settings) rekey() {
 	var all, deciding []string
 	for _, e := range own.entries {
@@ -287,8 +306,8 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 	}
 }
 
-// restoreLogin records settings that applied at the session's login but not at the login of a newly attached
-// connection.
+// restoreLogin records the settings that the session got at login and that a newly attached connection lacks,
+// so that the core applies them to the connection.
 func (own *settings) restoreLogin(lacking []Setting) {
 	for _, s := range lacking {
 		name := strings.ToLower(s.Name)
@@ -299,7 +318,7 @@ func (own *settings) restoreLogin(lacking []Setting) {
 			own.login = append(own.login, setting{kind: lb.EffectSet, names: []string{name}, sql: sql})
 		}
 	}
-	// addLoginSettings reinserts application_name as the first entry
+	// Remove the application_name entry, so that addLoginSettings puts it back in front of the new entries.
 	if own.appNameSQL != "" && len(own.entries) > 0 && own.entries[0].sql == own.appNameSQL {
 		own.entries = own.entries[1:]
 	}
@@ -359,12 +378,13 @@ func (own *settings) commit(s *server) (messages []byte) {
 				own.channels = e.appliedTo(own.channels)
 			}
 			if e.kind != lb.EffectListen && e.kind != lb.EffectUnpin && !own.add(e) {
-				s.markDirty(connUnusable) // the connection has a setting that its key does not record
+				// The setting is not tracked, so no other session may use this connection.
+				s.markDirty(connUnusable)
 			}
 		}
 		own.rekey()
 		switch {
-		case own.resetsName && own.hasStartupAppName(): // the connection reverted to its login's application_name
+		case own.resetsName && own.hasStartupAppName(): // RESET gave the connection the name that it logged in with
 			s.settings = unknownSettings
 			messages = own.reportAppName()
 		case own.resetsLogin:
@@ -379,8 +399,10 @@ func (own *settings) commit(s *server) (messages []byte) {
 
 // applySteps records, in order, the effects of the statements in a multi-statement query that succeeded.
 func (own *settings) applySteps(s *server, sql []byte) {
-	// decided becomes true after a statement that may change lexing. The change did not affect this query,
-	// but it would affect the later statements when they are applied separately.
+	// decided becomes true after a statement that may change how SQL text is read, such as SET
+	// client_encoding. The server had already parsed this whole query, so the change did not affect it. But
+	// the core repeats the statements one by one on other connections, where the later ones could be read
+	// differently.
 	decided := false
 	for _, step := range lb.Steps(sql) {
 		e := setting{names: step.Settings, sql: string(step.SQL)}
@@ -417,7 +439,8 @@ func (own *settings) noteResetAll(s *server) {
 }
 
 // setByConfig records the session-level settings that a SELECT of set_config changed. It takes the new values
-// from the result row. If the row is unusable, it schedules a state query for them.
+// from the result row. If the row does not give them, the server is queried for the values after the
+// transaction.
 func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	row := own.config
 	if row == nil {
@@ -498,7 +521,8 @@ func (own *settings) setAtCommit(s *server, e setting) {
 	own.resetsLogin = own.resetsLogin || e.kind != lb.EffectSet && len(own.login) > 0
 	if own.size += max(len(e.sql), len("RESET ALL")); len(own.key)+own.size > maxSettings {
 		own.pins |= pinUnknown
-		s.markDirty(connUnusable) // the connection has a setting that its key does not record
+		// The setting is not tracked, so no other session may use this connection.
+		s.markDirty(connUnusable)
 		return
 	}
 	own.uncommitted = append(own.uncommitted, e)
@@ -517,13 +541,16 @@ func (own *settings) begin(s *Start) {
 	}
 }
 
-// sessionParseKey returns the key of the committed settings that affect parsing.
+// sessionParseKey returns a string that identifies the session's committed settings that affect parsing, such
+// as search_path.
 func (own *settings) sessionParseKey() string { return own.parseKey }
 
-// noteError sets whether the current batch has returned an error, in which case commit discards its settings.
+// noteError records whether the current batch has returned an error. The setting changes of a failed batch
+// are not committed.
 func (own *settings) noteError(failed bool) { own.failed = failed }
 
-// noteConfig saves a row returned by set_config, for setByConfig.
+// noteConfig saves a row returned by set_config, from which the new values are taken when the statement
+// completes.
 func (own *settings) noteConfig(row []byte) {
 	own.ensureRare()
 	own.config = bytes.Clone(row)

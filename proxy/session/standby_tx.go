@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// standbyTransaction is the state of a transaction that BEGIN READ ONLY opened on the standby. See the rules
-// below.
+// standbyTransaction is the state of a transaction that BEGIN READ ONLY opened on the standby. The core uses
+// it to decide whether the transaction can still move to the primary.
 type standbyTransaction struct {
 	open       bool        // BEGIN READ ONLY was sent
 	answered   bool        // the client has received a query result in this transaction
@@ -16,8 +16,8 @@ type standbyTransaction struct {
 	suspended  bool        // the client may fetch more rows from an open portal
 	unexecuted uint16      // portals bound in the current batch but not yet executed
 	sets       bool        // a statement in the transaction changes a setting
-	usesTime   bool        // a query depends on the time, which BEGIN fixed for the transaction
-	first      *lb.Verdict // verdict for the transaction's first query
+	usesTime   bool        // a query depends on the current time, such as now(), which is fixed at BEGIN
+	first      *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 }
 
 // note updates the transaction's state for a message that was sent to the standby.
@@ -93,8 +93,9 @@ func (pl *router) fitsStandbyTx() bool {
 	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
 }
 
-// primaryOnlyTx reports whether the queued messages contain the first query of a read-only transaction, and
-// transactions with that first query must currently start on the primary.
+// primaryOnlyTx reports whether the queued messages start a read-only transaction that must avoid standbys.
+// That is the case for a limited time after a standby could not finish a transaction with the same first
+// query.
 func (pl *router) primaryOnlyTx() bool {
 	if pl.exchange.standbyTx().first != nil || !pl.exchange.inStandbyTx() && pl.input.batch.kind != batchBegins {
 		return false
@@ -114,11 +115,12 @@ func (x *exchange) movable() bool {
 	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
 }
 
-// retimedTx describes a transaction that moved to the primary after a query used its start time, so that
-// now() has changed (rule 3).
+// retimedTx describes a transaction that moved from a standby to the primary after a query had used now().
+// The transaction started later on the primary, so further statements that depend on the time must fail (rule
+// 3).
 type retimedTx struct {
 	open  bool
-	first *lb.Verdict // verdict for the transaction's first query
+	first *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 }
 
 // hasRetimed reports whether the open transaction moved to the primary after using its start time. If so, it

@@ -10,18 +10,22 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Some statements may change session state in ways that the core cannot see (lb.Verdict.Asks). After such a
-// transaction, the core sends one state query to the server. It fetches the session's pins and the settings
-// that the database's functions are known to change. These values are then applied to the session's other
+// Some statements, such as calls to user-defined functions, may change session state in ways that their text
+// does not reveal (lb.Verdict.Asks). After such a transaction, the core sends the server one internal query,
+// the state query. It fetches the state that pins the session, such as temporary tables, and the settings
+// that the database's functions are known to change. The settings are then applied to the session's other
 // connections.
 
-// stateQuery describes what the next state query must fetch. It is used while pinNeedsQuery is set.
+// stateQuery describes what the core must fetch in its next query for the session's state. It is used while
+// pinNeedsQuery is set.
 type stateQuery struct {
 	pins     bool     // fetch the session's pins
 	changed  bool     // fetch the names of all settings that the session has changed
 	settings []string // fetch the values of these settings
-	inFlight int      // number of leading settings that the query in flight fetches
-	compares bool     // the query in flight also fetches the changed names, to detect login values
+	inFlight int      // the query in flight fetches settings[:inFlight]
+	// compares is true if the query in flight also lists the settings that differ from their login values, so
+	// that unchanged ones can be ignored.
+	compares bool
 }
 
 // queryPins fetches the session's pins as a space-separated list of the words in AllPins.
@@ -39,15 +43,17 @@ const queryChanged = ", (SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.<>) 'none' THEN 'role' END" +
 	", (SELECT pg_catalog.string_agg(pg_catalog.concat(pg_catalog.lower(name), CASE WHEN context OPERATOR(pg_catalog.=) 'superuser'" +
 	" AND pg_catalog.current_setting('is_superuser') OPERATOR(pg_catalog.=) 'off' THEN '" + deniedMark + "' END), ' ') FROM pg_catalog.pg_settings" +
-	// some settings never equal reset_val
+	// The test of source is needed because some settings never equal their reset_val.
 	" WHERE source OPERATOR(pg_catalog.=) 'session' AND setting OPERATOR(pg_catalog.<>) reset_val" +
-	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // set by the core itself; see failClosed
+	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // the core sets exit_on_error itself; see failClosed
 	" FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()))"
 
-// deniedMark marks a superuser-only setting that a more privileged function changed for the session.
+// deniedMark is appended to a setting's name in the result of queryChanged if only a superuser may set it and
+// the session is not one. A more privileged function must have changed such a setting.
 const deniedMark = "!"
 
-// sendStateQuery sends the state query to the primary. pins is queryPins, possibly modified by excludeShared.
+// sendStateQuery asks the primary for the session's pins and for the settings that may have changed. pins is
+// the SELECT that fetches the pins: queryPins or a variant of it.
 func (own *settings) sendStateQuery(primary *server, pins string) {
 	own.recheckPins = false
 	sql := "SELECT ''"
@@ -115,8 +121,8 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 	}
 }
 
-// queryChangedValues schedules a state query for the values of the changed settings, and of all settings that
-// the session is already known to have changed.
+// queryChangedValues schedules another query for the values of the settings that the server listed as
+// changed. It also includes the settings that the session already tracks.
 func (own *settings) queryChangedValues(changed []string) {
 	var names []string
 	for _, name := range changed {
@@ -132,21 +138,22 @@ func (own *settings) queryChangedValues(changed []string) {
 }
 
 // mayBeUnchanged reports whether a setting may still have its login value. Such a value must not be recorded,
-// because every connection already has it and often only a superuser may set it. The role is excluded,
-// because ALTER ROLE may give the login a role other than the "none" that queryChanged assumes.
+// because every connection already has it and often only a superuser may set it. The result is always false
+// for role, because ALTER ROLE can set a role at login, which queryChanged cannot tell from a change.
 func (own *settings) mayBeUnchanged(name string) bool {
 	return !strings.Contains(name, ".") && name != "role" && !own.has(name)
 }
 
-// mustCompare reports whether a setting may be unchanged and its login value is not cached. Only then does
-// the state query include queryChanged, which takes ten times as long as fetching the values.
+// mustCompare reports whether the server must be asked if a setting differs from its login value. That is
+// necessary if the setting may be unchanged and its login value is not cached. The comparison (queryChanged)
+// is avoided where possible, because it takes ten times as long as fetching the values.
 func (own *settings) mustCompare(name string) bool {
 	_, known := own.unchanged[name]
 	return !known && own.mayBeUnchanged(name)
 }
 
-// recordValues records the setting values that the state query returned. If compared is true, changed holds
-// the names that queryChanged returned.
+// recordValues records the setting values that the server returned, so that they follow the session to other
+// connections. If compared is true, changed lists the settings that differ from their login values.
 func (own *settings) recordValues(s *server, names []string, values [][]byte, changed []string, compared bool) {
 	// record session_authorization first, because it resets the role
 	if i := slices.Index(names, sessionAuthorization); i > 0 {
@@ -168,7 +175,8 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 			own.pins |= pinUnknown // the session may not set this value on another connection
 			continue
 		case compared:
-			if name != sessionAuthorization { // do not cache session_authorization, which is queried with the role
+			// Do not cache session_authorization, because it is always queried together with role.
+			if name != sessionAuthorization {
 				if own.ensureRare(); own.unchanged == nil {
 					own.unchanged = make(map[string]string)
 				}
@@ -179,7 +187,9 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 			continue
 		case known:
 			delete(own.unchanged, name)
-			own.querySettings(name) // query again, this time with queryChanged
+			// The value differs from the cached login value. Query it again, and this time ask the server
+			// whether the session changed it.
+			own.querySettings(name)
 			continue
 		}
 		if strings.Contains(name, ".") {
@@ -202,7 +212,9 @@ func (own *settings) addValue(s *server, name, value string) {
 	if name != dateStyle && name != sessionAuthorization && !e.affectsLexing() {
 		for i := range own.entries {
 			if was := &own.entries[i]; was.sets(name) && len(was.names) == 1 {
-				*was = e // keep the position, because a later SET ROLE may remove the privilege to set it
+				// Replace the entry in place. After a later SET ROLE entry, the session may lack the
+				// privilege to set it.
+				*was = e
 				return
 			}
 		}

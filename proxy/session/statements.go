@@ -7,13 +7,16 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// statement is one of the session's prepared statements. After creation it changes when it is reclassified or
-// described, and, for one of pgproxy's SHOW commands, when its query is regenerated.
+// statement is one of the session's prepared statements. It is not immutable: it is updated when it is
+// classified again, when a server describes it, and when the query behind one of pgproxy's SHOW commands is
+// regenerated.
 type statement struct {
-	name    string
-	version uint64 // identifies the definition among all statements that can share a connection
+	name string
+	// version identifies the statement's definition. A server that has the same version under the statement's
+	// name need not prepare it again.
+	version uint64
 	verdict *lb.Verdict
-	schema  uint64 // Sharing.Schema at the time of the verdict
+	schema  uint64 // schema version (Sharing.Schema) for which the verdict was computed
 	// parse is the Parse message that prepares the statement on another connection. It includes the parameter
 	// types after they are known. It is nil if the message was too large to retain or would exceed
 	// maxRetained.
@@ -21,13 +24,14 @@ type statement struct {
 	// sql is the PREPARE command that created the statement. It is nil if a Parse message created the
 	// statement or the command was not retained.
 	sql []byte
-	// shared gives the statement's name on the servers. If it is nil, the servers use the client's name.
+	// shared is the statement's entry in the store that sessions share, which gives its name on the servers.
+	// If shared is nil, the servers use the client's name.
 	shared *sharedStatement
 	// result is the hash of the statement's result columns, or 0 if they are unknown. See resultOf.
 	result uint64
-	config *configCalls // cached result of setConfig
-	// retainedBytes and unretained are this statement's contributions to the totals of the same names in
-	// statements.
+	config *configCalls // cached list of the settings that the statement's set_config calls change
+	// retainedBytes and unretained record what this statement has added to the session's totals,
+	// statements.retainedBytes and statements.unretained, so that it can be subtracted later.
 	retainedBytes int
 	unretained    bool
 	// show is the name of the pgproxy SHOW command that the statement implements, or "".
@@ -107,12 +111,12 @@ func (st *statement) executed() *lb.Verdict {
 // statements holds the session's prepared statements by name, and the unconfirmed changes to them.
 type statements struct {
 	env      Env
-	schema   uint64      // Sharing.Schema to record in newly classified statements
-	parseKey string      // settings.parseKey for newly parsed statements
+	schema   uint64      // current schema version, recorded in newly classified statements
+	parseKey string      // identifies the session's current settings that affect parsing
 	store    *Statements // statements shared in transaction mode; nil in session mode
 	perConn  int32       // maximum number of shared statements per server connection
-	// versionsLeft is the number of unused versions in the block reserved from store. Without a store,
-	// versions only need to be unique within the session.
+	// versionsLeft is the number of statement versions that the session has reserved from store and not used
+	// yet. In session mode there is no store, and versions only need to be unique within the session.
 	versionsLeft int32
 
 	rejections []rejection
@@ -124,7 +128,7 @@ type statements struct {
 	spare      *statement   // previous unnamed statement, kept to reuse its memory; may be nil
 	changeList *nameChanges // unconfirmed changes; nil until the first change
 	versions   uint64
-	seq        uint64 // sequence number of the last nameChange
+	seq        uint64 // sequence number of the last change to a prepared statement
 
 	retainedBytes int // memory used by the named statements, in bytes
 	unretained    int // number of statements too large to retain, including the unnamed one
@@ -160,8 +164,8 @@ func (n *statements) lookupAt(name []byte, seq uint64) *statement {
 	return n.known[string(name)]
 }
 
-// unnamedPendingBefore reports whether the unnamed statement has an unconfirmed change, and the latest such
-// change has a sequence number of at most seq.
+// unnamedPendingBefore reports whether the latest unconfirmed change to the unnamed statement was made at or
+// before sequence number seq. It returns false if there is no unconfirmed change.
 func (n *statements) unnamedPendingBefore(seq uint64) bool {
 	o := n.changeList.find(nil, n.seq)
 	return o != nil && o.seq <= seq
@@ -311,9 +315,9 @@ func (n *statements) namedBy(v *lb.Verdict) (names []string) {
 	return names
 }
 
-// runsByName reports whether the query runs the named statement with EXECUTE. Only such statements are
-// prepared for the query. A statement that is merely mentioned may no longer be valid, and preparing it would
-// abort the transaction.
+// runsByName reports whether the query runs the named prepared statement with EXECUTE. The core prepares a
+// statement for a query only in that case. A statement that the query merely mentions, as in DEALLOCATE, may
+// no longer be valid, and preparing it would abort the transaction.
 func runsByName(v *lb.Verdict, name string) bool {
 	_, found := slices.BinarySearch(v.Executes, name)
 	return found
@@ -334,8 +338,8 @@ func (n *statements) isRejected(st *statement) bool {
 	return len(n.rejections) > 0 && slices.ContainsFunc(n.rejections, func(r rejection) bool { return r.st == st })
 }
 
-// takeRejection removes and returns the error for a rejected statement. The statement is checked against the
-// server again on its next use.
+// takeRejection returns the error saved for a prepared statement that failed its check on this server, and
+// forgets that error. The statement is checked again on its next use.
 func (n *statements) takeRejection(st *statement) []byte {
 	for i, r := range n.rejections {
 		if r.st == st {
@@ -346,8 +350,9 @@ func (n *statements) takeRejection(st *statement) []byte {
 	return changedResult()
 }
 
-// rejectQuery replaces a Query that executes a rejected statement with invalid SQL. It is the simple-protocol
-// counterpart of rejectStatement.
+// rejectQuery handles a simple query that runs EXECUTE on a prepared statement whose next use must fail. It
+// replaces the query with invalid SQL, so that the server fails too. The client receives the error saved for
+// the statement.
 func (n *statements) rejectQuery(m *message, e *pendingResponse) {
 	if st, _ := n.executedBy(m); n.isRejected(st) {
 		m.replacement = pgwire.AppendQuery(nil, "cached plan must not change result type")
@@ -365,7 +370,9 @@ func (n *statements) adoptDescription(s *server, e *pendingResponse, d descripti
 	}
 	now := n.store.learn(st.shared, d, m != nil && !m.settingsDiffer)
 	if now.version != st.version && m != nil && m.version == st.version {
-		s.invalidate(e.name, st.version) // other sessions use that name for a different description
+		// Other sessions use the old name for different parameter types or columns, so they must not reuse
+		// this copy.
+		s.invalidate(e.name, st.version)
 	}
 	st.shared, st.parse, st.version, st.result = now, now.parse, now.version, d.result
 }
@@ -394,13 +401,14 @@ func (n *statements) setStore(store *Statements, perConn int) {
 // hasStore reports whether the session shares its prepared statements, which it does in transaction mode.
 func (n *statements) hasStore() bool { return n.store != nil }
 
-// setParseContext sets the schema version and the parse key that apply to the client's next statements.
+// setParseContext sets the context in which the client's next statements are parsed: the schema version, and
+// the key that identifies the settings that affect parsing.
 func (n *statements) setParseContext(schema uint64, settings string) {
 	n.schema, n.parseKey = schema, settings
 }
 
-// beginBatch is called before the first message of a batch is classified, when the session's prepared
-// statements are known. It returns lastChange.
+// beginBatch is called before the first message of a batch is classified. It returns the sequence number of
+// the last change to the session's prepared statements.
 func (n *statements) beginBatch() uint64 {
 	n.renames = false
 	return n.lastChange()
@@ -434,6 +442,6 @@ func (n *statements) sharedAs(parse []byte, v *lb.Verdict) *statement {
 // verdictOn classifies sql using the current catalog.
 func (n *statements) verdictOn(sql []byte) *lb.Verdict { return n.env.Classify(sql) }
 
-// forgetRejections discards all rejections, so that each statement is checked against the server on its next
-// use.
+// forgetRejections discards the errors saved for prepared statements that failed their check, so that each
+// statement is checked against the server again on its next use.
 func (n *statements) forgetRejections() { n.rejections = nil }
