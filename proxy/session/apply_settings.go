@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// missing returns the entries that must be applied to a connection whose settings have the given key. It
-// returns false if the connection's settings are not a prefix of the session's.
+// missing returns the entries that a connection still lacks. key identifies the connection's current
+// settings. It returns false if those settings are not a prefix of the session's entries, so that appending
+// entries is not enough.
 func (own *settings) missing(key string) ([]setting, bool) {
 	switch {
 	case key == "":
@@ -39,7 +40,8 @@ func (own *settings) apply(s *server) {
 	more, ok := own.missing(s.settings)
 	switch {
 	case ok:
-	case s.settings == own.loginSettings(s.loginAppName): // only the application_name of another client is set
+	case s.settings == own.loginSettings(s.loginAppName):
+		// The connection has only the application_name of the client that opened it, so no reset is needed.
 		more = own.entries
 	default:
 		s.applySetting(resetSettings)
@@ -111,7 +113,8 @@ func (own *settings) dropSetting(text, code string) bool {
 	own.entries = slices.Delete(own.entries, i, i+1)
 	for i := range own.login {
 		if e := &own.login[i]; e.sql == text {
-			e.sql = "" // do not apply the login's value again either
+			// Clear the copy among the login settings too, so that the rejected value is not added back.
+			e.sql = ""
 		}
 	}
 	own.rekey()

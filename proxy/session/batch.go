@@ -10,13 +10,15 @@ type batch struct {
 	state batchState
 	slot  Slot // destination; None until the batch is routed
 
-	queriesChannels bool   // the batch may call pg_listening_channels
-	queriesPrepared bool   // the batch may read pg_prepared_statements
-	leavesState     bool   // a message already sent may change session state
-	startSeq        uint64 // statements.seq when the first message was classified
+	queriesChannels bool // the batch may call pg_listening_channels
+	queriesPrepared bool // the batch may read pg_prepared_statements
+	leavesState     bool // a message already sent may change session state
+	// startSeq is the sequence number of the last change to the session's prepared statements before this
+	// batch.
+	startSeq uint64
 
-	// primaryReason explains why the first non-read statement needs the primary. It is "" if the verdict
-	// gives no reason.
+	// primaryReason explains why the batch's first statement that is not a read needs the primary. It is ""
+	// if the classifier gave no reason.
 	primaryReason string
 	kind          batchKind
 	fitsStandbyTx bool // a read-only transaction on a standby can run every message
@@ -37,11 +39,13 @@ type batch struct {
 	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
 	// transaction cannot continue.
 	failure []byte
-	// writesRound is the sampling round that a standby must have replayed to serve the batch's reads. The
-	// value InFlight makes hasOthersWrites look the round up again.
+	// writesRound is the round of WAL position sampling that a standby must have replayed to see other
+	// sessions' writes to the tables that the batch reads. The value InFlight means that the round is not
+	// known yet and must be looked up.
 	writesRound uint64
 	candidate   string // standby that was chosen but is not known to have caught up
-	// standbyRun is the server run of the standby whose possible restart caused the batch to be routed again.
+	// standbyRun is the run ID of the standby, recorded when the batch is routed again because the standby
+	// may have restarted. It prevents a second rerouting for the same restart.
 	standbyRun uint64
 }
 
@@ -49,8 +53,8 @@ type batch struct {
 // draining. The limit is needed because every standby may refuse connections.
 const maxConnectFailures = 8
 
-// batchKind classifies a batch by the kind of server it needs. The kind of a batch is the maximum over its
-// messages.
+// batchKind classifies a batch by the kind of server it needs. Each message has a kind, and the batch takes
+// the highest one.
 type batchKind uint8
 
 const (

@@ -25,9 +25,9 @@ const minMessages = "client_min_messages"
 const lowerMinMessages = "SELECT pg_catalog.set_config('" + minMessages + "', 'warning', false)" +
 	" WHERE pg_catalog.current_setting('" + minMessages + "') OPERATOR(pg_catalog.=) 'error'"
 
-// lowerMinMessagesLocal lowers client_min_messages inside a transaction, where a SELECT would take the
-// snapshot too early. SET cannot test the current value, so raisesMinMessages looks for the value in the
-// client's SQL.
+// lowerMinMessagesLocal lowers client_min_messages inside a transaction. It uses SET, because a SELECT would
+// take the transaction's snapshot too early. SET cannot test the current value, so the core sends it only if
+// the client's SQL appears to raise the setting (raisesMinMessages).
 const lowerMinMessagesLocal = "SET LOCAL " + minMessages + " = warning"
 
 var raisesMinMessages = regexp.MustCompile(minMessages + `\W+(to\W+)?(error|fatal|panic)\b`)
@@ -93,10 +93,10 @@ func unconfirmedError() []byte {
 	return proxyError(pgerrcode.TransactionResolutionUnknown, "the transaction was committed on the primary but might not have been replicated: the wait for a synchronous standby was canceled")
 }
 
-// reportUnconfirmed sends unconfirmedError in place of the CommandComplete of a single-statement simple query
-// whose synchronous replication wait was canceled. It reports whether it did so. In other batches, statements
-// after the commit have their own responses, so handleReady sends the error just before ReadyForQuery, as
-// PostgreSQL does for a deferred constraint.
+// reportUnconfirmed tells the client that a commit's wait for a synchronous standby was canceled, and reports
+// whether it did so. It handles only a simple query with one statement, whose CommandComplete it replaces
+// with the error. In other batches, more responses may follow the commit. handleReady then sends the error
+// just before ReadyForQuery, as PostgreSQL does for a deferred constraint.
 func (x *exchange) reportUnconfirmed(slot Slot, e *pendingResponse) bool {
 	s := x.server[slot]
 	if !s.commitUnconfirmed || e.kind != pgwire.Query || e.hidden || e.verdict == nil || e.verdict.Statements != 1 {

@@ -31,7 +31,8 @@ func (own *settings) addListen(kind lb.Effect, name string) {
 // noteListen records a statement that succeeded, if its tag is LISTEN or UNLISTEN. The change takes effect at
 // commit. If v is nil or covers several statements, the channel is unknown.
 func (own *settings) noteListen(v *lb.Verdict, tag []byte) {
-	// applySteps records these after the whole query succeeds
+	// Skip a multi-statement query that is tracked statement by statement. applySteps records its LISTEN and
+	// UNLISTEN commands after the whole query succeeds.
 	if string(tag) != "LISTEN" && string(tag) != "UNLISTEN" || v != nil && v.Steps {
 		return
 	}

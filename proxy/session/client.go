@@ -4,8 +4,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// yieldEvery is the number of messages that Client processes between calls to Env.Yield. A typical batch has
-// fewer messages.
+// yieldEvery is the number of client messages after which the core checks whether to let other sessions use
+// the event loop (Env.Yield). A typical batch has fewer messages.
 const yieldEvery = 16
 
 // Client processes bytes from the client and returns the number consumed. The caller must pass the remaining
@@ -102,8 +102,9 @@ func (c *Core) classifyNext(b []byte) bool {
 		c.queueCopy(typ, at, n, have)
 		return true
 	}
-	// The core also answers a Sync directly after a Flush, because the standby already received a Sync in
-	// place of the Flush.
+	// Discard messages up to Sync after an error that the core raised. Also answer a Sync locally if it
+	// directly follows a Flush for a standby, because the standby already received a Sync in place of that
+	// Flush.
 	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None {
 		c.exchange.skipMessage(typ, n, have)
 		return true
@@ -120,7 +121,9 @@ func (c *Core) classifyNext(b []byte) bool {
 		return false
 	}
 	if !c.input.batch.open {
-		c.exchange.setSharing(c.env.Sharing()) // must precede classification; see Sharing
+		// Read the schema version before classifying the batch, so that the version is never newer than the
+		// classification.
+		c.exchange.setSharing(c.env.Sharing())
 		c.input.batch.startSeq = c.statements.beginBatch()
 	}
 	m := c.classify(typ, b[at:at+have])

@@ -47,16 +47,16 @@ func (c *Core) OnPrimary() bool {
 // KeepsIdle reports whether the session holds a primary connection with no work in progress.
 func (c *Core) KeepsIdle() bool { return c.exchange.conn(Primary).attached() && !c.OnPrimary() }
 
-// Queued reports whether a batch is held back because the primary is draining. This covers a session that
-// already has a primary connection and a read that waits for a standby to catch up, but not a session that
-// waits for a connection.
+// Queued reports whether a batch is held back because the primary accepts no new work (SetDraining). The
+// batch may be waiting on a primary connection that the session already has, or be a read that waits for a
+// standby to catch up. A batch that is waiting for a connection does not count.
 func (c *Core) Queued() bool {
 	return c.router.readQueued() || c.router.isDraining() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
 		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continuesOnPrimary()
 }
 
-// FailQueued answers the batch that Queued reports with the ErrorResponse raw. It does nothing if Queued
-// returns false.
+// FailQueued answers a batch that is held back by a draining primary with the ErrorResponse raw. It does
+// nothing if Queued returns false.
 func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
 		c.router.waitForSample(false)

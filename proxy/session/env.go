@@ -9,7 +9,8 @@ import (
 // Env is the interface through which the core queries and notifies the rest of the proxy. Its methods must
 // not block.
 type Env interface {
-	// Classify returns the verdict for the query string of a Query or Parse message.
+	// Classify analyzes the SQL of a Query or Parse message. The result tells whether it is a read and how it
+	// affects the session.
 	Classify(sql []byte) *lb.Verdict
 	// SetConfig returns the settings that the statement's set_config calls change. It returns false if they
 	// cannot be determined from the query string.
@@ -27,16 +28,19 @@ type Env interface {
 	// LongPoolWait reports whether acquiring a primary connection would take longer than taking a new sample
 	// of WAL positions. standby names the standby that the session uses, or is "" if there is none.
 	LongPoolWait(standby string) bool
-	// Samples, Mark and RequestSample give access to the WAL position sampler. See Sampler in package health.
+	// Samples returns the latest WAL position samples, Mark returns the current sampling round, and
+	// RequestSample asks for a new sample. See Sampler in package health.
 	Samples() *cluster.Samples
 	Mark() uint64
 	RequestSample()
 	// ReadsOwnWrites reports whether a standby must have replayed everything that the session has written or
 	// seen before it serves a read. If false, any standby may be used.
 	ReadsOwnWrites() bool
-	// Sharing returns the current conditions for passing a connection from one session to the next.
+	// Sharing returns the current schema version and database traits, which decide whether a connection must
+	// be reset before another session uses it.
 	Sharing() Sharing
-	// HasWaiters reports whether another session is waiting for a connection like the one in slot.
+	// HasWaiters reports whether another session is waiting for a pooled connection and could use the one in
+	// slot.
 	HasWaiters(slot Slot) bool
 	// MonotonicReads reports whether all commits that a session saw on a standby must be visible on the
 	// primary before the primary serves that session.
@@ -78,8 +82,9 @@ type Env interface {
 	// SetWritesInFlight is called after a write is sent to the primary. tables lists all tables to which the
 	// statements in flight may commit changes. It is called with nil when no write is in flight anymore.
 	SetWritesInFlight(tables []lb.Tables)
-	// LastWrite returns the sampling round that a standby must have replayed to see the last write to these
-	// tables. It returns 0 if every standby qualifies.
+	// LastWrite returns the round of WAL position sampling that a standby must have replayed to see the last
+	// write to these tables. It returns 0 if every standby qualifies, and InFlight if a write has not
+	// completed.
 	LastWrite(tables lb.Tables) uint64
 	// Completed is called for each CommandComplete sent to the client, and Failed for each ErrorResponse.
 	Completed(slot Slot, tag []byte)
@@ -104,13 +109,14 @@ type Attachment struct {
 	// Writable is true if the server is the primary. A read-only session may hold a standby connection in the
 	// Primary slot.
 	Writable bool
-	// Server identifies the server run, and so changes when PostgreSQL restarts. It is 0 if unknown.
+	// Server is an ID that changes whenever the PostgreSQL server restarts. It is 0 if unknown.
 	Server uint64
-	// Restores lists settings that applied at the session's login but not at this connection's login, because
-	// the role or database was altered in between. Values set by the client take precedence over them.
+	// Restores lists settings that the session got at login but this connection did not, because ALTER ROLE
+	// or ALTER DATABASE ran in between. The core applies them to the connection, unless the client has set
+	// its own values.
 	Restores []Setting
-	// Defaults lists the reported parameters that a new login of the same kind currently receives. It is nil
-	// if they are unknown.
+	// Defaults lists the ParameterStatus values that this server currently reports to a new login like the
+	// session's. It is nil if they are unknown.
 	Defaults []pgwire.Parameter
 	// State describes the state that earlier sessions left in the connection. It is nil if the connection is
 	// unchanged since its login.
@@ -131,8 +137,8 @@ type Detachment struct {
 // ReleaseState describes the state in which a session leaves a server connection.
 type ReleaseState struct {
 	Disposal Disposal
-	// Clean is true if DISCARD ALL is unnecessary, because it would remove only state that Detachment.State
-	// records.
+	// Clean is true if the connection needs no DISCARD ALL. Any state that remains in it is recorded in
+	// Detachment.State, so the next session can deal with it.
 	Clean bool
 	Tx    byte // transaction status of the last ReadyForQuery
 }
@@ -141,8 +147,8 @@ type ReleaseState struct {
 type Disposal uint8
 
 const (
-	// Abandon closes the connection. Messages that the server has not yet received must not run: the client
-	// was told that the outcome is unknown, or received no response, and may have sent them again.
+	// Abandon closes the connection and drops the messages that the server has not received yet. They must
+	// not run, because the client got an error or no response for them and may have sent them again.
 	Abandon Disposal = iota
 	// Finish closes the connection, but lets the server run the messages already sent, because the client
 	// disconnected on its own.
@@ -151,22 +157,25 @@ const (
 	Reuse
 )
 
-// Sharing describes the conditions under which a server connection passes from one session to the next.
+// Sharing holds the facts that decide whether a server connection can pass to the next session without a
+// reset.
 //
-// A statement leaves its connection clean if its verdict says so and Proof is the same at two moments: before
-// the statement was classified, and when the next session acquires the connection. The first value must not
-// be read after classification, or it may be newer than the verdict.
+// The classifier may prove that a statement leaves no state, but the proof holds for only one version of the
+// schema. The connection therefore counts as clean only if Proof has the same value before the statement is
+// classified and when the next session acquires the connection. The first value must not be read after
+// classification, because it could then be newer than the proof.
 //
 // This guarantees that, as far as pgproxy knew, no DDL committed between reading the catalog and handing over
 // the connection. The server reports DDL within about 1 ms of its commit. A connection handed over within
 // that time may count as clean even though its statement ran on the new schema.
 type Sharing struct {
-	// Proof identifies the version of the database schema. It changes with every schema change, which
-	// invalidates the proofs in older verdicts, and a value is never reused for a database. It is 0 if
-	// nothing can be proven, because schema changes would go unreported or the catalog is being reloaded.
+	// Proof identifies the version of the database schema. What the classifier has proven about a statement
+	// holds only for that version. Proof changes with every schema change, and a value is never reused for a
+	// database. It is 0 if nothing can be proven, because schema changes would go unreported or the catalog
+	// is being reloaded.
 	Proof uint64
-	// Schema changes whenever any input to classification changes, so that older verdicts may be wrong. It is
-	// never 0.
+	// Schema changes whenever any input to statement classification changes, which means that earlier results
+	// may be wrong. It is never 0.
 	Schema uint64
 	lb.Traits
 }

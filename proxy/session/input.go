@@ -18,22 +18,25 @@ type message struct {
 	off, n    int     // offset in the input and total size, in bytes
 	received  int     // bytes available; less than n for a large message
 
-	verdict *lb.Verdict // verdict for Query, Parse or the statement that Execute runs
+	verdict *lb.Verdict // classification of the SQL that a Query, Parse or Execute carries or runs
 	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
-	st            *statement
-	prev          *statement // for Parse, the statement that previously had the name
-	renamed       bool       // for Parse, earlier SQL in the batch may have freed the name
-	name          string     // statement name in Parse, Bind, Describe or Close
-	portal        *statement // for Describe of a portal, the portal's statement
-	seq           uint64     // statements.seq just before this message was classified
-	changeSeq     uint64     // the nameChange made by this Parse, Close or Query; 0 if none
-	replacement   []byte     // if not nil, sent to the server instead of the message
-	replacesFlush bool       // the message is a Sync that replaces the client's Flush
+	st      *statement
+	prev    *statement // for Parse, the statement that previously had the name
+	renamed bool       // for Parse, earlier SQL in the batch may have created or dropped statements
+	name    string     // statement name in Parse, Bind, Describe or Close
+	portal  *statement // for Describe of a portal, the portal's statement
+	// seq is the sequence number of the last change to the session's prepared statements before this message.
+	seq uint64
+	// changeSeq identifies the change that this Parse, Close or Query makes to the session's prepared
+	// statements. It is 0 if there is none.
+	changeSeq     uint64
+	replacement   []byte // if not nil, sent to the server instead of the message
+	replacesFlush bool   // the message is a Sync that replaces the client's Flush
 }
 
 // replaceFlushWithSync turns a Flush for a standby into a Sync. The messages that follow then form a separate
-// batch, which may go to another server. The Sync destroys no portal that the client needs, because outside a
-// transaction a portal is created on a standby only if the end of its batch is sent with it.
+// batch, which may go to another server. Outside a transaction, a Sync destroys portals. That is harmless
+// here, because a batch that creates a portal before a Flush is routed to the primary.
 func (m *message) replaceFlushWithSync() {
 	m.typ, m.replacement, m.replacesFlush = pgwire.Sync, pgwire.AppendSync(nil), true
 }

@@ -21,16 +21,18 @@ type longStatement struct {
 	typ byte
 	st  *statement // for Parse, the statement being created
 	b   []byte     // bytes received so far; nil if the message exceeds maxLongStatement
-	// mayPrepare is true if the message exceeds maxLongStatement and its start contains "prepare". The state
-	// query cannot detect a PREPARE afterward.
+	// mayPrepare is true if the message is too long to keep and its start contains "prepare". The core must
+	// then assume unknown session state, because its later query for the session's state does not detect a
+	// PREPARE.
 	mayPrepare  bool
-	openOutcome txOutcome // outcome of the batch before this statement
+	openOutcome txOutcome // effect on the transaction of the batch's earlier statements
 }
 
-// pendingVerdict is the placeholder verdict for a long statement until all of it has arrived.
+// pendingVerdict is the placeholder classification of a long statement until all of it has arrived.
 var pendingVerdict = &lb.Verdict{Statements: 2}
 
-// hugeVerdict is the verdict for a statement that was too long to keep and classify.
+// hugeVerdict is the classification of a statement that was too long to keep and analyze. It makes the core
+// query the server for the session's state afterward.
 var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
 
 // beginLong starts tracking a long statement after its first bytes, b, were sent.

@@ -68,20 +68,24 @@ func stateLostError(p pin, statement bool) []byte {
 // stateLost returns the error that ends the session if the lost primary connection held state that cannot be
 // restored. It returns nil if the session can continue.
 func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
-	if x.settings.pinned(pinUnclassified) { // the catalog may have been read in the meantime
+	// Classify the statements with unknown functions again, because the catalog may have been reloaded since
+	// they ran.
+	if x.settings.pinned(pinUnclassified) {
 		x.settings.recheckUnclassified(x.server[Primary])
 	}
 	all := lostBatches(gone, open)
 	from := firstUncertain(all, txStateOf(gone.tx))
-	// rule 1: state of a rolled-back transaction is not lost
+	// State created by the open transaction does not count as lost if that transaction cannot have committed
+	// (rule 1).
 	lost := x.settings.dropLostPins(from == len(all) && gone.txState != txOutside)
-	// rule 2: known channels can be restored
+	// LISTEN channels do not count as lost if the core can listen on all of them again (rule 2).
 	if lost&pinListen != 0 && x.env.KeepsListening() && x.settings.knowsChannels() {
 		lost &^= pinListen
 		x.settings.requireOwnListen()
 		x.settings.pin(pinListen)
 	}
-	statement := !x.statements.allRetained(true) // rule 3: unretained statements are lost
+	// A prepared statement that was too large to keep cannot be prepared again, so it is lost (rule 3).
+	statement := !x.statements.allRetained(true)
 	if lost == 0 && !statement {
 		return nil
 	}
@@ -91,7 +95,7 @@ func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
 		if from == len(all) || !b.fromClient {
 			continue
 		}
-		if !b.failed { // rule 4: report the unknown outcome
+		if !b.failed { // the batch may have committed, so report an unknown outcome (rule 4)
 			x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
 		}
 		status := byte(pgwire.TxIdle)

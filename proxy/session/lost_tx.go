@@ -40,8 +40,8 @@ func (l *lostTx) set(state txState, unreported []byte) {
 func (l *lostTx) open() bool   { return l.state != lostTxNone }
 func (l *lostTx) failed() bool { return l.state == lostTxFailed }
 
-// refuse returns the error for a message in the lost transaction. It returns the unreported error if there is
-// one, and raw otherwise.
+// refuse returns the error for a message in the lost transaction. If the client has not been told of the loss
+// yet, it returns the error that does so. Otherwise it returns raw.
 func (l *lostTx) refuse(raw []byte) []byte {
 	if l.unreported != nil {
 		raw, l.unreported = l.unreported, nil

@@ -15,17 +15,19 @@ import (
 // While the check fails, the batch is routed again after each WAL position sample, so a read may return to
 // the standby. Any other batch fails with SQLSTATE 40001 after a second.
 type monotonicRead struct {
-	unconfirmed bool   // a standby has responded since the last successful visibility check
+	// unconfirmed is true if the session may have seen commits on a standby that are not known to be visible
+	// on the primary.
+	unconfirmed bool
 	asking      bool   // a visibility check has been requested
 	number      uint32 // number of the latest visibility check
 }
 
-// maxVisibilityFailures limits how often a failed visibility check is retried for one batch. Each retry
-// follows one wait for a WAL position sample.
+// maxVisibilityFailures limits how often a batch checks again whether the commits seen on a standby are
+// visible on the primary. Each retry follows one wait for a WAL position sample.
 const maxVisibilityFailures = 10
 
-// awaitsVisibility reports whether the queued messages must wait for a visibility check before they go to the
-// primary. It requests the check if necessary.
+// awaitsVisibility reports whether the queued messages must wait until the commits that the session saw on a
+// standby are known to be visible on the primary. It requests that check if necessary.
 func (pl *router) awaitsVisibility() bool {
 	m := &pl.monotonic
 	if !m.unconfirmed || !pl.input.batch.needsData && !pl.exchange.replayPending() || pl.input.batch.failure != nil || pl.exchange.conn(Primary).tx == pgwire.TxFailed {
@@ -37,8 +39,9 @@ func (pl *router) awaitsVisibility() bool {
 	return true
 }
 
-// awaitsVisibilityRetry reports whether the batch's last visibility check failed and the batch is waiting to
-// retry it. The retry follows the current wait for a sample.
+// awaitsVisibilityRetry reports whether the batch is waiting to check again that the commits seen on a
+// standby are visible on the primary. After a failed check, the retry follows the next wait for a WAL
+// position sample.
 func (pl *router) awaitsVisibilityRetry() bool {
 	return pl.input.batch.visibilityFailures > 0 && pl.readPosition.waiting
 }
@@ -51,7 +54,9 @@ func (c *Core) ShownChecked(number uint32, shows bool) {
 	}
 }
 
-// visibilityChecked records the result of a visibility check. It returns false if the check is out of date.
+// visibilityChecked records the result of the check with the given number. shows is true if every commit
+// visible on the standby is visible on the primary. It returns false if that check is no longer the current
+// one.
 func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	m, b := &pl.monotonic, &pl.input.batch
 	if !m.asking || number != m.number {
@@ -62,7 +67,7 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	case shows:
 		m.unconfirmed = false
 	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending():
-		// the check is repeated when a batch is ready to be sent
+		// No batch is ready to be sent, so ignore the failure. The check is repeated when one is ready.
 	case b.visibilityFailures == maxVisibilityFailures && pl.exchange.busy() == None:
 		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that is visible on a standby may not be visible on the primary yet, try again")
 		if pl.exchange.conn(Primary).tx == pgwire.TxInTransaction {
@@ -70,7 +75,9 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 		}
 	default:
 		b.visibilityFailures = min(b.visibilityFailures+1, maxVisibilityFailures)
-		pl.readPosition.waiting = true // the proxy calls Client after each sample, then StopWaiting
+		// Wait before checking again. The proxy calls Client after each WAL position sample, and StopWaiting
+		// when the wait times out.
+		pl.readPosition.waiting = true
 		if !pl.exchange.replayPending() {
 			b.slot, b.readsOnPrimary, b.candidate = None, false, pl.readPosition.standby
 		}

@@ -50,8 +50,9 @@ func (x *exchange) awaitsPipelineRoom() bool {
 	return len(x.server[Primary].responses)+len(x.server[Standby].responses) > maxInFlight/2 && x.pipelineFull()
 }
 
-// pipelineFull is the slow path of awaitsPipelineRoom, which is kept small so that it is inlined. It sets
-// server.full, and server.pop clears it.
+// pipelineFull reports whether a connection has too many pending responses to accept another message. It sets
+// server.full, which server.pop clears. It is separate from awaitsPipelineRoom so that the compiler can
+// inline that function.
 func (x *exchange) pipelineFull() bool {
 	for _, s := range x.server[Primary:] {
 		switch {
@@ -85,8 +86,9 @@ func usesUnnamed(typ byte, body []byte) bool {
 	return ok && len(name) == 0
 }
 
-// noteBatchEffect updates inFlightEffect after the last message of a batch was sent to s. listens is true if
-// the batch's ReadyForQuery may have to wait for notifications.
+// noteBatchEffect records whether the next batch must wait for the batch that was just sent to s, because
+// that batch may change the session's state. listens is true if the batch's ReadyForQuery may have to wait
+// for notifications.
 func (x *exchange) noteBatchEffect(s *server, listens bool) {
 	outcome := &s.responses[len(s.responses)-1].outcome
 	begins := outcome.statements == 1 && outcome.last == commandBegin

@@ -22,14 +22,15 @@ type routeFacts struct {
 	standbyFits bool // the standby can run the messages and has replayed enough WAL
 
 	// The remaining fields describe a read-only transaction on the standby.
-	readOnly     bool // such a transaction is open
+	readOnly     bool // a read-only transaction is open on the standby
 	answered     bool // the client has received a query result in the transaction
 	movable      bool // the transaction can move to the primary even after a result
 	timeReported bool // an earlier query used the transaction's start time
 	needsTime    bool // the queued messages depend on the current time
-	standbyLags  bool // the only obstacle is that the standby lacks other sessions' writes
-	// canDelaySnapshot is true if the transaction has yet to take its single snapshot and the missing writes
-	// are complete, so that it can wait briefly for the standby.
+	standbyLags  bool // the standby could run the messages, but lacks other sessions' writes
+	// canDelaySnapshot is true if a REPEATABLE READ transaction has not taken its snapshot yet and the writes
+	// that the standby lacks have completed. The transaction can then wait briefly for the standby to catch
+	// up.
 	canDelaySnapshot bool
 }
 
@@ -37,9 +38,11 @@ type routeFacts struct {
 type placement uint8
 
 const (
-	placeRead         placement = iota // to a standby that has caught up, or else to the primary
-	placeOnPrimary                     // to the primary, after any pending retry of the visibility check
-	placeOnPrimaryNow                  // to the primary immediately, e.g. to continue work in progress there
+	placeRead placement = iota // to a standby that has caught up, or else to the primary
+	// placeOnPrimary sends the messages to the primary, but not while the batch waits to check again that the
+	// commits seen on a standby are visible there.
+	placeOnPrimary
+	placeOnPrimaryNow // to the primary immediately, e.g. to continue work in progress there
 	placeOnStandby
 	placeLater   // wait for a response or a WAL position sample
 	placeMoved   // move the read-only transaction to the primary, then send there
@@ -61,7 +64,9 @@ func place(f routeFacts) placement {
 
 	case f.attached && f.tx == pgwire.TxInTransaction && !f.unsynced:
 		return placeOnPrimary
-	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved): // a failed transaction reads no data
+	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved):
+		// A failed transaction reads no data, so it need not wait for commits to become visible. The other
+		// cases continue work that is already in progress on the primary.
 		return placeOnPrimaryNow
 
 	case f.readOnly && f.standbyFits:
@@ -115,8 +120,9 @@ func (pl *router) routeFacts() routeFacts {
 			f.canDelaySnapshot = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.primaryOnlyTx()
 		}
 	case f.kind <= batchShows:
-		// The standby must have caught up even for a batch that reads no data. Otherwise the next read would
-		// trust it as the server that answered last.
+		// The standby must have caught up even for a batch that reads no data. A server that sent the
+		// session's last response is assumed to have everything that the session has seen, so the next read
+		// would use it without a check.
 		f.standbyFits = s.attached() && pl.caughtUp(s.backend, s.run)
 	}
 	return f
@@ -145,7 +151,9 @@ func (c *Core) route(where placement) Slot {
 		// wait until the standby catches up or StopWaiting is called
 		if c.exchange.inStandbyTx() && c.exchange.busy() == None {
 			if c.input.batch.writesRound == InFlight {
-				c.env.RequestSample() // the sample triggers another check of the commit in flight
+				// A write that the read must see is still in flight. Request a sample, whose arrival makes
+				// the core look at that write again.
+				c.env.RequestSample()
 			}
 			c.router.waitForSample(true)
 		}
@@ -158,9 +166,9 @@ func (c *Core) route(where placement) Slot {
 	return None
 }
 
-// toPrimary returns Primary, or None if the batch must wait to retry a failed visibility check (see
-// monotonicRead). It fails the batch if the batch needs the start time of a transaction that has moved from a
-// standby.
+// toPrimary returns Primary, or None while the batch waits to check again that the commits seen on a standby
+// are visible on the primary (see monotonicRead). If the transaction used now() on a standby before it moved
+// to the primary, a batch that depends on the time fails, because now() has changed.
 func (pl *router) toPrimary() Slot {
 	if first, retimed := pl.exchange.hasRetimed(); retimed && dependsOnTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)

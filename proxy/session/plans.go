@@ -17,28 +17,30 @@ const discardPlans = "DISCARD PLANS"
 
 // cachedPlans describes the plans that functions may have cached in a connection.
 type cachedPlans struct {
-	made      bool   // the connection may hold cached plans
-	inherited bool   // some plans may come from earlier sessions
-	parseKey  string // settings.parseKey when the plans were made; unknownSettings if mixed or unknown
+	made      bool // the connection may hold cached plans
+	inherited bool // some plans may come from earlier sessions
+	// parseKey identifies the settings, such as TimeZone, under which the plans were made. It is
+	// unknownSettings if they varied or are unknown.
+	parseKey string
 }
 
 // keepsPlans reports whether a statement may run functions that cache plans. A nil v means that the statement
 // may do anything.
 func keepsPlans(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.NoPlans) }
 
-// changesParseSettings reports whether a statement may change a setting that affects parsing, so that the
-// session's parse key may be out of date afterward.
+// changesParseSettings reports whether a statement may change a setting that affects parsing, such as
+// search_path or TimeZone.
 func changesParseSettings(v *lb.Verdict) bool {
 	const effects = lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectUnknownInSession | lb.EffectMayChangeState
 	return v.Unread || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
 }
 
-// unsettledParseKey is the parse key used while the connection's settings may differ from those recorded for
-// the session.
+// unsettledParseKey takes the place of the key that identifies the settings that affect parsing, while the
+// connection's settings may differ from those recorded for the session.
 const unsettledParseKey = "\x02"
 
-// currentParseKey returns the parse key that applies to statements parsed on s now. It returns
-// unsettledParseKey if the connection's settings may differ from those recorded for the session.
+// currentParseKey returns a key that identifies the settings, such as search_path, under which s currently
+// parses statements. It returns unsettledParseKey if they may differ from those recorded for the session.
 func (own *settings) currentParseKey(s *server) string {
 	if s.parseSettingsDiffer || own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, lb.DecidesMeaning) {
 		return unsettledParseKey
@@ -46,8 +48,8 @@ func (own *settings) currentParseKey(s *server) string {
 	return own.parseKey
 }
 
-// notePlans records that a statement being sent may cache plans. now is the result of
-// settings.currentParseKey.
+// notePlans records that a statement being sent may cache plans. now identifies the connection's current
+// settings that affect parsing (settings.currentParseKey).
 func (s *server) notePlans(now string) {
 	meaning := now
 	if meaning == unsettledParseKey || s.plans.made && s.plans.parseKey != meaning {

@@ -11,7 +11,8 @@ func (c *Core) Leave(slot Slot) Detachment {
 func (x *exchange) releaseState(slot Slot, clientLeft bool) ReleaseState {
 	s := x.server[slot]
 	return ReleaseState{
-		// DISCARD ALL only empties custom settings instead of removing them, and it keeps compiled functions.
+		// A connection with custom settings or compiled functions cannot be reused, because DISCARD ALL
+		// removes neither. It only sets custom settings to the empty string.
 		Disposal: disposal(x.reusable(slot) && len(s.custom) == 0 && s.path == "", clientLeft),
 		Clean:    s.cleanliness == connClean && s.tx == pgwire.TxIdle && !x.pooled(),
 		Tx:       s.tx,
@@ -30,17 +31,18 @@ func disposal(reusable, clientLeft bool) Disposal {
 	return Abandon
 }
 
-// reusable reports whether the connection has nothing in flight and a reset would remove all session state
-// from it, apart from custom settings.
+// reusable reports whether the connection has nothing in flight and a reset would remove the session's state
+// from it. It does not consider custom settings or compiled functions.
 func (x *exchange) reusable(slot Slot) bool {
 	s := x.server[slot]
 	inBatch := x.input.batch.open && slot == x.input.batch.slot && (slot == Standby || x.input.batch.state == batchOnPrimary)
-	// an unclassified statement may have left any state
+	// A statement that called unknown functions may have left any state.
 	unclassified := slot == Primary && x.settings.pinned(pinUnclassified)
 	return s.idle() && s.cleanliness != connUnusable && !inBatch && x.input.body.to != slot && !unclassified
 }
 
-// releaseConn removes the connection from slot and queues it for Requests.Released.
+// releaseConn removes the connection from slot and adds it to the list that the caller receives in
+// Requests.Released.
 func (c *Core) releaseConn(slot Slot) {
 	s := c.exchange.conn(slot)
 	d := Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
@@ -66,7 +68,8 @@ func (x *exchange) clearSlot(slot Slot) {
 }
 
 // releaseIdle releases the connections that a session in transaction mode does not need until its next batch.
-// In session mode it only refreshes the pins.
+// In session mode it only checks whether the session still has the state that pins it, such as advisory
+// locks.
 func (c *Core) releaseIdle() {
 	if c.phase == sessionClosed {
 		return
@@ -75,8 +78,8 @@ func (c *Core) releaseIdle() {
 		c.settings.recheckUnclassified(c.exchange.conn(Primary))
 	}
 	if !c.exchange.pooled() {
-		// Refresh the pins. Otherwise, losing the connection would end the session because of a lock that it
-		// has already released.
+		// Ask the server which pins still apply. Otherwise a lost connection would end the session because of
+		// a lock that the session has already released.
 		if c.settings.canRecheckPins() && c.phase == sessionOpen && c.releasable(Primary) {
 			c.settings.sendStateQuery(c.exchange.conn(Primary), queryPins)
 		}

@@ -16,7 +16,8 @@ type reportedParams struct {
 	// name, if not nil, overrides the application_name in params, which belongs to the client that opened the
 	// server connection.
 	name *pgwire.Parameter
-	// defaults identifies, for each slot, the Attachment.Defaults slice that was last reported to the client.
+	// defaults points, for each slot, to the first element of the list of server defaults that was last
+	// compared with the client's values. It lets the core skip a list that it has already seen.
 	defaults [numSlots]*pgwire.Parameter
 }
 
@@ -120,9 +121,9 @@ func (own *settings) reportAppName() []byte {
 	return pgwire.AppendParameterStatus(nil, applicationName, own.appName)
 }
 
-// isForeignAppName reports whether a ParameterStatus carries the application_name of another client, the one
-// that opened the connection. This happens after a RESET. The core corrects the setting before the next
-// batch.
+// isForeignAppName reports whether a ParameterStatus carries the application_name of the client that opened
+// the connection, rather than this session's. A RESET restores that name. The core corrects the setting
+// before the next batch.
 func (own *settings) isForeignAppName(s *server, name, value []byte) bool {
 	return own.appNameSQL != "" && string(name) == applicationName && string(value) == s.loginAppName && s.loginAppName != own.appName
 }

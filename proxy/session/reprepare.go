@@ -53,7 +53,8 @@ func changedResult() []byte {
 
 const changedResultRoutine = "RevalidateCachedQuery"
 
-// usesStatement reports whether the message uses a prepared statement that statementReady may have to verify.
+// usesStatement reports whether the message may use a prepared statement whose result columns must be
+// verified if the server has to prepare it again.
 func (m *message) usesStatement() bool {
 	return m.st != nil && m.st.result != 0 || m.typ == pgwire.Query && m.verdict.Effects&lb.EffectExecute != 0
 }
@@ -93,8 +94,8 @@ func (x *exchange) resultChanged(slot Slot, e *pendingResponse) (again bool) {
 	return false
 }
 
-// rejectedParameters returns the ParameterDescription that precedes the error when the client describes a
-// rejected statement.
+// rejectedParameters returns the ParameterDescription for a prepared statement whose use must fail. When the
+// client describes such a statement, it receives this message before the error.
 func rejectedParameters(st *statement) []byte {
 	_, rest, _ := pgwire.CString(st.parse[min(len(st.parse), pgwire.HeaderLen):])
 	if _, types, ok := pgwire.CString(rest); ok {

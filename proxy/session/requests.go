@@ -23,7 +23,8 @@ type Requests struct {
 	// caller finds out whether that server is shutting down and responds with ShutdownChecked. Until then the
 	// core sends nothing on the connection.
 	Ended *ServerRun
-	// Linger asks the caller to call StopLingering after LingerTime.
+	// Linger is true while the session keeps its connection in case the client queries currval or lastval
+	// next. The caller must call StopLingering after LingerTime.
 	Linger bool
 	// Listen gives the channels on which the shared LISTEN connection must listen for this session. It is nil
 	// if there is no new request.
@@ -34,9 +35,9 @@ type Requests struct {
 type ConnRequest struct {
 	Slot    Slot   // None if the session is not waiting for a connection
 	Standby string // name of the standby, if Slot is Standby
-	// Exact asks for the connection with the given ID, provided that its use count still equals Uses.
-	// Otherwise any connection is acceptable. That connection holds the sequence values (currval, lastval)
-	// from the session's last write.
+	// Exact asks for the connection with the given ID, because it holds the sequence values (currval,
+	// lastval) from the session's last write. If another session has used that connection since, so that its
+	// use count no longer equals Uses, any connection is acceptable.
 	Exact    bool
 	ID, Uses uint64
 }
@@ -44,7 +45,7 @@ type ConnRequest struct {
 // ServerRun identifies one run of a PostgreSQL server, from its start until it stops.
 type ServerRun struct {
 	Backend string
-	Run     uint64 // 0 if unknown
+	Run     uint64 // ID that changes when the server restarts; 0 if unknown
 }
 
 // ShownQuestion asks whether every commit visible on Standby is also visible on the primary. Number

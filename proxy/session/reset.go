@@ -40,7 +40,7 @@ const (
 )
 
 // failClosed is a prefix that makes any error in the rest of a Query terminate the connection. RESET ALL
-// cancels it, so it must be repeated after RESET ALL.
+// undoes its effect, so the SET LOCAL must be repeated after a RESET ALL.
 const failClosed = "SET LOCAL exit_on_error = on; "
 
 // resetSession is the query that resets a connection. It is plain ASCII without string literals, so that the
@@ -88,8 +88,9 @@ func mayCallFunctions(v *lb.Verdict) bool {
 	return v == nil || v.Evaluates || !v.Reads.Known || len(v.Reads.Buckets) > 0 || mayWrite(v)
 }
 
-// canReplayQueued reports whether all queued messages can be replayed on another connection. If so, they may
-// be sent before the primary has answered a setup query, because a failed setup prevents them from running.
+// canReplayQueued reports whether all queued messages can be kept and sent again on another connection. If
+// so, they need not wait for the primary to answer the queries that reset the connection and apply settings.
+// If one of those queries fails, the connection ends before the messages run.
 func (x *exchange) canReplayQueued() bool {
 	replay := &x.replay
 	if !x.pooled() || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
@@ -98,10 +99,12 @@ func (x *exchange) canReplayQueued() bool {
 	return !slices.ContainsFunc(x.input.queued, func(m message) bool { return m.received < m.n })
 }
 
-// setupFailed handles an error in response to a setup query. It returns false if e is not a setup query or
-// the server is shutting down. The session continues on another connection if a reset failed, or if a setting
-// was canceled, ran out of resources or can be dropped. If a setting failed for any other reason, the session
-// ends.
+// setupFailed handles an error in a query that resets the connection or applies a setting. It returns false
+// if e is not such a query or the server is shutting down.
+//
+// After a failed reset, the session continues on another connection. It also continues if a setting was
+// canceled, ran out of resources, or is a custom setting that can be dropped. Any other failed setting ends
+// the session.
 func (c *Core) setupFailed(e *pendingResponse, code string) bool {
 	s := c.exchange.conn(Primary)
 	switch {
@@ -131,9 +134,9 @@ func (state *ConnState) Discard() *ConnState {
 	return &ConnState{path: state.path, custom: state.custom}
 }
 
-// beginProof records the schema version for which the statements about to be sent were classified. now is the
-// value of Sharing.Proof from before classification. If it differs from the connection's earlier version, the
-// connection is marked for a reset.
+// beginProof records the schema version for which the next statements were classified. now is the value of
+// Sharing.Proof from before their classification. If earlier statements on the connection were classified for
+// another version, they may have left state after all, so the connection is marked for a reset.
 func (s *server) beginProof(now uint64) {
 	switch {
 	case !s.proven:
@@ -151,8 +154,8 @@ func (s *server) checkProof(now uint64) {
 }
 
 // reset sends the query that removes session state from the connection. No client message may be in flight.
-// login is the key of the connection's settings just after login. If folds is true, cached plans may embed
-// settings and are discarded too.
+// login identifies the settings that the connection had right after login, to which it now returns. If folds
+// is true, cached plans may contain the values of settings, so they are discarded too.
 func (s *server) reset(login string, folds bool) {
 	sql := resetSession
 	if folds {
@@ -184,10 +187,11 @@ func (x *exchange) applySettings(slot Slot) {
 	}
 	if s.inherited&residueAny != 0 {
 		s.reset(x.settings.loginSettings(s.loginAppName), x.sharing.FoldsSettings)
-		s.beginProof(x.sharing.Proof) // applies to the statements sent after the reset
+		s.beginProof(x.sharing.Proof) // record the schema version again, because the reset cleared it
 	}
 	pending := s.pending()
-	// a setting may have turned default_transaction_read_only off
+	// In a read-only session, turn default_transaction_read_only on again, because the settings just applied
+	// may have turned it off.
 	if x.settings.apply(s); x.readOnlySession.set && s.pending() > pending {
 		x.defaultToReadOnly(s)
 	}

@@ -20,7 +20,9 @@ type router struct {
 	attaching          Slot   // slot for which a connection is requested, or None
 	wantsLastWriteConn bool   // request the connection that ran the session's last write
 	wantsUncompiled    bool   // request a connection without compiled functions; see search_path.go
-	movesPath          bool   // a transaction once lost its connection because of its search_path
+	// movesPath is true if a transaction of this session has had its connection closed because it changed
+	// search_path. Later transactions then start on connections without compiled functions.
+	movesPath bool
 	// draining is true while no new work may start on the primary, because it is paused or about to become a
 	// standby.
 	draining bool
@@ -50,10 +52,13 @@ func (pl *router) addToBatch(m *message) {
 		b.hint = v.Hint
 	}
 	if m.typ == pgwire.Flush && b.execute {
-		b.kind = batchWrites // the client may fetch more rows from its portals after a write
+		// Use the primary, because the client may continue the batch with a write and then fetch more rows
+		// from its portals.
+		b.kind = batchWrites
 	}
 	if m.typ == pgwire.Flush && b.kind == batchWrites {
-		b.needsData = true // the rest of the batch is sent without further checks
+		// Assume that the batch accesses data, because the rest of it is sent without being routed again.
+		b.needsData = true
 	}
 	if m.received < m.n || pl.input.queuedLen >= maxQueued && !m.endsBatch() {
 		b.kind, b.needsData, b.large = batchWrites, true, true
@@ -93,7 +98,8 @@ func accessesData(m *message) bool {
 	return m.typ == pgwire.FunctionCall
 }
 
-// readKind returns the batchKind of a statement that is known not to write.
+// readKind returns the routing class of a statement that is known not to write: batchShows for one of
+// pgproxy's SHOW commands, and batchReads otherwise.
 func (st *statement) readKind() batchKind {
 	if st.show != "" {
 		return batchShows
@@ -116,7 +122,7 @@ func (pl *router) standbyCanContinue() bool {
 		fits = b.fitsStandbyTx
 	}
 	return fits && !pl.tooLarge() && pl.exchange.replayComplete() && !pl.clockSkewed(s.backend) && pl.hasOthersWrites(s.backend) && !pl.primaryOnlyTx() &&
-		// a notification may have advanced the read position
+		// After a notification from the primary, even the busy standby may be too far behind.
 		(pl.exchange.inStandbyTx() || pl.caughtUp(s.backend, s.run))
 }
 
@@ -153,7 +159,9 @@ func (pl *router) chooseRead() Slot {
 	case s.attached() && name == s.backend:
 		run = s.run
 	case !s.attached() && name == pl.readPosition.standby:
-		run = pl.readPosition.standbyRun // verified by standbyMayHaveRestarted after attaching
+		// Assume that the standby has not restarted. standbyMayHaveRestarted verifies this once the
+		// connection is attached.
+		run = pl.readPosition.standbyRun
 	}
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name

@@ -9,16 +9,16 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// PostgreSQL compiles a PL/pgSQL function once per connection. Unqualified variable types are resolved with
-// the search_path at that time, and the function is not recompiled when search_path changes
+// PostgreSQL compiles a PL/pgSQL function once per connection. It resolves unqualified variable types with
+// the search_path at that time, and does not recompile the function when search_path changes
 // (lb.Traits.TypesByPath). A connection on which such functions may have run can therefore serve only one
-// search_path. If a session uses two on it, the connection is closed instead of being reused. In session mode
-// it is closed after its first session, because the next session's search_path is unknown.
+// search_path. If a session uses a second one there, the connection is closed instead of being reused. In
+// session mode it is closed after its first session, because the next session's search_path is unknown.
 //
-// A transaction may change search_path on a connection where other sessions have compiled functions. It must
-// not call those functions (hasStaleTypes), so the connection is closed and the client receives SQLSTATE
-// 40001. The session's later transactions start on connections without compiled functions. Outside a
-// transaction, the statement simply runs on another connection.
+// A session may change search_path on a connection where other sessions have compiled functions. It must not
+// call those functions afterward (hasStaleTypes). Outside a transaction, the statement simply runs on another
+// connection. Inside a transaction, the connection is closed and the client receives SQLSTATE 40001. The
+// session's later transactions then start on connections without compiled functions.
 
 // loginPath is the key that represents the search_path in effect at login.
 const loginPath = "\x02"
@@ -48,7 +48,7 @@ func affectsPath(name string) bool {
 // v means that the statement may do anything.
 func mayCompile(v *lb.Verdict) bool { return mayCallFunctions(v) && (v == nil || !v.Untyped) }
 
-// obscuresPath reports whether a statement may change search_path in a way that pathKey does not reflect.
+// obscuresPath reports whether a statement may change search_path to a value that the core cannot track.
 func obscuresPath(v *lb.Verdict) bool {
 	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, affectsPath)
 }
@@ -84,8 +84,8 @@ func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 		}
 	}
 	pl.wantsUncompiled = apart || begins && pl.movesPath || pl.wantsUncompiled && pl.exchange.busy() != None
-	// A statement that obscures search_path pins the session, so this is the last chance to switch
-	// connections.
+	// A statement that changes search_path to an unknown value pins the session to its connection. Leave a
+	// connection with other sessions' compiled functions now, while that is still possible.
 	return stale || apart && s.inheritsTypes && s.tx == pgwire.TxIdle && !pl.input.batch.begun() && !pl.settings.pinned(pinBound)
 }
 
@@ -94,7 +94,8 @@ func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 func (pl *router) needsUncompiled() bool { return pl.wantsUncompiled }
 func (pl *router) noteMovedPath()        { pl.movesPath = true }
 
-// pathUnknown reports whether the session's actual search_path may differ from pathKey.
+// pathUnknown reports whether the session's actual search_path may differ from the one that the core has
+// recorded.
 func (own *settings) pathUnknown() bool {
 	return own.pins&(pinUnknown|pinUnclassified) != 0 || slices.ContainsFunc(own.query.settings, affectsPath)
 }

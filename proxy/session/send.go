@@ -73,7 +73,9 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Bind:
 		e.st = m.st
 		p := x.preparer(slot)
-		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) { // the statement's Parse has completed
+		// The rows of pgproxy's SHOW commands are embedded in the query, so regenerate it unless it was just
+		// parsed.
+		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) {
 			x.statements.renewShow(m.st)
 		}
 		p.ensureNamed(m)
@@ -145,8 +147,9 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	}
 }
 
-// putMessage sends b, omitting the first cut bytes, which the caller has already replaced. If cut is 0 and
-// text is not nil, it sends text instead of b.
+// putMessage sends the client message b to the server. It omits the first cut bytes, for which the caller has
+// already sent a replacement. If cut is 0 and text is not nil, it sends text instead of b. at is the offset
+// of b in the input, or -1 if b must be copied.
 func (s *server) putMessage(text []byte, cut int, b []byte, at int) {
 	switch {
 	case text != nil && cut == 0:
@@ -176,8 +179,8 @@ func (x *exchange) prepareQuery(slot Slot, m *message, e *pendingResponse, b []b
 	x.noteResidue(s, v)
 }
 
-// needsText reports whether the query string must be kept, because the verdict alone does not determine the
-// statement's effect on the session.
+// needsText reports whether the SQL of a query must be kept until its response arrives, because the
+// classification v alone does not determine its effect on the session.
 func needsText(v *lb.Verdict) bool {
 	const effects = lb.EffectSetConfig | lb.EffectSet | lb.EffectSetLocal | lb.EffectMeaning | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectPrepare | lb.EffectDeallocate | lb.EffectListen | lb.EffectUnpin
 	switch {
@@ -201,8 +204,8 @@ func (x *exchange) failBatch(raw []byte) {
 	}
 }
 
-// skipQueued discards the queued messages after an error, and makes Client discard the rest of the batch up
-// to Sync.
+// skipQueued discards the queued messages after an error. As in PostgreSQL, the client's further messages are
+// discarded up to the next Sync.
 func (x *exchange) skipQueued() {
 	x.input.skipsToSync = true
 	for i := range x.input.queued {
@@ -214,7 +217,8 @@ func (x *exchange) skipQueued() {
 		}
 		x.input.body.left += m.n - m.received
 	}
-	x.input.body.left += x.input.queuedLen // makes Client skip the bytes of the queued messages
+	// The queued messages have not been consumed from the input yet, so make Core.Client skip their bytes.
+	x.input.body.left += x.input.queuedLen
 	x.input.body.to = None
 	x.input.clearQueue()
 	x.input.batch = batch{}

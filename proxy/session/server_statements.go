@@ -10,20 +10,21 @@ import (
 // serverStatement is a named prepared statement on a server connection.
 type serverStatement struct {
 	version uint64
-	used    uint64 // value of server.uses at the statement's last use
-	// settingsDiffer is true if the statement has a shared name but was prepared or used with other settings
-	// than the name represents. Its meaning may differ, so it is closed before another session gets the
-	// connection.
+	used    uint64 // value of the connection's use counter at the last use, for LRU eviction
+	// settingsDiffer is true if the statement has a name that sessions share, but was prepared or used under
+	// other settings, such as search_path, than that name stands for. Its meaning may differ, so it is closed
+	// before another session gets the connection.
 	settingsDiffer bool
-	// undescribed is the session's statement whose Parse created this entry, until the server has described
-	// it (describeLearn). Until then, an older statement with the same shared name must not use the entry,
-	// because the result columns may differ.
+	// undescribed is the client statement whose Parse created this entry. It is set until the server's
+	// description arrives. Until then, other client statements with the same server-side name must not use
+	// the entry, because its result columns may differ from theirs.
 	undescribed *statement
 }
 
 // renamingEffects is the set of effects of SQL commands that may change which statement a name refers to.
 const renamingEffects = lb.EffectPrepare | lb.EffectDeallocate | lb.EffectDiscardAll | lb.EffectUnknownInSession
 
+// version returns the version of the statement that the server has under name, or 0 if it has none.
 func (s *server) version(name string) uint64 {
 	if name == "" {
 		return s.unnamed
@@ -82,7 +83,8 @@ func (s *server) invalidate(name string, version uint64) {
 	}
 }
 
-// countUnshared adds by to s.unshared if the statement must not be left for other sessions.
+// countUnshared adjusts the count of statements that must be closed before the connection is
+// released, if st is such a statement.
 func (s *server) countUnshared(name string, st *serverStatement, by int) {
 	if st.unshared(name) {
 		s.unshared += by
@@ -91,8 +93,8 @@ func (s *server) countUnshared(name string, st *serverStatement, by int) {
 
 func (st *serverStatement) unshared(name string) bool { return st.settingsDiffer || !isShared(name) }
 
-// markSettingsDiffer records that a statement was prepared or used with other settings than its shared name
-// represents.
+// markSettingsDiffer records that a shared statement was prepared or used under other settings than its name
+// stands for, so that it is closed before another session gets the connection.
 func (s *server) markSettingsDiffer(name string) {
 	if st := s.names[name]; st != nil && !st.settingsDiffer {
 		s.countUnshared(name, st, -1)
@@ -146,7 +148,9 @@ func (s *server) undoVersions() {
 	for i := len(s.responses) - 1; i >= s.head; i-- {
 		if e := &s.responses[i]; e.named && s.version(e.name) != e.prevVersion {
 			if s.setVersion(e.name, e.prevVersion); isShared(e.name) {
-				s.markSettingsDiffer(e.name) // the previous flag is lost, so assume that it was set
+				// It is no longer known under which settings the restored statement was prepared, so assume
+				// that they differed.
+				s.markSettingsDiffer(e.name)
 			}
 		}
 	}
@@ -182,9 +186,10 @@ func (s *server) awaitDescription(e *pendingResponse) {
 	}
 }
 
-// reserveName makes name exist on the server exactly if it exists in the session (st is not nil). The server
-// then raises the correct error itself, for example for a duplicate name. The placeholder is an empty
-// statement, because the real one may no longer be valid.
+// reserveName makes the server agree with the session on whether a prepared statement called name exists. The
+// server then raises the correct error itself, for example for a duplicate name. If st is nil, the server's
+// statement is closed. Otherwise a missing name is filled with an empty statement, because the real one may
+// no longer be valid.
 func (s *server) reserveName(name string, st *statement) {
 	switch {
 	case st == nil:
@@ -208,12 +213,12 @@ func (s *server) closeStatement(name string) {
 }
 
 // prepareSQL runs one of the session's PREPARE commands again. It uses the extended protocol, because a Query
-// would end the current batch. why is as for reprepare.
+// would end the current batch. why is the reason for the Describe that follows, or describeNone.
 func (s *server) prepareSQL(name string, st *statement, why describeReason) {
 	s.markDirty(connResettable)
 	const own = "pgproxy" // name of the temporary statement and portal that run the PREPARE
 	s.closeStatement(name)
-	// may be left over from a failed attempt
+	// Close the temporary statement first, because a failed earlier attempt may have left it behind.
 	s.inject(pgwire.AppendClose(nil, 'S', own), pendingResponse{kind: pgwire.Close})
 	s.inject(pgwire.AppendParse(nil, own, string(st.sql), nil), pendingResponse{kind: pgwire.Parse})
 	s.inject(pgwire.AppendMessage(nil, pgwire.Bind, []byte(own+"\x00"+own+"\x00\x00\x00\x00\x00\x00\x00")), pendingResponse{kind: pgwire.Bind})

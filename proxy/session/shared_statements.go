@@ -25,8 +25,9 @@ type Statements struct {
 
 	mu struct {
 		sync.Mutex
-		// byText maps a query string and parse key to the statement that its latest Parse produced.
-		// byDescription also includes the description in its key.
+		// byText finds the most recently parsed statement for a query string and the settings that affect
+		// parsing. byDescription finds a statement by these and also by its parameter types and result
+		// columns.
 		byText, byDescription map[statementKey]*sharedStatement
 		bytes                 int
 	}
@@ -43,8 +44,8 @@ type sharedStatement struct {
 	// known.
 	parse []byte
 	description
-	// parseKey is the settings.parseKey under which the statement was prepared. It is unknownSettings for a
-	// statement that is private to one session.
+	// parseKey identifies the settings, such as search_path, under which the statement was parsed. It is
+	// unknownSettings for a statement that is private to one session.
 	parseKey string
 	// textKey is the statement's key in byText, and descriptionKey is its key in byDescription.
 	textKey, descriptionKey statementKey
@@ -78,8 +79,9 @@ const versionBlock = 1024
 // nextBlock reserves a block of statement versions and returns the first one.
 func (ss *Statements) nextBlock() uint64 { return ss.last.Add(versionBlock) - versionBlock + 1 }
 
-// get returns the shared statement for a complete Parse message and a parse key, creating it if necessary.
-// Its description comes from the previous Parse and may be out of date after a schema change. See learn.
+// get returns the shared statement for a complete Parse message, creating it if necessary. settings
+// identifies the session's settings that affect parsing. The statement's parameter types and columns come
+// from an earlier Parse and may be out of date after a schema change; learn corrects them.
 func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
 	_, rest, ok := pgwire.CString(parse[pgwire.HeaderLen:])
 	if !ok {
@@ -100,7 +102,8 @@ func (ss *Statements) get(parse []byte, settings string) *sharedStatement {
 	return s
 }
 
-// unshare returns a statement with a private name, for a complete Parse message whose settings are uncertain.
+// unshare returns a statement for a complete Parse message under a new name that no other session uses. It is
+// used when the settings that affect parsing are uncertain.
 func (ss *Statements) unshare(parse []byte) *sharedStatement {
 	return newShared(parse, &sharedStatement{parseKey: unknownSettings, version: ss.last.Add(1)})
 }
@@ -124,7 +127,8 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	same := ss.mu.byDescription[key]
-	first := s.result == 0 && ss.mu.byText[s.textKey] == s // the name has no description yet, so it can be kept
+	// If this is the statement's first description, the statement keeps its name.
+	first := s.result == 0 && ss.mu.byText[s.textKey] == s
 	if same == nil {
 		same = &sharedStatement{parseKey: s.parseKey, textKey: s.textKey, descriptionKey: key, description: d, version: s.version}
 		if !first {
@@ -139,8 +143,9 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 	return same
 }
 
-// forget removes a statement that a server rejected after a schema change, which the description may not
-// reveal. The next Parse of the query string creates a new statement.
+// forget removes a statement that a server rejected after a schema change, so that the next Parse of the
+// query string creates a new one. Comparing descriptions is not enough, because they do not reveal every
+// change.
 func (ss *Statements) forget(s *sharedStatement) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -193,8 +198,9 @@ func parseAs(parse []byte, name string) []byte {
 	return append(append(append(out, name...), 0), rest...)
 }
 
-// bindTo rewrites a Bind message to use the statement name. It appends a new prefix to dst, which replaces
-// the first cut bytes of the message. b may be only the start of a large message, whose total size is n.
+// bindTo rewrites the start of a Bind message so that it refers to the statement called name. It appends the
+// new start to dst and returns the result. cut is the number of leading bytes of b that the new start
+// replaces. b may be only the beginning of a large message, whose total size is n.
 func bindTo(dst, b []byte, n int, name string) (text []byte, cut int) {
 	portal, rest, _ := pgwire.CString(b[pgwire.HeaderLen:])
 	old, _, _ := pgwire.CString(rest)

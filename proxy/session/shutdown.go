@@ -16,8 +16,9 @@ type shutdownCheck struct {
 	closed bool // the server closed the connection while the check was pending
 }
 
-// ShutdownChecked gives the core the result of Requests.Ended. administrator is true if the server is still
-// running, which means that an administrator terminated the connection.
+// ShutdownChecked tells the core why the primary terminated the connection with SQLSTATE 57P01 (see
+// Requests.Ended). administrator is true if the server is still running, which means that an administrator
+// terminated the connection.
 func (c *Core) ShutdownChecked(administrator bool) {
 	check := c.rare.shutdownCheck
 	if !check.open {
@@ -40,7 +41,8 @@ func (c *Core) ShutdownChecked(administrator bool) {
 func (c *Core) handlePrimaryFatal(severity, code string, body []byte) bool {
 	switch {
 	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.router.activeOnStandby():
-		// handled as a lost connection when the server closes it
+		// Hide the error. When the server closes the connection, the core handles it like any other lost
+		// connection.
 		return false
 	case code == pgerrcode.AdminShutdown:
 		from := ServerRun{Backend: c.exchange.conn(Primary).backend}
@@ -73,8 +75,9 @@ func isShutdownNotice(body []byte) bool {
 // administrator's job terminates an idle connection with pg_terminate_backend.
 const idleTimeout = pgerrcode.IdleSessionTimeout
 
-// activeOnStandby reports whether the primary connection is idle and holds no pinned state, and the session's
-// last response came from another server.
+// activeOnStandby reports whether the session is working on a standby and can do without its primary
+// connection. That connection must be idle and hold no state that pins the session, and the last response
+// must have come from another server.
 func (pl *router) activeOnStandby() bool {
 	s := pl.exchange.conn(Primary)
 	idle := s.pending() == 0 && s.bytesLeft == 0 && s.tx == pgwire.TxIdle && !s.unsynced && s.input != inputCopy && pl.input.batch.state != batchOnPrimary

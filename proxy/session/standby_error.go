@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// boundToStandby reports whether the batches in flight on the standby cannot be replayed on the primary. That
-// is the case if the client has received part of a result, the replay buffer is incomplete, or the
-// transaction has failed.
+// boundToStandby reports whether it is too late to run the standby's batches again on the primary. That is
+// the case if the client has received part of a result, some messages could not be kept, or the transaction
+// has failed.
 func (x *exchange) boundToStandby() bool {
 	replay := &x.replay
 	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
@@ -36,7 +36,8 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		if s.clientPending == 0 && e.reason != describeFirst {
 			return errorForwarded
 		}
-		// the batch that waited for the description moved to the primary
+		// The internal Describe failed, but the batch that needed it has already moved to the primary, so the
+		// error no longer matters.
 		if s.clientPending == 0 && x.input.batch.slot != Standby {
 			s.dropToSync()
 			return errorHidden
@@ -66,7 +67,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		}
 		return errorRetried
 	}
-	// an error position means that the parser rejected the query
+	// An error with a position field ('P') comes from the parser, so it is not specific to a standby.
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
 		return errorForwarded // too late to replay, and the primary would raise the same error
 	}
@@ -74,8 +75,9 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
-		// The query itself may cause the error every time, so the client's retry must run on the primary. A
-		// read-only transaction will move there, or start there if it cannot move.
+		// The statement may fail on a standby every time, so make sure that the client's retry runs on the
+		// primary. A retried read-only transaction moves there when it reaches the statement. If it could not
+		// move, make it start on the primary.
 		x.replay.denyOnStandby(x.env)
 		if x.readOnlyTx.open && (x.readOnlyTx.usesTime || !x.movable()) {
 			x.env.NotePrimaryOnly(x.readOnlyTx.first)

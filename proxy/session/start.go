@@ -15,9 +15,9 @@ type Start struct {
 	// ReadOnly is true if the client connected through a read-only port or address. The core then rejects
 	// writes; see refuse_writes.go.
 	ReadOnly bool
-	// FirstReadWaits makes the session's first read wait until a standby has the last writes to the tables it
-	// reads, instead of going to the primary. Written means that an earlier session of the same user wrote
-	// during sampling round Mark, so a standby must have replayed a later round.
+	// FirstReadWaits makes the session's first read wait for a standby to catch up, instead of going to the
+	// primary. Written is true if an earlier session of the same user wrote. Mark is then the round of WAL
+	// position sampling at that write, and a standby must have replayed a later round to serve this session.
 	FirstReadWaits, Written bool
 	Mark                    uint64
 

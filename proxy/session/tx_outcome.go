@@ -34,7 +34,8 @@ func txStateAfter(state txState, v *lb.Verdict, tag []byte) txState {
 		return txInside
 	case "COMMIT", "ROLLBACK", "PREPARE TRANSACTION":
 		switch {
-		case v != nil && v.Effects&lb.EffectEnd == 0 && v.Effects&lb.EffectSavepoint != 0: // ROLLBACK TO
+		case v != nil && v.Effects&lb.EffectEnd == 0 && v.Effects&lb.EffectSavepoint != 0:
+			// ROLLBACK TO SAVEPOINT keeps the transaction open
 			return state
 		case v != nil && v.Effects&lb.EffectChain != 0:
 			return txInside
@@ -111,7 +112,8 @@ func (o *txOutcome) add(command txCommand) {
 	}
 }
 
-// assumeWrite updates the outcome for a batch in which a supposed read may have written.
+// assumeWrite marks the batch as one that may have committed a write, if it starts or ends outside a
+// transaction block. It is used when a statement that was classified as a read may have written after all.
 func (o *txOutcome) assumeWrite() {
 	for p := range o.commits {
 		o.commits[p] = o.commits[p] || txState(p) == txOutside || o.next[p] == txOutside

@@ -62,7 +62,9 @@ func (s *server) reportWrites(env Env) {
 		return
 	}
 	if s.writing = s.clientPending > 0; !s.writing {
-		defer env.SetWritesInFlight(nil) // must run after NoteWrites
+		// Clear the writes in flight only after they have been reported as completed, so that readers never
+		// miss them.
+		defer env.SetWritesInFlight(nil)
 	}
 	if s.txState != txOutside && !s.committed {
 		env.NoteWrites(nil)
