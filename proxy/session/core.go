@@ -93,7 +93,8 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.settings.restoreLogin(a.Restores)
 	}
 	c.exchange.toClient(None, c.settings.reportDefaults(slot, a.Defaults))
-	// Unless this session was the connection's last user, any leftover state belongs to another session.
+	// Treat leftover state as another session's, unless this is the connection of the session's last write
+	// and no other session has used it since.
 	if !c.sequences.isNextUse(s.use) {
 		s.residue, s.inherited = 0, s.inherited|s.residue
 	}

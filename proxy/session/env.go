@@ -83,8 +83,8 @@ type Env interface {
 	// statements in flight may commit changes. It is called with nil when no write is in flight anymore.
 	SetWritesInFlight(tables []lb.Tables)
 	// LastWrite returns the round of WAL position sampling that a standby must have replayed to see the last
-	// write to these tables. It returns 0 if every standby qualifies, and InFlight if a write has not
-	// completed.
+	// write to these tables. It returns 0 if every standby qualifies, and InFlight if the read must wait for
+	// a write that has not completed.
 	LastWrite(tables lb.Tables) uint64
 	// Completed is called for each CommandComplete sent to the client, and Failed for each ErrorResponse.
 	Completed(slot Slot, tag []byte)

@@ -72,11 +72,11 @@ func (r refusal) error() []byte {
 type readOnlySession struct {
 	on      bool
 	set     bool // the session may have changed a setting at some point
-	changed bool // default_transaction_read_only may have been turned off since the core set it
+	changed bool // default_transaction_read_only may have been turned off again
 	ended   bool // the batch may have ended a transaction while changed was true
-	// unproven is true if the open transaction ran a statement on a standby that may have left read-only
-	// mode. If the standby is promoted, the transaction may only end or run statements that change nothing
-	// (rule 5).
+	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
+	// read-only mode. If the standby is promoted, the transaction may only end or run statements that change
+	// nothing (rule 5).
 	unproven bool
 }
 

@@ -415,7 +415,7 @@ func (l *replayBuffer) primaryAnswered(all bool) {
 }
 
 // denyOnStandby reports the statements of the batch that failed on the standby to Env.DenyOnStandby, so that
-// they go to the primary from now on.
+// they go to the primary for a limited time.
 func (l *replayBuffer) denyOnStandby(env Env) {
 	var last *statement
 	for i := l.done; i < len(l.messages); i++ {

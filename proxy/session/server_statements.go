@@ -83,8 +83,8 @@ func (s *server) invalidate(name string, version uint64) {
 	}
 }
 
-// countUnshared adjusts the count of statements that must be closed before the connection is
-// released, if st is such a statement.
+// countUnshared updates the count of statements that must be closed before the connection is released, if st
+// is such a statement. by is 1 when st is added and -1 when it is removed.
 func (s *server) countUnshared(name string, st *serverStatement, by int) {
 	if st.unshared(name) {
 		s.unshared += by
