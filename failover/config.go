@@ -31,7 +31,8 @@ type SynchronousMethod string
 
 // The values of failover.synchronous_method.
 const (
-	// list only as many standbys as must confirm a commit; the others are spares
+	// MethodFirst lists only as many standbys in synchronous_standby_names as must confirm a commit. The
+	// other standbys are spares.
 	MethodFirst SynchronousMethod = "first"
 	MethodAny   SynchronousMethod = "any" // list all standbys, and let any of them confirm a commit
 )
@@ -39,16 +40,20 @@ const (
 // Config is the failover section of the configuration file.
 type Config struct {
 	Mode Mode `yaml:"mode"`
-	// time without a majority after which an agent restarts its primary as a standby
+	// FenceAfter is how long a member may be without a majority before its agent fences the local primary,
+	// that is, restarts it as a standby.
 	FenceAfter  time.Duration `yaml:"fence_after"`
 	RestartWait time.Duration `yaml:"restart_wait"` // time to wait for a primary that was shut down cleanly to restart
-	// time to wait for a starting server, or for a lost primary whose standbys are far behind
+	// StartWait is how long to wait for a server that is starting. It also limits how long a failover waits
+	// for a lost primary to return if its standbys are far behind.
 	StartWait   time.Duration `yaml:"start_wait"`
 	PromoteWait time.Duration `yaml:"promote_wait"` // time to wait for a promotion before trying another candidate
-	// time to wait for the old primary to stop in a switchover before restarting it
+	// StopWait is how long a switchover waits for the old primary to stop. After that time the switchover
+	// fails, and the old primary is restarted.
 	StopWait time.Duration `yaml:"stop_wait"`
 	DiskWait time.Duration `yaml:"disk_wait"` // how long the primary may be unable to write before it is replaced
-	// time after which an unresponsive server with idle processes counts as lost
+	// HungAfter is how long a server may fail to respond, while its processes are doing no work, before it
+	// counts as hung and may be replaced.
 	HungAfter time.Duration `yaml:"hung_after"`
 	SlotKeep  int64         `yaml:"slot_keep"` // bytes of WAL to retain for a server that is not streaming; 0 for no limit
 

@@ -20,13 +20,17 @@ type Input struct {
 	// clock, whereas a time in the State is on the clock of the member that proposed the command.
 	Known Known
 	// Reports holds the latest report of each member, including the leader, by member name.
-	Reports       map[string]cluster.Reported
-	Voters        []string // names of all voting members, including unreachable ones
-	BarrierPassed bool     // no member can use the old primary of State.Operation anymore (S2)
+	Reports map[string]cluster.Reported
+	Voters  []string // names of all voting members, including unreachable ones
+	// BarrierPassed is true once no member can still use the primary that State.Operation replaces. No server
+	// is promoted before then (S2).
+	BarrierPassed bool
 
 	Backends []cluster.Spec    // backends in the leader's configuration file; nil keeps those of the State
 	Rule     *cluster.SyncRule // failover.synchronous in the leader's configuration file; nil if it is off
-	Config   string            // value of Report.Config for the leader's configuration file
+	// Config is the fingerprint of the leader's configuration file. It is compared with each member's
+	// Report.Config.
+	Config string
 
 	Mode      Mode
 	Retries   int           // health.retries
@@ -46,7 +50,8 @@ type Decision struct {
 	Commands []cluster.Command
 	// Probe lists the backends that every member should probe immediately.
 	Probe []string
-	// Troubled holds the keys of the problems that are currently observed.
+	// Troubled identifies the problems that this call of Decide observed, whether or not the State has them
+	// yet. The entries have no details (see Problem.Key).
 	Troubled []cluster.Problem
 	// Idle maps each standby that is up but not streaming from the primary to the end of its WAL.
 	Idle map[string]cluster.LSN
@@ -144,8 +149,9 @@ var steps = []func(*pass){
 
 // pass holds the working data of one call of Decide.
 type pass struct {
-	in       Input
-	state    cluster.State // Input.State with the commands applied
+	in Input
+	// state is Input.State with the commands that this pass has proposed so far applied to it.
+	state    cluster.State
 	views    map[string]*backendView
 	commands []cluster.Command
 	waiting  string
@@ -188,8 +194,8 @@ func (p *pass) adopt(o cluster.Observation, reason string) {
 	})
 }
 
-// activeBackends returns the backends that are neither detached nor being rebuilt. Only their status follows
-// the probes. The result is a snapshot that later calls of propose do not update.
+// activeBackends returns the backends that are neither detached nor being rebuilt. Probe results change the
+// status of these backends only. The result is a snapshot that later calls of propose do not update.
 func (p *pass) activeBackends() []*cluster.Backend {
 	var all []*cluster.Backend
 	for i := range p.state.Backends {
@@ -220,8 +226,8 @@ func (p *pass) voter(member string) bool { return slices.Contains(p.in.Voters, m
 
 func (p *pass) majority() int { return len(p.in.Voters)/2 + 1 }
 
-// managed reports whether pgproxy itself promotes servers. That requires mode managed and at least one
-// backend with an agent.
+// managed reports whether pgproxy itself promotes servers. That requires failover.mode to be "managed", and
+// at least one backend to have an agent.
 func (p *pass) managed() bool {
 	if p.in.Mode != ModeManaged {
 		return false
@@ -244,9 +250,9 @@ func (p *pass) adoptConfiguration() {
 	p.propose(cluster.Command{Kind: cluster.KindConfigure, Backends: p.backendSpecs(), Addresses: p.agreedAddresses()})
 }
 
-// configsAgree reports whether all reachable voters report the leader's configuration, and whether they form
-// a majority. It is false while a new leader is waiting for first reports. The leader's own report is checked
-// too, because it may predate a reload.
+// configsAgree reports whether all reachable voters have the same configuration as the leader and form a
+// majority. It is false while a new leader is waiting for their first reports. The leader's own report is
+// checked too, because it may predate a reload.
 func (p *pass) configsAgree() bool {
 	have := 0
 	for _, v := range p.in.Voters {
@@ -294,13 +300,15 @@ func (p *pass) agreedAddresses() []string {
 	return all
 }
 
-// readyObservation returns the merged observation of b, and whether b accepted the session and ran the probe.
+// readyObservation returns the members' merged observation of b, and whether b is ready, that is, it accepted
+// the probe's session and ran its query.
 func (p *pass) readyObservation(b *cluster.Backend) (cluster.Observation, bool) {
 	o, ok := p.observation(b)
 	return o, ok && o.Ready
 }
 
-// recordedPrimary returns the recorded primary, its observation, and whether it is ready.
+// recordedPrimary returns the backend that the State names as the primary, the members' observation of it,
+// and whether it ran the probe's query. The backend is nil if there is no primary.
 func (p *pass) recordedPrimary() (*cluster.Backend, cluster.Observation, bool) {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil {
@@ -316,8 +324,8 @@ func (p *pass) sameCluster(o cluster.Observation) bool {
 	return p.state.SystemID == 0 || o.SystemID == p.state.SystemID
 }
 
-// observedPrimaries returns the observations of the servers that run as a primary of this cluster and could
-// be adopted. It skips the backend named by except.
+// observedPrimaries returns the observations of the servers that run as a primary with this cluster's system
+// identifier. It skips servers that are detached or need a rebuild, and the backend named by except.
 func (p *pass) observedPrimaries(except string) []cluster.Observation {
 	var all []cluster.Observation
 	for _, b := range p.activeBackends() {

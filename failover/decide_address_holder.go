@@ -54,8 +54,8 @@ func (p *pass) whyUnfit(member, address string) string {
 	return ""
 }
 
-// whyCannotHold returns the reason why clients could not connect to a virtual IP on that member, or "" if
-// they could. It does not consider whether the member reaches the primary.
+// whyCannotHold returns the reason why clients could not connect to a virtual IP if the given member held it,
+// or "" if they could. It does not consider whether the member reaches the primary.
 func (p *pass) whyCannotHold(member, address string) string {
 	if member == "" {
 		return "it had no holder"
@@ -65,7 +65,8 @@ func (p *pass) whyCannotHold(member, address string) string {
 	}
 	r, ok := p.in.Reports[member]
 	if !ok {
-		return "" // a new leader waits for the member's first report
+		// The leader is new and has no report from the member yet, so assume that the member is fit.
+		return ""
 	}
 	switch l := r.Link(address); {
 	case r.Witness:
@@ -98,8 +99,9 @@ func (p *pass) missesPrimary(member string) bool {
 	return b != nil && b.Status == cluster.StatusUp && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)
 }
 
-// anyGatewayReached reports whether any reachable member reaches a gateway of the virtual IP. If none does,
-// the gateway itself is assumed to be down.
+// anyGatewayReached reports whether any reachable member gets a response from a gateway that vip.check lists
+// for the virtual IP. If none does, the gateway itself is assumed to be down, so the failed check does not
+// count against a member.
 func (p *pass) anyGatewayReached(address string) bool {
 	for _, m := range p.members() {
 		r := p.in.Reports[m]
@@ -131,7 +133,8 @@ func (p *pass) cutFromPrimary(member string) bool {
 	}
 	reported := own.at.Add(own.Age)
 	began, last := reported.Add(-own.Evidence.Unacknowledged), reported
-	enough := own.Evidence.Unacknowledged >= goneAfter // a single lost packet is not enough
+	// Require a lasting silence, so that a single lost packet does not move a virtual IP.
+	enough := own.Evidence.Unacknowledged >= goneAfter
 	if own.Refused {
 		began, last = reported.Add(-own.Evidence.Unanswered), own.at
 		enough = own.Failures > p.in.Retries

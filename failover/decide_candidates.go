@@ -11,15 +11,17 @@ import (
 
 // candidate is a standby that is being considered for promotion, with the WAL position that it has reported.
 type candidate struct {
-	name          string
-	timeline      uint32
-	end           cluster.LSN
-	history       []cluster.Fork
-	replayBacklog uint64 // WAL still to replay, in units of maxLag; large with recovery_min_apply_delay
-	order         int    // index in the list of backends, which is the configured priority
-	rebuilding    bool   // a rebuild is pending, but the server still has its old data
-	unfit         bool   // the server cannot write to its disk, or a majority does not reach it
-	target        bool   // an operator has named the server as the target of a switchover
+	name     string
+	timeline uint32
+	end      cluster.LSN
+	history  []cluster.Fork
+	// replayBacklog is the WAL that the standby has yet to replay, in multiples of maxLag bytes. It can be
+	// large if recovery_min_apply_delay is set.
+	replayBacklog uint64
+	order         int  // index in the list of backends, which is the configured priority
+	rebuilding    bool // a rebuild is pending, but the server still has its old data
+	unfit         bool // the server cannot write to its disk, or a majority does not reach it
+	target        bool // an operator has named the server as the target of a switchover
 }
 
 // choose returns the standby to promote, or the reason why there is none. It applies the rules of S5:
@@ -41,7 +43,7 @@ func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	}
 	best, why = p.mostAdvanced(reported, old)
 	if best != nil && best.rebuilding {
-		// its old data may have been out of date for a long time
+		// A standby that is waiting for a rebuild may have stopped receiving WAL long ago, so check its lag.
 		if lag, _ := p.excessiveLag(*best, reported, nil, false); lag != "" {
 			return nil, lag + ", and it is waiting for a rebuild"
 		}
@@ -88,10 +90,12 @@ func prefer(a, b bool) int {
 	return -1
 }
 
-// lostStandbyAhead returns the name of a standby that has not reported, is not recorded as synchronous, and
-// had more WAL than best. Unless pgproxy chooses the synchronous standbys, PostgreSQL may have made that
-// standby synchronous before this was recorded. It returns "" if there is no such standby or an operator has
-// detached it.
+// lostStandbyAhead returns the name of a standby that is not among the candidates but had more WAL than best,
+// or "" if there is none. Such a standby may have acknowledged commits although the State does not list it as
+// synchronous, because PostgreSQL can make a standby synchronous before that is recorded.
+//
+// The result is "" if replication is asynchronous or pgproxy's own choice of synchronous standbys is in
+// effect. Standbys that are detached or being rebuilt are ignored.
 func (p *pass) lostStandbyAhead(best candidate, reported []candidate) string {
 	if g := p.state.Guarantee; p.state.Sync.Method == cluster.SyncNone || g != nil && g.InForce {
 		return ""
@@ -127,9 +131,10 @@ func (p *pass) knownWALEnd(backend string) cluster.LSN {
 	return end
 }
 
-// knownWALEnds returns the servers' WAL positions for the State, so that a later leader knows them. That
-// leader does not know the primary's WAL rate, so the lag that maxLagSeconds allows is subtracted from the
-// primary's position.
+// knownWALEnds returns the servers' WAL positions to store in the State, so that a later leader can tell how
+// far a standby is behind. With asynchronous replication, a standby may lack maxLagSeconds of a busy
+// primary's WAL. A later leader does not know the primary's WAL rate, so that amount is subtracted from the
+// primary's position here.
 func (p *pass) knownWALEnds() []cluster.KnownLog {
 	if p.state.Format < cluster.SecondRelease {
 		return nil
@@ -162,11 +167,14 @@ const maxLagSeconds = 3
 // nothing.
 func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
 	if p.state.Sync.Method != cluster.SyncNone || p.acceptedStandby() != "" {
-		return "", 0 // choose has checked the acknowledged commits, or an operator has accepted the loss
+		// The lag does not matter. With synchronous replication, choose has verified that best has all
+		// acknowledged commits. Otherwise an operator has accepted the loss.
+		return "", 0
 	}
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
-		l := p.in.Reports[b.Agent].Local // the agent's last report, regardless of its age; a new leader may have none
+		// Use the agent's last report regardless of its age. A new leader may have none.
+		l := p.in.Reports[b.Agent].Local
 		if b.Rebuild || l != nil && l.Marker {
 			continue
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// otherHost returns the other host of b's DRBD disk, or nil if b is not on a DRBD disk.
+// otherHost returns the backend with which b shares a DRBD disk, or nil if b is not on a DRBD disk.
 func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	if b == nil || !p.state.OnDisk(b.Name) {
 		return nil
@@ -51,7 +51,9 @@ func (p *pass) whyCannotOwnDisk(b *cluster.Backend) string {
 // if it should.
 func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	lost := p.lostFor(old)
-	back := min(lost, p.in.Reports[old.Agent].Up) // if the host was restarted, count from the start of its member
+	// If the host has been restarted, count the wait from the start of its pgproxy, which could not restart
+	// the server earlier.
+	back := min(lost, p.in.Reports[old.Agent].Up)
 	hung := p.views[old.Name].finding.verdict == verdictHung && back == lost
 	switch {
 	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
@@ -65,8 +67,8 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	return p.whyNoTakeover(other)
 }
 
-// fallbackStandby returns the standby that an operator has chosen to replace the server on the DRBD disk. It
-// returns nil if there is none or it cannot be promoted.
+// fallbackStandby returns the streaming standby that an operator has chosen, with promote --accept-loss, to
+// replace the server on the DRBD disk. It returns nil if there is none or it cannot be promoted.
 func (p *pass) fallbackStandby() *cluster.Backend {
 	if b := p.state.Backend(p.state.Disk.Standby); b != nil && p.mayBecomePrimary(b) {
 		return b
@@ -84,7 +86,8 @@ func (p *pass) nextDiskOwner() *cluster.Backend {
 	return nil
 }
 
-// whyNoTakeover is like whyCannotOwnDisk, but appends the commands with which an operator can proceed.
+// whyNoTakeover returns the reason why a host cannot take over the DRBD disk now, followed by any commands
+// with which an operator can proceed. It returns "" if the host can take over.
 func (p *pass) whyNoTakeover(b *cluster.Backend) string {
 	why := p.whyCannotOwnDisk(b)
 	if why != "" && why == p.state.Disk.MayHold(b.Name) {
@@ -98,9 +101,9 @@ func (p *pass) whyNoTakeover(b *cluster.Backend) string {
 	return why
 }
 
-// chooseDiskOwner handles PhaseDetach for a DRBD disk by giving the disk to the host that did not own it
-// last. A standby that an operator has chosen takes precedence, because the hosts may be reachable and still
-// be unable to start the server.
+// chooseDiskOwner chooses the successor of a primary on a DRBD disk during a failover. Normally that is the
+// DRBD host that did not own the disk last. A streaming standby that an operator has chosen takes precedence,
+// because both hosts may be reachable and still be unable to start the server.
 func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 	if b := p.fallbackStandby(); b != nil {
 		if l := p.agentReport(b); l.Operation == o.ID && l.Detached {
@@ -110,7 +113,9 @@ func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 		}
 		return
 	}
-	if p.state.Disk.Aside() { // the disk was set aside for a standby that has since been abandoned
+	// The disk has no owner, because a streaming standby was to replace both hosts. That standby's promotion
+	// has since been given up.
+	if p.state.Disk.Aside() {
 		if next := p.nextDiskOwner(); next != nil {
 			p.advance(cluster.PhasePromote, next.Name, "it takes over the DRBD disk")
 		} else {
@@ -170,8 +175,8 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 	}
 }
 
-// abandonDiskCandidate gives up a DRBD host that has not taken over within promote_wait, if another server
-// can take over. It sets no time limit on crash recovery.
+// abandonDiskCandidate gives up on a DRBD host that has not taken over within promote_wait, if another server
+// can take over. A server that is still starting is not given up, so crash recovery has no time limit.
 func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 	b := p.state.Backend(o.Candidate)
 	l := p.agentReport(b)
@@ -186,10 +191,11 @@ func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 }
 
 // abandonFallbackStandby handles a standby that should replace the server on the DRBD disk but cannot be
-// promoted. Abandoning it discards its data, which may be the only good copy, because a reachable DRBD host
-// may be unable to start the server. It is therefore abandoned only if an operator has chosen another
-// standby, or if a DRBD host can take over and the standby is neither replaying WAL nor within its
-// start_wait.
+// promoted. Giving up on the standby discards its data. That may be the only good copy, because even a
+// reachable DRBD host may be unable to start the server. The standby is therefore given up only in two cases:
+//   - An operator has chosen another standby.
+//   - A DRBD host can take over. Even then, wait while the standby is replaying WAL or has been down for less
+//     than start_wait.
 func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool) {
 	kind := p.state.Operation.Kind
 	switch next := p.fallbackStandby(); {
@@ -207,8 +213,8 @@ func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool)
 	p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 }
 
-// hasNoServer reports whether b is a DRBD host on which no server is expected, because the other host runs it
-// or b has yet to start it.
+// hasNoServer reports whether b is a DRBD host on which PostgreSQL is not expected to run, because the other
+// host runs it or b has yet to start it.
 func (p *pass) hasNoServer(b *cluster.Backend) bool {
 	return p.state.OnDisk(b.Name) && b.Name != p.state.LastPrimary()
 }

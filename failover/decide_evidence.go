@@ -21,7 +21,8 @@ const (
 	verdictHung                 // the server is running but makes no progress
 )
 
-// finding is a verdict together with its evidence and the row of the S4 table that it follows from.
+// finding is a verdict on a backend together with the evidence and the rule that led to it. The rules are the
+// rows of the table in docs/failover.md, S4.
 type finding struct {
 	verdict verdict
 	row     string // name of the row in docs/failover.md, S4
@@ -38,15 +39,17 @@ func (f finding) String() string { return f.row + ": " + f.detail }
 const (
 	// forever is the age of an event that has never occurred.
 	forever = time.Duration(math.MaxInt64)
-	// agentWait is how long to wait for an agent to report how its server stopped, after the server has begun
-	// to refuse connections. The agent does not notice the stop earlier than the members do.
+	// agentWait is how long the leader waits, after a server has begun to refuse connections, for its agent
+	// to report whether it crashed or was shut down. The wait is needed because the agent notices the stop no
+	// earlier than the members do.
 	agentWait = 300 * time.Millisecond
 	// hostWait is how long TCP packets must remain unacknowledged before a host counts as lost.
 	hostWait = time.Second
 	// noAgentWait is how long a server must be unresponsive before it counts as hung, if no agent can inspect
 	// its processes. The server may merely be slow.
 	noAgentWait = 30 * time.Second
-	// frozenExtra is added to hung_after if only the kernel of the server's host responds.
+	// frozenExtra is added to failover.hung_after before a host counts as frozen. On a frozen host the kernel
+	// still acknowledges TCP packets, but neither PostgreSQL nor pgproxy responds.
 	frozenExtra = time.Second
 	// graceTime is the period after a promotion in which hung_after is multiplied by graceFactor. A new
 	// primary has cold caches and gets all clients at once.
@@ -57,12 +60,14 @@ const (
 // evidence holds everything that is known about a backend, with times given as ages on the leader's clock.
 // Missing information never counts against the backend. It only makes the leader wait longer.
 type evidence struct {
-	voters               int          // total number of voters, including those that do not report
-	views                []memberView // one view for each voter that reports
-	hungAfter            time.Duration
-	retries              int
-	sinceWALMessage      time.Duration // time since a standby last received a message from the backend; forever if unknown
-	sinceStandbyResponse time.Duration // longest time since a standby responded; a silent standby may still be receiving WAL
+	voters          int          // total number of voters, including those that do not report
+	views           []memberView // one view for each voter that reports
+	hungAfter       time.Duration
+	retries         int
+	sinceWALMessage time.Duration // time since a standby last received a message from the backend; forever if unknown
+	// sinceStandbyResponse is the longest time for which any standby has not responded to a probe. Such a
+	// standby may have received WAL during that time without the leader knowing.
+	sinceStandbyResponse time.Duration
 	primary              bool
 
 	agent           string        // name of the member on the backend's host; empty if there is none
@@ -90,8 +95,8 @@ type memberView struct {
 	noLogin        time.Duration // age of the login to which no server process has responded; 0 if there is none
 }
 
-// find returns the finding of the first row that matches. The rows are those of the table in
-// docs/failover.md, S4, in the same order.
+// find checks the evidence against the failure conditions in order, and returns the finding of the first one
+// that holds. The conditions are the rows of the table in docs/failover.md, S4.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
 		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
@@ -103,8 +108,8 @@ func (e *evidence) find() finding {
 	return finding{}
 }
 
-// shutDown matches a server that has written its shutdown checkpoint. It accepts no more writes, even though
-// its postmaster has not exited yet.
+// shutDown finds a server dead once it has written its shutdown checkpoint. It accepts no more writes, even
+// though its postmaster has not exited yet.
 func shutDown(e *evidence) finding {
 	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
 		return finding{}
@@ -112,7 +117,8 @@ func shutDown(e *evidence) finding {
 	return finding{verdictDead, "shut down", "its postmaster is only waiting for the archiver or a WAL receiver"}
 }
 
-// noProcess matches if the agent finds no postmaster, and the members' probes confirm that.
+// noProcess finds a server dead if its agent sees no postmaster and the members' probes confirm that the
+// server is gone.
 func noProcess(e *evidence) finding {
 	if !e.postmasterGone() {
 		return finding{}
@@ -120,7 +126,9 @@ func noProcess(e *evidence) finding {
 	refused := e.members(func(l *memberView) bool { return l.refused })
 	newer := e.members(func(l *memberView) bool { return l.answers && l.probeAge < e.inspectionAge })
 	if e.local.Postmaster == cluster.PostmasterKilled {
-		newer = nil // the agent saw the postmaster earlier, so it is able to see the server's processes
+		// Ignore probes that succeeded after the inspection. They could mean that the agent cannot see the
+		// server's processes, but this agent saw the postmaster before it died.
+		newer = nil
 	}
 	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
 		return finding{}
@@ -144,9 +152,11 @@ func (e *evidence) postmasterGone() bool {
 	return l.Postmaster == cluster.PostmasterKilled || l.Postmaster == cluster.PostmasterGone && l.Server != cluster.ServerBusy && l.Server != cluster.ServerUnknown
 }
 
-// refusedByTwo matches if a majority gets no response, and the host has refused two members or has refused
-// repeatedly. It does not match if the agent has seen the server running since then, or is about to report
-// how it stopped, because a server that was shut down cleanly gets time to restart.
+// refusedByTwo finds a server dead if a majority gets no response and its host refuses connections, either
+// from two members or repeatedly from one.
+//
+// It gives no verdict if the agent has seen the server running since the first refusal. It also waits for the
+// agent to report how the server stopped, because a server that was shut down cleanly gets time to restart.
 func refusedByTwo(e *evidence) finding {
 	if e.agentNotSeenYet {
 		return finding{}
@@ -170,12 +180,13 @@ func refusedByTwo(e *evidence) finding {
 	return finding{verdictDead, "refused", "it refuses connections from " + strings.Join(refused, ", ") + e.errors()}
 }
 
-// hostLost matches if the host acknowledges no TCP packets from a majority, and the member on that host has
-// stopped reporting.
+// hostLost finds a server lost if its host acknowledges no TCP packets from a majority of the voters. If a
+// member runs on that host, it must have stopped reporting too.
 func hostLost(e *evidence) finding {
 	wait := hostWait
 	if e.agent == "" {
-		wait *= 2 // there is no member on the host whose silence could confirm the loss
+		// Wait twice as long, because there is no member on the host whose silence could confirm the loss.
+		wait *= 2
 	} else if e.agentSilent == 0 || e.voters < 3 {
 		return finding{}
 	}
@@ -193,8 +204,8 @@ func hostLost(e *evidence) finding {
 	return finding{verdictLost, "host lost", what}
 }
 
-// postmasterStopped matches if the postmaster has been stopped by a signal for hung_after. No login can
-// succeed, even if existing sessions still work.
+// postmasterStopped finds a server hung if a signal such as SIGSTOP has suspended its postmaster for
+// hung_after. No login can succeed, even if existing sessions still work.
 func postmasterStopped(e *evidence) finding {
 	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
 		return finding{}
@@ -202,7 +213,7 @@ func postmasterStopped(e *evidence) finding {
 	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
 }
 
-// cutOff matches if the server is running but a majority cannot connect to it, for example because of a
+// cutOff finds a server dead if it is running but a majority cannot connect to it, for example because of a
 // firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
@@ -214,8 +225,8 @@ func cutOff(e *evidence) finding {
 	return finding{verdictDead, "cut off", "it is running, but cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
 }
 
-// unansweredProbe matches if the server has stopped responding to all members. It distinguishes a hung server
-// from a slow one.
+// unansweredProbe judges a server that has stopped responding to all members. It decides whether the server
+// is hung or merely slow.
 func unansweredProbe(e *evidence) finding {
 	silence := e.silence()
 	answers := func(after time.Duration) bool {
@@ -230,7 +241,7 @@ func unansweredProbe(e *evidence) finding {
 		if answers(e.hungAfter) {
 			return finding{}
 		}
-		// A healthy process wakes up as soon as it receives a query.
+		// A healthy process wakes up as soon as it receives a query, so one that stays idle is hung.
 		if l.Processes.Idle >= e.hungAfter {
 			return finding{verdictHung, "hung", unresponsive + ", and the probed process is stopped or asleep"}
 		}
@@ -252,18 +263,21 @@ func unansweredProbe(e *evidence) finding {
 	return finding{}
 }
 
-// hostFrozen reports whether only the kernel of the host still responds to a majority. The member on that
-// host must be silent too, and the standbys must receive nothing from the server.
+// hostFrozen reports whether the server's host is frozen: its kernel acknowledges the TCP packets of a
+// majority, but the server does not respond. The member on that host must be silent too. If the server is the
+// primary, its standbys must have stopped receiving messages from it.
 func (e *evidence) hostFrozen(silence time.Duration) bool {
 	wait := e.hungAfter + frozenExtra
 	kernels := e.members(func(l *memberView) bool { return l.unanswered >= e.hungAfter && l.unacknowledged == 0 })
-	// otherwise the server may just be slow while its pgproxy has died
+	// A primary must also have stopped sending to its standbys. If they still hear from it, the server may
+	// just be slow while the pgproxy on its host has died.
 	unheard := !e.primary || e.sinceWALMessage != forever && e.sinceWALMessage-e.sinceStandbyResponse >= e.hungAfter
 	return silence >= wait && e.agentSilent >= e.hungAfter && unheard && e.majority(len(kernels))
 }
 
-// unansweredLogin matches if existing sessions work but new logins get no response. If the server has an
-// agent, it only counts as slow, because the cause is then load or a lock.
+// unansweredLogin judges a server whose existing sessions work but whose new logins get no response. A server
+// without an agent eventually counts as hung. A server with an agent counts only as slow, because the cause
+// is then load or a lock.
 func unansweredLogin(e *evidence) finding {
 	waits := func(after time.Duration) []string {
 		return e.members(func(l *memberView) bool { return l.noLogin >= after })

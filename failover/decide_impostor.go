@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// handleImpostors records that commits may be on no real standby, if an impostor has confirmed commits in a
-// standby's name (S5). It runs before any decision on a failover, and uses the last report of the primary's
+// handleImpostors reacts to an impostor, which is a replication connection that has confirmed commits under
+// the name of a standby. It records that those commits may be on no real standby, so that a failover does not
+// rely on them (S5). It runs before any decision on a failover, and uses the last report of the primary's
 // agent regardless of its age.
 func handleImpostors(p *pass) {
 	for _, found := range p.confirmingImpostors() {
@@ -21,8 +22,8 @@ func handleImpostors(p *pass) {
 			}
 			continue
 		}
-		// Rename the standby only if the connection is surely not its own. An unverified connection may be
-		// the real standby, which would adopt each new name.
+		// Give the standby a new application_name only if the connection is certainly not its own. An
+		// unverified connection may be the real standby, which would adopt each new name.
 		b := p.state.Backend(found.Backend)
 		unreal := found.Certain || b != nil && b.Status == cluster.StatusDown
 		named := slices.ContainsFunc(g.AcceptedNames(found.Backend), func(name string) bool { return strings.EqualFold(name, found.Name) })
@@ -36,7 +37,8 @@ func handleImpostors(p *pass) {
 	}
 }
 
-// confirmingImpostors returns the impostors on the last primary whose commits no real standby has yet.
+// confirmingImpostors returns the replication connections that have posed as a standby of the current or last
+// primary, and have confirmed commits that no real standby has yet.
 func (p *pass) confirmingImpostors() []cluster.Impostor {
 	b := p.state.Backend(p.state.LastPrimary())
 	if b == nil {
@@ -50,7 +52,8 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool { return !i.Confirmed || i.Pending && !lost })
 }
 
-// renameStandbys moves the standbys to unique application_names as soon as all members support that.
+// renameStandbys gives the standbys unique application_names as soon as all members support that. Another
+// replication client then cannot confirm commits under a standby's name by accident.
 func renameStandbys(p *pass) {
 	g, l := p.state.Guarantee, p.agentReport(p.state.Backend(p.state.Primary))
 	if p.state.Format < cluster.FourthRelease || p.state.Operation != nil || g == nil || l == nil || l.Server != cluster.ServerPrimary {
@@ -64,7 +67,8 @@ func renameStandbys(p *pass) {
 	}
 }
 
-// newToken returns a token that no other cluster has, not even a copy of this one. It is not a secret.
+// newToken returns a string from which the standbys' unique application_names are derived. No other cluster
+// has the same token, not even a copy of this one. It is not a secret.
 func (p *pass) newToken() string {
 	return strconv.FormatInt(p.in.Now.UnixNano(), 36) + "." + strconv.FormatUint(p.state.Epoch, 36)
 }

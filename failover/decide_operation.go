@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// detachWait is how long the choice of a candidate waits for a reachable standby to report its final WAL
-// position.
+// detachWait is how long a failover waits for the reachable standbys to disconnect from the old primary and
+// report their final WAL positions. It then chooses among the standbys that have reported.
 const detachWait = 3 * time.Second
 
 // stopOldWait is how long a failover waits for the agent of the lost primary to stop the server's remaining
@@ -24,8 +24,8 @@ const rejoinWait = 3 * time.Second
 // server.
 const agentStartWait = 5 * time.Second
 
-// beginFailover starts a failover if the primary is down, unusable or demoted, and another server can be
-// promoted.
+// beginFailover starts a failover if another server can be promoted and the primary is down, cannot serve
+// writes, or has been restarted as a standby.
 func beginFailover(p *pass) {
 	if p.state.Operation != nil {
 		return
@@ -56,14 +56,16 @@ func beginFailover(p *pass) {
 // may still respond to queries from memory, but it cannot commit.
 func (p *pass) diskHangs(old *cluster.Backend) bool {
 	l := p.agentReport(old)
-	if p.state.OnDisk(old.Name) { // DRBD has its own timeouts, and suspends I/O until State.Disk is updated
+	// A DRBD disk is exempt. DRBD has its own timeouts, and deliberately suspends I/O until a change of the
+	// disks is recorded in State.Disk.
+	if p.state.OnDisk(old.Name) {
 		return false
 	}
 	return l != nil && old.Name == p.state.Primary && p.in.DiskWait > 0 && l.DiskHangs >= p.in.DiskWait
 }
 
-// timeInPhase returns how long the operation has had its current phase and candidate. It returns 0 if either
-// has changed during this pass.
+// timeInPhase returns the time since the current failover or switchover last changed its phase or the standby
+// to promote. It returns 0 if either has changed during this call of Decide.
 func (p *pass) timeInPhase() time.Duration {
 	a, b := p.in.State.Operation, p.state.Operation
 	if a == nil || b == nil || a.ID != b.ID || a.Phase != b.Phase || a.Candidate != b.Candidate {
@@ -95,9 +97,9 @@ func (p *pass) isRestarting(old *cluster.Backend) bool {
 	return p.canRestart(old) && since < 2*p.in.RestartWait+agentStartWait
 }
 
-// resumesFromFence reports whether the recorded primary was fenced (S7) and its agent is about to restart it
-// as a primary. A new leader waits briefly for that agent's first report, because the election may have ended
-// before the agent's member reconnected.
+// resumesFromFence reports whether the primary was fenced, that is, restarted as a standby because its member
+// had no majority (S7), and its agent is about to make it the primary again. A new leader waits briefly for
+// that agent's first report, because the election may have ended before the agent's member reconnected.
 func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 	if old.Name != p.state.Primary || !p.managed() || !p.voter(old.Agent) {
 		return false
@@ -124,8 +126,9 @@ func (p *pass) canRestart(old *cluster.Backend) bool {
 	return l != nil && l.Server == cluster.ServerStopped && !l.Marker && !old.Rebuild && l.SystemID == p.state.SystemID && l.Timeline == p.state.Timeline
 }
 
-// lostFor returns how long a lost server has been down. If its status is not down, for example because only
-// its disk hangs, the time counts from the start of the operation's phase.
+// lostFor returns how long a lost server has been down. A server can also be lost without having the status
+// down, for example if only its disk hangs. The result is then the time that the current operation has spent
+// in its phase.
 func (p *pass) lostFor(b *cluster.Backend) time.Duration {
 	if b.Status == cluster.StatusDown {
 		return p.timeInStatus(b)
@@ -178,9 +181,10 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if other := p.otherHost(old); other != nil {
 		return p.whyNotMoved(old, other)
 	}
-	// Use the agent's last report even if the agent has stopped reporting.
+	// Give a primary that was shut down cleanly time to come back. Use its agent's last report for this, even
+	// if the agent has since stopped reporting.
 	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean {
-		// If the primary is not recorded as down yet, restart_wait begins now.
+		// A primary whose status is not down yet has used none of its restart_wait.
 		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
 			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
 		}
@@ -214,9 +218,12 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if why := p.whyNotReplaced(old, *best, candidates); why != "" {
 		return why
 	}
-	// Consider waiting for the old primary, which cannot return during a failover because its agent keeps it
-	// stopped. If it is running but unreachable, begin one failover immediately, which stops the server and
-	// has it restarted. Do not wait for a primary that is not down or that an operator has detached.
+	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It
+	// cannot return once the failover has begun, because its agent then keeps it stopped.
+	//
+	// Two cases do not wait for a standby's lag. If the primary is running but unreachable, one failover
+	// begins immediately, which stops the server and has it restarted. A primary that is not down, or that an
+	// operator has detached, is not expected to return.
 	l := p.agentReport(old)
 	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
 	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
@@ -256,22 +263,22 @@ func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 	})
 }
 
-// mayBecomePrimary reports whether a server could be a candidate, judging by its agent's latest report. The
-// standby need not have reported its final WAL position yet.
+// mayBecomePrimary reports whether b is a working standby that could be promoted, judging by its agent's
+// latest report. The standby may still be receiving WAL.
 func (p *pass) mayBecomePrimary(b *cluster.Backend) bool {
 	l := p.agentReport(b)
 	return l != nil && eligible(b, l) && p.onRecordedHistory(b, l)
 }
 
-// runsWithOldData reports whether a server that is being rebuilt still runs on its old data, and could be a
-// candidate otherwise.
+// runsWithOldData reports whether b is being rebuilt but is still a working standby on its old data. Such a
+// server can be promoted if no other standby qualifies.
 func (p *pass) runsWithOldData(b *cluster.Backend) bool {
 	l := p.agentReport(b)
 	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.onRecordedHistory(b, l)
 }
 
-// onRecordedHistory reports whether b is a working standby whose WAL is part of the recorded timeline's
-// history.
+// onRecordedHistory reports whether b is a working standby of this cluster whose WAL has not diverged from
+// the cluster's timeline history.
 func (p *pass) onRecordedHistory(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
 }
@@ -307,7 +314,8 @@ func finishCheckpointPhase(p *pass) {
 // Clients are not blocked during that time.
 const restoreCommandWait = 2 * time.Second
 
-// standbyRestores reports whether a standby would still run its restore_command when the primary stops.
+// standbyRestores reports whether any standby has a restore_command that its agent has yet to suspend for a
+// switchover.
 func (p *pass) standbyRestores() bool {
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
 		l := p.agentReport(b)
@@ -336,7 +344,8 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 }
 
 // whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
-// can continue. agents is how long after the start of the phase it waits for an agent that is not reporting.
+// can continue. An agent that is not reporting becomes such a reason once the current phase has lasted for
+// the duration agents.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
@@ -382,7 +391,8 @@ func (p *pass) allDrained(id uint64) bool {
 	return true
 }
 
-// finishBarrierPhase advances the operation when no member can use the old primary anymore (S2).
+// finishBarrierPhase moves a failover or switchover to its next phase once no member can use the old primary
+// anymore. No server may be promoted before then (S2).
 func finishBarrierPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseBarrier {
@@ -398,9 +408,9 @@ func finishBarrierPhase(p *pass) {
 	}
 }
 
-// finishStopPhase promotes the target of a switchover when the old primary has shut down cleanly and the
-// target has all of its WAL. If either step fails, it has the old primary restarted, or continues as a
-// failover.
+// finishStopPhase orders the promotion of a switchover's target once the old primary has shut down cleanly
+// and the target has all of its WAL. If that does not happen, it has the old primary restarted. If the old
+// primary is lost or cannot write its files, a failover follows instead.
 func finishStopPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseStop {
@@ -525,7 +535,7 @@ func finishDetachPhase(p *pass) {
 }
 
 // detachedCandidates returns the standbys that have disconnected from the old primary and reported their
-// final WAL position. It omits a standby that is already being promoted.
+// final WAL position for the operation o. It omits a standby that is already being promoted.
 func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
@@ -548,16 +558,16 @@ func eligible(b *cluster.Backend, l *cluster.Local) bool {
 }
 
 // mayStillWrite reports whether the agent of the lost primary is reporting and has not stopped the server
-// yet. The agent stops it to protect clients that connect directly. The safety of the failover does not
-// depend on that.
+// yet. The agent stops the server to protect clients that bypass pgproxy. The failover is safe even if the
+// server keeps running.
 func (p *pass) mayStillWrite(old *cluster.Backend) bool {
 	l := p.agentReport(old)
 	return l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung || l.Server == cluster.ServerBusy)
 }
 
-// awaitsAgentReport reports whether a failover should wait for the silent agent of a working standby. A new
-// leader waits for the agent's first report. With synchronous replication the leader always waits, because
-// the standby may have confirmed a commit before it was recorded as synchronous.
+// awaitsAgentReport reports whether a failover should wait for the agent of a working standby that has no
+// current report. A new leader waits for the agent's first report. With synchronous replication any leader
+// waits, because the standby may have confirmed a commit before the State listed it as synchronous.
 func (p *pass) awaitsAgentReport(b *cluster.Backend) bool {
 	if b.Agent == "" || b.Rebuild || b.Status != cluster.StatusUp || p.views[b.Name].down {
 		return false
@@ -566,12 +576,14 @@ func (p *pass) awaitsAgentReport(b *cluster.Backend) bool {
 	return !reported && p.in.present(b.Agent) || p.state.Sync.Method != cluster.SyncNone
 }
 
-// expectedToReport reports whether a standby can be expected to report its final WAL position.
+// expectedToReport reports whether a failover can expect b to report its final WAL position, because b is a
+// working standby of this cluster.
 func (p *pass) expectedToReport(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && !p.views[b.Name].down && l.SystemID == p.state.SystemID
 }
 
-// adoptPromotedCandidate records the candidate as the primary when its promotion has succeeded.
+// adoptPromotedCandidate records the standby that is being promoted as the new primary, once its promotion
+// has succeeded.
 func adoptPromotedCandidate(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
@@ -593,7 +605,8 @@ func adoptPromotedCandidate(p *pass) {
 		})
 		return
 	}
-	// The candidate's agent may have died after the promotion.
+	// The agent may have died right after it promoted the server. Without its report, rely on the members'
+	// probes.
 	if seen, ok := p.readyObservation(b); l == nil && ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline > p.state.Timeline {
 		p.adopt(seen, o.Kind.String()+", its agent does not report")
 		return
@@ -601,8 +614,8 @@ func adoptPromotedCandidate(p *pass) {
 	p.wait("%s: %s is being promoted", o.Kind, b.Name)
 }
 
-// abandonFailedCandidate gives up a candidate that cannot be promoted, provided that another standby can be
-// promoted or the old primary can return.
+// abandonFailedCandidate gives up on a standby whose promotion has failed or takes too long, provided that
+// another standby can be promoted or the old primary can return.
 func abandonFailedCandidate(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhasePromote {
@@ -649,10 +662,11 @@ func abandonFailedCandidate(p *pass) {
 	p.wait("%s: %s cannot be promoted (%s), and no other server can be", o.Kind, b.Name, why)
 }
 
-// canReplaceCandidate reports whether the candidate may be abandoned in favor of other. An abandoned
-// candidate loses its data, so another server must have all acknowledged commits. A slow candidate is still
-// replaying WAL, and is abandoned only if another standby has as much WAL. With asynchronous replication, a
-// lost candidate gets start_wait to return if other is far behind it.
+// canReplaceCandidate reports whether the standby that is being promoted (the candidate) may be given up in
+// favor of other. The candidate is then rebuilt and loses its data, so these rules apply:
+//   - If slow is true, the candidate is still replaying WAL. Another standby must have at least as much WAL.
+//   - With asynchronous replication, a lost candidate gets start_wait to return if other is far behind it.
+//   - With synchronous replication, another server must have all acknowledged commits.
 func (p *pass) canReplaceCandidate(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
 	best, _ := p.choose(p.detachedCandidates(o), o.Old)
 	end := p.knownWALEnd(o.Candidate)
@@ -666,8 +680,8 @@ func (p *pass) canReplaceCandidate(o *cluster.Operation, other *cluster.Backend,
 	return best != nil || o.Kind == cluster.Switchover && end > 0 && p.agentReport(other).End >= end || p.canRestart(p.state.Backend(o.Old))
 }
 
-// oldPrimaryCanReturn reports whether the old primary is running as a standby or can be restarted. It has all
-// acknowledged commits, because clients have not written to the candidate.
+// oldPrimaryCanReturn reports whether the old primary is running as a standby or can be restarted. It still
+// has all acknowledged commits, because no client has written to the server that is being promoted.
 func (p *pass) oldPrimaryCanReturn(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
 	return p.mayBecomePrimary(old) || p.canRestart(old)
@@ -679,7 +693,9 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 		c.Chosen = p.syncStandbysFor(candidate)
 	}
 	c.Forced = to == cluster.PhaseDrain && p.storageFails(p.state.Operation)
-	if to != cluster.PhaseDrain { // the cluster still has a primary during PhaseDrain
+	// Record the servers' WAL positions for a later leader. That is unnecessary in PhaseDrain, when the
+	// cluster still has a primary.
+	if to != cluster.PhaseDrain {
 		c.Logs = p.knownWALEnds()
 	}
 	p.propose(c)

@@ -14,8 +14,8 @@ const (
 	// maxCommitAge is how recent a commit must be to end an outage. During an outage every member probes more
 	// often than that.
 	maxCommitAge = 3 * time.Second
-	// lookbackWindow is how long after its election a leader checks for an outage that ended with the
-	// election.
+	// lookbackWindow is how long after its election a leader checks whether clients could not write before
+	// the election. Without a leader, such an outage could not be recorded at the time.
 	lookbackWindow = 10 * time.Second
 )
 
@@ -28,8 +28,8 @@ type writeGap struct {
 }
 
 // recordOutageStart records in the State that clients cannot write. It relies on the results of the members'
-// writes, even if the cause is unknown. It runs early in a pass, because a step that ends the outage also
-// removes the evidence of its cause.
+// write probes, even if the cause is unknown. It runs early in Decide, because a step that ends the outage
+// also removes the evidence of its cause.
 func recordOutageStart(p *pass) {
 	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
@@ -59,9 +59,10 @@ func (p *pass) proposeOutage(g writeGap) {
 	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
 }
 
-// writeStatus checks every path through which clients write: the virtual IPs for writes, or the members if
-// there is no such virtual IP. failing is true if no path works, and g then describes the path that failed
-// last. proven is true if a commit has just succeeded on a path.
+// writeStatus checks every path through which clients write. The paths are the virtual IPs for writes, or the
+// members if there is no such virtual IP. failing is true if no path works, and g then describes the path
+// that failed last. proven is true if a commit has just succeeded on a working path, or if that path cannot
+// be tested because the primary is paused.
 func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 	var gaps []writeGap
 	paths := p.writeAddresses()
@@ -76,9 +77,11 @@ func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 		if g, found := p.gapAt(a); found {
 			gaps = append(gaps, g)
 		} else if r, ok := p.in.Reports[a.Holder]; ok && p.in.present(a.Holder) {
-			// a probe that has run for longer than a tick may be hanging
+			// A recent commit proves nothing if the member's next write probe has been running for a whole
+			// tick, because that probe may be hanging.
 			committed := r.CommittedAfter(p.in.Now.Add(-maxCommitAge)) && r.Outcome.Probing < tick
-			proven = proven || committed || p.state.Paused != nil // members do not probe during a pause
+			// Members run no write probes while the primary is paused, so no commit is required then.
+			proven = proven || committed || p.state.Paused != nil
 		}
 	}
 	if len(gaps) == 0 || len(gaps) < len(paths) {
@@ -102,7 +105,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		if a.Holder != "" && !p.in.present(a.Holder) {
 			since, why = p.lastReport(a.Holder), a.Holder+" is unreachable"
 		}
-		// an unassigned virtual IP gets its holder later in this pass
+		// A virtual IP without a holder is no failure if a member is fit to hold it, because a later step of
+		// Decide assigns it.
 		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
 			return writeGap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
@@ -114,17 +118,20 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		return writeGap{}, false
 	}
 	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
-	// the member was already failing before it got the virtual IP
+	// If the member was already failing before it got the virtual IP, do not count all of that time. The
+	// clients of this virtual IP were not using that member then.
 	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
 	}
 	return g, true
 }
 
-// gapWithoutLeader returns the period before this leadership in which no member had a lease, unless the
-// history already has it. That outage could not be recorded while it lasted. The function needs reports from
-// a majority, because any majority includes a member of the previous one. Witnesses do not count, because
-// they do not observe writes.
+// gapWithoutLeader looks for an outage that ended when this leader was elected, because until then no member
+// had the lease that it needs to use the primary. Such an outage could not be recorded while it lasted. found
+// is false if State.Changes already has it.
+//
+// The function needs reports from a majority, because any majority includes a member of the previous one.
+// Witnesses do not count, because they do not observe writes.
 func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)
@@ -184,7 +191,8 @@ func (p *pass) causeOf(member string, f *cluster.Failure) string {
 	return ""
 }
 
-// commitsWait reports whether a member has seen synchronous_standby_names set on the primary.
+// commitsWait reports whether commits on the primary wait for a standby, that is, a member has seen
+// synchronous_standby_names set there.
 func (p *pass) commitsWait() bool {
 	return slices.ContainsFunc(p.views[p.state.Primary].probes, func(s *memberProbe) bool { return s.SyncNames != "" })
 }

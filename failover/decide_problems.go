@@ -9,19 +9,20 @@ import (
 )
 
 const (
-	// problemClearDelay is how long a problem must be absent before it is ended. An overloaded server
-	// responds in time now and then, and would otherwise flood the events.
+	// problemClearDelay is how long a problem must be absent before it is recorded as resolved. An overloaded
+	// server responds in time now and then, and without the delay each such moment would add events.
 	problemClearDelay = 30 * time.Second
-	// streamWait is how long a standby may receive no WAL before that is a problem. Its agent waits equally
-	// long for a rewound standby to stream, and has made the corrections that it can by then.
+	// streamWait is how long a standby may receive no WAL before that is reported as a problem. An agent
+	// waits equally long for a rewound standby to stream, so by then it has tried its own repairs.
 	streamWait = 2 * time.Minute
-	// stalledWait is how long a standby's stream may stall before that is a problem. Commits stop waiting for
-	// the standby much earlier.
+	// stalledWait is how long a connected standby may confirm no WAL before that is reported as a problem.
+	// Commits stop waiting for the standby much earlier.
 	stalledWait = 10 * time.Second
 )
 
-// updateProblems records and ends the problems of servers that remain in use. It skips the former primary,
-// whose ProblemNotReplaced must stay even if the server responds.
+// updateProblems records the new problems of servers that remain in use, and ends those that are resolved. It
+// skips a lost primary that has no successor yet. The problem that explains why it is not replaced must stay
+// even if the server responds.
 func updateProblems(p *pass) {
 	if p.state.Format < cluster.SecondRelease {
 		return
@@ -52,8 +53,9 @@ func updateProblems(p *pass) {
 	}
 }
 
-// detailChanged reports whether a problem has a new detail that should be recorded. That applies only to
-// problems that the agent reports and to ProblemNoReaders. The details of other problems change constantly.
+// detailChanged reports whether the description of a recorded problem has changed and should be updated in
+// the State. Only problems that an agent reports, and ProblemNoReaders, are updated. The descriptions of
+// other problems change constantly.
 func (p *pass) detailChanged(now, before cluster.Problem) bool {
 	l := p.agentReport(p.state.Backend(now.Backend))
 	lasts := now.Kind == cluster.ProblemNoReaders || l != nil && slices.Contains(l.Known(), now)
@@ -72,7 +74,8 @@ func clearDelayFor(kind cluster.ProblemKind) time.Duration {
 	return problemClearDelay
 }
 
-// absentFor returns how long this leader has not observed a recorded problem.
+// absentFor returns the time since this leader last observed a problem that is in the State. It never exceeds
+// the time since the leader was elected.
 func (p *pass) absentFor(known cluster.Problem) time.Duration {
 	return min(p.in.Now.Sub(p.in.Known.Troubled[known.Key()]), p.in.Now.Sub(p.in.Since))
 }
@@ -89,8 +92,8 @@ func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
 	p.propose(c)
 }
 
-// problems returns the observed problems of a server that are no reason to replace it. Those that tend to
-// last longest come first.
+// problems returns the problems that are currently observed on a server and that do not justify a failover.
+// Those that tend to last longest come first.
 func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.Problem{Kind: kind, Backend: b.Name, Detail: detail})
@@ -109,7 +112,8 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	if p.notStreaming(b) || p.stalledFor(b) >= stalledWait {
 		add(cluster.ProblemNotStreaming, p.state.Primary)
 	}
-	if p.state.Format >= cluster.ThirdRelease { // earlier releases do not know the following kinds
+	// Members of earlier releases cannot decode the kinds of problems in this block.
+	if p.state.Format >= cluster.ThirdRelease {
 		if l := p.agentReport(b); l != nil {
 			all = append(all, slices.DeleteFunc(l.Known(), func(f cluster.Problem) bool { return !cluster.Command{Problem: f.Kind}.Known(&p.state) })...)
 			if l.Server == cluster.ServerUnknown && l.Postmaster == cluster.PostmasterRunning && l.Trouble != "" {
@@ -180,7 +184,8 @@ func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
 	end, idle := p.idleStandby(b)
 	if slices.ContainsFunc(p.state.Problems, cluster.Problem{Kind: cluster.ProblemNotStreaming, Backend: b.Name}.Same) {
-		// a new leader does not know since when the standby has been idle
+		// The problem continues as long as the standby's WAL does not grow. A new leader has no earlier
+		// position to compare with, so it assumes that the problem continues.
 		return idle && (known.Since.IsZero() || end == known.End)
 	}
 	return idle && !known.Since.IsZero() && end == known.End && p.in.Now.Sub(known.Since) >= streamWait
@@ -201,7 +206,9 @@ func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 	case o.Streaming:
 		return 0, true
 	}
-	return o.LSN, p.managed() && b.Agent != "" // a standby without an agent may be meant to restore WAL from an archive
+	// A standby without an agent does not count as idle, because it may be meant to restore WAL from an
+	// archive.
+	return o.LSN, p.managed() && b.Agent != ""
 }
 
 // reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
@@ -215,8 +222,9 @@ func reportBlockedFailover(p *pass) {
 	}
 }
 
-// The detail of ProblemNotReplaced begins with one of these prefixes. Both must contain "it is not replaced", by which
-// cluster.Apply recognizes the kind up to SecondRelease.
+// The detail of ProblemNotReplaced begins with one of these prefixes. Both must contain "it is not replaced".
+// Up to SecondRelease a problem is stored only as text, and cluster.Apply recognizes this kind by those
+// words.
 const (
 	notReplacedPrefix    = "the primary is unavailable, but it is not replaced: "
 	notReplacedYetPrefix = "the primary is unavailable, but it is not replaced yet: "

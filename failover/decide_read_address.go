@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// laggingWait is how long the standby on the holder's host may exceed balance.max_lag before the virtual IP
-// for reads moves.
+// laggingWait is how long a virtual IP for reads stays on a host whose standby exceeds balance.max_lag. After
+// that time it may move to another host.
 const laggingWait = 30 * time.Second
 
 // readHolder is a member that could hold a virtual IP for reads.
@@ -28,8 +28,8 @@ func inUseAsStandby(b cluster.Backend) bool {
 	return b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby
 }
 
-// readHolders returns the members that may hold a virtual IP for reads, sorted by readRank. The result is
-// empty for any other virtual IP.
+// readHolders returns the members that may hold the given virtual IP for reads, best first. The result is
+// empty if the virtual IP is not for reads.
 func (p *pass) readHolders(address string) []readHolder {
 	var all []readHolder
 	for _, m := range p.members() {
@@ -61,7 +61,7 @@ func (p *pass) readRank(r *readHolder) int {
 	case r.standby() && r.reads.Late == 0:
 		return 1
 	case r.server == nil && slices.ContainsFunc(p.state.Backends, inUseAsStandby):
-		// the member forwards the sessions to a standby on another host
+		// This member has no local server, but can forward the sessions to a standby on another host.
 		return 2
 	case !r.reads.StandbysOnly && (r.server == nil || r.server.Name == p.state.Primary):
 		return 3
@@ -81,10 +81,10 @@ func (p *pass) isReadAddress(address string) bool {
 	return false
 }
 
-// holdReadAddress assigns a virtual IP for reads to the host of a standby. It stays there until the standby
-// is lost, or has lagged for laggingWait while another standby has not. If there is no standby, it goes to
-// the host of the primary or stays unassigned. If the holder's standby is promoted, it stays until the
-// sessions from before the promotion have ended.
+// holdReadAddress assigns a virtual IP for reads to the host of a standby. The virtual IP stays there until
+// the standby is lost, or has lagged for laggingWait while another standby has not. If there is no standby,
+// the virtual IP goes to the host of the primary or stays unassigned. If the holder's standby is promoted,
+// the virtual IP stays until the sessions from before the promotion have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
 	why := p.whyUnfit(a.Holder, a.Address)
 	all := p.readHolders(a.Address)
@@ -100,15 +100,19 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 	case all[i].standby() && all[i].reads.Late == 0:
 		return
 	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly):
-		// a move would end the holder's sessions
+		// The holder's standby has been promoted but still has sessions from before. Moving the virtual IP
+		// would end them.
 		return
 	case all[i].standby():
-		// If a majority cannot reach the lagging standby, even a host without a standby is better.
+		// The holder's standby is lagging. After laggingWait, move the virtual IP to a standby that is well
+		// within balance.max_lag. If a majority cannot reach the lagging standby, even a host without a
+		// standby is better.
 		if all[i].reads.Late < laggingWait || best == nil || best.standby() && !best.reads.Near || !best.standby() && p.reached(all[i].server) {
 			return
 		}
 		why = fmt.Sprintf("%s has exceeded balance.max_lag for %v", all[i].server.Name, all[i].reads.Late.Truncate(time.Second))
-	case best == nil && !all[i].reads.StandbysOnly: // keep the holder until there is a primary
+	case best == nil && !all[i].reads.StandbysOnly:
+		// No host has a standby or the primary, so keep the current holder until there is a primary.
 		return
 	case best != nil && p.readRank(best) == p.readRank(&all[i]):
 		return

@@ -2,7 +2,8 @@ package failover
 
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
-// beginRebuilds starts a rebuild of each server that is marked with Rebuild and whose agent is reporting.
+// beginRebuilds starts a rebuild from a new base backup for each server that is marked as needing one and
+// whose agent is reporting. It waits until the primary is up and no failover or switchover is in progress.
 func beginRebuilds(p *pass) {
 	primary := p.state.Backend(p.state.Primary)
 	if !p.managed() || p.state.Operation != nil || primary == nil || primary.Status != cluster.StatusUp {
@@ -15,8 +16,8 @@ func beginRebuilds(p *pass) {
 	}
 }
 
-// recordTimelineHistory records the timeline history from the report of the primary's agent. The history is
-// missing if the primary was adopted on the basis of probes alone.
+// recordTimelineHistory copies the timeline history from the report of the primary's agent into the State, if
+// the State has none. That happens when the primary was recorded on the basis of probes alone.
 func recordTimelineHistory(p *pass) {
 	b := p.state.Backend(p.state.Primary)
 	l := p.agentReport(b)
@@ -47,7 +48,8 @@ func finishRebuilds(p *pass) {
 	}
 }
 
-// raiseFormat raises the format level of the State to the highest level that every voter can read.
+// raiseFormat raises the State's format level, which is the version of its encoding, to the highest level
+// that every voter can read.
 func raiseFormat(p *pass) {
 	level := cluster.Format
 	for _, v := range p.in.Voters {

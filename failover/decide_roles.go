@@ -22,7 +22,8 @@ func markBackendsDown(p *pass) {
 }
 
 // stoppedForSwitchover reports whether b is not running because a switchover has stopped it. The members
-// often notice that only after the switchover has ended. b has no role until it returns as a standby.
+// often notice the stop only after the switchover has ended, so the last completed switchover counts too. It
+// counts only while b has no role, that is, until b returns as a standby.
 func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	agent := p.agentReport(b)
 	if p.state.Format < cluster.ThirdRelease || agent == nil || agent.Postmaster == cluster.PostmasterKilled || p.views[b.Name].finding.verdict != verdictDead || b.Role != cluster.RoleUnknown {
@@ -35,8 +36,8 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 	return c != nil && c.Kind == cluster.Switchover && c.From == b.Name
 }
 
-// whyDown returns the reason why the backend is down. In mode managed, that is the matching row of the S4
-// table and its evidence.
+// whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
+// failure condition (docs/failover.md, S4) and the evidence for it.
 func (l *backendView) whyDown() string {
 	if l.finding.down() {
 		return l.finding.String()
@@ -44,13 +45,14 @@ func (l *backendView) whyDown() string {
 	return fmt.Sprintf("not seen by %s: %v", strings.Join(l.failed, ", "), l.obs.Err)
 }
 
-// failoverImminent reports whether beginFailover is about to replace b. That command also marks b as down, so
-// no separate command is needed.
+// failoverImminent reports whether a failover of the primary b is about to begin. The command that begins it
+// also marks b as down, so no separate command is needed.
 func (p *pass) failoverImminent(b *cluster.Backend) bool {
 	return b.Name == p.state.Primary && p.state.Operation == nil && p.whyNoFailover(b) == ""
 }
 
-// clearDemotedPrimary clears the recorded primary if it has been restarted as a standby. Reads continue.
+// clearDemotedPrimary records that the cluster has no primary if the primary has been restarted as a standby.
+// Standbys continue to serve reads.
 func clearDemotedPrimary(p *pass) {
 	if p.state.Operation != nil {
 		return
@@ -60,13 +62,15 @@ func clearDemotedPrimary(p *pass) {
 		return
 	}
 	if l := p.agentReport(b); l != nil && l.Server == cluster.ServerPrimary && !p.in.Known.Resumed.IsZero() && o.At.Add(-o.ProbeDuration).Before(p.in.Known.Resumed) {
-		return // the probe is from the time when the server was fenced
+		// The probe is outdated. It ran while the server was fenced and thus a standby, but the server is the
+		// primary again now.
+		return
 	}
 	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it runs as a standby"})
 }
 
-// clearPrimaryWithOtherData clears the recorded primary if the server at its address has another system
-// identifier or an older timeline, for example after a backup was restored.
+// clearPrimaryWithOtherData records that the cluster has no primary if the server at the primary's address
+// has another system identifier or an older timeline, for example after a backup was restored.
 func clearPrimaryWithOtherData(p *pass) {
 	b, o, ok := p.recordedPrimary()
 	if !ok || o.Role != cluster.RolePrimary || p.state.Operation != nil {
@@ -91,8 +95,9 @@ func adoptNewTimeline(p *pass) {
 	}
 }
 
-// adoptFormerPrimary adopts the former primary if it runs as a primary again, on the recorded timeline or a
-// newer one. It waits if another primary is on a newer timeline.
+// adoptFormerPrimary handles a cluster that has no primary. If the last primary runs as a primary again, on
+// the cluster's timeline or a newer one, it is recorded as the primary. That is postponed while another
+// server is a primary on a newer timeline.
 func adoptFormerPrimary(p *pass) {
 	b := p.state.Backend(p.state.Former)
 	if b == nil || p.state.Operation != nil {
@@ -147,11 +152,13 @@ func adoptExternalPromotion(p *pass) {
 	}
 }
 
-// adoptFirstPrimary adopts a primary if none has ever been recorded, or if the recorded one was removed from
-// the configuration. There must be exactly one primary, all backends must have been probed, and all that
-// respond must have the same system identifier. No backend may be on a newer timeline, so that a primary that
-// was replaced long ago is not mistaken for the current one. It waits up to start_wait for a starting server,
-// which may turn out to be a primary.
+// adoptFirstPrimary records a server as the primary if the cluster has never had one, or if its primary was
+// removed from the configuration. These conditions must hold:
+//   - All backends have been probed, and exactly one of them is a primary.
+//   - All backends that respond have the same system identifier.
+//   - No backend is on a newer timeline. Otherwise the server may be a primary that was replaced long ago.
+//   - No server is still starting, because it may turn out to be a primary. This wait is limited to
+//     start_wait.
 func adoptFirstPrimary(p *pass) {
 	if p.state.Primary != "" || p.state.Former != "" {
 		return
@@ -241,8 +248,9 @@ func (p *pass) notRunningAsPrimary(b *cluster.Backend) bool {
 	return l != nil && (l.Server == cluster.ServerStopped || l.Server == cluster.ServerStandby || l.Server == cluster.ServerMissing)
 }
 
-// expectedAsPrimary reports whether the current operation expects b to run as a primary. That is true of its
-// candidate, and of the old primary of a switchover, which is yet to be stopped or has been restarted.
+// expectedAsPrimary reports whether the current failover or switchover expects b to run as a primary. That is
+// true of the standby that is being promoted. It is also true of the old primary of a switchover, which may
+// not have been stopped yet or may have been restarted.
 func (p *pass) expectedAsPrimary(b *cluster.Backend) bool {
 	o := p.state.Operation
 	return o != nil && (o.Candidate == b.Name || o.Kind == cluster.Switchover && o.Old == b.Name)

@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// silentFor returns how long the oldest probe of a backend has been waiting for a response. The history
-// counts that time as time without writes. It returns 0 before SecondRelease, which introduced
-// Command.Silent.
+// silentFor returns how long the oldest probe of a backend has been waiting for a response. The history of
+// failovers counts that time as time without writes. The result is 0 while the State's format level is below
+// SecondRelease, because older members cannot decode Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	if p.state.Format < cluster.SecondRelease {
 		return 0

@@ -34,7 +34,9 @@ func manageSyncStandbys(p *pass) {
 	l := p.agentReport(primary)
 	if l == nil || l.Server != cluster.ServerPrimary || l.Timeline != p.state.Timeline || primary.Status != cluster.StatusUp ||
 		p.in.State.Timeline != p.state.Timeline || g == nil && len(l.Followers) == 0 && p.in.Now.Sub(p.in.Since) < connectWait {
-		return // the primary keeps its previous setting, or its standbys are not known yet
+		// Change nothing now. Either the primary is not confirmed to be working and keeps its previous
+		// setting, or its standbys may still be connecting.
+		return
 	}
 	chosen := p.chooseSyncStandbys(*rule, l)
 	switch {
@@ -96,8 +98,8 @@ func (p *pass) delayed(b *cluster.Backend) bool {
 }
 
 // selectStandbys selects the synchronous standbys of a primary from the available standbys, which are given
-// in order of preference. It selects a standby last if the standby is delayed or its agent could not take
-// part in a failover.
+// in order of preference. A standby comes last if it has recovery_min_apply_delay set, or if its agent could
+// not take part in a failover.
 func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available []string) *cluster.Chosen {
 	last := func(b *cluster.Backend) bool { return p.delayed(b) || p.memberError(b.Name) != "" }
 	delayedLast := func(a, b *cluster.Backend) int { return prefer(last(a), last(b)) }
@@ -105,7 +107,7 @@ func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available [
 	if rule.Method == cluster.SyncFirst && len(available) > rule.Standbys {
 		available = available[:rule.Standbys]
 	}
-	// list unavailable standbys too, so that commits wait until enough return
+	// In strict mode, list unavailable standbys too, so that commits wait until enough of them return.
 	if rule.Strict && len(available) < rule.Standbys {
 		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), delayedLast) {
 			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
@@ -133,8 +135,8 @@ func (p *pass) syncStandbysFirst() []*cluster.Backend {
 	return append(now, others...)
 }
 
-// mayConfirm reports whether a server may be a synchronous standby. That requires that a failover could
-// promote it.
+// mayConfirm reports whether b may be chosen as a synchronous standby. Only a server that a failover could
+// promote qualifies.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
 	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
 		return false
@@ -142,11 +144,13 @@ func (p *pass) mayConfirm(b *cluster.Backend) bool {
 	return b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
 }
 
-// reached reports whether fewer than a majority of the voters fail to reach a standby.
+// reached reports whether a standby counts as reachable. It does unless a majority of the voters failed to
+// reach it.
 func (p *pass) reached(b *cluster.Backend) bool { return len(p.views[b.Name].failed) < p.majority() }
 
-// staysSynchronous reports whether a synchronous standby is streaming and reachable, or was until very
-// recently. Time that a new leader or a restarted agent has not observed does not count against the standby.
+// staysSynchronous reports whether a synchronous standby should remain one, because it is streaming and
+// reachable or was until very recently. Time that a new leader or a restarted agent has not observed does not
+// count against the standby.
 func (p *pass) staysSynchronous(b *cluster.Backend, streams bool) bool {
 	gone, unreached := p.in.Known.Gone[b.Name], p.in.Known.Unreached[b.Name]
 	for _, at := range []time.Time{p.in.Known.Promoted, p.in.Known.Status[p.state.Primary]} {
@@ -164,8 +168,8 @@ func later(a, b time.Time) time.Time {
 	return b
 }
 
-// syncStandbysFor returns the synchronous standbys that a candidate should have from its first commit on. It
-// returns nil if the operator manages synchronous_standby_names.
+// syncStandbysFor returns the synchronous standbys that the server named candidate should have from its first
+// commit after its promotion. It returns nil if the operator manages synchronous_standby_names.
 func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	g := p.state.Guarantee
 	if g == nil {
@@ -180,7 +184,7 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 		}
 	}
 	if o := p.state.Operation; o != nil && o.Kind == cluster.Switchover {
-		// the old primary will rejoin as a standby shortly
+		// In a switchover the old primary counts as available, because it will rejoin as a standby shortly.
 		if old := p.state.Backend(o.Old); p.agentReport(old) != nil && p.mayConfirm(old) && !slices.Contains(available, o.Old) {
 			available = append(available, o.Old)
 		}

@@ -27,7 +27,7 @@ func recordObservedSync(p *pass) {
 	if len(views) == 0 {
 		return
 	}
-	// a recorded standby may have been removed from the configuration
+	// now is the record in the State, without any standby that has since been removed from the configuration.
 	now, next := p.withKnownBackends(cluster.SyncView{Sync: p.state.Sync}).Sync, views[0].Sync
 	agreed := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Sync.Equal(next) })
 	complete := !slices.ContainsFunc(views, func(v cluster.SyncView) bool { return !v.Complete })
@@ -41,9 +41,9 @@ func recordObservedSync(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
 }
 
-// withKnownBackends returns v without the standbys that are not in the State. One member's configuration may
-// list a new server before the others do. Those standbys may have confirmed commits, so Num is reduced
-// accordingly.
+// withKnownBackends returns v without the standbys that are not backends in the State. That happens when one
+// member's configuration lists a new server before the others do. The removed standbys may have confirmed
+// commits, so Num, the number of remaining standbys that have each commit, is reduced accordingly.
 func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
 	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
 	if others := len(v.Standbys) - len(known); others > 0 {
@@ -52,7 +52,8 @@ func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
 	return v
 }
 
-// joinViews returns a record that is true no matter whether now or any of the views is correct.
+// joinViews merges the synchronous standbys in the State (now) with those that the members observe. The
+// result is safe for a failover to rely on, whichever of them is correct.
 func joinViews(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
 	next := now
 	for _, v := range views {
@@ -61,8 +62,9 @@ func joinViews(now cluster.Sync, views []cluster.SyncView) cluster.Sync {
 	return next
 }
 
-// unreported returns the missing standbys that may have an acknowledged commit that no candidate has. It
-// returns nil if the candidates are certain to have all acknowledged commits.
+// unreported returns the standbys that a failover must wait for, because they may have an acknowledged commit
+// that none of the reported candidates has. It returns nil if the candidates are certain to have all
+// acknowledged commits.
 func (p *pass) unreported(reported []candidate, old string) []string {
 	s := p.state.Sync
 	has := func(name string) bool {
@@ -75,7 +77,9 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 		return []string{"a standby that is not in backends"}
 	}
 	may := s.Standbys
-	if len(may) == 0 { // the primary was new, so any other server may have confirmed its commits
+	// No synchronous standby has been recorded for this primary yet, so any other server may have confirmed
+	// its commits.
+	if len(may) == 0 {
 		for i := range p.state.Backends {
 			if b := &p.state.Backends[i]; b.Name != old {
 				may = append(may, b.Name)
@@ -85,7 +89,8 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	var missing []string
 	for _, name := range may {
 		b := p.state.Backend(name)
-		// removed from the configuration; without a Guarantee the name may never have been a server's
+		// A standby that was removed from the configuration counts as missing if pgproxy chose it. If the
+		// operator manages synchronous_standby_names, an unknown name may never have belonged to a server.
 		gone := b == nil && p.state.Guarantee != nil
 		if gone || b != nil && !has(name) && !p.coveredByCandidate(b, reported) && !p.writtenOff(b, p.state.Backend(old)) {
 			missing = append(missing, name)
@@ -97,9 +102,9 @@ func (p *pass) unreported(reported []candidate, old string) []string {
 	return missing
 }
 
-// writtenOff reports whether an operator has given up the data of b by detaching it. That is the case if b's
-// agent is unreachable, or if b was detached after the primary old went down. A standby that was detached
-// earlier for maintenance may have acknowledged commits, so a failover waits for it.
+// writtenOff reports whether an operator has given up the data of b by detaching it. A detach has that
+// meaning if b's agent is unreachable, or if it happened after the old primary went down. A standby that was
+// detached earlier for maintenance may have acknowledged commits, so a failover waits for it.
 func (p *pass) writtenOff(b, old *cluster.Backend) bool {
 	if b.Status != cluster.StatusDetached {
 		return false
@@ -108,18 +113,23 @@ func (p *pass) writtenOff(b, old *cluster.Backend) bool {
 	return p.agentReport(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
 }
 
-// coveredByCandidate reports whether a candidate has every commit that the non-candidate b can have
-// confirmed. This can be shown in two cases:
-//   - b is a running standby that was rewound or is being rebuilt. It reports its WAL position after the
+// coveredByCandidate reports whether a failover can proceed without b, which cannot be promoted itself. That
+// is safe if one of the reported candidates has every commit that b may have confirmed. This can be shown in
+// two cases:
+//   - b is a running standby that was rewound or is being rebuilt, and it reports its WAL position after the
 //     failover has begun.
 //   - b stopped before it followed the lost primary, so it has confirmed no commit of that primary.
 func (p *pass) coveredByCandidate(b *cluster.Backend, reported []candidate) bool {
 	l, o := p.agentReport(b), p.state.Operation
 	if l == nil || l.SystemID != p.state.SystemID || b.Status == cluster.StatusDetached || l.Rebuilt {
-		return false // the rebuilt server may have less WAL than its old data had
+		// The agent's report proves nothing here. In particular, a rebuilt server may have less WAL than its
+		// old data had.
+		return false
 	}
 	if o != nil && p.in.Now.Sub(p.in.Reports[b.Agent].At)+l.Age > p.timeInPhase() {
-		return false // b may have been started and confirmed commits since its last inspection
+		// The agent last inspected b before the current phase began. b may have been started and confirmed
+		// commits since then.
+		return false
 	}
 	has := func(timeline uint32, end cluster.LSN) bool {
 		return slices.ContainsFunc(reported, func(c candidate) bool { return c.timeline >= timeline && c.end >= end })

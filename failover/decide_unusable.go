@@ -12,21 +12,22 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// These are the rows of the S4 table for a primary that is running but unusable for clients. repeatsFailure
-// searches stored reasons for them, so the wording must not change.
+// These name the two reasons to replace a primary that is running but unusable for clients (docs/failover.md,
+// S4). repeatsFailure searches the stored reasons of past failovers for them, so the wording must not change.
 const (
 	rowCannotWrite = "cannot write"
 	rowUnreachable = "unreachable"
 )
 
-// repeatWindow is how long after a failover for one of these rows a second such failover is blocked. The
-// cause may have followed the primary to its new host, like a workload that fills the disk.
+// repeatWindow prevents repeated failovers. After a primary was replaced because it could not write or was
+// unreachable, its successor is not replaced for such a failure that begins within this time. The cause may
+// have followed the primary to its new host, like a workload that fills the disk.
 const repeatWindow = 10 * time.Minute
 
 // whyUnusable returns the reason why the recorded primary should be replaced although it is not down, or ""
 // if there is none.
 func (p *pass) whyUnusable(old *cluster.Backend) string {
-	// DRBD has its own timeouts, and both hosts share the disk
+	// A primary on a DRBD disk is exempt, because DRBD has its own timeouts and both hosts share the disk.
 	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) {
 		return ""
 	}
@@ -42,12 +43,13 @@ func (p *pass) whyUnusable(old *cluster.Backend) string {
 	return ""
 }
 
-// whyCannotWrite returns the reason why the primary has been unable to write its files for the duration wait,
-// or "" if it has not. That requires a write probe that has failed for that long, evidence of a storage
-// failure, and no successful probe in the meantime.
+// whyCannotWrite returns the reason why the primary has been unable to write its files for at least the
+// duration wait, or "" if there is no such failure. A member's write probes must have failed for that long,
+// there must be evidence of a storage failure, and no member's probe may have committed in the meantime.
 func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
 	l := p.agentReport(old)
-	if l == nil { // the server's own errors are evidence even without an agent
+	// Continue without an agent's report, because the server's own errors are evidence too.
+	if l == nil {
 		l = &cluster.Local{}
 	}
 	var began time.Time
@@ -69,8 +71,8 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why str
 }
 
 // awaitsStandbyWithoutAgent reports whether commits have waited for a synchronous standby for disk_wait while
-// the primary's agent is unavailable. Only that agent can change synchronous_standby_names. S5 decides
-// whether a failover is possible.
+// the primary's agent is unavailable. Only that agent can change synchronous_standby_names, so the commits
+// stay blocked. Whether a standby can be promoted safely is checked separately (S5).
 func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 	waits := func(s *memberProbe) bool { return s.CommitWaits }
 	if p.state.Guarantee == nil || p.agentReport(old) != nil && p.memberError(old.Name) == "" || p.in.DiskWait == 0 || !slices.ContainsFunc(p.views[old.Name].probes, waits) {
@@ -98,15 +100,17 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 	case f.Storage && l.Storage != "":
 		return true
 	case f.Storage:
-		// the error may affect only the probe, like a missing library of its role or a full disk for
-		// temporary files
+		// The server reported a storage error that the agent does not see. The error may affect only the
+		// probe, for example if a library of its role is missing or the disk for temporary files is full. It
+		// therefore counts only if no client can write either.
 		return (f.Step != cluster.StepLogin || f.SQLState == pgerrcode.DiskFull) && !p.clientsWrite()
 	case f.Hangs && l.WriteHangs >= cluster.OutageAfter:
 		return !p.clientsWrite()
 	case f.Hangs:
 		return f.Step != cluster.StepLogin && l.Server == cluster.ServerPrimary && l.WALStalled >= cluster.OutageAfter && (f.LSN == 0 || l.End < f.LSN)
 	}
-	// the server keeps crashing and restarting because of the disk error
+	// A server that keeps crashing and restarting because of a disk error rejects logins with "cannot connect
+	// now".
 	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow
 }
 
@@ -128,9 +132,10 @@ func storageCause(l *cluster.Local, f *cluster.Failure) string {
 	return cmp.Or(l.Storage, "a write fails with SQLSTATE "+f.SQLState)
 }
 
-// cutFromClients returns the members that clients can connect to, if none of them has reached the primary for
-// the duration wait and a majority reaches a standby. Otherwise it returns nil. The second condition prevents
-// a failover when a network fails for all hosts.
+// cutFromClients detects a primary that is running but that clients cannot reach through any member. It
+// returns the members that can serve clients if none of them has reached the primary for the duration wait,
+// and nil otherwise. A majority must also reach a standby, so that a network failure of all hosts does not
+// cause a failover.
 func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
 	fails := func(v *memberView) bool {
@@ -147,7 +152,9 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 		case !p.in.present(m) || r.Witness:
 		case !reported:
 			return nil
-		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)): // a load balancer is unlikely to reach that host either
+		case len(addresses) == 0 && m == old.Agent && e.majority(len(failing)):
+			// Skip the member on the primary's own host. If a majority cannot reach that host, the clients'
+			// load balancer probably cannot either.
 		case len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool { return p.whyCannotHold(m, a.Address) == "" }):
 		case !slices.Contains(failing, m):
 			return nil
@@ -172,13 +179,16 @@ func (p *pass) reachableStandby(b *cluster.Backend, members []string) bool {
 // whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or ""
 // if there is none.
 func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates []candidate) string {
-	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached { // an operator has decided
+	// An operator has asked for the replacement, with promote --accept-loss or by detaching the primary.
+	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached {
 		return ""
 	}
 	unusable := p.whyUnusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
 	if c := p.state.LastChange(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") && p.repeatsFailure(c) {
 		command := "promote NODE"
-		if !unusable { // a switchover needs a running primary
+		// The primary is down, so suggest detach. The promote command starts a switchover, which needs a
+		// running primary.
+		if !unusable {
 			command = "detach " + old.Name
 		}
 		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command
@@ -193,8 +203,8 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates [
 	return lag
 }
 
-// repeatsFailure reports whether the last change replaced an unusable primary, and the current outage began
-// within repeatWindow after it.
+// repeatsFailure reports whether the last failover replaced a primary that could not write or was
+// unreachable, and the current outage began within repeatWindow after that failover.
 func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	began := p.in.Now
 	if o := p.state.Outage; o != nil {
@@ -220,8 +230,8 @@ func (p *pass) unfitAsPrimary(b *cluster.Backend, l *cluster.Local) bool {
 }
 
 // aboutToBeReplaced reports whether the primary shows signs of being unusable and may soon be replaced. Its
-// standbys then stay synchronous even though they receive no WAL, because S5 would otherwise allow none of
-// them to be promoted.
+// standbys must then stay synchronous even though they receive no WAL. If they were removed, none would be
+// known to have all commits, and none could be promoted (S5).
 func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.state.FailoverOff || p.state.OnDisk(primary.Name) {
 		return false
@@ -232,7 +242,8 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != ""
 }
 
-// storageFails reports whether the old primary of a switchover cannot be expected to shut down cleanly.
+// storageFails reports whether the old primary of a switchover cannot write its files, and so cannot be
+// expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
 	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != ""

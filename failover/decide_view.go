@@ -10,17 +10,21 @@ import (
 
 // backendView merges the reports of all members on one backend.
 type backendView struct {
-	obs     cluster.Observation
-	probed  bool     // obs is valid, because a member has probed the backend recently
-	down    bool     // the server counts as lost and may be replaced (S4)
-	finding finding  // verdict and evidence; set only if pgproxy manages failover
+	obs    cluster.Observation
+	probed bool // obs is valid, because a member has probed the backend recently
+	// down is true if there is enough evidence of a failure to replace the server (S4).
+	down bool
+	// finding is the verdict on the server and the evidence for it. It is set only if pgproxy manages
+	// failover.
+	finding finding
 	failed  []string // voters whose last probe got no response
 	reached int      // number of voters whose last probe got a response
 	seen    int      // number of voters that have had a response since they started
 	probes  []*memberProbe
 }
 
-// maxProbeAge returns the age at which a probe result is outdated. The next probe must have ended by then.
+// maxProbeAge returns the age at which a probe result is outdated, because the member's next probe should
+// have finished by then.
 func (in *Input) maxProbeAge() time.Duration { return in.Interval + 2*in.Timeout + time.Second/2 }
 
 // present reports whether a member's last report is recent enough to consider the member reachable.
@@ -52,8 +56,9 @@ func (p *pass) mergeReports() map[string]*backendView {
 	return all
 }
 
-// mergeProbes merges the members' probes of b. Unless b is down, the newest successful probe becomes the
-// observation. A backend is not down just because some members cannot reach it.
+// mergeProbes merges the members' probes of b into one view. Unless b is down, the view shows the newest
+// probe that ran its query, or else the newest that got any response. A backend is not down just because some
+// members cannot reach it.
 func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	l := &backendView{probes: p.memberProbes(b)}
 	failures, refused := 0, 0
@@ -105,7 +110,8 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 	return l
 }
 
-// evidence collects the data about b that the table of S4 needs.
+// evidence collects what the members and b's agent know about b, in order to decide whether b has failed
+// (docs/failover.md, S4).
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
 		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,
@@ -122,7 +128,9 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	if e.local != nil {
 		e.inspectionAge = p.in.Now.Sub(p.in.Reports[b.Agent].At) + e.local.Age
 		if since := p.in.Known.Runs[b.Name]; !since.IsZero() {
-			r := p.in.Reports[b.Agent] // limit the time to the agent's uptime, because its host may have been off
+			// The postmaster is not known to have run for longer than its agent has, because the host may
+			// have been powered off.
+			r := p.in.Reports[b.Agent]
 			e.runningFor = min(p.in.Now.Sub(since), r.Up+p.in.Now.Sub(r.At))
 		}
 	}
@@ -150,8 +158,8 @@ func (s *memberProbe) view(now time.Time, timeout time.Duration) memberView {
 		}
 		return l
 	}
-	// The age of the last response has grown since the report. The ages of pending requests are not
-	// increased, because the server may have responded in the meantime.
+	// Add the time since the report to the age of the last response. Do not add it to the ages of pending
+	// requests, because the server may have responded in the meantime.
 	if e.Answered > 0 {
 		l.sinceResponse = e.Answered + l.probeAge - s.Age
 	}
@@ -170,8 +178,8 @@ func (p *pass) sinceLastWALMessage(b *cluster.Backend) time.Duration {
 	return p.in.Now.Sub(p.in.Known.Heard)
 }
 
-// sinceStandbysResponded returns the longest time for which a standby that is up has not responded to any
-// member. It ignores b.
+// sinceStandbysResponded finds, for each standby other than b whose status is up, the time since it last
+// responded to any member. It returns the longest of these times.
 func (p *pass) sinceStandbysResponded(b *cluster.Backend) (longest time.Duration) {
 	for i := range p.in.State.Backends {
 		standby, since := &p.in.State.Backends[i], forever
@@ -199,8 +207,9 @@ func (p *pass) lastReport(member string) time.Time {
 	return p.in.Since
 }
 
-// agentGone reports whether the member on b's host has stopped reporting, and since when. All remaining
-// members then probe b immediately (S4).
+// agentGone reports whether the member on b's host has stopped reporting, and since when. The host may have
+// failed, so the leader has the other members probe a primary b immediately (S4). It always returns false
+// with fewer than three voters.
 func (p *pass) agentGone(b *cluster.Backend) (since time.Time, gone bool) {
 	if b.Agent == "" || len(p.in.Voters) < 3 || p.in.present(b.Agent) {
 		return time.Time{}, false
@@ -227,8 +236,8 @@ func newer(a, b *memberProbe) *memberProbe {
 }
 
 // memberProbes returns the recent probes of b's current address by reachable members. If b is the primary, it
-// skips members that did not know that when they reported. A member that does know omits its earlier probes
-// from the report.
+// skips reports that were sent before the member learned of that, because their probes may show b in its
+// earlier role. A member omits such probes from its later reports.
 func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	var all []*memberProbe
 	for _, member := range p.members() {
@@ -296,8 +305,9 @@ func (p *pass) backendsToProbe() []string {
 	return names
 }
 
-// standbyReportsStale reports whether the primary b has just gone down and a standby was last inspected
-// before that. Under load the standby may have received much more WAL since, which matters for excessiveLag.
+// standbyReportsStale reports whether the primary b has just gone down and some standby's agent has not
+// inspected its server since. Under load that standby may have much more WAL than it reported, and so be
+// wrongly judged too far behind for promotion.
 func (p *pass) standbyReportsStale(b *cluster.Backend) bool {
 	if b.Name != p.state.Primary || b.Status != cluster.StatusDown || p.timeInStatus(b) >= p.in.maxProbeAge() {
 		return false

@@ -19,21 +19,27 @@ type Known struct {
 	OldStarts    time.Time            // when a failover was aborted to let the lost primary restart; zero if none was
 	Status       map[string]time.Time // when each backend got its current status
 
-	Logs map[string]Log // highest WAL position that each backend has had on the recorded history
-	Pace Pace           // WAL rate of the primary when it last ran
+	// Logs holds the highest WAL position that each backend is known to have had on the cluster's timeline
+	// history.
+	Logs map[string]Log
+	Pace Pace // WAL rate of the primary when it last ran
 
 	// Since is the start of this member's leadership. The fields below describe only that leadership.
 	Since time.Time
 	Runs  map[string]time.Time // since when each backend's agent has been reporting a running postmaster
 	Heard time.Time            // when a standby last received a message from the primary; zero if unknown
-	// Fenced is when the primary's agent began to report that the server is fenced, and Resumed is when it
-	// stopped reporting that. Either may be zero.
+	// Fenced is when the primary's agent began to report that the server is fenced, that is, restarted as a
+	// standby for lack of a majority. Resumed is when the agent stopped reporting that. Either may be zero.
 	Fenced, Resumed time.Time
 
-	Troubled map[cluster.Problem]time.Time // when each problem was last in Decision.Troubled
-	Idle     map[string]Idle               // one entry for each standby in Decision.Idle
+	// Troubled holds the time at which Decide last observed each problem.
+	Troubled map[cluster.Problem]time.Time
+	// Idle has an entry for each standby that is up but not streaming from the primary.
+	Idle map[string]Idle
 
-	// since when each standby has been in the Decision field of the same name
+	// These maps hold, by standby name, the time since which a synchronous standby has not been streaming
+	// (Gone), a majority has not reached a synchronous standby (Unreached), or a connected standby has
+	// confirmed no WAL (Stalled).
 	Gone, Unreached, Stalled map[string]time.Time
 }
 
@@ -106,11 +112,13 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	return k
 }
 
-// Decided returns k updated with the result of Decide.
+// Decided returns k updated with the result of Decide, so that the next call knows how long each problem and
+// each idle, stalled or missing standby has been observed.
 func (k Known) Decided(d Decision, at time.Time) Known {
 	idle := make(map[string]Idle, len(d.Idle))
 	for b, end := range d.Idle {
-		// a standby that restores WAL from the archive is making progress
+		// Restart the idle time if the standby's WAL has grown. A standby that restores WAL from the archive
+		// is making progress even though it does not stream.
 		if idle[b] = k.Idle[b]; idle[b].Since.IsZero() || idle[b].End != end {
 			idle[b] = Idle{at, end}
 		}
@@ -129,8 +137,8 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 	return k
 }
 
-// trackSince returns the time since which each of names has been listed. A name that is not in last gets the
-// time at.
+// trackSince returns a map from each of names to the time since which it has been listed. last is the
+// previous result. A name keeps its time from last, and a new name gets the time at.
 func trackSince(last map[string]time.Time, names []string, at time.Time) map[string]time.Time {
 	next := make(map[string]time.Time, len(names))
 	for _, name := range names {

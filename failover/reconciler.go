@@ -17,7 +17,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// tick is how often the leader calls Decide while a decision may be waiting for a timeout.
+// tick is how often the leader calls Decide while the cluster is not entirely healthy, because a timeout may
+// then expire at any moment.
 const tick = 100 * time.Millisecond
 
 // probeRequestTimeout limits how long the leader waits for the members to perform a requested probe.
@@ -48,16 +49,18 @@ type Watchdog interface {
 
 // Settings holds the values that the Reconciler needs from other sections of the configuration.
 type Settings struct {
-	Self              string         // name of this member
-	Backends          []cluster.Spec // backends in the configuration file
-	Config            string         // value of Report.Config for the configuration file
-	Retries           int            // health.retries
-	Interval, Timeout time.Duration  // health.interval, health.timeout
-	Drain             time.Duration  // hold.drain
-	Lease             time.Duration  // watchdog.lease
+	Self     string         // name of this member
+	Backends []cluster.Spec // backends in the configuration file
+	// Config is the fingerprint of this member's configuration file, as sent in Report.Config.
+	Config            string
+	Retries           int           // health.retries
+	Interval, Timeout time.Duration // health.interval, health.timeout
+	Drain             time.Duration // hold.drain
+	Lease             time.Duration // watchdog.lease
 }
 
-// startupGrace is how long after its start the Reconciler does not log that there is no primary.
+// startupGrace is how long after its start the Reconciler suppresses warnings that there is no primary. The
+// backends may not have been probed yet.
 const startupGrace = 2 * time.Second
 
 // Reconciler calls Decide and proposes the resulting commands while this member is the leader.
@@ -66,12 +69,13 @@ type Reconciler struct {
 	watchdog Watchdog
 	log      *slog.Logger
 	metrics  *metrics
-	began    time.Time      // when Run started
-	last     *cluster.State // State with which known was last updated
-	known    Known
-	logins   map[string]loginTurn // last login test, by backend name
-	waiting  logthrottle.Throttle
-	refused  logthrottle.Throttle
+	began    time.Time // when Run started
+	// last is the most recent State that the Reconciler has seen. The field known is up to date with it.
+	last    *cluster.State
+	known   Known
+	logins  map[string]loginTurn // last login test, by backend name
+	waiting logthrottle.Throttle
+	refused logthrottle.Throttle
 
 	probeRequests sync.WaitGroup
 	mu            struct {
@@ -129,7 +133,8 @@ func (r *Reconciler) Run(ctx context.Context) error {
 	}
 }
 
-// learn updates r.known and the metrics if the State has changed.
+// learn updates the metrics and the Reconciler's memory of when things changed (r.known), if there is a new
+// State.
 func (r *Reconciler) learn() {
 	if now := r.watchdog.State(); now != r.last {
 		r.known, r.last = r.known.Learn(r.last, now, time.Now()), now
@@ -197,7 +202,8 @@ func (in *Input) recheckAfter(d Decision) time.Duration {
 			until = at
 		}
 	}
-	if !until.After(in.Now) { // a member is already unreachable, and the resulting decisions depend on timeouts
+	// A member is already unreachable. What happens next depends on timeouts, so check again soon.
+	if !until.After(in.Now) {
 		return tick
 	}
 	return until.Sub(in.Now)
