@@ -19,13 +19,15 @@ func Apply(s State, c Command) (State, error) {
 	if c.Expect != 0 && c.Expect != s.Epoch {
 		return s, fmt.Errorf("apply %s: epoch is %d, expected %d: %w", c.Kind, s.Epoch, c.Expect, ErrEpoch)
 	}
-	// Drop the time zone and the monotonic reading, so that the time equals a decoded one.
+	// Drop the time zone and the monotonic reading from the command's time, so that it is unchanged by
+	// encoding and decoding the State.
 	e := edit{State: s, at: c.At.UTC().Round(0)}
 	e.Backends = slices.Clone(s.Backends)
-	e.Events = slices.Clip(s.Events) // the first append copies the slice
+	// Clip the slice, so that the first append copies it and leaves the events of s unchanged.
+	e.Events = slices.Clip(s.Events)
 	if e.Format == 0 {
-		// A new cluster starts at the lowest level, so that every version computes the same State from its
-		// Raft log.
+		// A new cluster starts at the lowest format level, so that every version of pgproxy computes the same
+		// State from its Raft log.
 		e.Format = FirstRelease
 	}
 	if c.requiredFormat() > e.Format {
@@ -119,7 +121,8 @@ func (e *edit) addEvent(event Event) {
 // setStatusAndRole sets the status and role of b, and updates b.Since if either changes.
 func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 	if b.Status != status {
-		// the event for the new status supersedes them
+		// Drop the backend's problems without an event of their own. The event for the new status supersedes
+		// them.
 		e.dropProblems(func(p Problem) bool { return p.Backend == b.Name })
 	}
 	if b.Status != status || b.Role != role {
@@ -274,7 +277,9 @@ func (e *edit) setMemberProblem(c Command) error {
 	switch {
 	case c.Member == "":
 		return errors.New("the command names no member")
-	case e.Format < ThirdRelease: // like the second release, record only an event
+	case e.Format < ThirdRelease:
+		// The older format cannot store a member's problems, so record only an event, as the second release
+		// does.
 		e.addEvent(p.event(c.Reason == ""))
 	case c.Reason == "" || c.Off:
 		e.endProblem(p)
@@ -287,11 +292,13 @@ func (e *edit) setMemberProblem(c Command) error {
 // setBackendProblem records or ends a problem of a backend. It does not change the backend's status.
 func (e *edit) setBackendProblem(b *Backend, c Command) error {
 	switch {
-	case c.Problem == ProblemUnknown: // the command is in the text format of SecondRelease
+	case c.Problem == ProblemUnknown:
+		// The command has the format of SecondRelease, in which a problem is only a text in Reason.
 		e.setLegacyProblem(b, c.Reason)
 	case c.Off:
 		e.endProblem(Problem{Kind: c.Problem, Backend: b.Name})
-		if c.Problem == ProblemNotReplaced { // the primary commits again
+		// The primary works again, so cancel any pending promote --accept-loss.
+		if c.Problem == ProblemNotReplaced {
 			e.withdrawAcceptedLoss()
 		}
 	default:
@@ -323,8 +330,9 @@ func (e *edit) setRole(b *Backend, c Command) error {
 	return nil
 }
 
-// adoptPrimary records b as the primary. It rejects b unless b is the recorded primary or is on a newer
-// timeline, because acknowledged writes could be lost otherwise (S6).
+// adoptPrimary records b as the primary. To protect acknowledged writes, it requires b to be on a newer
+// timeline than the recorded one (S6). The same timeline is allowed only if b is the last primary or shares
+// its DRBD disk, or if no last primary is recorded.
 func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if c.Renew {
 		if err := e.replaceClusterData(b, c); err != nil {
@@ -370,8 +378,8 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	e.setStatusAndRole(b, StatusUp, RolePrimary)
 	e.Primary, e.Former = b.Name, ""
 	if e.Timeline != c.Timeline {
-		// The recorded standbys are those of the former primary. No standby is known to have the new
-		// primary's commits until its synchronous standbys are recorded.
+		// The synchronous standbys in the State belong to the previous timeline. No standby is known to have
+		// the new primary's commits until its own synchronous standbys are recorded.
 		e.Sync.Standbys = nil
 		e.resetGuarantee(recorded == b.Name)
 	}
@@ -420,9 +428,9 @@ func (e *edit) recordPrimaryTerm(backend string) {
 	e.PrimaryTerms = next[max(len(next)-maxPrimaryTerms, 0):]
 }
 
-// historyTimeline returns the timeline that History belongs to, which is one more than its last entry, or 0
-// if History is empty. The result is wrong if a timeline number was skipped. The caller then discards
-// History.
+// historyTimeline returns the timeline that State.History belongs to, assuming that it directly follows the
+// last timeline in the history. It returns 0 if the history is empty. If a timeline number was skipped, the
+// result is too low, and the caller discards the history.
 func (e *edit) historyTimeline() uint32 {
 	if n := len(e.History); n > 0 {
 		return e.History[n-1].Timeline + 1
@@ -430,9 +438,9 @@ func (e *edit) historyTimeline() uint32 {
 	return 0
 }
 
-// checkAdoption returns an error if the current operation does not allow b to become the primary (S3). It
-// allows the candidate during PhasePromote, and the old primary on the recorded timeline if no other server
-// was promoted.
+// checkAdoption returns an error if the current failover or switchover does not allow b to become the primary
+// (S3). It allows the server that is being promoted. It also allows the old primary on the recorded timeline,
+// if no other server was promoted.
 func (e *edit) checkAdoption(b *Backend, c Command) error {
 	o := e.Operation
 	switch {
@@ -492,7 +500,7 @@ func (e *edit) setRebuild(b *Backend, reason string) {
 func (e *edit) detach(b *Backend, c Command) error {
 	switch {
 	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease:
-		// the operator gives up a primary that is down
+		// By detaching a primary that is down, the operator gives it up.
 		e.clearPrimary(c.Reason)
 	case b.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", b.Name)
@@ -505,7 +513,9 @@ func (e *edit) detach(b *Backend, c Command) error {
 	case e.Operation != nil && e.Operation.Kind == Switchover && e.Operation.Old == b.Name:
 		return fmt.Errorf("%s must stay attached until the switchover ends, in case it fails", b.Name)
 	}
-	b.Recovery = nil // b.Rebuild stays set, so the server is rebuilt after it is attached
+	// Cancel a rebuild that is in progress. If b.Rebuild is set, it stays set, so the server is rebuilt after
+	// it is attached.
+	b.Recovery = nil
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
 	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {

@@ -8,12 +8,13 @@ import (
 	"strings"
 )
 
-// errMissingExpect rejects a step of an operation that has no Command.Expect. A step is valid only for the
-// State on which it was decided (S3).
+// errMissingExpect rejects a command that must state its expected epoch in Command.Expect but does not. A
+// step of a failover or switchover, for example, is valid only for the State on which it was decided (S3).
 var errMissingExpect = errors.New("the command has no expected epoch")
 
-// begin starts an operation. A failover starts in PhaseBarrier, so the same Raft log entry clears the primary
-// (S2). A switchover starts while the primary is still in use.
+// begin starts a failover or switchover. A failover removes the primary from the State in the same Raft log
+// entry, so that members stop using it immediately (S2). A switchover starts while the primary is still in
+// use.
 func (e *edit) begin(old *Backend, c Command) error {
 	if e.Operation != nil {
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
@@ -74,8 +75,8 @@ func (e *edit) checkTarget(old *Backend, target string) error {
 			return errors.New(why)
 		}
 	case e.OnDisk(old.Name):
-		// The old primary could not rejoin as a standby, because DRBD would replicate its disk to the other
-		// host as well.
+		// A switchover from a DRBD host to a streaming standby is not allowed. The old primary could not
+		// rejoin as a standby, because DRBD would replicate its disk to the other host as well.
 		return errStandbyNeedsAcceptLoss(t.Name, old.Name)
 	case e.OnDisk(t.Name):
 		return errDiskOutdated(t.Name, old.Name)
@@ -98,7 +99,9 @@ func (e *edit) advance(c Command) error {
 	if !o.canAdvanceTo(c.Phase) || o.Phase == PhasePromote || forced && e.Format < FourthRelease {
 		return fmt.Errorf("a %s cannot advance from phase %s to %s", o.Kind, o.Phase, c.Phase)
 	}
-	if forced { // S5 chooses the candidate, and prefers Target among equally advanced standbys
+	// The old primary cannot shut down cleanly, so the switchover continues as a failover. That promotes the
+	// most advanced standby (S5), and prefers Target only in a tie.
+	if forced {
 		o.Kind = Failover
 	}
 	if c.Phase == PhasePromote {
@@ -136,9 +139,9 @@ func (e *edit) advance(c Command) error {
 	return nil
 }
 
-// abandon gives up a candidate that was ordered to promote itself. The promotion may still complete, on the
-// same timeline number that the next candidate gets. The server therefore needs a new base backup before it
-// can rejoin (S6).
+// abandon gives up on a standby that was ordered to promote itself. Its promotion may still complete, with
+// the same timeline number that the next promoted standby gets. The server therefore needs a new base backup
+// before it can rejoin (S6).
 func (e *edit) abandon(b *Backend, c Command) error {
 	if c.Expect == 0 {
 		return errMissingExpect
@@ -165,8 +168,8 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	return nil
 }
 
-// end aborts the operation. That is not allowed while a candidate is being promoted, because it would be
-// unknown which server has the next timeline.
+// end aborts the failover or switchover. That is not allowed while a standby is being promoted, because it
+// would then be unknown whether that server has started the next timeline.
 func (e *edit) end(c Command) error {
 	if c.Expect == 0 {
 		return errMissingExpect
@@ -252,8 +255,8 @@ func (e *edit) pause(c Command) error {
 	return nil
 }
 
-// raiseFormat raises the format level of the State. The level never decreases, and a member that cannot read
-// it stops.
+// raiseFormat raises the format level of the State, which is the version of its encoding. The level never
+// decreases. A member that cannot read the new level stops.
 func (e *edit) raiseFormat(c Command) error {
 	if c.Format > Format {
 		return fmt.Errorf("format %d: %w", c.Format, ErrUnknown)
@@ -269,9 +272,9 @@ func (e *edit) raiseFormat(c Command) error {
 	return nil
 }
 
-// recover starts the rebuild of a backend. A failover may still need the data of a standby until the new base
-// backup replaces it. A standby is therefore not marked with Rebuild, unless the rebuild is in place and
-// removes the data first.
+// recover starts the rebuild of a backend from a new base backup. It normally does not set the Rebuild flag
+// of a standby, because the flag forbids a promotion, and a failover may need the standby's old data until
+// the backup replaces it. A rebuild in place does set the flag, because it removes the data first.
 func (e *edit) recover(b *Backend, c Command) error {
 	switch {
 	case b.Name == e.Primary:

@@ -34,13 +34,16 @@ type Status uint8
 
 // The statuses. They have pgpool-II's names if pgpool-II has an equivalent.
 const (
-	StatusUnknown     Status = iota
-	StatusUp                 // the server responds and is in use
-	StatusWaiting            // the server is configured, but has not been seen running yet
-	StatusDown               // the server does not respond
-	StatusDetached           // an operator has taken the server out of service
-	StatusQuarantined        // the server is in a state that an operator must examine, or only a minority fails to reach it
-	StatusRecovering         // the server is being rebuilt
+	StatusUnknown  Status = iota
+	StatusUp              // the server responds and is in use
+	StatusWaiting         // the server is configured, but has not been seen running yet
+	StatusDown            // the server does not respond
+	StatusDetached        // an operator has taken the server out of service
+	// StatusQuarantined means that the server is not used because of its data or role, for example because it
+	// runs as a second primary or needs a rebuild. The status output also shows this status for a server that
+	// is up but does not respond to the member that was asked.
+	StatusQuarantined
+	StatusRecovering // the server is being rebuilt
 )
 
 var statusNames = []string{"unknown", "up", "waiting", "down", "detached", "quarantine", "recovering"}
@@ -98,25 +101,32 @@ type Observation struct {
 	LSN       LSN // insert position of a primary; for a standby, the greater of the received and replayed positions
 	ReplayLSN LSN // replay position of a standby; equal to LSN for a primary
 	// LagBytes is how far a standby is behind the last observation of the primary. It is 0 if their timelines
-	// differ, which Incompatible reports.
-	LagBytes     uint64
-	LagSeconds   float64   // upper bound on the staleness of a read on this standby
+	// differ. In that case the field Incompatible says so.
+	LagBytes uint64
+	// LagSeconds is an upper bound on how far, in seconds, the data that a query sees on this standby is
+	// behind the primary.
+	LagSeconds   float64
 	PostmasterAt time.Time // pg_postmaster_start_time()
 	ReplicaState string    // pg_stat_replication.state on the primary; empty if unknown
 	SyncState    string    // pg_stat_replication.sync_state
 	SyncNames    string    // synchronous_standby_names, if the server is a primary
 	KeepsLog     []Slot    // physical replication slots that retain WAL
-	Unslotted    []string  // name and address of each WAL receiver that is not a backend and has no slot
-	Sync         SyncView  // synchronous standbys, if the server is the recorded primary
-	CommitWaits  bool      // a commit on this primary has waited for a synchronous standby since the previous probe
-	Streaming    bool      // the WAL receiver of this standby is streaming
-	ClockOff     bool      // the clock of this standby is not known to agree with the primary's
-	Slots        int       // number of connections that the server allows to non-superusers; 0 if unknown
-	FreeSlots    int       // unused part of Slots; negative if superusers use reserved connections
+	// Unslotted has the name and address of each client that streams WAL from this server without a
+	// replication slot and is not one of the cluster's backends.
+	Unslotted   []string
+	Sync        SyncView // synchronous standbys, if the server is the recorded primary
+	CommitWaits bool     // a commit on this primary has waited for a synchronous standby since the previous probe
+	Streaming   bool     // the WAL receiver of this standby is streaming
+	// ClockOff is true if this standby's clock is not known to agree with the primary's clock.
+	ClockOff  bool
+	Slots     int // number of connections that the server allows to non-superusers; 0 if unknown
+	FreeSlots int // unused part of Slots; negative if superusers use reserved connections
 	// LoginRefused is the server's error message if it rejects logins of the monitor role. The server can
 	// still be Ready through a session that it accepted earlier.
-	LoginRefused  string
-	Incompatible  string // reason why queries could return other results than on the primary; empty if there is none
+	LoginRefused string
+	// Incompatible is the reason why a query could return a different result on this server than on the
+	// primary. It is empty if there is none.
+	Incompatible  string
 	ProbeDuration time.Duration
 }
 
@@ -130,8 +140,9 @@ type Slot struct {
 // Samples is a set of WAL positions that are queried on demand for read-your-writes consistency. It is
 // immutable and is not part of the State.
 type Samples struct {
-	// Round numbers the samples of the primary. The query of round n was sent after every Mark call that
-	// returned less than n.
+	// Round is the sequence number of this sample of the primary's WAL position. To place a write relative to
+	// the samples, a caller gets the current round number from health.Sampler.Mark. Every round with a higher
+	// number queried the primary after that call.
 	Round    uint64
 	Primary  string // name of the backend that was queried as the primary
 	Timeline uint32
@@ -144,7 +155,8 @@ type Replayed struct {
 	Backend  string
 	Timeline uint32
 	LSN      LSN
-	// Round is the newest round whose LSN the standby has replayed, or 0 if none is known. If Round is
-	// greater than the result of a Mark call, the standby has every write that completed before that call.
+	// Round is the newest sampling round (see Samples) whose primary WAL position the standby has replayed,
+	// or 0 if none is known. If Round is greater than the result of a health.Sampler.Mark call, the standby
+	// has every write that completed before that call.
 	Round uint64
 }

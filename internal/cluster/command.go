@@ -26,38 +26,62 @@ type Kind uint8
 // The kinds of commands. Each comment names the fields of Command that the kind uses in addition to At,
 // Expect and Reason.
 const (
-	KindUnknown        Kind = iota
-	KindConfigure           // replaces the configured Backends and Addresses
-	KindSetStatus           // sets the Status of Backend to up, waiting, down or quarantine
-	KindSetRole             // sets the Role of a Backend that is not the primary to standby or unknown
-	KindAdoptPrimary        // records Backend as the primary with Timeline, SystemID and History, and ends the operation
-	KindClearPrimary        // leaves the cluster without a primary until one is adopted
-	KindMarkRebuild         // marks a Backend whose WAL has diverged, so that it needs a new base backup
-	KindDetach              // takes Backend out of service; not allowed for the primary unless it is down
-	KindAttach              // returns a detached Backend to StatusWaiting
-	KindBegin               // starts an Operation that replaces the primary Backend; uses Logs, and Target for a switchover
-	KindAdvance             // moves the operation to Phase; uses Logs, and Backend as the candidate; requires Expect
-	KindAbandon             // gives up the candidate Backend, marks it to be rebuilt and returns to PhaseDetach; requires Expect
-	KindEnd                 // aborts the current operation; requires Expect
-	KindHold                // assigns the virtual IP Address to Member, or unassigns it if Member is empty
-	KindSync                // records the observed synchronous standbys in Sync
-	KindRecover             // starts a rebuild of Backend; uses InPlace
-	KindRecoverFailed       // records that an attempt to rebuild Backend failed for Reason; a later attempt may succeed
-	KindRecovered           // records that Backend was rebuilt and is streaming
-	KindSetFailover         // disables automatic failover if Off is true, and enables it otherwise
-	KindFormat              // raises the format level to Format
-	KindPause               // pauses the primary, or resumes it if Off is true
-	KindTrouble             // records that Backend has Problem with Reason as the detail, or ends the problem if Off is true
-	KindLoss                // records what the former primary Backend has Lost, or in Reason why that is unknown
-	KindFault               // records a configuration error or another Problem of Member; Off or an empty Reason ends it
-	KindSessionsEnded       // records in Reason the sessions that Backend terminated in order to be promoted
-	KindGuarantee           // sets the Chosen synchronous standbys; nil leaves synchronous_standby_names to the operator
-	KindInForce             // records that the standbys of the last KindGuarantee are in effect; requires Expect
-	KindAcceptLoss          // allows Backend to be promoted even if it lacks acknowledged commits
-	KindDisk                // records in Disk which DRBD disks have all commits, as reported by the disk owner Backend
-	KindOutage              // records an outage with Silent, SQLState and its cause in Reason, or ends it if Off is true
-	KindRenameStandbys      // starts the change to standby names derived from Token, or completes it if Token is empty
-	KindImpostor            // records that an impostor has confirmed commits as Backend; Token, if set, renames Backend's standby
+	KindUnknown      Kind = iota
+	KindConfigure         // replaces the configured Backends and Addresses
+	KindSetStatus         // sets the Status of Backend to up, waiting, down or quarantine
+	KindSetRole           // sets the Role of a Backend that is not the primary to standby or unknown
+	KindAdoptPrimary      // records Backend as the primary with Timeline, SystemID and History, and ends the operation
+	KindClearPrimary      // leaves the cluster without a primary until one is adopted
+	KindMarkRebuild       // marks a Backend whose WAL has diverged, so that it needs a new base backup
+	KindDetach            // takes Backend out of service; not allowed for the primary unless it is down
+	KindAttach            // returns a detached Backend to StatusWaiting
+	// KindBegin starts a failover or switchover (Operation) that replaces the primary named in Backend. It
+	// uses Logs, and Target for a switchover.
+	KindBegin
+	// KindAdvance moves the current failover or switchover to Phase. For PhasePromote, Backend is the server
+	// to promote. The command uses Logs and requires Expect.
+	KindAdvance
+	// KindAbandon gives up the promotion of Backend, marks that server to be rebuilt, and returns the
+	// operation to PhaseDetach. It requires Expect.
+	KindAbandon
+	KindEnd           // aborts the current operation; requires Expect
+	KindHold          // assigns the virtual IP Address to Member, or unassigns it if Member is empty
+	KindSync          // records the observed synchronous standbys in Sync
+	KindRecover       // starts a rebuild of Backend; uses InPlace
+	KindRecoverFailed // records that an attempt to rebuild Backend failed for Reason; a later attempt may succeed
+	KindRecovered     // records that Backend was rebuilt and is streaming
+	KindSetFailover   // disables automatic failover if Off is true, and enables it otherwise
+	KindFormat        // raises the format level to Format
+	KindPause         // pauses the primary, or resumes it if Off is true
+	KindTrouble       // records that Backend has Problem with Reason as the detail, or ends the problem if Off is true
+	// KindLoss records in Lost how much WAL of the former primary Backend its successor does not have. If
+	// that is unknown, Reason says why.
+	KindLoss
+	// KindFault records a Problem of Member, by default an error in its configuration file. It ends the
+	// problem if Off is true or Reason is empty.
+	KindFault
+	// KindSessionsEnded records that Backend terminated sessions in order to be promoted. Reason describes
+	// the sessions.
+	KindSessionsEnded
+	// KindGuarantee records the synchronous standbys that pgproxy has chosen. If Chosen is nil, pgproxy
+	// leaves synchronous_standby_names to the operator.
+	KindGuarantee
+	// KindInForce records that commits now wait for the synchronous standbys of the last KindGuarantee, and
+	// that those standbys have all earlier commits. It requires Expect.
+	KindInForce
+	KindAcceptLoss // allows Backend to be promoted even if it lacks acknowledged commits
+	// KindDisk records which DRBD disks have all commits. Disk holds the report, and Backend is the host that
+	// owns the disk.
+	KindDisk
+	// KindOutage records that clients cannot write, with the cause in Reason. It also uses Silent and
+	// SQLState. It ends the outage if Off is true.
+	KindOutage
+	// KindRenameStandbys starts the change of the standbys' application_names to unique names that are
+	// derived from Token. It completes the change if Token is empty.
+	KindRenameStandbys
+	// KindImpostor records that an unknown replication client has confirmed commits under the name of the
+	// standby Backend. If Token is set, that standby gets a new application_name.
+	KindImpostor
 )
 
 var kindNames = []string{
@@ -140,20 +164,25 @@ type Command struct {
 	Lost   *Loss         `json:"lost,omitempty"`
 	Logs   []KnownLog    `json:"logs,omitempty"`
 	// The following fields require ThirdRelease.
-	Problem    ProblemKind `json:"problem,omitempty"`    // zero up to SecondRelease, which has the whole text in Reason
+	// Problem is the kind of problem for KindTrouble and KindFault. Up to SecondRelease it is zero, and
+	// Reason holds the whole text of the problem.
+	Problem    ProblemKind `json:"problem,omitempty"`
 	Switchover bool        `json:"switchover,omitempty"` // KindSetStatus: the server was stopped for a switchover
 	Until      time.Time   `json:"until,omitzero"`       // KindPause, KindDetach: when the operator expects to undo the command
 	Renew      bool        `json:"renew,omitempty"`      // KindAdoptPrimary: replace the cluster's data with that of Backend
-	// synchronous standbys for KindGuarantee, or for the candidate of KindAdvance
+	// Chosen holds the synchronous standbys for KindGuarantee. For KindAdvance it holds those of the server
+	// that is to be promoted.
 	Chosen *Chosen     `json:"chosen,omitempty"`
 	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
 	// The following fields require FourthRelease.
 	SQLState string `json:"sqlstate,omitempty"` // used by KindOutage
-	Forced   bool   `json:"forced,omitempty"`   // KindAdvance to PhaseDrain: see Operation.Forced
-	Token    string `json:"token,omitempty"`    // used by KindRenameStandbys and KindImpostor
+	// Forced is set in a KindAdvance to PhaseDrain if the old primary cannot write its files, so that no
+	// clean shutdown is attempted.
+	Forced bool   `json:"forced,omitempty"`
+	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
 }
 
-// Known reports whether the format level of s is high enough that all members can decode the command.
+// Known reports whether all members can decode the command, judging by the format level of s.
 func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 
 // requiredFormat returns the lowest format level at which all members can decode the command.

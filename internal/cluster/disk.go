@@ -10,11 +10,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
-// DiskChange is the disk owner's report on which of the two DRBD disks receive writes.
+// DiskChange reports which of the two DRBD disks receive writes. It is sent by the disk owner, which is the
+// host that runs the server.
 type DiskChange struct {
-	Term uint64 `json:"term"`           // term of the disk owner that sends the report
-	On   string `json:"on,omitempty"`   // the only backend whose disk receives writes; empty if both do
-	Seen uint64 `json:"seen,omitempty"` // epoch that the owner had applied when it saw both disks in sync
+	// Term is the ownership term of the host that sends the report. The term increases with each change of
+	// the disk owner.
+	Term uint64 `json:"term"`
+	On   string `json:"on,omitempty"` // the only backend whose disk receives writes; empty if both do
+	// Seen is the epoch of the State that the owner had when it saw both disks in sync.
+	Seen uint64 `json:"seen,omitempty"`
 }
 
 // LocalDisk is the state of the DRBD resource on one host.
@@ -31,7 +35,7 @@ type LocalDisk struct {
 	Trouble     string   `json:"trouble,omitempty"` // error that needs an operator's attention; empty if there is none
 }
 
-// String describes the replication state of the disk on a passive host.
+// String describes the replication state of the disk on the DRBD host that does not run the server.
 func (d *LocalDisk) String() string {
 	switch {
 	case d.State == "":
@@ -51,8 +55,8 @@ func (s *State) OnDisk(backend string) bool {
 	return s.Disk != nil && slices.Contains(s.Disk.Hosts, backend)
 }
 
-// Holding returns the term in which the primary owns the DRBD disk, or 0 if the primary is not on the DRBD
-// disk.
+// Holding returns the DRBD disk's ownership term, a number that increases with each change of the owner. It
+// returns 0 if the primary is not on the DRBD disk.
 func (s *State) Holding() uint64 {
 	if !s.OnDisk(s.Primary) {
 		return 0
@@ -66,7 +70,7 @@ func (s *State) Passive(backend string) bool {
 	return s.OnDisk(backend) && (s.Disk.Aside() || s.Disk.Holder != "" && s.Disk.Holder != backend)
 }
 
-// WhyPassive returns the reason why a backend is Passive.
+// WhyPassive returns the reason why a DRBD host for which Passive is true must not run the server.
 func (s *State) WhyPassive() string {
 	if s.Disk.Aside() {
 		return "a standby has replaced the server on the DRBD disk"
@@ -98,8 +102,8 @@ func (s *State) disksBehind() (all []Problem) {
 	return all
 }
 
-// disksAside returns a problem for each DRBD host whose disk was up to date when a standby replaced the
-// server.
+// disksAside returns the problems to report after a streaming standby has replaced the server on the DRBD
+// disk. There is one for each DRBD host whose disk was up to date at that time.
 func (s *State) disksAside() (all []Problem) {
 	if s.Disk == nil || !s.Disk.Aside() || s.Operation != nil && s.OnDisk(s.Operation.Old) {
 		return nil
@@ -213,7 +217,8 @@ func (e *edit) acceptDiskLoss(b *Backend, c Command) (err error) {
 	case b.Agent == "":
 		return fmt.Errorf("%s has no agent", b.Name)
 	default:
-		next = next.Withdraw() // the latest command replaces an earlier one
+		// The operator's latest promote --accept-loss replaces an earlier one.
+		next = next.Withdraw()
 		next.Standby = b.Name
 	}
 	e.Disk = &next
@@ -224,8 +229,8 @@ func (e *edit) acceptDiskLoss(b *Backend, c Command) (err error) {
 // lossAccepted reports whether an operator has allowed next to take over with promote --accept-loss.
 func (s *State) lossAccepted(next string) bool {
 	for _, e := range slices.Backward(s.Events) {
-		// Ignore a command that precedes the last change of the primary, or the last time both disks were in
-		// sync.
+		// An operator's acceptance no longer counts if the primary has changed since then, or if both disks
+		// have been in sync again.
 		if e.Kind == EventPrimary || e.Kind == EventDiskCurrent || e.Kind == EventLossAccepted && e.Backend == next {
 			return e.Kind == EventLossAccepted
 		}
@@ -233,9 +238,9 @@ func (s *State) lossAccepted(next string) bool {
 	return false
 }
 
-// markStandbysAhead marks the standbys to be rebuilt if the server continues on a DRBD disk that lacks
-// commits. The standbys may have those commits on the same timeline, so neither PostgreSQL nor pg_rewind
-// would notice that the WAL has diverged.
+// markStandbysAhead marks all streaming standbys to be rebuilt if an operator has let the DRBD host next take
+// over although its disk lacks commits. The standbys may have those commits on the same timeline, so neither
+// PostgreSQL nor pg_rewind would notice that the WAL has diverged.
 func (e *edit) markStandbysAhead(next *Backend) {
 	if !e.Shares(e.LastPrimary(), next.Name) || !e.lossAccepted(next.Name) {
 		return
@@ -243,7 +248,8 @@ func (e *edit) markStandbysAhead(next *Backend) {
 	for i := range e.Backends {
 		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
 			e.setRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
-			if b.Recovery != nil { // restart the rebuild, whose base backup came from the other disk
+			// Restart a rebuild that is in progress, because its base backup came from the other disk.
+			if b.Recovery != nil {
 				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
 			}
 		}
@@ -284,11 +290,11 @@ func (e *edit) recordDiskChange(b *Backend, c Command) error {
 const (
 	// CrashWindow is the time within which a second crash moves a server to the other DRBD host.
 	CrashWindow = time.Minute
-	// CrashedTwice is part of the reason for such a move. MovesAfterCrashes searches stored reasons for it,
-	// so the wording must not change.
+	// CrashedTwice appears in the reason of a failover that moves a server to the other DRBD host after two
+	// crashes. MovesAfterCrashes searches stored reasons for it, so the wording must not change.
 	CrashedTwice = "it has crashed twice within a minute"
-	// crashMoveInterval is the minimum time between two such moves. If the crashes continue, their cause has
-	// probably moved with the server.
+	// crashMoveInterval is the minimum time between two moves to the other DRBD host that are caused by
+	// crashes. If the crashes continue after a move, their cause has probably moved with the server.
 	crashMoveInterval = time.Hour
 )
 

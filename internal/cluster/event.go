@@ -14,8 +14,11 @@ type Event struct {
 	Epoch   uint64    `json:"epoch"`
 	Kind    EventKind `json:"kind"`
 	Backend string    `json:"backend,omitempty"` // affected backend, or the member for a problem of a member
-	Detail  string    `json:"detail,omitempty"`  // replaces %s in the text of the kind
-	// set for EventTrouble and EventTroubleOver; Detail is then the problem's detail
+	// Detail is the variable part of the event's text. It replaces %s in the text that eventForms has for
+	// Kind.
+	Detail string `json:"detail,omitempty"`
+	// Problem is the kind of problem that an EventTrouble announces or an EventTroubleOver ends. For an
+	// EventTrouble, Detail is the problem's detail.
 	Problem ProblemKind `json:"problem,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
 }

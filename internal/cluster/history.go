@@ -20,9 +20,15 @@ type Change struct {
 	Kind     OperationKind `json:"kind,omitempty"`   // OperationUnknown if no operation caused the change
 	Reason   string        `json:"reason,omitempty"` // why writes stopped
 	NoWrites time.Duration `json:"no_writes,omitempty"`
-	Lost     *Loss         `json:"lost,omitempty"`    // nil if unknown, for example until From has rejoined; immutable
-	Unknown  string        `json:"unknown,omitempty"` // reason why Lost is nil although From has rejoined
-	Outage   bool          `json:"outage,omitempty"`  // an Outage ended with this entry, and At is the first commit after it
+	// Lost is the WAL of From that To does not have. It is nil while that is unknown, for example until From
+	// has rejoined. It is immutable.
+	Lost *Loss `json:"lost,omitempty"`
+	// Unknown is the reason why Lost could not be determined. It is empty if Lost is set or may still be
+	// determined.
+	Unknown string `json:"unknown,omitempty"`
+	// Outage is true if this entry also ends a period in which clients could not write. At is then the time
+	// of the first commit after that period.
+	Outage bool `json:"outage,omitempty"`
 }
 
 // Loss is the amount of WAL that a former primary had and the new primary does not have. That WAL is
@@ -66,12 +72,18 @@ func (e *edit) recordChange(before *State, c Command) {
 	if i := e.Interruption; i != nil {
 		change.Kind, change.Reason, change.NoWrites = i.Kind, i.Reason, max(e.at.Sub(i.Since), 0)
 	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= ThirdRelease {
-		change.NoWrites = e.at.Sub(old.Since) // the new primary was promoted outside of pgproxy
+		// Another tool has promoted the new primary, so no Interruption was recorded. Count from the time
+		// when the old primary went down.
+		change.NoWrites = e.at.Sub(old.Since)
 	}
 	if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
-		change.Lost = &Loss{} // the new primary had all WAL when the old one stopped
+		// Nothing is lost if the same server continues, or if a switchover has sent all WAL to the new
+		// primary.
+		change.Lost = &Loss{}
 	} else if before.OnDisk(change.From) {
-		// the old disk is not mounted, so its WAL cannot be compared
+		// The old primary was on a DRBD disk. A move to the other DRBD host loses nothing, unless an operator
+		// has accepted a loss. In that case, or if a standby took over, the loss is unknown, because the old
+		// disk is not mounted and its WAL cannot be compared.
 		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.lossAccepted(change.To) {
 			change.Lost, change.Unknown = nil, "an operator did without what only the disk of "+change.From+" had"
 		}

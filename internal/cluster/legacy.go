@@ -38,7 +38,8 @@ func (p Problem) LegacyText() string { return legacyWording.problemText(p.Kind, 
 
 func newLegacyState(s State) legacyState {
 	l := legacyState{State: s}
-	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil // the shadowing fields replace them
+	// Clear the embedded fields, because legacyState has its own fields with the same JSON names.
+	l.State.Backends, l.State.Events, l.State.Problems = nil, nil, nil
 	for _, b := range s.Backends {
 		old := legacyBackend{Backend: b}
 		if p := s.Problem(b.Name); p != nil {
@@ -114,8 +115,8 @@ func (e *edit) setLegacyProblem(b *Backend, text string) {
 	}
 }
 
-// parseLegacyProblem returns the Problem that a text up to SecondRelease describes. An unknown text becomes
-// ProblemSlow.
+// parseLegacyProblem converts a problem from the text form that is used up to SecondRelease into a Problem.
+// An unknown text becomes ProblemSlow.
 func parseLegacyProblem(backend, text string, since time.Time) Problem {
 	p := Problem{Kind: ProblemSlow, Backend: backend, Detail: text, Since: since}
 	if kind, detail, ok := legacyWording.parseProblem(text); ok {
@@ -130,12 +131,13 @@ func parseLegacyProblem(backend, text string, since time.Time) Problem {
 	return p
 }
 
-// legacyForms match the event texts of the first two releases that are not in legacyEventTexts or that begin
-// with their detail.
+// legacyForms has patterns for the event texts of the first two releases that legacyWording cannot parse.
+// These texts are either missing from legacyEventTexts or begin with their variable part.
 var legacyForms = []struct {
-	kind           EventKind
-	text           *regexp.Regexp // the first group captures the detail
-	detail, reason string         // default detail, and prefix of the reason
+	kind EventKind
+	text *regexp.Regexp // the first group captures the detail
+	// detail is used if the pattern captures no detail. reason is put in front of the event's reason.
+	detail, reason string
 }{
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^(address \S+ instead of \S+[^:])(?:: |$)`)},
 	{kind: EventNodeChanged, text: regexp.MustCompile(`^configuration changed()(?:: |$)`), detail: "its settings"},

@@ -30,16 +30,20 @@ type Phase uint8
 
 // The phases. A failover goes through barrier, detach and promote. A switchover goes through checkpoint,
 // drain, barrier, stop and promote. There are three exceptions:
-//   - If the target of a switchover has not received all WAL, stop is followed by restart.
+//   - If the old primary of a switchover does not stop, or the target does not receive all WAL, stop is
+//     followed by restart.
 //   - If the old primary of a switchover cannot write its files, stop is followed by detach, and the
 //     operation becomes a failover.
-//   - If the candidate cannot be promoted, it is abandoned and the operation returns to detach.
+//   - If the chosen standby cannot be promoted, it is given up and the operation returns to detach.
 const (
 	PhaseUnknown Phase = iota
-	// switchover: the primary writes a checkpoint to speed up its shutdown; clients are not affected yet
+	// In PhaseCheckpoint of a switchover, the primary writes a checkpoint to speed up its shutdown. Clients
+	// are not affected yet.
 	PhaseCheckpoint
-	PhaseDrain   // switchover: members let running transactions finish on the primary and queue new ones
-	PhaseBarrier // there is no primary and no lease for one; members close their connections to the old primary
+	PhaseDrain // switchover: members let running transactions finish on the primary and queue new ones
+	// In PhaseBarrier, the State has no primary, and the members close their connections to the old one. The
+	// phase lasts until no member can use the old primary anymore.
+	PhaseBarrier
 	PhaseStop    // switchover: the old primary shuts down cleanly, and the target receives its last WAL record
 	PhaseDetach  // the standbys disconnect from the old primary and report their WAL positions
 	PhasePromote // Operation.Candidate is being promoted
@@ -69,9 +73,11 @@ type Operation struct {
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
 	Reason    string        `json:"reason,omitempty"`
-	// synchronous standbys of Candidate from its first commit on; nil if the operator manages them
+	// Chosen holds the synchronous standbys that Candidate has from its first commit as the primary. It is
+	// nil if the operator manages synchronous_standby_names.
 	Chosen *Chosen `json:"chosen,omitempty"`
-	// the old primary of a switchover cannot write its files, so no clean shutdown is attempted
+	// Forced is true if the old primary of a switchover cannot write its files, so that no clean shutdown is
+	// attempted.
 	Forced bool `json:"forced,omitempty"`
 }
 
@@ -81,8 +87,9 @@ type KnownLog struct {
 	End     LSN    `json:"end"`
 }
 
-// BarrierBegun reports whether the operation has reached PhaseBarrier. From then on the State must have no
-// primary (S2). It returns false if o is nil.
+// BarrierBegun reports whether the operation has reached PhaseBarrier or a later phase. From then on the
+// State has no primary, so that members stop using the old one before another server is promoted (S2). It
+// returns false if o is nil.
 func (o *Operation) BarrierBegun() bool {
 	return o != nil && o.Phase != PhaseCheckpoint && o.Phase != PhaseDrain
 }
@@ -130,10 +137,12 @@ type PrimaryTerm struct {
 // maxPrimaryTerms is the maximum length of State.PrimaryTerms.
 const maxPrimaryTerms = 32
 
-// Recovery is the rebuild of a backend from a new base backup, requested by an operator or by rule S6. It can
-// run concurrently with an Operation.
+// Recovery is the rebuild of a backend from a new base backup. An operator requests it, or the leader starts
+// it for a server that is marked as needing one (S6). It can run concurrently with a failover or switchover.
 type Recovery struct {
-	ID      uint64 `json:"id"`                 // epoch at which the rebuild began; never reused
-	InPlace bool   `json:"in_place,omitempty"` // the old data is removed first (S9)
-	Failed  string `json:"failed,omitempty"`   // reason why the last attempt failed; empty if none has failed
+	ID uint64 `json:"id"` // epoch at which the rebuild began; never reused
+	// InPlace is true if the old data is removed before the base backup is taken. Otherwise it is kept until
+	// the rebuilt server works (S9).
+	InPlace bool   `json:"in_place,omitempty"`
+	Failed  string `json:"failed,omitempty"` // reason why the last attempt failed; empty if none has failed
 }

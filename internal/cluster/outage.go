@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Outage is a period in which clients cannot write, for any reason. The leader derives it from the members'
-// Outcomes. It is immutable.
+// Outage is a period in which clients cannot write, for any reason. The leader derives it from the results of
+// the members' write probes (Report.Outcome). It is immutable.
 type Outage struct {
 	Since    time.Time `json:"since"`           // last time at which writes are known to have worked
 	Cause    string    `json:"cause,omitempty"` // empty if unknown; never contains an error message
@@ -49,7 +49,8 @@ func (e *edit) setOutage(c Command) error {
 	}
 	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, SQLState: c.SQLState, First: c.Reason, Stated: e.at}
 	if n := len(e.Changes); n > 0 && e.Changes[n-1].Outage && e.Changes[n-1].At.After(next.Since) && !e.Changes[n-1].At.After(e.at) {
-		next.Since = e.Changes[n-1].At // the previous entry of Changes already covers the time before that
+		// Start no earlier than the end of the previous outage, so that no time is counted twice.
+		next.Since = e.Changes[n-1].At
 	}
 	if was != nil {
 		next.Since, next.First = was.Since, cmp.Or(was.First, c.Reason)
@@ -62,8 +63,9 @@ func (e *edit) setOutage(c Command) error {
 	return nil
 }
 
-// recordOutage adds an outage that has just ended to Changes. If the primary changed during the outage, it
-// extends the entries of those changes to cover the outage instead, so that no time is counted twice.
+// recordOutage adds an outage that has just ended to State.Changes. If the primary changed during the outage,
+// those changes already have entries. It then extends their durations to cover the outage instead, so that no
+// time is counted twice.
 func (e *edit) recordOutage(o *Outage) {
 	why := cmp.Or(o.First, o.Why())
 	first := len(e.Changes)

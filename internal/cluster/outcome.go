@@ -22,8 +22,9 @@ var ErrNoVerdict = errors.New("the write probe could not be made")
 type Outcome struct {
 	// Committed is the age of the last successful write probe, or 0 if there was none.
 	Committed time.Duration `json:"committed,omitempty"`
-	// Assumed is true if the server rejected that probe's login but kept serving the member's clients. Such a
-	// probe does not prove that commits succeed.
+	// Assumed is true if the write probe that Committed refers to was only assumed to succeed, because the
+	// server rejected its login but kept serving the member's clients. Such a probe does not prove that
+	// commits succeed.
 	Assumed bool `json:"assumed,omitempty"`
 	// Probing is the age of the running write probe, or 0 if there is none.
 	Probing time.Duration `json:"probing,omitempty"`
@@ -39,7 +40,7 @@ type Outcome struct {
 type Failure struct {
 	Worked time.Duration `json:"worked"` // time since writes were last known to work
 	Began  time.Duration `json:"began"`  // time since the member first failed to write
-	// time since the first commit after the failure; 0 while the failure lasts
+	// Ended is the time since the first commit after the failure. It is 0 while the failure lasts.
 	Ended time.Duration `json:"ended,omitempty"`
 	Step  WriteStep     `json:"step"` // step at which the last attempt failed
 
@@ -51,14 +52,15 @@ type Failure struct {
 	Hangs    bool          `json:"hangs,omitempty"`    // the last probe got no response in time
 	Stuck    time.Duration `json:"stuck,omitempty"`    // how long probes have been hanging after their login
 	Storage  bool          `json:"storage,omitempty"`  // the server reported that it cannot write its files
-	LSN      LSN           `json:"lsn,omitempty"`      // position of the probe's WAL record whose commit is waiting
+	// LSN is the WAL position of the probe's write, if the probe is waiting for its commit.
+	LSN LSN `json:"lsn,omitempty"`
 }
 
 // WriteStep is the step at which an attempt to write failed.
 type WriteStep string
 
-// The steps. The first three involve no probe, because the member already knows that it must not use the
-// primary.
+// The steps at which a write can fail. The first three involve no probe, because the member already knows
+// that it must not use the primary.
 const (
 	StepNoLease   WriteStep = "no_lease"
 	StepNoPrimary WriteStep = "no_primary"
@@ -89,11 +91,12 @@ func (f *Failure) LoginRefused() bool {
 type Reports map[string]Reported
 
 const (
-	// hangsAfter is how long a member's probes must hang before the member itself is considered broken. It is
-	// longer than OutageAfter because an overloaded host is slow too.
+	// hangsAfter is how long a member's write probes must hang before the member itself is considered broken.
+	// It is longer than OutageAfter, so that a member on a host that is merely overloaded is not blamed too
+	// early.
 	hangsAfter = 2 * OutageAfter
-	// settleTime is how long one member must have been writing again before another member that still fails
-	// is considered broken.
+	// settleTime is how long a member must have been able to write again after a failure before its success
+	// counts against another member that still fails.
 	settleTime = 2 * time.Second
 	// staleReport is the age at which a report is considered outdated.
 	staleReport = 3 * time.Second
@@ -121,8 +124,8 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	return "its " + string(f.Step) + " on " + f.Backend + " fails, while other members can write"
 }
 
-// affectsAllMembers reports whether a SQLSTATE is caused by the server's load, locks or state. It is only
-// chance if one member gets such an error and another member does not.
+// affectsAllMembers reports whether a SQLSTATE is caused by the server's load, locks or state. Such an error
+// says nothing about the member that gets it, even if another member happens to succeed.
 func affectsAllMembers(code string) bool {
 	return pgerrcode.IsInsufficientResources(code) || pgerrcode.IsOperatorIntervention(code) ||
 		code == pgerrcode.LockNotAvailable || code == pgerrcode.ReadOnlySQLTransaction
@@ -168,9 +171,9 @@ func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why s
 	return all.Unreached(a, now)
 }
 
-// Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The time is
-// never earlier than the holder's last response to a client, because clients may get through even if the
-// other members do not.
+// Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The reason
+// is empty if there is no such failure. The time is never earlier than the holder's last response to a
+// client, because clients may get through even if the other members do not.
 func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why string) {
 	var names []string
 	for name, r := range all {

@@ -21,8 +21,9 @@ type Problem struct {
 // ProblemKind identifies the type of a Problem. Its name is stable, so scripts can rely on it.
 type ProblemKind uint8
 
-// The kinds of problems, most severe first. A member stops if it finds an unknown kind in the Raft log, so a
-// new kind may be recorded in the State only from a new format level on (see Command.requiredFormat).
+// The kinds of problems, most severe first. A member stops if it finds an unknown kind in the Raft log. A new
+// kind therefore needs a new format level before it may be recorded in the State (see
+// Command.requiredFormat).
 const (
 	ProblemUnknown            ProblemKind = iota
 	ProblemNotReplaced                    // the primary is lost and no server is promoted; Detail is the reason
@@ -34,34 +35,42 @@ const (
 	ProblemDiskBehind                     // the disk of a DRBD host lacks commits
 	ProblemDiskAside                      // a standby has replaced the DRBD server, and this host's disk is kept unchanged
 	ProblemImpostor                       // an unknown client streams with the slot or name of a standby; Detail describes it
-	ProblemGuaranteeVoid                  // a server-wide setting defeats failover.synchronous; Detail has the remedy
-	ProblemUnprotected                    // commits may be on the primary alone although failover.synchronous is on
-	ProblemSyncNotInEffect                // failover.synchronous is configured, but there is no Guarantee; Detail is the reason
-	ProblemLoopStalled                    // an event loop of a member has just spent a second of CPU time in one iteration
-	ProblemRecoveryWaits                  // the rebuild of a backend is not making progress; Detail is the reason
-	ProblemFileFaulty                     // a member's configuration file has an error; Detail is the error
-	ProblemLoginRefused                   // a backend rejects the monitor role; Detail has the affected members and the error
-	ProblemAgentLockedOut                 // a backend is running, but its agent cannot query it; Detail is the reason
-	ProblemNotStreaming                   // a standby receives no WAL; Detail is the name of the primary
-	ProblemNotReplaying                   // a standby receives WAL but does not replay it; Detail is the reason
-	ProblemReceiverLost                   // outside receivers have not followed a change of the primary; Detail lists them
-	ProblemDiskFilling                    // a disk is nearly full; Detail is the directory
-	ProblemArchiveHole                    // the archive may lack WAL that no server has anymore; Detail has the range and the remedy
-	ProblemArchiveBacklog                 // WAL of an earlier timeline that the agent kept is not archived; Detail has the reason
-	ProblemArchiveFails                   // archive_command fails; Detail is the first file that is waiting
-	ProblemArchiveLate                    // archive_command does not fail, but WAL has waited for longer than Detail
-	ProblemCertificate                    // a member's certificate is about to expire; Detail has the file and the expiry time
-	ProblemUnprepared                     // a prerequisite for failover is missing; Detail names it
-	ProblemDurability                     // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
-	ProblemCommandLine                    // options on a server's command line override its configuration files; Detail names them
-	ProblemRestart                        // a member must be restarted to apply the configuration keys in Detail
-	ProblemServerRestart                  // a server must be restarted to apply the settings in Detail
-	ProblemNoReaders                      // the primary gets all reads; Detail has the reason for each standby
-	ProblemSyncChanged                    // synchronous_standby_names was changed outside of pgproxy; Detail is the value
-	ProblemSlow                           // a backend responds slowly; Detail is the evidence
+	// ProblemGuaranteeVoid means that a server-wide setting lets commits succeed without waiting for a
+	// standby, although failover.synchronous is on. Detail has the remedy.
+	ProblemGuaranteeVoid
+	ProblemUnprotected // commits may be on the primary alone although failover.synchronous is on
+	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
+	// synchronous standbys. Detail is the reason.
+	ProblemSyncNotInEffect
+	ProblemLoopStalled    // an event loop of a member has just spent a second of CPU time in one iteration
+	ProblemRecoveryWaits  // the rebuild of a backend is not making progress; Detail is the reason
+	ProblemFileFaulty     // a member's configuration file has an error; Detail is the error
+	ProblemLoginRefused   // a backend rejects the monitor role; Detail has the affected members and the error
+	ProblemAgentLockedOut // a backend is running, but its agent cannot query it; Detail is the reason
+	ProblemNotStreaming   // a standby receives no WAL; Detail is the name of the primary
+	ProblemNotReplaying   // a standby receives WAL but does not replay it; Detail is the reason
+	// ProblemReceiverLost means that WAL receivers outside the cluster have not followed a change of the
+	// primary. Detail lists them.
+	ProblemReceiverLost
+	ProblemDiskFilling // a disk is nearly full; Detail is the directory
+	ProblemArchiveHole // the archive may lack WAL that no server has anymore; Detail has the range and the remedy
+	// ProblemArchiveBacklog means that WAL from before the last change of the primary, which the agent has
+	// kept, is not archived yet. Detail has the reason.
+	ProblemArchiveBacklog
+	ProblemArchiveFails  // archive_command fails; Detail is the first file that is waiting
+	ProblemArchiveLate   // archive_command does not fail, but WAL has waited for longer than Detail
+	ProblemCertificate   // a member's certificate is about to expire; Detail has the file and the expiry time
+	ProblemUnprepared    // a prerequisite for failover is missing; Detail names it
+	ProblemDurability    // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
+	ProblemCommandLine   // options on a server's command line override its configuration files; Detail names them
+	ProblemRestart       // a member must be restarted to apply the configuration keys in Detail
+	ProblemServerRestart // a server must be restarted to apply the settings in Detail
+	ProblemNoReaders     // the primary gets all reads; Detail has the reason for each standby
+	ProblemSyncChanged   // synchronous_standby_names was changed outside of pgproxy; Detail is the value
+	ProblemSlow          // a backend responds slowly; Detail is the evidence
 
-	// The remaining kinds are operator commands that disable something. Standing derives them, and they are
-	// never in State.Problems.
+	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
+	// derives them from other fields, so they are never stored in State.Problems.
 	ProblemPaused
 	ProblemFailoverOff
 	ProblemDetached
@@ -141,7 +150,8 @@ func (k *ProblemKind) UnmarshalText(text []byte) error {
 // gave no duration. After that time the operator may have forgotten to undo it.
 const defaultCommandDuration = time.Hour
 
-// Note reports whether the problem is only informational and needs no action yet.
+// Note reports whether the problem is only informational and needs no action yet. A pause, a detach or
+// "failover off" is informational until it has lasted longer than expected.
 func (p Problem) Note(now time.Time) bool {
 	if p.Kind < ProblemPaused {
 		return problemForms[p.Kind].note
@@ -158,7 +168,8 @@ func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
 	if o := s.Outage; o != nil {
 		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Since: o.Since}
-		// the agent has found an additional cause
+		// If the agent has also reported that writes fail, and its cause is a different one, show both
+		// causes.
 		if i := slices.IndexFunc(all, p.Same); i >= 0 && !strings.Contains(p.Detail, all[i].Detail) {
 			p.Detail += "; " + all[i].Detail
 		}
@@ -170,13 +181,17 @@ func (s *State) Standing() []Problem {
 	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
 		p := Problem{Kind: ProblemPaused, Since: s.Paused.Since, Until: s.Paused.Until}
-		if s.Outage != nil && p.Until.IsZero() { // clients are being refused, and the operator gave no duration
+		// A pause without a given duration needs attention as soon as it causes an outage, so treat it as
+		// overdue.
+		if s.Outage != nil && p.Until.IsZero() {
 			p.Until = p.Since
 		}
 		all = append(all, p)
 	}
 	if s.FailoverOff {
-		p := Problem{Kind: ProblemFailoverOff} // Since stays zero if the event has already been dropped
+		// The time comes from the last EventFailoverOff. It stays zero if that event is no longer in
+		// State.Events.
+		p := Problem{Kind: ProblemFailoverOff}
 		for _, e := range s.Events {
 			if e.Kind == EventFailoverOff {
 				p.Since = e.At

@@ -12,17 +12,20 @@ type Report struct {
 	Format  int           `json:"format"`            // highest format level that the member can read
 	Up      time.Duration `json:"up"`                // time since the member's process started
 	Epoch   uint64        `json:"epoch"`             // epoch of the last State that the member has applied
-	// how the member's configuration file differs from the State; empty if it does not
+	// Differs describes how the member's configuration file differs from the configuration in the State. It
+	// is empty if they agree.
 	Differs string `json:"differs,omitempty"`
-	Config  string `json:"config,omitempty"`  // fingerprint of the backends and the SyncRule in its configuration file
+	// Config is a fingerprint of the backends and the failover.synchronous settings in the member's
+	// configuration file.
+	Config  string `json:"config,omitempty"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
 
-	// Drained is the ID of the operation for which the member has no more statements running on the old
-	// primary. BarrierAcknowledged is the ID of the operation for which it has closed its connections to the
-	// old primary.
+	// These fields tell the leader that the member has completed a step of a failover or switchover. Each
+	// holds the ID of that operation. Drained means that the member has no more statements running on the old
+	// primary. BarrierAcknowledged means that it has closed its connections to the old primary.
 	Drained             uint64 `json:"drained,omitempty"`
 	BarrierAcknowledged uint64 `json:"barred,omitempty"`
 
@@ -32,12 +35,14 @@ type Report struct {
 	// empty if standbys get reads, or if reads are meant to go to the primary.
 	NoReaders string `json:"no_readers,omitempty"`
 
-	// Outcome is nil for a witness and for a member of an earlier release.
+	// Outcome tells whether logins and commits through this member succeed. It is nil for a witness and for a
+	// member of an earlier release.
 	Outcome *Outcome `json:"outcome,omitempty"`
 	// Fault describes an error that keeps the member itself from working, such as a data_dir that is not
 	// writable.
 	Fault string `json:"fault,omitempty"`
-	// LoopStall is the age of the last moment at which an event loop was stalled, or 0 if none has been.
+	// LoopStall is the time since one of the member's event loops was last stalled, or 0 if that has never
+	// happened.
 	LoopStall time.Duration `json:"loop_stall,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
@@ -56,7 +61,8 @@ type PauseReport struct {
 	Running int `json:"running"` // number of sessions that are still active on the primary
 }
 
-// ProbeResult is the form in which a Report carries an Observation.
+// ProbeResult is the result of a member's last probe of one backend, as it is sent to the leader. Most fields
+// are those of Observation.
 type ProbeResult struct {
 	Backend  string        `json:"backend"`
 	Address  string        `json:"address"`
@@ -71,17 +77,25 @@ type ProbeResult struct {
 	Role     Role          `json:"role,omitempty"`
 	SystemID uint64        `json:"system_id,omitempty"`
 	Timeline uint32        `json:"timeline,omitempty"`
-	// for a primary that is not Ready, its WAL position three seconds before it was last seen
+	// LSN is the server's WAL position. For a primary that is not Ready, it is the position three seconds
+	// before the last successful probe, which a streaming standby is expected to have reached.
 	LSN          LSN       `json:"lsn,omitempty"`
 	LagBytes     uint64    `json:"lag_bytes,omitempty"`
 	PostmasterAt time.Time `json:"postmaster_at,omitzero"`
-	Streaming    bool      `json:"streaming,omitempty"`     // the standby is streaming, according to itself or to its primary
-	SyncState    string    `json:"sync_state,omitempty"`    // for leaders of the first release, which do not read Sync
-	SyncNames    string    `json:"sync_names,omitempty"`    // synchronous_standby_names, if the server is a primary
-	Sync         *SyncView `json:"sync,omitempty"`          // set for the recorded primary; nil if unknown or from an older release
-	LoginRefused string    `json:"login_refused,omitempty"` // see Observation.LoginRefused
-	CommitWaits  bool      `json:"commit_waits,omitempty"`  // see Observation.CommitWaits
-	Evidence     *Evidence `json:"evidence,omitempty"`      // nil if the member runs an older release
+	Streaming    bool      `json:"streaming,omitempty"` // the standby is streaming, according to itself or to its primary
+	// SyncState is pg_stat_replication.sync_state. It is sent for leaders of the first release, which do not
+	// read Sync.
+	SyncState string `json:"sync_state,omitempty"`
+	SyncNames string `json:"sync_names,omitempty"` // synchronous_standby_names, if the server is a primary
+	// Sync describes the synchronous standbys if the server is the recorded primary. It is nil if they are
+	// unknown or the member runs an older release.
+	Sync *SyncView `json:"sync,omitempty"`
+	// LoginRefused is the server's error message if it rejects logins of the monitor role.
+	LoginRefused string `json:"login_refused,omitempty"`
+	// CommitWaits is true if a commit on this primary has waited for a synchronous standby since the previous
+	// probe.
+	CommitWaits bool      `json:"commit_waits,omitempty"`
+	Evidence    *Evidence `json:"evidence,omitempty"` // nil if the member runs an older release
 }
 
 // Evidence holds the timings that distinguish a dead backend from a slow one. All durations are measured at
@@ -113,15 +127,16 @@ type Link struct {
 
 	// Missing is how long the virtual IP has been assigned to this member without being on its interface.
 	Missing time.Duration `json:"missing,omitempty"`
-	// Failed is set for a while after the virtual IP was missing for OutageAfter, so that the member does not
-	// get it back immediately.
+	// Failed is true for a while after the member has been unable to add the virtual IP to its interface for
+	// OutageAfter. It keeps the leader from assigning the virtual IP to this member again immediately.
 	Failed bool `json:"failed,omitempty"`
 }
 
 // Reads describes how well the standby on a member's host can serve read-only sessions.
 type Reads struct {
 	StandbysOnly bool `json:"standbys_only,omitempty"` // the virtual IP stays unassigned while there is no standby
-	// how long the standby's lag has exceeded balance.max_lag; 0 if it does not
+	// Late is how long the standby's lag has exceeded balance.max_lag. It is 0 if the lag is within the
+	// limit.
 	Late time.Duration `json:"late,omitempty"`
 	Near bool          `json:"near,omitempty"` // the standby's lag is less than half of balance.max_lag
 	// Promoted is set while the virtual IP still has sessions that began before the standby was promoted.
@@ -192,7 +207,8 @@ type Local struct {
 	Server  ServerState   `json:"server"`
 
 	Postmaster Postmaster `json:"postmaster,omitzero"`
-	// nil if the agent runs an older release or has not queried the server
+	// Processes describes what the server's processes are doing. It is nil if the agent runs an older release
+	// or has not queried the server.
 	Processes *ProcessEvidence `json:"processes,omitempty"`
 	// Clean is true if pg_control shows a clean shutdown, that is, the state "shut down" or "shut down in
 	// recovery".
@@ -203,29 +219,33 @@ type Local struct {
 	Timeline   uint32 `json:"timeline,omitempty"`
 	// End is the end of the server's WAL. For a standby it is the greater of the received and replayed
 	// positions. For a server that was shut down it is a position after the shutdown checkpoint.
-	End       LSN           `json:"end,omitempty"`
-	History   []Fork        `json:"history,omitempty"`    // timeline history of Timeline, oldest first
-	Marker    bool          `json:"marker,omitempty"`     // the marker file of an unfinished rewind exists (S9)
-	DiskSlow  bool          `json:"disk_slow,omitempty"`  // the agent's test write with fsync has exceeded the probe timeout
-	DiskHangs time.Duration `json:"disk_hangs,omitempty"` // how long that test write has been pending
+	End     LSN    `json:"end,omitempty"`
+	History []Fork `json:"history,omitempty"` // timeline history of Timeline, oldest first
+	// Marker is true if a rewind has begun and not finished, according to the agent's marker file. The
+	// server's data cannot be trusted then.
+	Marker   bool `json:"marker,omitempty"`
+	DiskSlow bool `json:"disk_slow,omitempty"` // the agent's test write with fsync has exceeded the probe timeout
+	// DiskHangs is how long neither the agent's test write nor the server's pending WAL has reached the disk.
+	DiskHangs time.Duration `json:"disk_hangs,omitempty"`
 	// Storage is the reason why the agent expects the server's writes to fail: a disk is full or read-only,
 	// or the agent's test write has failed.
 	Storage string `json:"storage,omitempty"`
-	// WriteHangs is how long the agent's test write has been pending. Unlike DiskHangs it does not depend on
-	// the WAL, which may be on another disk or have nothing to flush.
+	// WriteHangs is how long the agent's test write has been pending. Unlike DiskHangs, it ignores whether
+	// the server can flush WAL, because the WAL may be on another disk or there may be nothing to flush.
 	WriteHangs time.Duration `json:"write_hangs,omitempty"`
 	// WALStalled is how long a primary has had WAL to flush without flushing any.
 	WALStalled time.Duration `json:"wal_stalled,omitempty"`
-	// the configuration files of this primary enable default_transaction_read_only
+	// ReadOnly is true if the configuration files of this primary enable default_transaction_read_only.
 	ReadOnly bool `json:"read_only,omitempty"`
 	Delayed  bool `json:"delayed,omitempty"` // recovery_min_apply_delay is set
-	// Fenced is true from the time the server is fenced (S7) until it is the primary again or streams from
-	// another primary.
+	// Fenced is true if the agent has restarted its primary as a standby because its member had no majority
+	// (S7). It stays true until the server is the primary again or streams from another primary.
 	Fenced bool `json:"fenced,omitempty"`
 
-	// Operation is the ID of the operation to which the next fields refer. Detached means that the WAL
-	// receiver has exited, so End no longer grows. Promoted means that the promotion has succeeded. Stopped
-	// means that the server was shut down cleanly, and Restarted that it was started again.
+	// The following fields report the agent's progress in the failover or switchover whose ID is Operation.
+	// Detached means that the WAL receiver has exited, so End no longer grows. Promoted means that the
+	// promotion has succeeded. Stopped means that the server was shut down cleanly, and Restarted that it was
+	// started again.
 	Operation uint64 `json:"operation,omitempty"`
 	Detached  bool   `json:"detached,omitempty"`
 	Promoted  bool   `json:"promoted,omitempty"`
@@ -234,8 +254,8 @@ type Local struct {
 	Flushed   bool   `json:"flushed,omitempty"` // the server has written a checkpoint since the operation began
 	Failed    string `json:"failed,omitempty"`  // reason why the agent cannot perform its step of the operation
 
-	// Recovery is the ID of the rebuild to which Rebuilt refers. Rebuilt is true if the rebuild is complete
-	// and the server runs on the new data. If it is false and Task is empty, Trouble contains the reason.
+	// Rebuilt is true if the rebuild whose ID is Recovery is complete and the server runs on the new data. If
+	// Rebuilt is false and no Task is running, Trouble contains the reason.
 	Recovery uint64 `json:"recovery,omitempty"`
 	Rebuilt  bool   `json:"rebuilt,omitempty"`
 
@@ -245,15 +265,15 @@ type Local struct {
 	// reason why the last task failed or why the agent refuses to act; empty if there is none
 	Trouble string `json:"trouble,omitempty"`
 
-	// Guaranteed is the ID of the Guarantee that is in effect on this primary and whose standbys have all
-	// earlier commits. Followers lists the backends that stream from this primary and can therefore confirm
-	// commits.
+	// Guaranteed is the ID of pgproxy's choice of synchronous standbys (Guarantee.ID), once that choice is in
+	// effect on this primary and its standbys have all earlier commits. Followers lists the backends that
+	// stream from this primary and can therefore confirm commits.
 	Guaranteed uint64   `json:"guaranteed,omitempty"`
 	Followers  []string `json:"followers,omitempty"`
 	// Stalled lists the standbys that are connected and have stopped confirming WAL. They are not among Followers.
 	Stalled []string `json:"stalled,omitempty"`
-	// Renamed is true if the Guarantee has a Token and no chosen standby still streams under its backend
-	// name.
+	// Renamed is true once the synchronous standbys have changed to their unique application_names (see
+	// Guarantee.Token), so that none still streams under its backend name.
 	Renamed bool `json:"renamed,omitempty"`
 	// Impostors lists the replication connections that pose as a standby. They remain listed after the server
 	// has stopped, because a failover must take them into account.
@@ -268,17 +288,19 @@ type Local struct {
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
 	RemoteApply bool `json:"remote_apply,omitempty"`
 
-	// WALDirectory is the target of pg_wal if that is a symbolic link. A first base backup from this server
-	// uses the same path.
+	// WALDirectory is the target of pg_wal if that is a symbolic link. A standby that takes its first base
+	// backup from this server puts its WAL at the same path.
 	WALDirectory string `json:"wal_directory,omitempty"`
-	// Archived is set for the current or a former primary if it archives its WAL.
+	// Archived describes which WAL the server has archived as a primary. It is set for the current or a
+	// former primary that archives its WAL.
 	Archived *Archived `json:"archived,omitempty"`
-	// CrashedAgain is true while the agent leaves a primary on a DRBD disk stopped after its second crash
-	// within CrashWindow.
+	// CrashedAgain is true if a primary on a DRBD disk has crashed twice within CrashWindow. The agent then
+	// leaves it stopped, so that the other host takes over.
 	CrashedAgain bool `json:"crashed_again,omitempty"`
 
-	Problems []LocalProblem `json:"problems,omitempty"` // lasting conditions that the agent only reports
-	Disk     *LocalDisk     `json:"disk,omitempty"`     // state of the DRBD disk; nil if the server has none
+	// Problems lists lasting conditions that the agent reports for the operator but does not fix.
+	Problems []LocalProblem `json:"problems,omitempty"`
+	Disk     *LocalDisk     `json:"disk,omitempty"` // state of the DRBD disk; nil if the server has none
 }
 
 // Archived describes which WAL the primary of a timeline has archived: the segments of its own timeline
@@ -287,7 +309,9 @@ type Archived struct {
 	Timeline uint32 `json:"timeline"`
 	From     LSN    `json:"from"`
 	To       LSN    `json:"to"`
-	Final    bool   `json:"final,omitempty"` // the server is no longer the primary, so only its agent can archive more WAL
+	// Final is true if the server is no longer the primary. PostgreSQL then archives no more WAL of this
+	// timeline, but the agent still can.
+	Final bool `json:"final,omitempty"`
 }
 
 // ProcessEvidence describes what the processes of a server are doing while the agent waits for the response

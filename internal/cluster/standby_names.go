@@ -10,9 +10,9 @@ import (
 )
 
 // PostgreSQL identifies a synchronous standby only by its application_name, which any replication client can
-// choose. While there is a Guarantee, each standby therefore uses a name that no other client has by
-// accident. A copy of its data directory would have that name too, so the primary's agent also verifies each
-// new connection. It reports an Impostor if the connection does not come from the standby.
+// choose. While pgproxy manages the synchronous standbys, each standby therefore uses a name that no other
+// client has by accident. A copy of its data directory would have that name too, so the primary's agent also
+// verifies each new connection. It reports an Impostor if the connection does not come from the standby.
 
 // Impostor is a replication connection that uses the slot or the name of a backend, but is not known to come
 // from that backend.
@@ -25,12 +25,14 @@ type Impostor struct {
 	// Confirmed is true if the connection has confirmed commits that no real synchronous standby has received
 	// yet.
 	Confirmed bool `json:"confirmed,omitempty"`
-	// Pending is true while the backend still has time to show that it has those commits. A pending impostor
-	// matters only if the primary is lost meanwhile.
+	// Pending is true while the real standby still has time to show that it has the commits that this
+	// connection confirmed. A pending impostor matters only if the primary is lost meanwhile.
 	Pending bool `json:"pending,omitempty"`
 }
 
-// StandbyName returns the application_name under which a backend streams while this Guarantee exists.
+// StandbyName returns the application_name under which a backend streams while pgproxy manages the
+// synchronous standbys. It is the backend's name followed by a hash of the token, or the plain name if there
+// is no token.
 func (g *Guarantee) StandbyName(backend string) string {
 	token := cmp.Or(g.Tokens[backend], g.Token)
 	if token == "" {
@@ -41,10 +43,12 @@ func (g *Guarantee) StandbyName(backend string) string {
 	return fmt.Sprintf("%s%08x", uniquePrefix(backend), h.Sum32())
 }
 
-// uniquePrefix leaves room for eight digits, because PostgreSQL truncates an application_name to 63 bytes.
+// uniquePrefix returns the part of a standby's unique application_name that precedes the eight hash digits.
+// It shortens a long backend name, because PostgreSQL truncates an application_name to 63 bytes.
 func uniquePrefix(backend string) string { return backend[:min(len(backend), 63-9)] + "_" }
 
-// IsUniqueName reports whether name has the form that StandbyName gives to a backend with some token.
+// IsUniqueName reports whether name has the form of a unique application_name of the backend (see
+// StandbyName), regardless of the token from which it was derived.
 func IsUniqueName(name, backend string) bool {
 	digits, ok := strings.CutPrefix(name, uniquePrefix(backend))
 	return ok && len(digits) == 8 && strings.Trim(digits, "0123456789abcdef") == ""
@@ -84,9 +88,9 @@ func (e *edit) renameStandbys(c Command) error {
 	return nil
 }
 
-// recordImpostor suspends the Guarantee because an impostor has confirmed commits in the name of b. The
-// Guarantee takes effect again through the usual KindInForce. If c has a Token, b gets a new
-// application_name, so that the impostor can no longer confirm commits.
+// recordImpostor records that acknowledged commits may exist only on the primary, because another replication
+// client has confirmed commits in the name of the standby b. That lasts until the next KindInForce command.
+// If c has a Token, b gets a new application_name, so that the other client can no longer confirm commits.
 func (e *edit) recordImpostor(b *Backend, c Command) error {
 	if e.Guarantee == nil {
 		return errors.New("failover.synchronous is off")

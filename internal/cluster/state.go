@@ -15,29 +15,40 @@ type Backend struct {
 	Address string `json:"address"` // host:port, or a socket directory and :port
 	Weight  int    `json:"weight"`
 	Agent   string `json:"agent,omitempty"`
-	// limit on each member's connections to this server; 0 for no limit
-	MaxConnections int       `json:"max_connections,omitempty"`
-	Storage        string    `json:"storage,omitempty"` // "drbd" if the backend is one of the two hosts of a DRBD disk
-	Status         Status    `json:"status"`
-	Role           Role      `json:"role"`
-	Rebuild        bool      `json:"rebuild,omitempty"`  // the server gets no queries until it is rebuilt from a base backup
-	Recovery       *Recovery `json:"recovery,omitempty"` // non-nil only with StatusRecovering; immutable
-	Since          time.Time `json:"since"`              // when Status or Role last changed
-	Until          time.Time `json:"until,omitzero"`     // when the operator expects to attach a detached backend; zero if not given
-	// when the backend last joined or left the Guarantee, or its method changed
+	// MaxConnections limits each member's connections to this server. It is 0 for no limit.
+	MaxConnections int    `json:"max_connections,omitempty"`
+	Storage        string `json:"storage,omitempty"` // "drbd" if the backend is one of the two hosts of a DRBD disk
+	Status         Status `json:"status"`
+	Role           Role   `json:"role"`
+	// Rebuild is true if the server needs a new base backup. It gets no queries until it has been rebuilt.
+	Rebuild bool `json:"rebuild,omitempty"`
+	// Recovery describes the rebuild that is in progress. It is non-nil only with StatusRecovering, and is
+	// immutable.
+	Recovery *Recovery `json:"recovery,omitempty"`
+	Since    time.Time `json:"since"`          // when Status or Role last changed
+	Until    time.Time `json:"until,omitzero"` // when the operator expects to attach a detached backend; zero if not given
+	// Listed is when pgproxy last added the backend to its synchronous standbys or removed it, or changed the
+	// method (FIRST or ANY) under which it is listed.
 	Listed time.Time `json:"listed,omitzero"`
 }
 
-// The format levels of the releases. A level is a version of the encoding of State and Command. A State is
-// encoded at its own level, which KindFormat raises when every member can read a higher one.
+// These are the format levels of pgproxy's releases. A format level is a version of the encoding of State and
+// Command. A State keeps its level until every member can read a higher one, and a KindFormat command then
+// raises it.
 const (
-	FirstRelease  = 2
-	SecondRelease = 6 // adds Changes, Interruption, Logs, and one problem for each backend
-	ThirdRelease  = 7 // adds structured events and problems, Guarantee and Disk
-	FourthRelease = 8 // adds outages in Changes, and the kinds in fourthReleaseProblems
-	// Format is the highest level that this version can read. Use it only to reject newer data and to report
-	// a member's level. To test for a feature, use the release that introduced the feature, because Format
-	// changes.
+	FirstRelease = 2
+	// SecondRelease adds the history of failovers (State.Changes and State.Interruption), the stored WAL
+	// positions (State.Logs), and one problem for each backend.
+	SecondRelease = 6
+	// ThirdRelease adds structured events and problems, managed synchronous standbys (State.Guarantee) and
+	// DRBD (State.Disk).
+	ThirdRelease = 7
+	// FourthRelease adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
+	// lists.
+	FourthRelease = 8
+	// Format is the highest format level that this version can read. Use it only to reject newer data and to
+	// report a member's level. To test whether a feature is available, compare with the constant of the
+	// release that introduced it, because Format grows with later releases.
 	Format = FourthRelease
 )
 
@@ -48,30 +59,37 @@ type State struct {
 	Format   int       `json:"format"` // format level of the encoding
 	Backends []Backend `json:"backends"`
 	Primary  string    `json:"primary,omitempty"` // name of the backend that accepts writes; empty if there is none
-	// Former is the name of the last primary while Primary is empty. It is the only server that may become
-	// the primary again on the recorded timeline.
+	// Former is the name of the last primary while Primary is empty. Only that server, or the other host of
+	// its DRBD disk, may become the primary without a new timeline.
 	Former   string `json:"former,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"` // timeline of Primary or Former; never decreases for one SystemID
 	// History is the timeline history of Timeline, oldest first. It is nil if no agent could read it.
-	History      []Fork          `json:"history,omitempty"`
-	PrimaryTerms []PrimaryTerm   `json:"reigns,omitempty"`    // the last maxPrimaryTerms, oldest first
-	SystemID     uint64          `json:"system_id,omitempty"` // system identifier of all backends; 0 until a primary is adopted
-	Replaced     uint64          `json:"replaced,omitempty"`  // previous SystemID, after an operator ran pgproxy adopt
-	Sync         Sync            `json:"sync,omitzero"`
-	Guarantee    *Guarantee      `json:"guarantee,omitempty"` // nil if the operator manages synchronous_standby_names
-	Disk         *diskowner.Disk `json:"disk,omitempty"`      // DRBD disk that two backends share, or nil; immutable
-	Operation    *Operation      `json:"operation,omitempty"` // current failover or switchover, or nil; immutable
-	Addresses    []Address       `json:"addresses,omitempty"`
-	FailoverOff  bool            `json:"failover_off,omitempty"` // an operator has disabled automatic failover
-	Paused       *Pause          `json:"paused,omitempty"`       // non-nil while an operator has paused the primary; immutable
-	Problems     []Problem       `json:"problems,omitempty"`     // current problems, oldest first
-	Events       []Event         `json:"events,omitempty"`       // the last MaxEvents, oldest first
-	Changes      []Change        `json:"changes,omitempty"`      // the last MaxChanges changes of the primary, oldest first
-	Interruption *Interruption   `json:"interruption,omitempty"` // non-nil while no primary accepts writes; immutable
-	Outage       *Outage         `json:"outage,omitempty"`       // nil while clients can write
-	// Logs holds the WAL positions that leaders have recorded since the cluster last had a primary. A new
-	// leader gets no report from a lost server, and that server may be the only one with an acknowledged
-	// commit.
+	History []Fork `json:"history,omitempty"`
+	// PrimaryTerms records which backend was the primary of each recent timeline, oldest first.
+	PrimaryTerms []PrimaryTerm `json:"reigns,omitempty"`
+	SystemID     uint64        `json:"system_id,omitempty"` // system identifier of all backends; 0 until a primary is adopted
+	// Replaced is the previous SystemID, if an operator has replaced the cluster's data with pgproxy adopt.
+	Replaced uint64 `json:"replaced,omitempty"`
+	Sync     Sync   `json:"sync,omitzero"`
+	// Guarantee holds the synchronous standbys that pgproxy has chosen. It is nil if the operator manages
+	// synchronous_standby_names.
+	Guarantee   *Guarantee      `json:"guarantee,omitempty"`
+	Disk        *diskowner.Disk `json:"disk,omitempty"`      // DRBD disk that two backends share, or nil; immutable
+	Operation   *Operation      `json:"operation,omitempty"` // current failover or switchover, or nil; immutable
+	Addresses   []Address       `json:"addresses,omitempty"`
+	FailoverOff bool            `json:"failover_off,omitempty"` // an operator has disabled automatic failover
+	Paused      *Pause          `json:"paused,omitempty"`       // non-nil while an operator has paused the primary; immutable
+	Problems    []Problem       `json:"problems,omitempty"`     // current problems, oldest first
+	// Events holds the most recent events, oldest first. There are at most MaxEvents.
+	Events []Event `json:"events,omitempty"`
+	// Changes is the history of changes of the primary and of outages, oldest first. It has at most
+	// MaxChanges entries.
+	Changes      []Change      `json:"changes,omitempty"`
+	Interruption *Interruption `json:"interruption,omitempty"` // non-nil while no primary accepts writes; immutable
+	Outage       *Outage       `json:"outage,omitempty"`       // nil while clients can write
+	// Logs holds the servers' WAL positions that leaders have recorded since the cluster last had a primary.
+	// They are replicated because a new leader gets no report from a lost server, and must still know if that
+	// server may be the only one with an acknowledged commit.
 	Logs []KnownLog `json:"logs,omitempty"`
 }
 
@@ -89,8 +107,9 @@ func (s *State) Address(address string) *Address {
 	return nil
 }
 
-// Ancestor reports whether the recorded timeline continues the history of a server whose WAL ends at end on
-// the given timeline. Such a server can follow the primary without a rewind.
+// Ancestor reports whether a server can follow the primary without a rewind, given that its WAL ends at end
+// on the given timeline. That is the case if the timeline is the cluster's, or if the cluster's history left
+// that timeline at or after end.
 func (s *State) Ancestor(timeline uint32, end LSN) bool {
 	left, ok := LeftAt(s.History, timeline)
 	return timeline == s.Timeline || ok && end <= left
@@ -99,9 +118,9 @@ func (s *State) Ancestor(timeline uint32, end LSN) bool {
 // LeftAt returns the WAL position at which history branches off from the given timeline. It returns false if
 // history does not contain that timeline.
 //
-// The result is the lowest position from that entry on. A standby can be promoted before it has reached the
-// start of the timeline that it follows. It then leaves the earlier timelines sooner than their entries
-// state.
+// The result is the lowest position among that timeline's entry and all later entries. A later entry can be
+// lower, because a standby can be promoted before it has replayed up to the start of the timeline that it
+// follows.
 func LeftAt(history []Fork, timeline uint32) (LSN, bool) {
 	i := slices.IndexFunc(history, func(f Fork) bool { return f.Timeline == timeline })
 	if i < 0 {
@@ -110,7 +129,8 @@ func LeftAt(history []Fork, timeline uint32) (LSN, bool) {
 	return slices.MinFunc(history[i:], func(a, b Fork) int { return cmp.Compare(a.End, b.End) }).End, true
 }
 
-// Pause describes an operator's command to start no new statements on the primary. Reason names the operator.
+// Pause describes an operator's command to start no new statements on the primary. Reason says which operator
+// gave it.
 type Pause struct {
 	Since  time.Time `json:"since"`
 	Until  time.Time `json:"until,omitzero"` // when the operator expects to resume; the pause does not end by itself
@@ -150,9 +170,9 @@ func (s *State) Backend(name string) *Backend {
 	return nil
 }
 
-// WasSplitBrain reports whether the recorded primary of a timeline was a server other than backend. If
-// backend was also a primary on that timeline, both wrote different WAL at the same positions, and comparing
-// their timeline histories cannot detect that (S6).
+// WasSplitBrain reports whether the State names a server other than backend as the primary of the given
+// timeline. If backend also ran as a primary on that timeline, the two wrote different WAL at the same
+// positions. Comparing their timeline histories cannot detect that (S6).
 func (s *State) WasSplitBrain(timeline uint32, backend string) bool {
 	for _, r := range s.PrimaryTerms {
 		if r.Timeline == timeline {
@@ -162,8 +182,9 @@ func (s *State) WasSplitBrain(timeline uint32, backend string) bool {
 	return false
 }
 
-// Continues is like Ancestor, but also checks the server's own timeline history. Two different timelines can
-// have the same number. They are the same timeline only if all earlier timelines ended at the same positions.
+// Continues reports whether a server with the given timeline, end of WAL and timeline history can follow the
+// primary without a rewind. Unlike Ancestor, it also compares the histories, because two different timelines
+// can have the same number.
 func (s *State) Continues(timeline uint32, end LSN, history []Fork) bool {
 	return s.Ancestor(timeline, end) && !s.Differs(history)
 }

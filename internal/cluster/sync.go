@@ -202,16 +202,16 @@ func prefixLen(s string, is func(byte) bool) int {
 	return n
 }
 
-// Sync records which standbys have the primary's commits (S5). Each acknowledged commit is on at least Num of
-// Standbys, or on all of them if there are fewer than Num. If Num is 0, a commit may be only on a standby
-// outside the cluster.
+// Sync records which standbys have the primary's commits, so that a failover can tell whether it would lose
+// any (S5). Each acknowledged commit is on at least Num of Standbys, or on all of them if there are fewer
+// than Num. If Num is 0, a commit may be only on a standby outside the cluster.
 type Sync struct {
 	Method SyncMethod `json:"method,omitempty"`
 	Num    int        `json:"num,omitempty"`
 	// Standbys are backend names. The list is empty if no standby is known to have the commits, because the
 	// primary is new or has no standby.
 	Standbys []string `json:"standbys,omitempty"`
-	// Listed is the length of Standbys. Members of the first release need it.
+	// Listed is the length of Standbys. It is stored separately because members of the first release read it.
 	Listed int `json:"listed,omitempty"`
 }
 

@@ -13,8 +13,8 @@ type SyncStandby struct {
 // SyncView is one member's observation of a primary's synchronous standbys.
 type SyncView struct {
 	Sync
-	// Complete is true if Num of the Standbys have every commit that the primary has acknowledged, including
-	// the commits that earlier synchronous standbys confirmed.
+	// Complete is true if Num of the Standbys have caught up, so that they also have the commits that earlier
+	// synchronous standbys confirmed. They then cover every commit that the primary has acknowledged.
 	Complete bool `json:"complete,omitempty"`
 }
 
@@ -29,8 +29,9 @@ func (v SyncView) String() string {
 // SyncWatch tracks a primary's synchronous standbys over consecutive probes. The zero value is ready to use.
 type SyncWatch struct {
 	view SyncView
-	// since is the end of the primary's WAL when view was observed for the second time, or 0 if it has been
-	// observed only once. Standbys outside of view can have confirmed only commits before that position.
+	// since is the WAL position that the standbys in view must reach for the view to be complete. It is the
+	// end of the primary's WAL when view was observed for the second time, or 0 before that. Other standbys
+	// can have confirmed only commits before this position.
 	since LSN
 }
 
@@ -54,8 +55,11 @@ func (w SyncWatch) Next(names SyncNames, end LSN, standbys []SyncStandby) SyncWa
 	}
 	slices.Sort(next.view.Standbys)
 	if names.Method != SyncNone {
-		next.view.Num = max(1, names.Num-receivers) // plain WAL receivers may have provided some of the confirmations
-		if outsideStandbys > 0 {                    // a standby outside the cluster may be the only survivor that has a commit
+		// Clients such as pg_receivewal may have provided some of the confirmations, so fewer backends are
+		// certain to have each commit.
+		next.view.Num = max(1, names.Num-receivers)
+		// If standbys outside the cluster confirm commits, it is possible that no backend has a given commit.
+		if outsideStandbys > 0 {
 			next.view.Num = max(0, names.Num-receivers-outsideStandbys)
 		}
 		next.view.Listed = len(next.view.Standbys)

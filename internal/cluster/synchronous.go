@@ -15,7 +15,8 @@ type SyncRule struct {
 }
 
 // Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. A
-// failover relies on State.Sync, which also covers the commits that were made before this choice.
+// failover decides by State.Sync instead, because that also covers the commits that were made before this
+// choice took effect.
 type Guarantee struct {
 	Rule SyncRule `json:"rule"`
 	// ID is the epoch at which Standbys were chosen. The primary's agent reports this ID when the choice is
@@ -27,11 +28,14 @@ type Guarantee struct {
 	// Suspended is the time since which acknowledged commits may exist only on the primary. It is zero if
 	// there are no such commits.
 	Suspended time.Time `json:"suspended,omitzero"`
-	// Accepted is the standby that an operator has chosen for promotion even though it may lack such commits.
+	// Accepted is the standby that an operator has named in promote --accept-loss. It may be promoted even
+	// though it may lack acknowledged commits.
 	Accepted string `json:"accepted,omitempty"`
-	// Token makes the standbys' application_names unique (StandbyName). It is empty before FourthRelease.
+	// Token is hashed into each standby's application_name to make the name unique (see StandbyName). It is
+	// empty before FourthRelease.
 	Token string `json:"token,omitempty"`
-	// Tokens overrides Token for the backends that have had an impostor.
+	// Tokens overrides Token for individual backends. A backend gets its own token, and thus a new
+	// application_name, after another replication client has used its name.
 	Tokens map[string]string `json:"tokens,omitempty"`
 	// PlainNames is true while the standbys are changing to unique names and may still confirm commits under
 	// their backend names.
@@ -71,14 +75,16 @@ func (g *Guarantee) Setting() string {
 // nil.
 func (c *Chosen) Setting(g *Guarantee) string { return c.nextGuarantee(g, time.Time{}).Setting() }
 
-// syncRecord returns the Sync record that is true for the commits acknowledged while only g was in effect.
+// syncRecord returns the value of State.Sync that describes which standbys have the commits acknowledged
+// under g alone.
 func (g *Guarantee) syncRecord() Sync {
 	names := slices.Sorted(slices.Values(g.Names()))
 	return Sync{Method: g.Rule.Method, Num: g.Num, Standbys: names, Listed: len(names)}
 }
 
-// preserves reports whether the record s stays true for commits that are acknowledged under g. That is the
-// case if s names no standby, or if every standby in s must confirm each commit under g.
+// preserves reports whether s, a record of which standbys have the commits, remains true for commits that are
+// acknowledged under g. That is the case if s names no standby, or if g makes every standby in s confirm each
+// commit. It returns false if s describes asynchronous replication.
 func (g *Guarantee) preserves(s Sync) bool {
 	all := g.Num == len(g.Standbys) && !slices.ContainsFunc(s.Standbys, func(name string) bool { return g.By(name) == nil })
 	return s.Method != SyncNone && (all || len(s.Standbys) == 0)
@@ -129,8 +135,8 @@ func (c *Chosen) String() string {
 	return fmt.Sprintf("%s %d of %v", c.Rule.Method, c.Num, c.Names)
 }
 
-// nextGuarantee returns the Guarantee that results when c replaces g. If synchronous_standby_names stays the
-// same, the new Guarantee inherits ID and InForce from g.
+// nextGuarantee returns the Guarantee that results when the standbys chosen in c replace those of g. If
+// synchronous_standby_names stays the same, the new Guarantee keeps g's ID, and is in effect if g was.
 func (c *Chosen) nextGuarantee(g *Guarantee, at time.Time) *Guarantee {
 	next := &Guarantee{Rule: c.Rule, Num: c.Num}
 	for _, name := range c.Names {
@@ -190,7 +196,9 @@ func (e *edit) chooseSyncStandbys(c Command) error {
 		return nil
 	}
 	next := c.Chosen.nextGuarantee(e.Guarantee, e.at)
-	if e.Guarantee == nil { // commits made before the choice takes effect may be only on the primary
+	// pgproxy has not managed the synchronous standbys so far, so commits may be only on the primary until
+	// this choice takes effect.
+	if e.Guarantee == nil {
 		next.Suspended = e.at
 	}
 	if len(next.Standbys) > 0 && !next.InForce && !next.preserves(e.Sync) {
@@ -233,7 +241,8 @@ func (e *edit) confirmSyncStandbys(c Command) error {
 	next.InForce, next.Suspended, next.Accepted = true, time.Time{}, ""
 	next.Standbys = slices.Clone(g.Standbys)
 	for i := range next.Standbys {
-		// not every standby must confirm, so any one of them may be behind
+		// If a commit needs only some of the standbys, any one of them may be behind, so none gets a time
+		// since which it has had every commit.
 		if s := &next.Standbys[i]; next.Num < len(next.Standbys) {
 			s.Since = time.Time{}
 		} else if s.Since.IsZero() {
@@ -248,9 +257,9 @@ func (e *edit) confirmSyncStandbys(c Command) error {
 	return nil
 }
 
-// suspendAfterRebuild suspends the Guarantee if the rebuilt standby b is synchronous, because its new data
-// may lack commits that it confirmed earlier. While a change of the standbys is not in effect yet, this
-// applies to every standby.
+// suspendAfterRebuild records that acknowledged commits may exist only on the primary after the synchronous
+// standby b has been rebuilt. Its new data may lack commits that it confirmed earlier. While a change of the
+// synchronous standbys is not in effect yet, this applies to any rebuilt standby.
 func (e *edit) suspendAfterRebuild(b *Backend) {
 	if e.Guarantee == nil || e.Guarantee.InForce && e.Guarantee.By(b.Name) == nil {
 		return
@@ -258,8 +267,8 @@ func (e *edit) suspendAfterRebuild(b *Backend) {
 	e.Guarantee = e.Guarantee.suspend(e.Epoch, e.at, b.Name)
 }
 
-// suspend returns a copy of g in which the given standbys may lack acknowledged commits. The copy has to take
-// effect again under the new id.
+// suspend returns a copy of g which records that the given standbys may lack acknowledged commits. The copy
+// has the new ID id, and is not in effect until the primary's agent reports that ID.
 func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guarantee {
 	next := *g
 	next.ID, next.InForce, next.Standbys = id, false, slices.Clone(next.Standbys)
@@ -313,9 +322,10 @@ func (e *edit) withdrawAcceptedLoss() {
 	}
 }
 
-// resetGuarantee starts the Guarantee of a new timeline. A candidate got its synchronous_standby_names before
-// it was promoted. If the same server was promoted again by hand (again is true), it still has its previous
-// setting. Until the standbys have caught up, only the new primary is known to have the earlier commits.
+// resetGuarantee sets the synchronous standbys for a primary on a new timeline. A server that pgproxy
+// promoted has the standbys that were chosen for it before the promotion. If again is true, the same server
+// was promoted again by hand and still has its previous standbys. Until the standbys have caught up, only the
+// new primary is known to have the earlier commits.
 func (e *edit) resetGuarantee(again bool) {
 	old := e.Guarantee
 	if old == nil {
@@ -336,8 +346,8 @@ func (e *edit) resetGuarantee(again bool) {
 	e.Sync = Sync{Method: chosen.Rule.Method, Num: max(1, chosen.Num)}
 }
 
-// Join returns a record that is true for a mix of commits, some of which s describes and some of which o
-// describes.
+// Join merges two records of which standbys have the commits. The result is true for every commit that either
+// s or o describes. It lists the standbys of both, with the lower Num.
 func (s Sync) Join(o Sync) Sync {
 	switch {
 	case o.Method == SyncNone:
@@ -349,13 +359,15 @@ func (s Sync) Join(o Sync) Sync {
 	slices.Sort(next.Standbys)
 	next.Standbys = slices.Compact(next.Standbys)
 	if next.Listed = len(next.Standbys); next.Listed > next.Num {
-		next.Method = SyncAny // with FIRST, the first release would assume that any one standby has all commits
+		// Use ANY. With FIRST, a leader of the first release would assume that each listed standby has all
+		// commits.
+		next.Method = SyncAny
 	}
 	return next
 }
 
-// AtStake describes the commits that a failover could lose while the Guarantee is suspended. It returns "" if
-// g is nil or not suspended.
+// AtStake describes the acknowledged commits that may exist only on the primary, and that a failover could
+// therefore lose. It returns "" if g is nil or there are no such commits.
 func (g *Guarantee) AtStake(primary string) string {
 	if g == nil || g.Suspended.IsZero() {
 		return ""

@@ -37,8 +37,9 @@ func (w wording) eventText(e Event) string {
 	return text
 }
 
-// parseEvent is the inverse of eventText. It returns false if it does not recognize the text. It recognizes only some kinds
-// of problems. Do not add to them, because Apply depends on the result.
+// parseEvent is the inverse of eventText. It returns false if it does not recognize the text. It recognizes
+// only some kinds of problems. Do not add more kinds, because Apply uses the result and must compute the same
+// State as the released versions.
 func (w wording) parseEvent(text string) (Event, bool) {
 	for kind := range EventKind(len(eventForms)) {
 		before, after, hasDetail := strings.Cut(w.event(kind), "%s")
@@ -81,8 +82,9 @@ func (w wording) parseProblem(text string) (kind ProblemKind, detail string, ok 
 	return ProblemUnknown, "", false
 }
 
-// cutDetail splits s at the first occurrence of after that is followed by a reason or by the end of s. The detail before it is
-// never empty.
+// cutDetail separates the detail at the start of s from the rest of an event's text. after is the fixed text
+// that follows the detail. The detail ends at the first occurrence of after that is followed by ": " or by
+// the end of s. The detail is never empty.
 func cutDetail(s, after string) (detail, rest string, ok bool) {
 	for i := 1; i <= len(s); i++ {
 		if rest, ok = strings.CutPrefix(s[i:], after); ok && (rest == "" || strings.HasPrefix(rest, ": ")) {
@@ -92,8 +94,9 @@ func cutDetail(s, after string) (detail, rest string, ok bool) {
 	return "", s, false
 }
 
-// ParseEvent returns the Event that a text describes. It accepts the current wording and that of the first two releases, which
-// report an event only as text. It treats an unknown text as the beginning of a problem.
+// ParseEvent returns the Event that a text describes. It accepts the current wording and that of the first
+// two releases, which report an event only as text. An unknown text becomes an EventTrouble, the event that
+// announces a problem.
 func ParseEvent(text string) Event {
 	e := parseLegacyEvent(text)
 	if e.Kind == EventTrouble { // parseLegacyEvent returns this kind for every unknown text
