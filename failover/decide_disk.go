@@ -17,8 +17,8 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
-// backendSpecs returns the backends in the leader's configuration. It omits the storage setting until all
-// members can decode it.
+// backendSpecs returns the backends in the leader's configuration. It clears their storage setting, which
+// marks a DRBD host, until all members run a release that can decode it.
 func (p *pass) backendSpecs() []cluster.Spec {
 	if p.state.Format >= cluster.ThirdRelease {
 		return p.in.Backends
@@ -167,7 +167,8 @@ func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 	case mine && l.Stopped:
 		p.advance(cluster.PhasePromote, o.Target, "it takes over the DRBD disk")
 	case l == nil && p.views[o.Old].down:
-		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
+		// End the switchover. beginFailover then replaces the lost primary.
+		p.end("%s is lost", o.Old)
 	case p.timeInPhase() >= p.in.StopWait:
 		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
 	default:

@@ -15,7 +15,9 @@ import (
 func handleImpostors(p *pass) {
 	for _, found := range p.confirmingImpostors() {
 		g := p.state.Guarantee
-		if g == nil { // the operator manages synchronous_standby_names, so the standby cannot be renamed
+		// The operator manages synchronous_standby_names, so pgproxy cannot rename the standby. Record only
+		// that no backend is certain to have the commits.
+		if g == nil {
 			if s := p.state.Sync; s.Method != cluster.SyncNone && p.state.Operation == nil {
 				s.Num = 0
 				p.propose(cluster.Command{Kind: cluster.KindSync, Sync: s})

@@ -74,8 +74,8 @@ func (p *pass) timeInPhase() time.Duration {
 	return p.in.Now.Sub(p.in.Known.Phase)
 }
 
-// sinceRestartAllowed returns the time since a failover was aborted so that the agent could restart the lost
-// primary. It returns false if that has not been tried.
+// sinceRestartAllowed returns the time since a failover was aborted in order to let the lost primary's agent
+// restart it. It returns false if no failover has been aborted since the cluster last had a primary.
 func (p *pass) sinceRestartAllowed() (time.Duration, bool) {
 	if was := p.in.State.Operation; was != nil && was.Kind == cluster.Failover && p.state.Operation == nil {
 		return 0, true // the failover was aborted in this pass
@@ -114,7 +114,9 @@ func (p *pass) resumesFromFence(old *cluster.Backend) bool {
 		return false
 	}
 	wait := p.in.RestartWait + agentStartWait
-	if l.Server == cluster.ServerStarting { // the server is replaying WAL that may exist on no other server
+	// Wait longer for a server that is starting, because it is replaying WAL that may exist on no other
+	// server.
+	if l.Server == cluster.ServerStarting {
 		wait = max(wait, p.in.StartWait)
 	}
 	return p.in.Now.Sub(p.in.Known.Fenced) < wait
@@ -136,8 +138,8 @@ func (p *pass) lostFor(b *cluster.Backend) time.Duration {
 	return p.timeInPhase()
 }
 
-// downBeforeOperation returns how long the lost primary was down before the current operation began. Its
-// agent had only that time to restart it, because an agent does not restart it during an operation.
+// downBeforeOperation returns how long the lost primary was down before the current failover began. Its agent
+// had only that time to restart it, because an agent keeps the old primary stopped during a failover.
 func (p *pass) downBeforeOperation(old *cluster.Backend) time.Duration {
 	return p.in.Known.Began.Sub(p.in.Known.Status[old.Name])
 }
@@ -202,7 +204,8 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
-		return "" // the demoted primary is itself a candidate
+		// The old primary now runs as a standby and can itself be promoted.
+		return ""
 	}
 	var candidates []candidate
 	for i := range p.state.Backends {
@@ -283,9 +286,10 @@ func (p *pass) onRecordedHistory(b *cluster.Backend, l *cluster.Local) bool {
 	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
 }
 
-// finishCheckpointPhase advances a switchover to PhaseDrain after the primary has written a checkpoint and
-// the target has caught up. Clients are not affected until then. The checkpoint only shortens the shutdown,
-// so the switchover continues if it fails, and does not wait for it if writes are failing anyway.
+// finishCheckpointPhase moves a switchover on to draining the primary, once the primary has written a
+// checkpoint and the target has caught up. Clients are not affected until then. The checkpoint only shortens
+// the shutdown. The switchover therefore continues if the checkpoint fails, and does not wait for it if
+// writes are failing anyway.
 func finishCheckpointPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseCheckpoint {
@@ -323,8 +327,8 @@ func (p *pass) standbyRestores() bool {
 	})
 }
 
-// finishDrainPhase advances a switchover to PhaseBarrier when no statement is running on the primary, or when
-// hold.drain has expired.
+// finishDrainPhase ends a switchover's wait for running statements when none is left on the primary, or when
+// hold.drain has expired. The members then stop using the primary (PhaseBarrier).
 func finishDrainPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDrain {
@@ -433,7 +437,8 @@ func finishStopPhase(p *pass) {
 	case mine && l.Stopped && target != nil && target.Timeline == p.state.Timeline && target.End >= l.End && l.End != 0:
 		p.advance(cluster.PhasePromote, o.Target, "it has received all WAL")
 	case l == nil && p.views[o.Old].down:
-		p.end("%s is lost", o.Old) // beginFailover handles the lost primary
+		// End the switchover. beginFailover then replaces the lost primary.
+		p.end("%s is lost", o.Old)
 	case p.timeInPhase() >= p.in.StopWait && mine && l.Stopped:
 		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all WAL in time")
 	case p.timeInPhase() >= p.in.StopWait:

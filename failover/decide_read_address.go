@@ -15,10 +15,12 @@ const laggingWait = 30 * time.Second
 
 // readHolder is a member that could hold a virtual IP for reads.
 type readHolder struct {
-	member  string
-	server  *cluster.Backend
-	reads   *cluster.Reads
-	stalled bool // the member's standby is stalled or unreachable, so the virtual IP must not move there
+	member string
+	server *cluster.Backend
+	reads  *cluster.Reads
+	// stalled is true if the member's standby confirms no WAL or is unreachable, so that the virtual IP must
+	// not move there. It is always false for the current holder.
+	stalled bool
 }
 
 // standby reports whether the server on the member's host is a standby that is up.
@@ -94,7 +96,8 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		best = &all[0]
 	}
 	switch {
-	case i < 0 && why == "": // a new leader waits for the holder's first report
+	case i < 0 && why == "":
+		// The leader is new and has no report from the holder yet, so leave the virtual IP where it is.
 		return
 	case i < 0:
 	case all[i].standby() && all[i].reads.Late == 0:

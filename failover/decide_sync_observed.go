@@ -12,8 +12,8 @@ import (
 //  1. A standby that can confirm commits is added as soon as one member observes that.
 //  2. A standby is removed when all members agree, and each has seen that enough of the remaining standbys
 //     have all earlier commits.
-//  3. For a new primary, no standby is recorded until the same condition holds. Any standby may have its
-//     commits until then.
+//  3. For a new primary, no standby is recorded until all members agree and have seen the standbys catch up.
+//     Until then, any standby may have its commits.
 func recordObservedSync(p *pass) {
 	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return

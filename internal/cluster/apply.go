@@ -451,7 +451,9 @@ func (e *edit) checkAdoption(b *Backend, c Command) error {
 	case o.Phase == PhaseRestart && b.Name == o.Old && c.Timeline == e.Timeline:
 		return nil
 	case o.Phase == PhasePromote && b.Name == o.Candidate && b.Name == o.Old && c.Timeline == e.Timeline:
-		return nil // the old primary was restarted as a primary before it could be promoted
+		// The old primary ran as a standby and was chosen for promotion, but was restarted as a primary
+		// before that happened.
+		return nil
 	}
 	return fmt.Errorf("%s: a %s is in phase %s", b.Name, o.Kind, o.Phase)
 }

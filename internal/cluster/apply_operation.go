@@ -152,11 +152,13 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	o := *e.Operation
 	o.Phase, o.Candidate, o.Chosen, o.Since = PhaseDetach, "", nil, e.at
 	if o.Kind == Switchover {
-		// The old primary is stopped and the other standbys may have less WAL, so continue as a failover.
+		// The switchover's target cannot be promoted. The old primary is stopped and the other standbys may
+		// have less WAL, so continue as a failover.
 		o.Kind, o.Target = Failover, ""
 	}
 	e.Operation = &o
-	if e.OnDisk(b.Name) { // a DRBD host has no separate data to rebuild
+	// Do not mark a DRBD host to be rebuilt, because it shares its data with the other host.
+	if e.OnDisk(b.Name) {
 		e.addEvent(Event{Kind: EventFailoverStep, Backend: b.Name, Detail: o.Phase.String(), Reason: c.Reason})
 		return nil
 	}

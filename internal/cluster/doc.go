@@ -6,11 +6,14 @@
 // versions run side by side during an upgrade, so Apply must compute the same State as the released versions
 // do, including every text that it stores.
 //
-// Apply enforces the safety rules, regardless of which member proposed a command. It rejects a primary that
-// has another system identifier, that is on an older timeline, or that is on the recorded timeline without
-// having been the recorded primary. S1 to S9 in the comments refer to the rules in docs/failover.md.
+// Apply enforces the safety rules, regardless of which member proposed a command. It rejects a new primary
+// that has another system identifier or is on an older timeline. On the recorded timeline it accepts only the
+// last primary or the other host of its DRBD disk. S1 to S9 in the comments refer to the rules in
+// docs/failover.md.
 //
 // The package uses these terms:
+//   - A member is one pgproxy process of the cluster. Its agent manages the PostgreSQL server on the same
+//     host.
 //   - The epoch is the version number of the State. Every change increments it.
 //   - The format level is the version of the encoding of State and Command.
 //   - A "recorded" value, such as the recorded primary, is the value in the State, as opposed to what a
