@@ -35,8 +35,8 @@ const (
 	ProblemDiskBehind                     // the disk of a DRBD host lacks commits
 	ProblemDiskAside                      // a standby has replaced the DRBD server, and this host's disk is kept unchanged
 	ProblemImpostor                       // an unknown client streams with the slot or name of a standby; Detail describes it
-	// ProblemGuaranteeVoid means that a server-wide setting lets commits succeed without waiting for a
-	// standby, although failover.synchronous is on. Detail has the remedy.
+	// ProblemGuaranteeVoid means that a server-wide synchronous_commit setting lets commits succeed before a
+	// standby has flushed them, although failover.synchronous is on. Detail has the remedy.
 	ProblemGuaranteeVoid
 	ProblemUnprotected // commits may be on the primary alone although failover.synchronous is on
 	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
