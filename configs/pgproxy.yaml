@@ -16,11 +16,11 @@
 # `*` means all local addresses. Put addresses in quotes, because `*` has a special meaning in
 # YAML.
 #
-# Secrets are stored in separate files. A secret file contains one line and has mode 0600, or 0640
-# if root owns it.
+# Secrets are stored in separate files. A secret file has mode 0600, or 0640 if root owns it. It
+# contains one line, unless the description of its key says otherwise.
 
-# The name of this member: up to 63 letters, digits, dots, dashes and underscores. The default is
-# the host name.
+# The name of this member: up to 63 letters, digits, dots, dashes and underscores, beginning with
+# a letter or digit. The default is the host name.
 #name: h2
 
 # The directory in which pgproxy stores the Raft log, the cluster state and the agent's files.
@@ -121,8 +121,9 @@ auth:
   stats_users: []
 
 # The PostgreSQL servers. At least one is required. Each entry has these keys:
-# - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores. Names that
-#   differ only in case are an error with `failover.synchronous`, and a warning otherwise.
+# - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores, beginning
+#   with a letter or digit. `primary` and `standby` are reserved. Names that differ only in case
+#   are an error with `failover.synchronous`, and a warning otherwise.
 # - `address`: A unique `host:port`. The host can be the directory of a Unix socket.
 # - `weight`: This server's share of the reads, relative to the other servers. A server with
 #   weight 0 gets only the reads that no other server can answer. Range: 0 to 1000000; default 1.
@@ -228,8 +229,8 @@ balance:
   # - `off`: Never. All statements go to the primary.
   mode: statement
   # Which writes a read on a standby must see.
-  # - `user`: All writes by the same application, on any of its connections. A later read never
-  #   sees older data than an earlier one.
+  # - `user`: All writes made through this member, on any connection. A session never sees older
+  #   data than it has already seen.
   # - `session`: All writes by the same session.
   # - `eventual`: Only those that the standby has already replayed.
   # - `primary`: All writes, because reads go to the primary.
@@ -304,13 +305,13 @@ failover:
   # other servers until they are used. 0 means no limit.
   slot_keep: 17179869184
   # Whether commits wait for a standby, so that a failover cannot lose them. This key and the next
-  # two must be the same on all members.
+  # two must be the same on all members. `on` and `strict` require `mode: managed`.
   # - `off`: pgproxy leaves `synchronous_standby_names` to you.
   # - `on`: pgproxy manages that setting. If no standby is available, writes continue unprotected.
   # - `strict`: Like `on`, but commits wait if no standby is available.
   synchronous: off
-  # The number of standbys that must confirm each commit. It must be at least 1, and less than the
-  # number of servers that have an agent.
+  # The number of standbys that must confirm each commit. With `synchronous` enabled, it must be
+  # less than the number of servers that have an agent. Range: 1 to 100.
   synchronous_standbys: 1
   # Which standbys confirm commits.
   # - `first`: pgproxy chooses exactly the required number of standbys, and replaces one that
@@ -380,7 +381,8 @@ hold:
   # A shell command that starts the server, such as a call to systemctl. It requires
   # `stop_command`. If it is empty, the agent uses pg_ctl.
   #start_command: ""
-  # A shell command that stops the server. If it is empty, the agent sends a signal.
+  # A shell command that stops the server. It requires `start_command`. If it is empty, the agent
+  # sends a signal.
   #stop_command: ""
   # The server log of a server that the agent starts with pg_ctl. If it is empty, the agent uses
   # the same file as Debian's pg_ctlcluster, or else `agent/postgresql.log` in `data_dir`.
