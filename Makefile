@@ -1,5 +1,5 @@
-# `make` builds the binaries, and `make help` lists the targets. Each target installs the Debian packages that it
-# needs (scripts/install-deps.sh).
+# `make` builds the binaries, and `make help` lists the targets. The demo, test and benchmark targets install the
+# Debian packages that they need (scripts/install-deps.sh).
 
 ifndef VERSION
 VERSION  := $(shell scripts/version.sh)
