@@ -71,7 +71,7 @@ type evidence struct {
 	primary              bool
 
 	agent           string        // name of the member on the backend's host; empty if there is none
-	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable
+	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable or not a voter
 	agentNotSeenYet bool          // the leader is so new that the agent may not have reported to it yet
 	local           *cluster.Local
 	inspectionAge   time.Duration // time since the agent's last inspection
@@ -108,8 +108,8 @@ func (e *evidence) find() finding {
 	return finding{}
 }
 
-// shutDown finds a server dead once it has written its shutdown checkpoint. It accepts no more writes, even
-// though its postmaster has not exited yet.
+// shutDown returns verdictDead for a server once it has written its shutdown checkpoint. It accepts no more
+// writes, even though its postmaster has not exited yet.
 func shutDown(e *evidence) finding {
 	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
 		return finding{}
@@ -117,8 +117,8 @@ func shutDown(e *evidence) finding {
 	return finding{verdictDead, "shut down", "its postmaster is only waiting for the archiver or a WAL receiver"}
 }
 
-// noProcess finds a server dead if its agent sees no postmaster and the members' probes confirm that the
-// server is gone.
+// noProcess returns verdictDead for a server if its agent sees no postmaster and the members' probes confirm
+// that the server is gone.
 func noProcess(e *evidence) finding {
 	if !e.postmasterGone() {
 		return finding{}
@@ -152,8 +152,8 @@ func (e *evidence) postmasterGone() bool {
 	return l.Postmaster == cluster.PostmasterKilled || l.Postmaster == cluster.PostmasterGone && l.Server != cluster.ServerBusy && l.Server != cluster.ServerUnknown
 }
 
-// refusedByTwo finds a server dead if a majority gets no response and its host refuses connections, either
-// from two members or repeatedly from one.
+// refusedByTwo returns verdictDead for a server if a majority gets no response and its host refuses
+// connections, either from two members or repeatedly from one.
 //
 // It gives no verdict if the agent has seen the server running since the first refusal. It also waits for the
 // agent to report how the server stopped, because a server that was shut down cleanly gets time to restart.
@@ -180,8 +180,8 @@ func refusedByTwo(e *evidence) finding {
 	return finding{verdictDead, "refused", "it refuses connections from " + strings.Join(refused, ", ") + e.errors()}
 }
 
-// hostLost finds a server lost if its host acknowledges no TCP packets from a majority of the voters. If a
-// member runs on that host, it must have stopped reporting too.
+// hostLost returns verdictLost for a server if its host acknowledges no TCP packets from a majority of the
+// voters. If a member runs on that host, it must have stopped reporting too.
 func hostLost(e *evidence) finding {
 	wait := hostWait
 	if e.agent == "" {
@@ -204,8 +204,8 @@ func hostLost(e *evidence) finding {
 	return finding{verdictLost, "host lost", what}
 }
 
-// postmasterStopped finds a server hung if a signal such as SIGSTOP has suspended its postmaster for
-// hung_after. No login can succeed, even if existing sessions still work.
+// postmasterStopped returns verdictHung for a server if a signal such as SIGSTOP has suspended its postmaster
+// for hung_after. No login can succeed, even if existing sessions still work.
 func postmasterStopped(e *evidence) finding {
 	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
 		return finding{}
@@ -213,8 +213,8 @@ func postmasterStopped(e *evidence) finding {
 	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
 }
 
-// cutOff finds a server dead if it is running but a majority cannot connect to it, for example because of a
-// firewall or a change of listen_addresses.
+// cutOff returns verdictDead for a server if it is running but a majority cannot connect to it, for example
+// because of a firewall or a change of listen_addresses.
 func cutOff(e *evidence) finding {
 	cut := e.members(func(l *memberView) bool {
 		return !l.answers && (l.refused && l.unanswered >= e.hungAfter && l.probeAge < e.runningFor || l.unacknowledged >= e.hungAfter)

@@ -671,6 +671,7 @@ func abandonFailedCandidate(p *pass) {
 // favor of other. The candidate is then rebuilt and loses its data, so these rules apply:
 //   - If slow is true, the candidate is still replaying WAL. Another standby must have at least as much WAL.
 //   - With asynchronous replication, a lost candidate gets start_wait to return if other is far behind it.
+//     There is no such wait in a switchover whose old primary can be restarted.
 //   - With synchronous replication, another server must have all acknowledged commits.
 func (p *pass) canReplaceCandidate(o *cluster.Operation, other *cluster.Backend, slow bool) bool {
 	best, _ := p.choose(p.detachedCandidates(o), o.Old)

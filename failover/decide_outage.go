@@ -118,8 +118,8 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 		return writeGap{}, false
 	}
 	g = writeGap{worked: r.At.Add(-f.Worked), began: r.At.Add(-f.Began), cause: p.causeOf(a.Holder, f), sqlState: f.SQLState}
-	// If the member was already failing before it got the virtual IP, do not count all of that time. The
-	// clients of this virtual IP were not using that member then.
+	// The member's writes may have been failing before it got the virtual IP, when the clients of that
+	// address were not using it. Count at most cluster.OutageAfter of that earlier time.
 	if got := a.Since.Add(-cluster.OutageAfter); got.After(g.began) && !a.Since.After(p.in.Now) {
 		g.worked, g.began = got, got
 	}

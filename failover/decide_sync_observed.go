@@ -10,10 +10,10 @@ import (
 // synchronous_standby_names (S5). It uses the standbys that the members observe and not the names in the
 // setting, because operators often use one list for all servers and keep the names of removed servers.
 //  1. A standby that can confirm commits is added as soon as one member observes that.
-//  2. A standby is removed when all members agree, and each has seen that enough of the remaining standbys
-//     have all earlier commits.
-//  3. For a new primary, no standby is recorded until all members agree and have seen the standbys catch up.
-//     Until then, any standby may have its commits.
+//  2. A standby is removed only when all members observe the same standbys, and each member has seen that
+//     enough of those standbys have all earlier commits.
+//  3. For a new primary, no standby is recorded until the conditions of rule 2 are met. Until then, it is
+//     unknown which standbys have the new primary's commits.
 func recordObservedSync(p *pass) {
 	if p.state.Operation != nil || p.state.Primary == "" || p.state.Guarantee != nil || len(p.confirmingImpostors()) > 0 {
 		return

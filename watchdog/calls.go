@@ -189,8 +189,8 @@ func respond(rw http.ResponseWriter, status int, body any) {
 	rw.Write(b.Bytes()) // a write error is ignored; the calling member detects a truncated response
 }
 
-// callLeader runs a request on the leader. If this member is the leader, it calls the function here.
-// Otherwise it sends q to the leader over the network.
+// callLeader runs a request on the leader. If this member is the leader, it calls the function that is passed
+// as the last argument. Otherwise it sends the request q to the leader over the network.
 func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, here func(context.Context, *leadership) (A, error)) (A, error) {
 	var answer A
 	if l := w.leader.Load(); l != nil {

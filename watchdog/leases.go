@@ -195,8 +195,8 @@ func (w *Watchdog) Left(backend string) time.Duration {
 	return h.Until(backend, timeline).Sub(now)
 }
 
-// LeaseEnd returns when this member's lease ends, whether or not the lease names a primary. The member may
-// hold virtual IPs until then.
+// LeaseEnd returns when this member's lease ends. The member may hold virtual IPs until then. Unlike Left,
+// LeaseEnd also applies while the cluster has no primary.
 func (w *Watchdog) LeaseEnd() time.Time {
 	// Load the request time before the lease, so that a concurrent grant cannot hide a suspend of the
 	// machine.

@@ -92,7 +92,8 @@ func (a *missingAddresses) complete(links []cluster.Link, wanted func(address st
 		} else if since, ok := a.mu.since[l.Address]; !ok {
 			a.mu.since[l.Address] = now
 		} else if l.Missing = now.Sub(since); l.Missing >= cluster.OutageAfter && l.Foreign == "" {
-			// A host outside the cluster that uses the address is not this member's failure.
+			// This member has failed to acquire the address in time. That does not count as its failure if a
+			// host outside the cluster (l.Foreign) is using the address.
 			a.mu.failed[l.Address] = now
 		}
 		l.Failed = now.Sub(a.mu.failed[l.Address]) < addressFailurePenalty

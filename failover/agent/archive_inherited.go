@@ -55,7 +55,8 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 		err = remove(k.a.files.archiveLeft())
 	}
 	ready := readyFiles(k.a.dataDir())
-	// Never move the position back, because PostgreSQL may mark an archived file as ready again.
+	// Never move the recorded archive position back, even though PostgreSQL may mark an archived file as
+	// ready again.
 	next.To = max(next.To, v.firstUnarchived(l.End, slices.Concat(ready, v.kept)))
 	err = errors.Join(err, k.setPosition(&next))
 	// Switch segments soon after a promotion, so that the first segment of the new timeline is archived.

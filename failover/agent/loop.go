@@ -28,8 +28,9 @@ type loop struct {
 	lastAction     Action    // action of the running task, or else of the last task
 	taskEndedAt    time.Time // when the last task ended
 	mayHaveStopped bool      // true if a step may have stopped the server since it was last seen running
-	// dataDirMissingAt is when the data directory was last seen to be missing. It is reset to zero when a
-	// step ends or the server runs.
+	// dataDirMissingAt is when the data directory was last seen to be missing. It is used to detect that
+	// someone else has filled the directory, and is reset to zero when a task of the agent ends or the server
+	// runs.
 	dataDirMissingAt time.Time
 	// binaryStamp identifies the postgres binary when the server was last seen running, to detect an update.
 	binaryStamp     string

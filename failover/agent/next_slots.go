@@ -64,9 +64,9 @@ type slotView struct {
 	mirrored        mirroredSlots
 }
 
-// mirroredSlots records the slots that this server keeps for receivers outside the cluster. It maps each slot
-// name to the timeline of the last primary that was seen to have the slot. The value is 0 if the slot's
-// receiver streams from this standby.
+// mirroredSlots records the replication slots that this server keeps for WAL receivers outside the cluster.
+// It maps each slot name to the timeline of the last primary that was seen to have the slot. The timeline is
+// 0 if this server is a standby and the receiver streams directly from it.
 type mirroredSlots map[string]uint32
 
 // nextSlots returns the changes that keep one replication slot for every other backend. Standbys keep these

@@ -328,7 +328,7 @@ func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose stri
 }
 
 // isUnreachable reports whether err means that the server was not reached or closed the connection. It
-// returns false for TLS errors.
+// returns false for a TLS alert from the server.
 func isUnreachable(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op != "remote error" || pgconn.Timeout(err) || errors.Is(err, context.Canceled) ||

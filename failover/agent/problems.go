@@ -23,9 +23,10 @@ const problemQuery = `SELECT
 	(SELECT last_failed_wal FROM pg_stat_archiver WHERE last_failed_time > coalesce(last_archived_time, '-infinity') AND current_setting('archive_mode') <> 'off'),
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
-// settingsQuery returns the changed settings that need a restart, except those that the command line
-// overrides. It also returns whether synchronous_commit is remote_apply for the server, a database or a role.
-// It cannot use current_setting for that, because the agent's connection overrides the value.
+// settingsQuery returns the changed settings that need a restart, except recovery targets and settings that
+// the command line overrides. It also returns whether synchronous_commit is remote_apply for the server, a
+// database or a role. It cannot use current_setting for that, because the agent's connection overrides the
+// value.
 const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line' AND name NOT LIKE 'recovery\_target%'),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`

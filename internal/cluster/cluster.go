@@ -144,7 +144,7 @@ type Samples struct {
 	// the samples, a caller gets the current round number from health.Sampler.Mark. Every round with a higher
 	// number queried the primary after that call.
 	Round    uint64
-	Primary  string // name of the backend that was queried as the primary
+	Primary  string // name of the primary whose WAL position was sampled
 	Timeline uint32
 	LSN      LSN // result of pg_current_wal_insert_lsn() in this round
 	Replayed []Replayed

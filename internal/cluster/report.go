@@ -138,7 +138,7 @@ type Reads struct {
 	// Late is how long the standby's lag has exceeded balance.max_lag. It is 0 if the lag is within the
 	// limit.
 	Late time.Duration `json:"late,omitempty"`
-	Near bool          `json:"near,omitempty"` // the standby's lag is less than half of balance.max_lag
+	Near bool          `json:"near,omitempty"` // the standby's lag is less than half of balance.max_lag, if set
 	// Promoted is set while the virtual IP still has sessions that began before the standby was promoted.
 	Promoted bool `json:"promoted,omitempty"`
 }

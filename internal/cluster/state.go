@@ -208,11 +208,11 @@ func (s *State) Differs(history []Fork) bool {
 //  3. Former is empty if there is a primary. Otherwise it is empty or names a backend.
 //  4. If there is a primary, the timeline and the system identifier are set.
 //  5. There are at most MaxEvents events. Their epochs never decrease and do not exceed Epoch.
-//  6. From the barrier of an operation on, there is no primary. The candidate is a backend that is not marked
-//     with Rebuild.
+//  6. Once an operation has reached PhaseBarrier, there is no primary. Operation.Candidate, if set, names a
+//     backend that is not marked with Rebuild.
 //  7. Virtual IPs are unique.
 //  8. A backend has a Recovery if and only if it is recovering.
-//  9. The old primary of an operation is Primary before the barrier and Former after it.
+//  9. Operation.Old equals Primary before PhaseBarrier, and equals Former from that phase on.
 func (s *State) check() error {
 	names := make(map[string]bool, len(s.Backends))
 	for i := range s.Backends {

@@ -27,7 +27,8 @@ func (c *Core) dispatch(b []byte, pos int) (done int, ok bool) {
 	return 0, next == sendNothing
 }
 
-// routeQueued chooses the slot for the queued messages. base is the input that starts with them.
+// routeQueued chooses the slot for the queued messages. base is the buffer of client input that starts with
+// them.
 func (c *Core) routeQueued(base []byte) sendStep {
 	if c.router.requestedSlot() != None || c.exchange.replayPending() || c.rare.shutdownCheck.open {
 		return sendLater
@@ -57,7 +58,8 @@ func (c *Core) routeQueued(base []byte) sendStep {
 }
 
 // prepareServer gives the chosen connection the session's state before the queued messages are sent, and
-// requests a connection if the slot is empty. base is the input that starts with the queued messages.
+// requests a connection if the slot is empty. base is the buffer of client input that starts with the queued
+// messages.
 func (c *Core) prepareServer(base []byte) sendStep {
 	// Avoid a connection whose functions were compiled for another search_path. This must come first, because
 	// it also determines which connection is requested below.

@@ -243,7 +243,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 		case !b.fromClient:
 			state = b.stateAfter(state)
 			continue
-		case i >= from: // rule 3: the outcome is unknown
+		case i >= from: // the batch may have committed (rule 3 at the top of this file)
 			if !b.failed {
 				x.toClient(None, l.error(pgerrcode.TransactionResolutionUnknown))
 			}
@@ -252,7 +252,7 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 			}
 		case b.failed:
 			state = b.stateAfter(state)
-		default: // rule 4: the batch had no lasting effect
+		default: // the batch had no lasting effect (rule 4)
 			ends := b.outcome.statements == 1 && (b.outcome.last == commandCommit || b.outcome.last == commandRollback)
 			x.toClient(None, l.error(pgerrcode.SerializationFailure))
 			if ends || here == txOutside && b.stateAfter(state) == txOutside {

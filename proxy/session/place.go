@@ -46,7 +46,7 @@ const (
 	placeOnStandby
 	placeLater   // wait for a response or a WAL position sample
 	placeMoved   // move the read-only transaction to the primary, then send there
-	placeNowhere // no server can run the messages in their transaction
+	placeNowhere // fail the read-only transaction: it can neither continue on the standby nor move
 )
 
 // place decides where the queued messages go. The client receives responses from one server at a time, so
@@ -128,8 +128,8 @@ func (pl *router) routeFacts() routeFacts {
 	return f
 }
 
-// route carries out the placement and returns the slot for the queued messages. It returns None if they must
-// wait.
+// route acts on the routing decision where, and returns the connection (Primary or Standby) to which the
+// queued messages are sent. It returns None if they must wait.
 func (c *Core) route(where placement) Slot {
 	switch where {
 	case placeRead:

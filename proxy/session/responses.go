@@ -209,7 +209,7 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 			x.setupDone()
 		}
 	case purposeDiscardSequences:
-		if e.failed { // the transaction was already aborted, so nothing was discarded
+		if e.failed { // DISCARD SEQUENCES failed in an aborted transaction, so the old values remain
 			s.inherited |= residueSequences
 		}
 	case purposeDiscardPlans:

@@ -55,7 +55,7 @@ func obscuresPath(v *lb.Verdict) bool {
 
 // hasStaleTypes reports whether the queued messages must avoid the connection in slot, because functions were
 // compiled there for another search_path. It also updates wantsUncompiled for the next connection request.
-// base is the input that contains the messages.
+// base is the buffer of client input that holds the messages' bytes.
 func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 	s := pl.exchange.conn(slot)
 	moved := s.movedPath || pl.settings.pathUnknown()
@@ -114,8 +114,8 @@ func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
 	return false
 }
 
-// movesPath reports whether the message may change search_path. v is the verdict for its statement, and base
-// is the input that contains it.
+// movesPath reports whether the message may change search_path. v is the analysis of the message's SQL, and
+// base is the buffer of client input that holds the message's bytes.
 func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectSetConfig
 	switch {

@@ -417,8 +417,9 @@ func (n *statements) beginBatch() uint64 {
 // lastChange returns the sequence number of the last change to the session's prepared statements.
 func (n *statements) lastChange() uint64 { return n.seq }
 
-// allRetained reports whether every prepared statement can be prepared again on another connection. If parsed
-// is true, the unnamed statement is ignored, because clients parse it again for each use.
+// allRetained reports whether every prepared statement can be prepared again on another connection. If the
+// argument is true, the unnamed statement is ignored, on the assumption that the client parses it again
+// before each use.
 func (n *statements) allRetained(parsed bool) bool {
 	return n.unretained == 0 || parsed && n.unretained == 1 && n.unnamed != nil && n.unnamed.unretained
 }
