@@ -8,9 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Abandon closes a connection to a server and discards any data that the server has not acknowledged. During
-// a network partition the kernel would otherwise keep retransmitting it for minutes. A write could then run
-// long after its client was told that the outcome is unknown, checked the data and repeated the write.
+// Abandon closes a connection to a server and discards any data that the server has not acknowledged at the
+// TCP level. During a network partition, the kernel would otherwise keep retransmitting that data for
+// minutes. A write could then run long after its client was told that the outcome is unknown. By then the
+// client may have checked the data and repeated the write.
 func Abandon(c io.Closer) error {
 	if conn, ok := c.(net.Conn); ok && discardUnacked(conn) {
 		return closeWithReset(conn)
@@ -19,7 +20,8 @@ func Abandon(c io.Closer) error {
 }
 
 // discardUnacked reports whether c has unacknowledged data, and if so sets SO_LINGER so that closing c
-// discards it. Other sockets are left to close normally, because the server would log a reset.
+// discards it. A socket without such data is left to close normally, because the server would log a
+// connection reset.
 func discardUnacked(c net.Conn) (dropped bool) {
 	sc, ok := c.(syscall.Conn)
 	if !ok {

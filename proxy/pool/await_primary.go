@@ -32,8 +32,9 @@ func (p *Pool) AcquirePrimaryFirst(ctx context.Context, r *Request) (*LeasedConn
 	return w.Wait(ctx)
 }
 
-// blockedBy reports whether h prevents w from getting a connection to the primary. A block on statements does
-// not apply to a client that is still logging in, because a login only establishes the client's identity.
+// blockedBy reports whether h, the cluster's current restriction on using the primary, prevents w from
+// getting a connection. A block on statements does not apply to a client that is still logging in, because a
+// login only establishes the client's identity.
 func (w *Waiter) blockedBy(h cluster.PrimaryBlock) bool {
 	switch h {
 	case cluster.BlockNothing:
@@ -81,7 +82,7 @@ func (p *Pool) withHoldTimeout(ctx context.Context, w *Waiter) (context.Context,
 }
 
 // primaryPool returns the backend pool of the primary, or an error if the primary cannot be used. It does not
-// check PrimaryBlock. The caller must have just called reconcile.
+// check whether the primary is paused or being replaced. The caller must have just called reconcile.
 func (p *Pool) primaryPool() (*backendPool, error) {
 	state := p.mu.state
 	if state == nil {
@@ -160,12 +161,12 @@ func (p *Pool) requeueForPrimary() []*BackendConn {
 	return bp.dispatch()
 }
 
-// suspendPrimaryWaiters moves the waiters for the primary out of bp's queues. They wait until the cluster
-// state no longer blocks the primary.
+// suspendPrimaryWaiters takes the requests for the current primary out of bp's queues. They wait until the
+// primary is no longer paused or being replaced.
 func (bp *backendPool) suspendPrimaryWaiters() { bp.clearQueues(nil) }
 
-// clearQueues moves the waiters that asked for the current primary back to the list of waiters for a primary.
-// It fails all other waiters on this backend with err, or leaves them queued if err is nil.
+// clearQueues moves the requests that asked for the current primary back to the list of requests that wait
+// for a usable primary. Requests for this specific backend fail with err, or stay queued if err is nil.
 func (bp *backendPool) clearQueues(err error) {
 	var again []*Waiter
 	bp.eachWaiter(func(w *Waiter) {

@@ -2,7 +2,8 @@ package pool
 
 import "time"
 
-// RetryPrimary is the value of Settings.Retry outside of tests.
+// RetryPrimary is the interval between login attempts on a primary that is not accepting logins. Only tests
+// use another value for Settings.Retry.
 const RetryPrimary = 250 * time.Millisecond
 
 // backoff paces the logins on a primary that does not accept them because it is unreachable, starting or
@@ -13,7 +14,8 @@ type backoff struct {
 	next   time.Time // earliest time for the next login attempt
 }
 
-// allowAttempt reports whether a login may be attempted now. If so, it delays the next attempt by every.
+// allowAttempt reports whether a login may be attempted now. If so, the next attempt is not allowed until the
+// interval every has passed.
 func (b *backoff) allowAttempt(every time.Duration) bool {
 	now := time.Now()
 	if now.Before(b.next) {

@@ -15,20 +15,26 @@ import (
 type BackendConn struct {
 	// Deps.Connect sets the following fields. Only Params and Notices are replaced later, by the pool.
 
-	net.Conn                    // must implement Socket if the connection is reusable; no data is buffered outside of it
-	Raw      net.Conn           // underlying TCP or Unix connection; closing it also ends Conn
-	Owner    any                // arbitrary data for the holder; the pool does not touch it
-	Backend  string             // name of the backend
-	Address  string             // network address of the backend
-	User     string             // user name as given by the client
-	Database string             // database name as given by the client
-	Key      Key                // key of the requests that this connection matches
-	Basis    Key                // Key without the server-side settings of the role and database
-	Account  any                // comparable identity of the role and database at the time of the login
-	PID      uint32             // process ID of the server process
-	Secret   []byte             // cancel key issued by the server
-	Params   []pgwire.Parameter // parameters that the server reported at login, in order
-	Notices  []byte             // complete NoticeResponse messages received during the login
+	// Conn must implement Socket if the connection is to be reused. No received data may be buffered outside
+	// of Conn.
+	net.Conn
+	Raw      net.Conn // underlying TCP or Unix connection; closing it also ends Conn
+	Owner    any      // arbitrary data for the holder; the pool does not touch it
+	Backend  string   // name of the backend
+	Address  string   // network address of the backend
+	User     string   // user name as given by the client
+	Database string   // database name as given by the client
+	// Key identifies the requests that this connection can serve.
+	Key Key
+	// Basis is like Key, but leaves out the settings from ALTER ROLE and ALTER DATABASE.
+	Basis Key
+	// Account is a comparable value that identifies the role and database as they were at the time of the
+	// login.
+	Account any
+	PID     uint32             // process ID of the server process
+	Secret  []byte             // cancel key issued by the server
+	Params  []pgwire.Parameter // parameters that the server reported at login, in order
+	Notices []byte             // complete NoticeResponse messages received during the login
 	// Started is the server's start time in microseconds since 1970, or 0 if unknown. It changes with every
 	// restart.
 	Started uint64
@@ -38,19 +44,21 @@ type BackendConn struct {
 	ID      uint64       // unique within this process
 	Term    *PrimaryTerm // term of the primary; nil for a connection to a standby
 	Created time.Time
-	gen     uint64  // generation of the backend pool when the connection was opened
-	jitter  float64 // random fraction by which pool.lifetime is shortened for this connection
-	sock    Socket  // Conn as a Socket; nil if the connection is not reusable
+	// gen is the value of backendPool.gen when the connection was opened. The connection is not reused once
+	// they differ.
+	gen    uint64
+	jitter float64 // random fraction by which pool.lifetime is shortened for this connection
+	sock   Socket  // Conn as a Socket; nil if the connection is not reusable
 
-	// The holder maintains the following fields.
+	// The caller that has checked the connection out maintains the following fields.
 
-	// State describes the session state that earlier holders have left in the connection.
+	// State describes the session state that earlier sessions have left in the connection.
 	State *session.ConnState
-	// changedParams holds the reported settings whose values differ from Params.
+	// changedParams holds the parameters whose last ParameterStatus value differs from their value at login.
 	changedParams map[string]string
 
-	// The following fields are guarded by Pool.mu. The holder may read Uses, which does not change while the
-	// connection is checked out.
+	// The following fields are guarded by Pool.mu. The caller that has checked the connection out may read
+	// Uses without the lock, because it does not change during a checkout.
 
 	Uses            uint64 // number of times the connection has been checked out
 	userPool        *userPool
@@ -58,9 +66,13 @@ type BackendConn struct {
 	checkout        *LeasedConn // points to checkoutStorage while the connection is checked out; otherwise nil
 	checkoutStorage LeasedConn  // reused for every checkout to avoid an allocation
 	idleSince       time.Time
-	pinned          bool // true if the connection is counted in userPool.pinned
+	// pinned is true while a session keeps the connection between transactions. It is then counted in
+	// userPool.pinned.
+	pinned bool
 
-	closedFor atomic.Uint32 // a LoginReason; LoginDemand means that no reason was given
+	// closedFor is the LoginReason for which the connection was closed. The zero value means that no reason
+	// was given.
+	closedFor atomic.Uint32
 }
 
 // Socket is the interface that the Conn of a reusable connection must implement.
@@ -68,7 +80,8 @@ type Socket interface {
 	// Quiet reports whether the socket is open and has received nothing from the server. It does not block,
 	// and consumes data only if it returns false.
 	Quiet() bool
-	// ServedBy reports whether the given worker reads from this socket.
+	// ServedBy reports whether this socket is read by the given worker, which is a value from
+	// Requester.Worker.
 	ServedBy(worker any) bool
 }
 
@@ -93,8 +106,8 @@ func (c *BackendConn) NoteParameter(name, value string) {
 // connection. No other goroutine may be using the connection.
 func (c *BackendConn) Terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second)) }
 
-// Abandon is like Terminate, but discards any data that the server has not acknowledged, so that it cannot be
-// executed later.
+// Abandon closes the connection and discards any data that the server has not acknowledged at the TCP level,
+// so that it cannot be executed later. If there is no such data, Abandon is the same as Terminate.
 func (c *BackendConn) Abandon() {
 	if discardUnacked(c.Raw) {
 		_ = closeWithReset(c.Raw)
@@ -119,10 +132,12 @@ type LeasedConn struct {
 	pool *backendPool
 	mu   struct {
 		sync.Mutex
-		ended       bool
-		cancels     int           // number of CancelRequests in progress for this connection
-		signal      cancelSignal  // combined result of all CancelRequests during this checkout
-		cancelsDone chan struct{} // created by end if there were CancelRequests; closed when all have finished
+		ended   bool
+		cancels int          // number of CancelRequests in progress for this connection
+		signal  cancelSignal // combined result of all CancelRequests during this checkout
+		// cancelsDone is closed when all CancelRequests have finished. It is created at the end of the
+		// checkout, and only if there were any.
+		cancelsDone chan struct{}
 	}
 }
 
@@ -130,9 +145,12 @@ type LeasedConn struct {
 type cancelSignal uint8
 
 const (
-	signalNone  cancelSignal = iota
-	signalSent               // The signal has been sent by the time the CancelRequest finishes. The next query consumes it.
-	signalStray              // the signal may arrive at any later time
+	signalNone cancelSignal = iota
+	// signalSent means that the server process will have been signaled by the time the CancelRequest
+	// finishes. The next query consumes the signal.
+	signalSent
+	// signalStray means that the cancel signal may reach the server process at any later time.
+	signalStray
 )
 
 // begin initializes lc for a new checkout. Reusing lc is safe, because a connection becomes idle only after
@@ -177,9 +195,11 @@ func (lc *LeasedConn) EndCancel(lost bool) {
 	}
 }
 
-// end ends the checkout. ok is false if it had already ended. If there were CancelRequests, cancelsDone is a
-// channel that is closed when they have finished. By then the connection has either been closed or must still
-// consume the cancel signal. Otherwise cancelsDone is nil.
+// end ends the checkout. ok is false if it had already ended.
+//
+// cancelsDone is nil if there were no CancelRequests during the checkout. Otherwise it is a channel that is
+// closed when they have all finished. At that point, the connection is either closed or needs a query to
+// consume the cancel signal.
 func (lc *LeasedConn) end() (cancelsDone <-chan struct{}, ok bool) {
 	lc.mu.Lock()
 	if lc.mu.ended {

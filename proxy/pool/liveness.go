@@ -16,8 +16,8 @@ import (
 const (
 	// minLivenessInterval is the minimum time between two liveness checks of a backend.
 	minLivenessInterval = time.Second
-	// suspectGracePeriod is the time after a lost connection during which newly released connections also
-	// become suspect.
+	// suspectGracePeriod extends a liveness check to connections that are released shortly after the loss of
+	// a connection. Those released within this time must also wait for the check before they are reused.
 	suspectGracePeriod = 10 * time.Millisecond
 )
 
@@ -51,7 +51,8 @@ func (lc *LeasedConn) MarkBroken() {
 	lc.pool.suspectIdle(lc.BackendConn)
 }
 
-// suspectIdle starts a liveness check after the server has closed c, unless one was started recently.
+// suspectIdle starts a check that the server is still alive, after the server has closed c. Idle connections
+// are not reused until the check succeeds. It does nothing if a check was started recently.
 func (bp *backendPool) suspectIdle(c *BackendConn) {
 	now := time.Now()
 	if c.gen != bp.gen || bp.parent.mu.shutdown || now.Sub(bp.suspectSince) < minLivenessInterval {
@@ -59,15 +60,16 @@ func (bp *backendPool) suspectIdle(c *BackendConn) {
 	}
 	check, genCtx := &livenessCheck{done: make(chan struct{})}, bp.genCtx
 	bp.suspectSince, bp.check = now, check
-	bp.parent.background.Go(func() { // started under the lock, so that shutdown waits for the goroutine
+	// Start the goroutine while holding the lock, so that shutdown is sure to wait for it.
+	bp.parent.background.Go(func() {
 		check.alive = bp.parent.deps.GoesOn(genCtx, c.Backend, c.Started)
 		close(check.done)
 		bp.parent.locked(func() []*BackendConn { return bp.finishCheck(check) })
 	})
 }
 
-// finishCheck applies the result of a liveness check. The suspect idle connections become available again if
-// the server is alive. Otherwise they are returned for closing.
+// finishCheck applies the result of a liveness check. If the server is alive, the idle connections that were
+// waiting for the check become available again. Otherwise they are returned for closing.
 func (bp *backendPool) finishCheck(check *livenessCheck) (out []*BackendConn) {
 	if bp.check != check {
 		return nil
@@ -84,7 +86,7 @@ func (bp *backendPool) finishCheck(check *livenessCheck) (out []*BackendConn) {
 }
 
 // pendingCheck returns the liveness check that must succeed before the idle connection c is used, or nil if c
-// is not suspect.
+// can be used at once.
 func (bp *backendPool) pendingCheck(c *BackendConn) *livenessCheck {
 	if bp.check != nil && c.idleSince.Before(bp.suspectSince.Add(suspectGracePeriod)) {
 		return bp.check

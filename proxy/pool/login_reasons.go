@@ -7,12 +7,13 @@ import "sync/atomic"
 type LoginReason uint32
 
 const (
-	// LoginDemand means that no connection is being replaced, and more are needed at the same time.
+	// LoginDemand means that the connection replaces no other. It was opened because more connections were
+	// needed.
 	LoginDemand LoginReason = iota
 	// LoginLost means that the old connection was lost, or that its server is no longer the primary.
 	LoginLost
-	// LoginLeftover means that a session left state that a reset cannot remove, or left in the middle of an
-	// operation.
+	// LoginLeftover means that a session left state in the old connection that a reset cannot remove, or
+	// ended in the middle of an operation.
 	LoginLeftover
 	// LoginUnsuitable means that the old connection held state from other sessions that the next session must
 	// not see.
@@ -52,7 +53,8 @@ func (up *userPool) noteClosed(c *BackendConn) {
 	why := LoginReason(c.closedFor.Load())
 	switch {
 	case why != LoginDemand:
-	case c.checkout != nil: // the holder closed it because it was broken or the lease had ended
+	case c.checkout != nil:
+		// The connection was closed while checked out, because it was broken or the lease had ended.
 		why = LoginLost
 	default:
 		why = LoginRetired

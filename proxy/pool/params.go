@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// InitialParams holds the parameters and notices that a server sent at the last login with a given key,
-// updated for later changes of the server's configuration. Connections with that key share it.
+// InitialParams holds the parameters and notices that a server sent at the last login for one connection Key.
+// The parameters are updated when the server's configuration changes. All connections with that key share the
+// value.
 type InitialParams struct {
 	Params  []pgwire.Parameter
 	Notices []byte // complete NoticeResponse messages
@@ -29,12 +30,14 @@ func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	if known == nil || known.gen != lc.gen {
 		known = lc.pool.noteParams(lc.BackendConn)
 	}
-	known.checked = time.Now() // the cached entry is at least as recent as the login of lc
+	// The server has accepted the login of lc, and the cached entry is at least as recent as that login.
+	known.checked = time.Now()
 	return known
 }
 
-// KnownParams returns the cached InitialParams for r without logging in. It returns false if they were not
-// confirmed within Settings.Trust. The caller must then acquire a connection and call ParamsOf.
+// KnownParams returns the cached parameters that the server would report at a login for r, without logging
+// in. It returns false if there are none, or if they were not confirmed within the duration Settings.Trust.
+// The caller must then acquire a connection and call ParamsOf.
 func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -49,9 +52,9 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 	return known, true
 }
 
-// learnDefaults updates c.Params and the cached InitialParams with reported settings that have changed
-// although no session set them. Such a change comes from the server's configuration, so new logins receive
-// the new values too.
+// learnDefaults handles parameters that the server reported as changed although no session set them. Such a
+// change comes from the server's configuration, so new logins would receive the new values too. It therefore
+// stores them in c.Params and in the cache of login parameters.
 func (p *Pool) learnDefaults(bp *backendPool, c *BackendConn) {
 	var now []pgwire.Parameter
 	for name, value := range c.changedParams {

@@ -27,13 +27,13 @@ type Cluster interface {
 type Deps struct {
 	Cluster Cluster
 	Lease   Lease
-	// Connect opens a connection to b and logs in as r specifies. t is the primary's term, or nil if b is a
-	// standby.
+	// Connect opens a connection to b and logs in as r specifies. If b is the primary, t is the period in
+	// which this member may use it, and the connection must belong to t. For a standby, t is nil.
 	Connect func(ctx context.Context, b cluster.Backend, t *PrimaryTerm, r *Request) (*BackendConn, error)
 	// RequestProbe requests a health probe of a backend after a connection to it has failed.
 	RequestProbe func(backend string)
-	// GoesOn reports whether a server is still running and has not been restarted. began is its start time,
-	// from BackendConn.Started. GoesOn must apply its own timeout.
+	// GoesOn reports whether a server is still running and has not been restarted. began is the server's
+	// start time, as recorded in BackendConn.Started. GoesOn must apply its own timeout.
 	GoesOn func(ctx context.Context, backend string, began uint64) bool
 	Waited func(time.Duration) // records how long a request waited for its connection
 	Nudge  func()              // called when the result of BarrierAcknowledged changes; must not block
@@ -45,7 +45,9 @@ type Settings struct {
 	Config
 	Hold   HoldConfig
 	Limits []Limit
-	Trust  time.Duration // how long cached InitialParams are used without confirmation from the server
+	// Trust is how long the cached parameters of an earlier login (InitialParams) may be used for new clients
+	// without confirmation from the server.
+	Trust time.Duration
 	// Retry is the interval between login attempts on a primary that is not accepting logins. A change of the
 	// cluster state or the lease triggers an attempt earlier.
 	Retry time.Duration
@@ -67,13 +69,16 @@ type Pool struct {
 	mu struct {
 		sync.Mutex
 		cfg Settings
-		// awaitingPrimary holds each *Waiter that is waiting for a primary, in order of arrival.
+		// awaitingPrimary holds the requests (*Waiter) that are waiting for a usable primary, in order of
+		// arrival.
 		awaitingPrimary list.List
-		// loginsAwaitingPrimary is like awaitingPrimary, but for clients that are still logging in.
+		// loginsAwaitingPrimary holds the requests of clients that are still logging in and are waiting for a
+		// usable primary, in order of arrival.
 		loginsAwaitingPrimary list.List
 		arrivals              uint64 // sequence number of the most recent waiter
-		// exchanges is the sequence number of the most recent waiter from Exchange. It is lower than the
-		// numbers from arrivals, so these waiters are served first.
+		// exchanges is the sequence number of the most recent request from Exchange, which replaces an
+		// unsuitable connection. These numbers are lower than those of ordinary requests, so replacements are
+		// served first.
 		exchanges uint64
 		state     *cluster.State // cluster state with which byName was last reconciled
 		byName    map[string]*backendPool
@@ -88,8 +93,8 @@ type backendPool struct {
 	parent  *Pool
 	backend cluster.Backend
 	primary bool
-	// gen is the current generation. It is incremented when the existing connections must not be reused.
-	// Except in CloseIdle, genCtx is canceled at the same time, which aborts running logins.
+	// gen is the pool's generation, a counter that is incremented when the existing connections must not be
+	// reused. Except in CloseIdle, genCtx is canceled at the same time, which aborts running logins.
 	gen    uint64
 	genCtx context.Context
 	endGen context.CancelCauseFunc
@@ -102,10 +107,16 @@ type backendPool struct {
 	// initialParams caches the login parameters by key. An entry is current only if its gen matches.
 	initialParams map[Key]*InitialParams
 
-	queues         []*userPool    // user pools that have waiters without a reservation
-	logins         list.List      // each *Waiter that has a reservation and is waiting to start its login
-	round          uint64         // number of calls of dispatch
-	primaryWaiters int            // waiters that asked for the current primary, with or without a reservation
+	// queues lists the user pools that have requests waiting for an idle connection or for room under the
+	// limits.
+	queues []*userPool
+	// logins holds the requests (*Waiter) that the limits allow to open a connection but whose login has not
+	// started yet.
+	logins list.List
+	round  uint64 // counts the calls of dispatch, which serves the waiters
+	// primaryWaiters counts the requests queued on this backend that asked for the current primary and not
+	// for a specific server.
+	primaryWaiters int
 	backoff        backoff        // active while this is the primary and it is not accepting logins
 	suspectSince   time.Time      // time of the connection loss that started the last liveness check
 	check          *livenessCheck // liveness check in progress, or nil
@@ -149,8 +160,8 @@ func (p *Pool) AcquireFirst(ctx context.Context, b cluster.Backend, r *Request) 
 	return w.Wait(ctx)
 }
 
-// waitAndConnect waits for a grant and checks out the granted connection or opens a new one. It waits again
-// if the connection is unusable.
+// waitAndConnect waits until w is given an idle connection or permission to open one, and returns that
+// connection checked out. It waits again if the connection turns out to be unusable.
 func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, error) {
 	var unusable *BackendConn
 	for {
@@ -176,8 +187,9 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 				return nil, err
 			}
 		case !g.check.healthy(ctx, g.genCtx), !c.quiet():
-			// The server is down, closed the connection, or sent a message because of a restart, a shutdown
-			// or a changed setting. Discard the connection instead of guessing which.
+			// The liveness check failed, or the server closed the idle connection or sent a message on it.
+			// The cause may be a restart, a shutdown or a changed setting. Discard the connection instead of
+			// guessing which.
 			unusable = c
 			p.deps.RequestProbe(c.Backend)
 			continue
@@ -189,13 +201,14 @@ func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, erro
 			p.discard(g.pool, c)
 			return nil, context.Cause(g.genCtx)
 		}
-		unusable = c // CloseIdle started a new generation in the meantime
+		// CloseIdle was called in the meantime, so this connection must not be used. Wait for another one.
+		unusable = c
 	}
 }
 
 // Exchange closes lc, which does not suit its session, and returns a connection that matches r. The new
-// connection takes over the reservation of the old one, so the session does not go to the back of the queue.
-// The errors are the same as for Acquire.
+// connection takes the place of the old one under the pool's limits, so the session does not go to the back
+// of the queue. The errors are the same as for Acquire.
 func (p *Pool) Exchange(ctx context.Context, lc *LeasedConn, r *Request) (*LeasedConn, error) {
 	w := p.waiterFor(lc.pool.backend, r)
 	bp, c := lc.pool, lc.BackendConn
@@ -223,8 +236,9 @@ func (p *Pool) TryAcquire(b cluster.Backend, r *Request) (lc *LeasedConn, ok boo
 	return lc, lc != nil
 }
 
-// AcquireExact returns the connection with the given ID if it is idle and its Uses still equals uses, which
-// means that no other holder has had it since. Otherwise it returns nil.
+// AcquireExact returns the connection with the given ID if it is idle and nobody else has used it since the
+// caller did. uses is the checkout count (BackendConn.Uses) that the caller last saw. It returns nil if that
+// connection is not available.
 func (p *Pool) AcquireExact(ctx context.Context, b cluster.Backend, r *Request, id, uses uint64) *LeasedConn {
 	lc, check := p.tryAcquireIdle(b, r, func(up *userPool) *BackendConn { return up.takeExact(r, id, uses) })
 	if check.healthy(ctx, ctx) {
@@ -248,7 +262,8 @@ func (p *Pool) tryAcquireIdle(b cluster.Backend, r *Request, take func(*userPool
 			p.mu.Unlock()
 			return nil, nil
 		}
-		// This does not bypass the queue, because a connection is never idle while a waiter could use it.
+		// Taking an idle connection here does not bypass the queue, because a connection is never idle while
+		// a waiter could use it.
 		up := bp.users[r.User]
 		if up == nil {
 			p.mu.Unlock()
@@ -272,8 +287,8 @@ func (p *Pool) tryAcquireIdle(b cluster.Backend, r *Request, take func(*userPool
 	}
 }
 
-// dial opens the connection that g permits. On failure it releases the reservation. again is true if the
-// server refused the login and the caller should go back to waiting.
+// dial opens the connection that g permits. On failure it frees the capacity that was reserved for the
+// connection. again is true if the server refused the login and the caller should go back to waiting.
 func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c *BackendConn, again bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -321,7 +336,8 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 	return c, false, nil
 }
 
-// checkOutIfCurrent checks c out. It returns nil if the generation of c has ended or the pool has shut down.
+// checkOutIfCurrent checks c out. It returns nil if the pool has shut down, or if bp has stopped reusing its
+// existing connections since c was opened.
 func (p *Pool) checkOutIfCurrent(bp *backendPool, c *BackendConn, fresh bool) *LeasedConn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -360,7 +376,7 @@ func (p *Pool) discard(bp *backendPool, c *BackendConn) {
 	})
 }
 
-// forget removes c from the pool and releases its reservation. It does not close c.
+// forget removes c from the pool, so that it no longer counts against the limits. It does not close c.
 func (bp *backendPool) forget(c *BackendConn) {
 	c.userPool.noteClosed(c)
 	c.endCheckout()
@@ -369,7 +385,7 @@ func (bp *backendPool) forget(c *BackendConn) {
 	bp.noteSlotFreed(c.userPool)
 }
 
-// endCheckout marks c as neither checked out nor pinned.
+// endCheckout marks c as no longer checked out and no longer kept by a session between transactions (pinned).
 func (c *BackendConn) endCheckout() {
 	c.checkout = nil
 	if c.pinned {

@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-// Lease is this member's time-limited permission to use a server as the primary (rule S1 in
-// docs/failover.md).
+// Lease is this member's time-limited permission to use a server as the primary. Without it, the member must
+// neither send data to the primary nor pass on its responses (rule S1 in docs/failover.md).
 type Lease interface {
 	// Left returns the remaining time of the lease, based on a fresh clock reading. The result is zero or
-	// negative if there is no lease. It is called for every batch and every response.
+	// negative if there is no lease. It is called for every write to the primary and every response from it.
 	Left(backend string) time.Duration
 	// Changed returns a channel that is closed when a lease is gained or lost. Expiry is not signaled and
 	// must be detected with Left.
@@ -37,7 +37,9 @@ type PrimaryTerm struct {
 	cluster  Cluster
 	lease    Lease
 	ended    atomic.Bool
-	expired  bool      // true if the term ended although the server is still the primary; written before end is called
+	// expired is true if the term ended although the server is still the primary. It is set before end is
+	// called.
+	expired  bool
 	reported sync.Once // ensures that the end of the term is logged once
 	// ctx is canceled when the term ends. This aborts connection attempts to the former primary.
 	ctx    context.Context
@@ -153,8 +155,9 @@ type fencedConn struct {
 	close       func() error // closes the connection once; concurrent callers wait for the first
 }
 
-// Write sends b to the primary if the lease is held. Otherwise it closes the connection, because the lease
-// might be renewed before the expiry is noticed, and the reader would then wait forever for a response.
+// Write sends b to the primary if the term is still valid. Otherwise it closes the connection. An error alone
+// would not be enough: if the lease were renewed before the pool noticed the expiry, the connection would
+// stay open and its reader would wait forever for a response.
 func (c *fencedConn) Write(b []byte) (int, error) {
 	if !c.PrimaryTerm.Valid() {
 		_ = Abandon(c)
@@ -163,8 +166,8 @@ func (c *fencedConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Read discards the data that it has read and returns ErrNoLease if the lease is no longer held, because
-// there may be a new primary by now.
+// Read reads from the primary. If the term is no longer valid after the read, it discards the data and
+// returns ErrNoLease, because there may be a new primary by now.
 func (c *fencedConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 && !c.PrimaryTerm.Valid() {

@@ -7,14 +7,16 @@ import (
 	"time"
 )
 
-// A request for a connection first waits in the queue of its user pool, in order of arrival. When the limits
-// allow a new connection, the waiter receives a reservation and moves to backendPool.logins until its login
-// can start. It still accepts an idle connection if one becomes available first.
+// A request for a connection first waits, in order of arrival, in the queue for its database and user. When
+// the limits allow a new connection, the waiter receives a reservation, which counts against those limits. It
+// then moves to backendPool.logins until its login can start. It still accepts an idle connection if one
+// becomes available first.
 //
 // These invariants hold whenever Pool.mu is not held:
 //
-//   - No idle connection or free capacity could serve a waiter without a reservation.
-//   - No idle connection could serve a waiter with a reservation.
+//   - If a waiter has no reservation, there is neither an idle connection nor free capacity that could serve
+//     it.
+//   - If a waiter has a reservation, there is no idle connection that could serve it.
 //   - Every login that could start has started.
 
 // join adds w to the queue of its backend, or to the list of waiters for a primary.
@@ -68,7 +70,9 @@ func (bp *backendPool) addWaiter(w *Waiter) *userPool {
 	}
 	if bp.backoff.active {
 		w.noteNoPrimary(now)
-		bp.parent.wake.Set() // Run may not have scheduled a retry, if there were no waiters before
+		// Wake Run to schedule the next login attempt. It may not have scheduled one while there were no
+		// waiters.
+		bp.parent.wake.Set()
 	}
 	return up
 }
@@ -83,7 +87,7 @@ func insert(waiters *list.List, w *Waiter) *list.Element {
 	return waiters.PushFront(w)
 }
 
-// dequeue removes w from its list and releases its reservation, if it has one.
+// dequeue removes w from the queue in which it waits, and frees any capacity that was reserved for it.
 func (bp *backendPool) dequeue(w *Waiter) {
 	up := bp.userPool(w.request.User)
 	if w.primary {
@@ -108,14 +112,15 @@ func (bp *backendPool) leaveUserPool(w *Waiter, up *userPool) {
 	}
 }
 
-// enqueueFirst gives w a reservation for a new connection, ahead of all ordinary waiters.
+// enqueueFirst reserves capacity for a new connection for w and queues its login ahead of all ordinary
+// waiters.
 func (bp *backendPool) enqueueFirst(w *Waiter) {
 	bp.parent.mu.exchanges++
 	w.seq = bp.parent.mu.exchanges
 	bp.reserve(w, bp.addWaiter(w))
 }
 
-// reserve gives w a reservation and adds it to the list of pending logins.
+// reserve counts a new connection for w against the limits and adds w to the list of pending logins.
 func (bp *backendPool) reserve(w *Waiter, up *userPool) {
 	bp.addReservation(up)
 	up.pending++
@@ -148,8 +153,8 @@ func (bp *backendPool) dispatch() (out []*BackendConn) {
 	return out
 }
 
-// nextWaiter returns the earliest waiter without a reservation, skipping the user pools that are blocked in
-// this round of dispatch.
+// nextWaiter returns the earliest request that is still waiting for an idle connection or free capacity. It
+// skips the user pools that the current call of dispatch has found to be blocked by a limit.
 func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 	for _, o := range bp.queues {
 		if o.blockedRound == bp.round {
@@ -162,7 +167,8 @@ func (bp *backendPool) nextWaiter() (w *Waiter, up *userPool) {
 	return w, up
 }
 
-// startLogins starts pending logins, as far as pool.connects and the backoff allow.
+// startLogins starts pending logins, up to pool.connects at a time. While the primary is not accepting
+// logins, it starts only one per retry interval.
 func (bp *backendPool) startLogins() {
 	for bp.logins.Len() > 0 && bp.opening < max(bp.parent.mu.cfg.Connects, 1) {
 		w := bp.logins.Front().Value.(*Waiter)
@@ -171,7 +177,8 @@ func (bp *backendPool) startLogins() {
 		}
 		up := bp.userPool(w.request.User)
 		bp.dequeue(w)
-		bp.addReservation(up) // keep the reservation, which dequeue released, for the new connection
+		// dequeue freed the capacity that was reserved for w. Reserve it again for the new connection.
+		bp.addReservation(up)
 		bp.opening++
 		bp.grant(w, nil)
 	}
@@ -185,14 +192,17 @@ func (bp *backendPool) grant(w *Waiter, c *BackendConn) {
 	w.deliver(bp.newGrant(c))
 }
 
-// newGrant returns a grant for c in the current generation.
+// newGrant returns the result for a waiter that receives the idle connection c or, if c is nil, permission to
+// open a new one.
 func (bp *backendPool) newGrant(c *BackendConn) grant {
 	g := grant{pool: bp, backend: bp.backend, conn: c, gen: bp.gen, genCtx: bp.genCtx}
 	if c != nil {
 		g.check = bp.pendingCheck(c)
 	}
 	if bp.primary {
-		g.term = bp.parent.mu.term // not nil, because usablePool started the term and ending it clears the queues
+		// The term is not nil here. usablePool starts it before a request is queued for the primary, and
+		// ending it empties the queues.
+		g.term = bp.parent.mu.term
 	}
 	return g
 }
@@ -231,9 +241,9 @@ func (bp *backendPool) grantOrKeep(c *BackendConn) (out []*BackendConn) {
 // maxOvertakes limits how many later waiters may be served ahead of the first waiter in a queue.
 const maxOvertakes = 8
 
-// overtaker returns a later waiter that can use c if the state left in c does not suit the first waiter in
-// the queue. Without overtaking, both waiters would need a new connection. It returns nil if the first waiter
-// should be served next.
+// overtaker returns a later waiter that may take c ahead of the first waiter, because the session state left
+// in c suits it but not the first waiter. Without overtaking, both waiters would need a new connection. It
+// returns nil if the first waiter should be served next.
 func (bp *backendPool) overtaker(c *BackendConn) *Waiter {
 	at := c.userPool.waiting.Front()
 	if at == nil || len(bp.queues) > 1 {
@@ -270,20 +280,21 @@ func (bp *backendPool) eachWaiter(f func(*Waiter)) {
 	walk(&bp.logins)
 }
 
-// Queued returns the number of requests that are waiting for a connection and have no reservation yet.
+// Queued returns the number of requests that are waiting for an idle connection or for the limits to allow a
+// new one.
 func (p *Pool) Queued() int { return int(p.queued.Load()) }
 
-// Crowded reports whether r would have a long wait on any of the backends, because more requests are queued
-// than there are connections.
+// Crowded reports whether r would have a long wait on at least one of the backends, because its database and
+// user have more queued requests than connections there.
 func (p *Pool) Crowded(r *Request, backends ...string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(backends, func(name string) bool { return p.userPoolOn(name, r.User).crowded() })
 }
 
-// ServesMore reports whether another session of the given user probably needs no new login. That is the case
-// if, on any server, the user has an idle connection or has reached a limit. All servers count because
-// read-only clients may have no connection to the primary.
+// ServesMore reports whether another session of the given user can probably be served without a new server
+// login. That is the case if the user has an idle connection or has reached a limit on at least one server.
+// Standbys count too, because read-only clients may have no connection to the primary.
 func (p *Pool) ServesMore(of User) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -295,7 +306,8 @@ func (p *Pool) ServesMore(of User) bool {
 	return false
 }
 
-// Awaited reports whether the first waiter in the user pool of lc could use lc.
+// Awaited reports whether the first request that is queued for the same backend, database and user as lc
+// could use lc.
 func (p *Pool) Awaited(lc *LeasedConn) bool {
 	if p.queued.Load() == 0 {
 		return false

@@ -44,7 +44,7 @@ func (p *Pool) Run(ctx context.Context) {
 	}
 }
 
-// expiryInterval returns the interval between calls of expire.
+// expiryInterval returns how often to look for connections that have exceeded pool.idle or pool.lifetime.
 func expiryInterval(cfg Settings) time.Duration {
 	every := min(cfg.Idle/2, time.Minute)
 	if cfg.Lifetime > 0 {
@@ -84,13 +84,13 @@ func (p *Pool) acknowledge() {
 	}
 }
 
-// BarrierAcknowledged returns the ID of the last operation whose barrier this member has completed, or 0 if
-// there is none. A barrier is complete when every connection to the old primary is closed, including those
-// that were being opened, and no write to it is in progress.
+// BarrierAcknowledged returns the ID of the last failover or switchover for which this member has completed
+// the barrier, or 0 if there is none. The barrier is complete when every connection to the old primary is
+// closed, including those that were being opened, and no write to it is in progress.
 func (p *Pool) BarrierAcknowledged() uint64 { return p.acknowledged.Load() }
 
-// locked calls f with p.mu held. After unlocking, it closes the connections of ended terms and the
-// connections that f returned.
+// locked calls f with p.mu held. After unlocking, it closes the connections that f returned, and those to a
+// primary that this member may no longer use.
 func (p *Pool) locked(f func() []*BackendConn) {
 	p.mu.Lock()
 	out := f()
@@ -127,10 +127,10 @@ func (p *Pool) closeTerms(leaving []*PrimaryTerm) {
 //     or is no longer the primary. It does the same for a standby that went down, whose reads can run
 //     elsewhere, and for the primary when the lease ends.
 //  2. It stops reusing the connections to a backend that was promoted, or that is no longer up for any other
-//     reason. Checked-out connections are closed when they are released. A primary in that state may still
-//     work for them, and no other server can serve them while it is the recorded primary.
+//     reason. Checked-out connections stay open until they are released. A primary that is not reported as up
+//     may still serve them, and no other server can while the cluster state names it as the primary.
 //
-// If there is a usable primary, it then requeues the waiters for a primary.
+// If there is a usable primary, reconcile then moves the requests that were waiting for one to its queue.
 func (p *Pool) reconcile() []*BackendConn {
 	if p.mu.shutdown {
 		return nil
@@ -180,8 +180,9 @@ func (p *Pool) reconcileBackends() (out []*BackendConn) {
 		left := b.Status != before && before == cluster.StatusUp
 		lost := b.Status != before && b.Status == cluster.StatusDown
 		if demoted || promoted || left || rebuilt || lost {
-			// For a former primary, this also closes the connections from its time as a standby, because a
-			// barrier must not be acknowledged while any connection to it is open.
+			// For a former primary, this also closes the connections from its time as a standby. This member
+			// must not confirm that it has stopped using the old primary while any connection to that server
+			// is open.
 			out = append(out, bp.retire(demoted || rebuilt || lost && !primary)...)
 		}
 		if demoted || promoted {
@@ -222,7 +223,8 @@ func (p *Pool) current(b cluster.Backend) *backendPool {
 	return bp
 }
 
-// available is like current, but also returns nil if b is the primary and is blocked for new work.
+// available returns the pool for b if new work may start on it. It returns nil if Pool.current does, or if b
+// is the primary and is paused or being replaced.
 func (p *Pool) available(b cluster.Backend) *backendPool {
 	if bp := p.current(b); bp != nil && !(bp.primary && p.mu.state.PrimaryBlocked()) {
 		return bp
@@ -231,8 +233,8 @@ func (p *Pool) available(b cluster.Backend) *backendPool {
 }
 
 // usablePool returns the pool for b, or an error if the backend no longer has the address and role given in
-// b. For the primary it starts a term if there is none, which requires a lease. The caller must have just
-// called reconcile.
+// b. For the primary, it starts a PrimaryTerm if there is none, and fails if this member holds no lease. The
+// caller must have just called reconcile.
 func (p *Pool) usablePool(b cluster.Backend) (*backendPool, error) {
 	bp := p.mu.byName[b.Name]
 	switch {
@@ -251,8 +253,8 @@ func (p *Pool) usablePool(b cluster.Backend) (*backendPool, error) {
 	return bp, nil
 }
 
-// endTerm ends the current term and returns the idle connections to the primary for closing. closeTerms later
-// closes those that are checked out or being opened.
+// endTerm ends the period in which this member may use the current primary, and returns the idle connections
+// to it for closing. closeTerms later closes those that are checked out or being opened.
 func (p *Pool) endTerm() []*BackendConn {
 	t := p.mu.term
 	p.mu.term = nil
@@ -264,8 +266,8 @@ func (p *Pool) endTerm() []*BackendConn {
 	return nil
 }
 
-// Term returns the primary's term, for a connection to b that is opened outside the pool. It returns nil if b
-// is a standby.
+// Term returns the PrimaryTerm to which a connection to b must belong if it is opened outside the pool. It
+// returns nil if b is a standby.
 func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 	p.locked(func() []*BackendConn {
 		out := p.reconcile()
@@ -278,8 +280,9 @@ func (p *Pool) Term(b cluster.Backend) (t *PrimaryTerm, err error) {
 	return t, err
 }
 
-// retire starts a new generation. It aborts running logins, clears the queues, and returns the idle
-// connections for closing. If hard is true, it also closes the checked-out connections.
+// retire stops all existing connections of bp from being reused. It aborts running logins, empties the
+// queues, and returns the idle connections for closing. If hard is true, it also closes the checked-out
+// connections.
 func (bp *backendPool) retire(hard bool) (out []*BackendConn) {
 	bp.gen++
 	bp.endGen(fmt.Errorf("connect to backend %q: %w", bp.backend.Name, ErrRetryable))
@@ -288,8 +291,8 @@ func (bp *backendPool) retire(hard bool) (out []*BackendConn) {
 	bp.evictAll(&out)
 	for c := range bp.conns {
 		if c.checkout != nil && hard {
-			// LeasedConn.Close would take the pool's lock. The holder gets an I/O error and ends the
-			// checkout.
+			// Close only the socket, because LeasedConn.Close would take the pool's lock, which is already
+			// held. The session that uses the connection gets an I/O error and ends the checkout.
 			_ = Abandon(c.Raw)
 		}
 	}

@@ -42,7 +42,8 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 		return
 	}
 	c.status = connCleaning
-	p.background.Add(1) // added under the lock, so that shutdown waits for the goroutine
+	// Register the goroutine while holding the lock, so that shutdown is sure to wait for it.
+	p.background.Add(1)
 	p.mu.Unlock()
 	go p.clean(bp, c, lc.Tx, dirty, cancelsDone)
 }
@@ -52,8 +53,9 @@ func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cancelsDone <-chan struct{}) {
 	defer p.background.Done()
 	if cancelsDone != nil {
-		// A late cancellation must not hit the next holder. The server sends the signal before it closes the
-		// connection of the CancelRequest, so the query below consumes the signal.
+		// Wait for the CancelRequests, so that they cannot cancel a query of the next session. The server
+		// signals its process before it closes the connection of a CancelRequest, so the query sent below
+		// consumes the signal.
 		<-cancelsDone
 	}
 	var err error
@@ -71,10 +73,12 @@ func (p *Pool) clean(bp *backendPool, c *BackendConn, tx byte, dirty bool, cance
 	p.store(bp, c, false)
 }
 
-// store returns c to the pool, or closes it if it is no longer needed. If needsReset is true, the next holder
-// must reset c. In that case store does nothing and returns false unless the first waiter can use c.
+// store returns c to the pool, or closes it if it must not be reused. If needsReset is true, the next session
+// has to reset c, so c is accepted only if the first waiter can use it. If that waiter cannot, store does
+// nothing and returns false.
 func (p *Pool) store(bp *backendPool, c *BackendConn, needsReset bool) bool {
-	_ = c.SetDeadline(time.Time{}) // fails only on a closed connection, which quiet detects later
+	// SetDeadline fails only on a closed connection, which is detected later, when the socket is checked.
+	_ = c.SetDeadline(time.Time{})
 	now := time.Now()
 	p.mu.Lock()
 	if needsReset && !c.userPool.firstWaiterAccepts(c) {
@@ -97,9 +101,9 @@ func (p *Pool) store(bp *backendPool, c *BackendConn, needsReset bool) bool {
 	return true
 }
 
-// expire evicts the idle connections that have exceeded pool.idle or pool.lifetime and returns them for
-// closing. An active user pool keeps pool.min connections regardless of pool.idle. It also deletes unused
-// user pools.
+// expire removes the idle connections that have exceeded pool.idle or pool.lifetime and returns them for
+// closing. A recently used database and user keep pool.min connections regardless of pool.idle. expire also
+// deletes the user pools that are empty and unused.
 func (p *Pool) expire() (out []*BackendConn) {
 	cfg, now := &p.mu.cfg, time.Now()
 	limit := now.Add(-cfg.Idle)
@@ -134,7 +138,8 @@ func (up *userPool) minIdle(now time.Time) int {
 	return 0
 }
 
-// exceedsLifetime reports whether c is older than lifetime, reduced by the jitter of c.
+// exceedsLifetime reports whether c is too old to be reused. The limit is lifetime, shortened by a random
+// fraction that is fixed for each connection. A lifetime of 0 means no limit.
 func (c *BackendConn) exceedsLifetime(now time.Time, lifetime time.Duration) bool {
 	return lifetime > 0 && now.Sub(c.Created) > lifetime-time.Duration(c.jitter*float64(lifetime))
 }

@@ -16,12 +16,14 @@ type Request struct {
 
 // Requester identifies the client for which connections are requested. It is immutable.
 type Requester struct {
-	User  User
-	Key   Key
-	Basis Key       // Key without the server-side settings of the role and database
-	Since time.Time // when those server-side settings were looked up
-	// Worker is the worker that reads the client's connections. The pool prefers connections that it already
-	// serves. If Worker is nil, there is no preference.
+	User User
+	Key  Key
+	// Basis is like Key, but leaves out the settings from ALTER ROLE and ALTER DATABASE.
+	Basis Key
+	// Since is when the settings from ALTER ROLE and ALTER DATABASE were looked up for this client.
+	Since time.Time
+	// Worker identifies the event loop that reads the client's connections. The pool prefers server
+	// connections that the same loop already reads. If Worker is nil, there is no preference.
 	Worker any
 	Login  any // login data for Deps.Connect; opaque to the pool
 }
@@ -35,7 +37,8 @@ type Key string
 // NewRequest returns a request that accepts any state that other sessions have left in a connection.
 func NewRequest(by Requester) *Request { return &Request{Requester: &by} }
 
-// LookingFor returns a request for the same client with the requirements w. It does not modify r.
+// LookingFor returns a request for the same client that accepts only connections whose leftover session state
+// satisfies w. It does not modify r.
 func (r *Request) LookingFor(w session.Wants) *Request {
 	if r.hasWants && r.wants == w {
 		return r
@@ -43,9 +46,12 @@ func (r *Request) LookingFor(w session.Wants) *Request {
 	return &Request{Requester: r.Requester, wants: w, hasWants: true}
 }
 
-// accepts reports whether c can serve r. The state left in c must suit the session, and the keys must match.
-// The server-side settings of the role and database may differ only if c is newer than the client's lookup of
-// them. A new login would not have the client's values either, so they must be applied with SET.
+// accepts reports whether c can serve r. The session state left in c must suit the session, and the keys must
+// match.
+//
+// As an exception, the settings from ALTER ROLE and ALTER DATABASE may differ if c was opened after they were
+// looked up for the client. A new login would not get the client's values either, so they must be applied
+// with SET.
 func (r *Request) accepts(c *BackendConn) bool {
 	return (c.Key == r.Key || c.Basis == r.Basis && c.Created.After(r.Since)) && r.fit(c) != session.FitNone
 }
@@ -58,7 +64,8 @@ func (r *Request) fit(c *BackendConn) session.Fit {
 	return r.wants.Fit(c.State)
 }
 
-// Renew replaces the request old with now wherever the pool has kept old for opening pool.min connections.
+// Renew replaces the request old with now wherever the pool has saved old. The pool saves the last request of
+// each database and user in order to open connections for pool.min.
 func (p *Pool) Renew(old, now *Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -66,7 +66,8 @@ func blocksOnlyNewLogins(err error) bool {
 	case pgerrcode.InvalidAuthorizationSpecification:
 		return true
 	case pgerrcode.InsufficientPrivilege, pgerrcode.ObjectNotInPrerequisiteState:
-		return refused.Routine() == "CheckMyDatabase" // in other routines these codes concern a startup parameter
+		// From any other routine, these SQLSTATEs mean that a startup parameter was rejected.
+		return refused.Routine() == "CheckMyDatabase"
 	}
 	return false
 }
@@ -95,9 +96,9 @@ const (
 	refusalAge = time.Minute
 )
 
-// handleRefusal processes the error of a failed login and reports whether the waiter should go back to
-// waiting. starting is true for a client that is still logging in. Such a client has the newest credentials,
-// so it does not wait for a new password.
+// handleRefusal processes the error of a failed server login and reports whether the request should go back
+// to waiting. starting is true if the client itself is still logging in. Such a client has just supplied its
+// password, so there is no point in waiting for a newer one.
 func (bp *backendPool) handleRefusal(up *userPool, err error, starting bool) (again bool) {
 	refused, _ := errors.AsType[*pgwire.ServerError](err)
 	scope := limitNone
@@ -108,9 +109,12 @@ func (bp *backendPool) handleRefusal(up *userPool, err error, starting bool) (ag
 		return false
 	}
 	if !bp.connected(up) {
-		worthWaiting := bp.primary || bp.evictionCandidate(up.key, scope) != nil // otherwise the read can run on another server
+		// On a standby, wait only if closing an idle connection can free a slot, because the read can run on
+		// another server instead.
+		worthWaiting := bp.primary || bp.evictionCandidate(up.key, scope) != nil
 		if scope == limitNone {
-			// another client may log in with the new password
+			// If the password was rejected, waiting may help, because another client may log in with the new
+			// one.
 			worthWaiting = bp.primary && !starting && pgwire.RefusesPassword(err)
 		}
 		if !worthWaiting {
@@ -157,8 +161,9 @@ func (bp *backendPool) connected(up *userPool) bool {
 	return false
 }
 
-// noteLoginSuccess updates the refusal state after a successful login. If requests are still waiting, the
-// next login may be attempted immediately.
+// noteLoginSuccess records that the server has accepted a login. If the server had been refusing logins and
+// requests are still waiting, the next login may be attempted immediately. If none are waiting, the refusal
+// is forgotten.
 func (up *userPool) noteLoginSuccess() {
 	r := up.refusal
 	switch {
@@ -176,8 +181,9 @@ func (up *userPool) exceedsServerLimit(n int) bool {
 	return up.refusal != nil && up.reserved+n > up.refusal.allowed
 }
 
-// mayExceedServerLimit reports whether it is time to attempt a login beyond the number that the server is
-// known to allow. If not, it may start closing an idle connection that counts against the same limit.
+// mayExceedServerLimit reports whether it is time to try another login although the server has refused the
+// last one. If it is not, the function may start closing an idle connection that counts against the same
+// server limit, to make room.
 func (bp *backendPool) mayExceedServerLimit(up *userPool) bool {
 	r, now := up.refusal, time.Now()
 	if r.closing {
@@ -187,7 +193,9 @@ func (bp *backendPool) mayExceedServerLimit(up *userPool) bool {
 		r.next = now.Add(r.pause)
 		return true
 	}
-	if soon := bp.lastClosed.Add(exitTime); now.Before(soon) { // a connection was just closed, and its slot may be enough
+	// If a connection was just closed, retry as soon as its server process has exited, instead of closing
+	// another one.
+	if soon := bp.lastClosed.Add(exitTime); now.Before(soon) {
 		if soon.Before(r.next) {
 			r.next = soon
 			bp.parent.wake.Set()
@@ -201,9 +209,10 @@ func (bp *backendPool) mayExceedServerLimit(up *userPool) bool {
 	return false
 }
 
-// MakeRoom frees a server slot for a login outside the pool that was refused with the given SQLSTATE and
-// routine. It closes the longest-idle connection that counts against the same limit, and waits until the
-// server has freed the slot. It returns false if there is no such connection.
+// MakeRoom helps a login outside the pool that the server refused because of a connection limit. code and
+// routine are the fields of the server's error. MakeRoom closes the longest-idle connection that counts
+// against the same limit, and waits until the server has freed its slot. It returns false if there is no such
+// connection.
 func (p *Pool) MakeRoom(backend string, of User, code, routine string) bool {
 	var closed chan struct{}
 	p.locked(func() []*BackendConn {
@@ -244,8 +253,8 @@ func (s limitScope) covers(a, b User) bool {
 	return false
 }
 
-// closeAndWait closes the idle connection c in the background. c keeps its reservation until the server has
-// freed its slot. The callback then runs with Pool.mu held.
+// closeAndWait closes the idle connection c in the background. c counts against the pool's limits until its
+// server process has exited. The callback then runs with Pool.mu held.
 func (bp *backendPool) closeAndWait(c *BackendConn, then func()) {
 	c.userPool.remove(c.userPool.indexOf(c))
 	c.status = connCleaning
@@ -294,8 +303,8 @@ func (p *Pool) Retry(user string) {
 	}
 }
 
-// noteSlotFreed records that a connection was closed, and schedules an early login attempt for the refused
-// waiters that may benefit.
+// noteSlotFreed records that a connection was closed. The server may now accept a login that it refused
+// before, so the next attempt is moved forward for the waiters that may benefit.
 func (bp *backendPool) noteSlotFreed(of *userPool) {
 	bp.lastClosed = time.Now()
 	for _, up := range bp.queues {

@@ -3,19 +3,22 @@ package pool
 import "time"
 
 // Several pgproxy processes can use one server without knowing each other's pools. Each therefore learns from
-// every probe how many slots the server has left (KeepRoom). If few are left, it closes idle connections by
-// these rules:
+// every health probe how many connection slots the server has left (KeepRoom). If few are left, it closes
+// idle connections by these rules:
 //
 //  1. At each probe, it closes as many as are needed to restore the reserve of free slots.
 //  2. While some slots are free, a connection must have been idle for idleAgeWhenLow. If none is free,
 //     idleAgeWhenFull is enough, because a client may be waiting. Recently used connections stay open, so
 //     that two pgproxy processes do not force each other to reconnect repeatedly.
-//  3. A user's last connection is closed only after all other candidates. Apart from that, the longest-idle
-//     connection is closed first.
+//  3. The last connection of a database and user is closed only after all other candidates. Apart from that,
+//     the longest-idle connection is closed first.
 //  4. The connections required by pool.min stay open.
 const (
-	minFreeSlots     = 3  // the reserve of free slots is at least this number
-	freeSlotsDivisor = 20 // the reserve is also at least the total number of slots divided by this number
+	// minFreeSlots is the smallest number of connection slots that the pool tries to keep free on a server.
+	minFreeSlots = 3
+	// The pool also tries to keep 1/freeSlotsDivisor of the server's slots free, if that is more than
+	// minFreeSlots.
+	freeSlotsDivisor = 20
 	idleAgeWhenFull  = 5 * time.Second
 	idleAgeWhenLow   = time.Minute
 )
@@ -66,7 +69,8 @@ func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	return first
 }
 
-// closesBefore reports whether the idle connection c should be closed before o, according to rule 3 above.
+// closesBefore reports whether the idle connection c should be closed before o. The last connection of a
+// database and user is closed last. Otherwise the one that has been idle longer is closed first.
 func (c *BackendConn) closesBefore(o *BackendConn) bool {
 	if last, others := c.userPool.reserved == 1, o.userPool.reserved == 1; last != others {
 		return others

@@ -64,7 +64,8 @@ type Info struct {
 	Size                    int // pool.size in transaction mode; 0 if pool.size does not limit these connections
 }
 
-// Users describes all user pools that have a connection or a waiter, sorted by backend, database and user.
+// Users returns the counts for each backend, database and user that has an idle or checked-out connection or
+// a waiter. The result is sorted by those three names.
 func (p *Pool) Users() []Info {
 	p.mu.Lock()
 	all := make(map[[3]string]*Info)
@@ -75,7 +76,8 @@ func (p *Pool) Users() []Info {
 				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name}
 			}
 			all[of].Waiting += up.waiting.Len() + up.pending
-			all[of].Opening += up.reserved // the loop below subtracts the established connections
+			// up.reserved includes the established connections. The loop below subtracts them.
+			all[of].Opening += up.reserved
 			if p.mu.cfg.Mode == Transaction && !key.Replication {
 				all[of].Size = p.mu.cfg.Size
 			}

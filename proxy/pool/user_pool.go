@@ -18,21 +18,30 @@ type User struct {
 // userPool holds the connections and waiters for one database and user on one backend, regardless of their
 // startup parameters. All fields are guarded by Pool.mu.
 type userPool struct {
-	key          User
-	pool         *backendPool
-	limit        int               // index of the applicable entry of `limits`, or -1
-	reserved     int               // number of open connections plus logins that are running or about to start
-	idle         []*BackendConn    // idle connections, most recently released last
-	waiting      list.List         // each *Waiter that has no reservation, in order of arrival
-	pending      int               // number of this pool's waiters in backendPool.logins
-	warming      int               // number of connections being opened for pool.min
-	pinned       int               // number of connections that pinned sessions keep between transactions
-	blockedRound uint64            // last round of dispatch in which the first waiter could not be served
-	refusal      *serverRefusal    // nil unless the server is refusing further connections
-	lastRequest  *Request          // most recent request; used to open connections for pool.min
-	account      any               // Account of the most recent login; connections with another one are outdated
-	lastUsed     time.Time         // when a connection was last requested or released
-	unreplaced   [loginReasons]int // closed connections that have not been replaced yet, by reason
+	key  User
+	pool *backendPool
+	// limit is the index of the entry in the `limits` configuration that applies to this pool, or -1 if none
+	// limits it.
+	limit    int
+	reserved int            // number of open connections plus logins that are running or about to start
+	idle     []*BackendConn // idle connections, most recently released last
+	// waiting holds the requests (*Waiter) that need an idle connection or room under the limits, in order of
+	// arrival.
+	waiting list.List
+	// pending counts this pool's requests that may open a connection but have not started their login.
+	pending int
+	warming int // number of connections being opened for pool.min
+	pinned  int // number of connections that sessions keep between transactions
+	// blockedRound is the value of backendPool.round when dispatch last failed to serve this pool's first
+	// waiter.
+	blockedRound uint64
+	refusal      *serverRefusal // nil unless the server is refusing further connections
+	lastRequest  *Request       // most recent request; used to open connections for pool.min
+	// account is the BackendConn.Account of the most recent login. Connections with a different value are
+	// outdated.
+	account    any
+	lastUsed   time.Time         // when a connection was last requested or released
+	unreplaced [loginReasons]int // closed connections that have not been replaced yet, by reason
 }
 
 // userPool returns the user pool for key, creating it if necessary.
@@ -49,8 +58,9 @@ func (bp *backendPool) userPool(key User) *userPool {
 // that the others can expire.
 func (up *userPool) take(r *Request) *BackendConn { return up.remove(up.best(r)) }
 
-// takeUnlessSuspect is like take, but returns nil if the best connection is waiting for a liveness check. It
-// tries no others, because they usually are too.
+// takeUnlessSuspect removes and returns the best idle connection for r. It returns nil if there is none, or
+// if that connection must wait for a check that the server is still alive. It does not try the other idle
+// connections then, because they usually have to wait too.
 func (up *userPool) takeUnlessSuspect(r *Request) *BackendConn {
 	i := up.best(r)
 	if i >= 0 && up.pool.pendingCheck(up.idle[i]) != nil {
@@ -59,8 +69,8 @@ func (up *userPool) takeUnlessSuspect(r *Request) *BackendConn {
 	return up.remove(i)
 }
 
-// takeExact removes and returns the idle connection with the given ID, if its Uses equals uses and it can
-// serve r. Otherwise it returns nil.
+// takeExact removes and returns the idle connection with the given ID, if it has been checked out exactly
+// uses times and can serve r. Otherwise it returns nil.
 func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
 	return up.remove(slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.ID == id && c.Uses == uses && r.accepts(c) }))
 }
@@ -130,7 +140,8 @@ const (
 	boundSize
 	boundLimit
 	boundBackend
-	boundServer // the number of connections that the server is known to allow
+	// boundServer is the number of connections that the server allows, as learned from a refused login.
+	boundServer
 	boundConnects
 )
 
@@ -235,9 +246,9 @@ func (bp *backendPool) evict(c *BackendConn, out *[]*BackendConn) {
 	*out = append(*out, c)
 }
 
-// oldest returns the idle connection to evict when up has reached the limit b, or nil. It prefers an outdated
-// connection of up, and otherwise takes the longest-idle connection that counts against b. Its cost is linear
-// in the number of user pools.
+// oldest returns the idle connection to close when up has reached the limit b, or nil if there is none. It
+// prefers a connection of up whose role or database has changed since its login. Otherwise it takes the
+// longest-idle connection that counts against b. Its cost is linear in the number of user pools.
 func (bp *backendPool) oldest(up *userPool, b bound) *BackendConn {
 	if c := up.outdated(); c != nil {
 		return c
@@ -264,8 +275,8 @@ func (bp *backendPool) longestIdle(counts func(*userPool) bool) (oldest *Backend
 	return oldest
 }
 
-// outdated returns an idle connection whose Account differs from that of the most recent login, or nil if
-// there is none.
+// outdated returns an idle connection whose role or database has changed since it logged in, or nil if there
+// is none. It detects this by comparing Account with that of the most recent login.
 func (up *userPool) outdated() *BackendConn {
 	if i := slices.IndexFunc(up.idle, func(c *BackendConn) bool { return c.Account != up.account }); i >= 0 {
 		return up.idle[i]

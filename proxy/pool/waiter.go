@@ -18,17 +18,21 @@ import (
 type Waiter struct {
 	parent  *Pool
 	backend cluster.Backend
-	primary bool // if true, the request is for the current primary and not for backend
+	// primary is true if the request is for whichever server is the primary. The backend field is then
+	// ignored.
+	primary bool
 	request *Request
-	grant   chan grant  // receives the result of the wait; has capacity 1
-	onGrant func()      // called when a grant is delivered; nil if a goroutine blocks on the channel instead
-	timer   *time.Timer // calls endOverdue if onGrant is set; guarded by Pool.mu
-	seq     uint64      // position in the order of arrival, or 0 if unassigned; kept when the request waits again
+	grant   chan grant // receives the result of the wait; has capacity 1
+	onGrant func()     // called when a grant is delivered; nil if a goroutine blocks on the channel instead
+	// timer enforces the deadline if no goroutine is blocked on the waiter. It is guarded by Pool.mu.
+	timer *time.Timer
+	seq   uint64 // position in the order of arrival, or 0 if unassigned; kept when the request waits again
 
 	// The following fields are guarded by Pool.mu while the request is waiting. After it has been served,
 	// they belong to the caller.
-	pool           *backendPool  // backend pool in which the request waits, in the states awaitsConn and awaitsLogin
-	at             *list.Element // element in the list that corresponds to state
+	pool *backendPool // backend pool in which the request waits, in the states awaitsConn and awaitsLogin
+	// at is the waiter's element in the list in which it currently waits. state tells which list that is.
+	at             *list.Element
 	state          waiterState
 	servedFrom     waiterState // state before the waiter was served
 	starting       bool        // true if the client is still logging in
@@ -47,17 +51,17 @@ const (
 	// awaitsPrimary means that the request is waiting for a usable primary, in Pool.awaitingPrimary or
 	// Pool.loginsAwaitingPrimary.
 	awaitsPrimary
-	// awaitsConn means that the request is waiting in userPool.waiting for an idle connection or a
-	// reservation.
+	// awaitsConn means that the request is waiting in userPool.waiting, either for an idle connection or
+	// until the limits allow a new one.
 	awaitsConn
-	// awaitsLogin means that the request has a reservation and is waiting in backendPool.logins to start its
-	// login. It still accepts an idle connection.
+	// awaitsLogin means that the limits allow the request a new connection, and it is waiting in
+	// backendPool.logins for its turn to log in. It still accepts an idle connection.
 	awaitsLogin
-	// waiterServed means that the request has received its grant or has given up.
+	// waiterServed means that the wait is over: the request has received its result or has given up.
 	waiterServed
 )
 
-// waits reports whether a waiter in state s is in one of the lists.
+// waits reports whether a request in state s is still queued.
 func (s waiterState) waits() bool {
 	switch s {
 	case awaitsPrimary, awaitsConn, awaitsLogin:
@@ -81,13 +85,14 @@ func (w *Waiter) Wait(ctx context.Context) (*LeasedConn, error) {
 			return lc, err
 		}
 		w.parent.deps.Log.Debug("no connection to the primary", "error", err)
-		w.noteNoPrimary(time.Now()) // no lock is needed, because w is in no list
+		// No lock is needed here, because w is not queued and so belongs to this goroutine.
+		w.noteNoPrimary(time.Now())
 	}
 }
 
 // awaitGrant waits for an idle connection or for permission to open one. If unusable is not nil, it is a
-// previously granted connection, which is closed. The freed capacity goes to the earliest waiter, which may
-// still be w.
+// connection that w was given earlier but could not use, and awaitGrant closes it first. The freed capacity
+// goes to the earliest waiter, which may be w.
 func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn) grant {
 	select {
 	case g := <-w.grant: // w was queued and served before this call
@@ -102,7 +107,8 @@ func (p *Pool) awaitGrant(ctx context.Context, w *Waiter, unusable *BackendConn)
 			unusable.userPool.pool.forget(unusable)
 			out = append(out, unusable)
 		}
-		if !w.state.waits() && len(w.grant) == 0 { // join only if w was not queued before this call
+		// Queue w, unless it is already waiting or has just been served.
+		if !w.state.waits() && len(w.grant) == 0 {
 			more, err := p.join(w)
 			if unusable != nil {
 				more = append(more, unusable.userPool.pool.dispatch()...)
@@ -171,9 +177,9 @@ func (w *Waiter) recordWaitTime() {
 	}
 }
 
-// recheckDelay returns how long to sleep before checking a waiter again. left is the time until its current
-// deadline. The delay may be shorter, because the waiter may switch between pool.wait and hold.timeout in the
-// meantime. Either timeout may be 0.
+// recheckDelay returns how long to sleep before checking again whether a waiter has timed out. left is the
+// time until its current deadline. The delay may be shorter than left, because the timeout that applies can
+// change in the meantime, from pool.wait to hold.timeout or back. Either timeout may be 0.
 func (p *Pool) recheckDelay(left time.Duration) time.Duration {
 	return min(left, max(min(p.mu.cfg.Wait, p.mu.cfg.Hold.Timeout), time.Millisecond))
 }
@@ -216,8 +222,8 @@ func (p *Pool) overdue(w *Waiter, tick *time.Duration) error {
 		bp.backend.Name, up.key.Database, up.key.Name, p.mu.cfg.Wait, bp.describeBound(up, b))}
 }
 
-// endWait removes w from its queue if why returns an error. If w has just been served, it returns that grant
-// instead. left is false if w is still waiting.
+// endWait calls why and, if that returns an error, removes w from its queue and returns the error in g. If w
+// has just been served, it returns that result instead. left is true if the wait is over.
 func (p *Pool) endWait(w *Waiter, why func() error) (g grant, left bool) {
 	p.locked(func() []*BackendConn {
 		select {
@@ -245,15 +251,17 @@ func (p *Pool) withdraw(w *Waiter) []*BackendConn {
 		p.awaitingList(w).Remove(w.at)
 	case awaitsConn, awaitsLogin:
 		w.pool.dequeue(w)
-		return w.pool.dispatch() // another waiter may use the released reservation
+		// Capacity that was reserved for w is free again, so another waiter may be served.
+		return w.pool.dispatch()
 	case waiterNew, waiterServed: // w is in no list
 	}
 	return nil
 }
 
 // A caller that must not block can wait in the queue without a goroutine. Its Waiter calls a function when it
-// is served, and a timer enforces the deadline. Take then returns the connection if it is ready for use. In
-// all other cases (a login, a liveness check or an error), a goroutine must call Wait on the same Waiter.
+// is served, and a timer enforces the deadline. Take then returns the connection if it is ready for use. If a
+// login or a liveness check is needed first, or the wait ended in an error, a goroutine must call Wait on the
+// same Waiter.
 
 // NewWaiter returns a reusable Waiter for Enqueue. onGrant is called with the pool's lock held each time the
 // Waiter is served.
@@ -327,9 +335,9 @@ func (p *Pool) fail(w *Waiter, why error) []*BackendConn {
 	return out
 }
 
-// Take returns the connection that w was granted, if it needs no liveness check and suits accepts the state
-// left in it. Call it after onGrant; it then does not block. If it returns false, the caller must call Wait
-// and cannot reuse w afterwards.
+// Take returns the idle connection that w was given, if it can be used at once and the function suits accepts
+// the session state left in it. Take does not block if it is called after the onGrant callback. If it returns
+// false, the caller must call Wait and cannot reuse w afterwards.
 func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn, ok bool) {
 	w.recordWaitTime()
 	g := <-w.grant
@@ -343,8 +351,9 @@ func (w *Waiter) Take(suits func(left *session.ConnState) bool) (lc *LeasedConn,
 	return nil, false
 }
 
-// tryCheckOut checks out the connection in g if it can be used without a liveness check. If it returns false,
-// the caller must still consume g.
+// tryCheckOut checks out the connection in g if it can be used at once, without waiting for a check that the
+// server is alive. If it returns false, the connection is still assigned to the caller, which must use or
+// discard it.
 func (p *Pool) tryCheckOut(g grant) (lc *LeasedConn, ok bool) {
 	c := g.conn
 	if g.check != nil || time.Since(c.idleSince) >= socketCheckAfter && !c.quiet() {

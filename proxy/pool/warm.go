@@ -52,12 +52,15 @@ func (bp *backendPool) belowMinIdle(up *userPool) bool {
 
 // warmOne opens one connection using the request r and adds it to the pool.
 func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
-	c, _, err := p.dial(context.Background(), grant, r, true) // dial is canceled when the generation ends
+	// No context is needed here, because dial aborts the login itself when the backend's connections are
+	// retired.
+	c, _, err := p.dial(context.Background(), grant, r, true)
 	if err == nil {
 		p.store(grant.pool, c, false)
 	}
 	p.mu.Lock()
-	up.warming-- // decremented only after store, or warm would open one connection too many
+	// Decrement only after the connection is in the pool. Otherwise warm would miss it and open one too many.
+	up.warming--
 	if err != nil && up.lastRequest == r {
 		up.lastRequest = nil // stop warming this user pool until its next request
 	}
@@ -66,11 +69,13 @@ func (p *Pool) warmOne(up *userPool, grant grant, r *Request) {
 		p.deps.Log.Debug("could not open a connection for pool.min", "backend", grant.backend.Name, "error", err)
 		return
 	}
-	p.wake.Set() // more connections may be needed
+	// Wake Run, because pool.min may require more connections.
+	p.wake.Set()
 }
 
-// inheritUserPools copies the most recent requests from the other backends to a new primary, so that warm
-// opens connections for the clients that are about to arrive.
+// inheritUserPools prepares a new primary for the clients that are about to arrive. It copies the most recent
+// request of each database and user from the other backends, so that pool.min connections are opened for
+// them.
 func (bp *backendPool) inheritUserPools() {
 	for _, other := range bp.parent.mu.byName {
 		for key, up := range other.users {
