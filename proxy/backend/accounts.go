@@ -16,15 +16,16 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// accountQueries looks up the current state of the role and database of each login, on a persistent monitor
-// connection. Lookups are needed because pg_authid, pg_database and pg_db_role_setting are shared catalogs,
-// whose changes fire no event trigger.
+// accountQueries looks up the current state of the role and database of each login, on a persistent
+// connection of the monitor role. The state must be queried because pg_authid, pg_database and
+// pg_db_role_setting are shared catalogs, whose changes fire no event trigger.
 //
-// get returns the result of a query that was sent after get was called. Calls that arrive while a query is
-// running share the next query. recent returns a cached result. accountQueries is safe for concurrent use.
+// The method get returns the result of a query that was sent after get was called. Calls that arrive while a
+// query is running share the next query. The method recent returns a cached result. accountQueries is safe
+// for concurrent use.
 type accountQueries struct {
 	monitor *monitor
-	work    sync.WaitGroup // tracks the goroutine that executes run
+	work    sync.WaitGroup // tracks the goroutine that sends the queries
 
 	mu struct {
 		sync.Mutex
@@ -34,15 +35,17 @@ type accountQueries struct {
 		primaryTimedOut time.Time                         // when a query to the primary last timed out
 		changed         time.Time                         // when a client last ran a command that may have changed a role or database
 	}
-	// The following fields belong to the goroutine that executes run.
-	conn             *monitorSession // nil if no connection is open
-	authQueryFailure struct {        // the rules with which the auth query last failed, and when
+	// The following fields are used only by the goroutine that sends the queries (accountQueries.run).
+	conn *monitorSession // nil if no connection is open
+	// authQueryFailure records when the auth query last failed, and under which settings.
+	authQueryFailure struct {
 		rules *Rules
 		at    time.Time
 	}
 }
 
-// monitorSession is a persistent monitor connection, with the role and database names that it first reported.
+// monitorSession is a persistent connection of the monitor role. user and database are the names that its
+// first query reported. They are kept to detect that either has been renamed.
 type monitorSession struct {
 	*MonitorConn
 	user, database string
@@ -59,8 +62,8 @@ type accountQuery struct {
 const (
 	// maxAccounts limits the number of cached results. The cache is cleared when it is full.
 	maxAccounts = 10_000
-	// authQueryRetry is how long account lookups omit the auth query after it has failed. auth.Store runs it
-	// separately during that time.
+	// authQueryRetry is how long the lookups of roles and databases stop including the auth query in their
+	// batch after it has failed. During that time, auth.Store runs the auth query separately.
 	authQueryRetry = 10 * time.Second
 	// maxAccountNames limits the number of accounts in one query.
 	maxAccountNames = 1000
@@ -73,8 +76,8 @@ func newAccountQueries(m *monitor) *accountQueries {
 }
 
 // get returns the current state of a role and database. If the primary is unreachable, it returns the last
-// known state, or nil if there is none. After the primary has timed out, logins with a cached result do not
-// wait: they queue a new query and use the cached result.
+// known state, or nil if there is none. For a short time after a query to the primary has timed out, get
+// returns a cached result without waiting, although it still queues a new query.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	known, silent := a.mu.last[name], time.Since(a.mu.primaryTimedOut) < a.monitor.connector.Patience
@@ -95,8 +98,9 @@ func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.A
 	}
 }
 
-// recent returns the cached result for name if it is younger than age and permits the login, also according
-// to the auth query. Otherwise it returns nil.
+// recent returns the cached state of a role and database if it is younger than age and no client may have
+// changed them since. The state must also permit the login, as must the auth query's result if there is one.
+// Otherwise recent returns nil.
 func (a *accountQueries) recent(name auth.AccountName, age time.Duration) *auth.Access {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -108,7 +112,8 @@ func (a *accountQueries) recent(name auth.AccountName, age time.Duration) *auth.
 	return nil
 }
 
-// noteChange prevents recent from returning any result that was requested before now.
+// noteChange records that a role or database may have changed, so that the method recent no longer returns
+// results that were requested before now.
 func (a *accountQueries) noteChange() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -163,9 +168,9 @@ func (a *accountQueries) run() {
 	}
 }
 
-// resolve fills in q.found from the primary. If there is no primary or the query fails, it uses cached
-// results, and queries a standby for the rest. A standby may lag, so its results are used only if they permit
-// the login.
+// resolve looks up the roles and databases of q on the primary and stores them in q.found. If there is no
+// primary or the query fails, it uses cached results, and queries a standby for the rest. A standby may lag,
+// so its results are used only if they permit the login.
 func (a *accountQueries) resolve(q *accountQuery) {
 	q.found = make([]*auth.Access, len(q.names))
 	state := a.monitor.connector.deps.State()
@@ -258,8 +263,9 @@ var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.
 	` LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit FROM pg_database WHERE datname = q.d::name OFFSET 0) AS d ON true` +
 	` ORDER BY q.n`
 
-// readsVerifiersSQL tests whether the role was directly granted EXECUTE on pgproxy.user_lookup. A grant to
-// PUBLIC does not count, because it is no reason to reject one particular role.
+// readsVerifiersSQL tests whether the role was directly granted EXECUTE on pgproxy.user_lookup, the function
+// that returns password verifiers. A grant to PUBLIC does not count, because it is no reason to reject one
+// particular role.
 const readsVerifiersSQL = `EXISTS (SELECT FROM pg_proc AS p, aclexplode(p.proacl) AS a` +
 	` WHERE p.proname = 'user_lookup' AND p.pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = 'pgproxy') AND a.grantee = r.oid)`
 
@@ -285,7 +291,9 @@ func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([
 	if err == nil || errors.Is(err, errRenamed) {
 		return found, err
 	}
-	a.authQueryFailure.rules, a.authQueryFailure.at = rules, time.Now() // a custom auth.query may be too slow for this batch
+	// Leave the auth query out of the batch for a while. A custom auth.query may be too slow to run with
+	// every lookup.
+	a.authQueryFailure.rules, a.authQueryFailure.at = rules, time.Now()
 	if a.conn == nil || ctx.Err() != nil {
 		return nil, err
 	}
@@ -331,8 +339,8 @@ func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName
 	return found, err
 }
 
-// noteRole attaches the result of the auth query to every account of that role. The OID comes from the
-// account lookup, which ran in the same snapshot.
+// noteRole attaches role, the result of the auth query, to every entry of found that has the same user name.
+// The auth query returns no OID, so that is taken from the entry, which was read in the same snapshot.
 func noteRole(role *auth.Role, names []auth.AccountName, found []*auth.Access) {
 	for i, n := range names {
 		if n.User == role.Name {

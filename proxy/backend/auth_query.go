@@ -12,7 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// Role runs the auth query for user on the primary or, if the primary is unavailable, on a standby.
+// Role fetches the password verifier and login attributes of user with the auth query. It runs on the primary
+// or, if the primary is unavailable, on a standby.
 func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err error) {
 	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)

@@ -23,7 +23,9 @@ type catalogCache struct {
 
 // cachedCatalog is the last catalog snapshot of one database. Only one goroutine may use it at a time.
 type cachedCatalog struct {
-	server   string // result of lb.ServerQuery; the snapshot is discarded when it changes
+	// server identifies the server from which the snapshot was read (lb.ServerQuery). The snapshot is
+	// discarded when this value changes.
+	server   string
 	snapshot lb.Snapshot
 }
 
@@ -71,8 +73,8 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 // would appear to lag until then.
 const flushWALSQL = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
-// serverQuery returns the result of lb.ServerQuery, and the server's start time, which is the same in all its
-// databases.
+// serverQuery selects a value that identifies the server (lb.ServerQuery), and the server's start time, which
+// is the same in all its databases.
 const serverQuery = "SELECT (" + lb.ServerQuery + "), extract(epoch FROM pg_postmaster_start_time())::text"
 
 // reload updates k.snapshot from the server and returns its catalog. An open transaction prevents VACUUM from
@@ -111,7 +113,8 @@ func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte]
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	defer func() { _ = tx.Rollback(ctx) }() // the transaction is read-only
+	// Always roll back. The transaction is read-only, so there is nothing to commit.
+	defer func() { _ = tx.Rollback(ctx) }()
 	listed, err := collect(ctx, tx, lb.ListQuery, nil, func(l *lb.ListedRow) []any {
 		return []any{&l.Kind, &l.OID, &l.Sub, &l.Version, &l.Of, &l.To}
 	})

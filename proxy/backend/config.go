@@ -37,8 +37,8 @@ type MonitorConfig struct {
 	User         string `yaml:"user"`
 	PasswordFile string `yaml:"password_file"`
 	Database     string `yaml:"database"`
-	// RequireAuth is the weakest authentication method that an unverified server may request. The default,
-	// "", means RequireSCRAM.
+	// RequireAuth is the weakest authentication method that a server may request from the monitor role if the
+	// server's identity has not been verified. The default, "", means RequireSCRAM.
 	RequireAuth RequireAuth `yaml:"require_auth"`
 }
 

@@ -49,8 +49,10 @@ type Connector struct {
 	// Patience may be changed only before the Connector is first used.
 	Patience time.Duration
 
-	deps     Deps
-	rules    atomic.Pointer[Rules] // loaded again for each new connection
+	deps Deps
+	// rules holds the current connection settings. Each new connection reads them again, so that it sees a
+	// reload.
+	rules    atomic.Pointer[Rules]
 	monitor  *monitor
 	accounts *accountQueries
 	defaults *defaultsQueries
@@ -68,8 +70,8 @@ func New(r *Rules, deps Deps) *Connector {
 	return c
 }
 
-// Use replaces the rules for connections that are opened from now on. It reports whether the auth query and
-// the monitor settings are unchanged, so that earlier results remain valid.
+// Use replaces the settings for connections that are opened from now on. It reports whether the auth query
+// and the monitor settings are unchanged, in which case earlier results of the auth query remain valid.
 func (c *Connector) Use(r *Rules) (sameAnswers bool) {
 	before := c.rules.Swap(r)
 	c.monitor.closeIdle()
@@ -88,9 +90,9 @@ func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth
 	return c.accounts.recent(name, age)
 }
 
-// AccountsChanged records that a client may have changed a role or database, so RecentAccess ignores all
-// earlier results. For example, a test suite that drops and recreates its database then connects to the new
-// one.
+// AccountsChanged records that a client may have changed a role or database, so that RecentAccess ignores all
+// earlier results. For example, if a test suite drops and recreates its database, its next login must see the
+// new one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
 
 // Close waits for running queries and closes the persistent connections. No queries may be started

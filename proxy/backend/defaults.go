@@ -29,8 +29,9 @@ type defaultsQueries struct {
 // defaultsAge is how long the defaults are cached. They can change with the server's configuration.
 const defaultsAge = time.Minute
 
-// of returns the server's defaults for at least the settings that a overrides. It returns nil if a overrides
-// none. If no server responds, it returns the cached defaults, which may be incomplete or nil.
+// of returns the server's default values for at least those settings that the role or database in a
+// overrides. It returns nil if they override none. If no server responds, it returns the cached defaults,
+// which may be incomplete or nil.
 func (d *defaultsQueries) of(ctx context.Context, a *auth.Account) auth.SettingDefaults {
 	settings := a.SettingList()
 	if len(settings) == 0 {

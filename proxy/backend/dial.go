@@ -23,8 +23,8 @@ type dialed struct {
 	encrypted bool
 }
 
-// login starts the authentication of user on d. If the server is not verified, unproven restricts the
-// authentication methods that it may request.
+// login starts the authentication of user on d. If the server's identity has not been verified, it may
+// request only the authentication methods that the level unproven allows.
 func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *auth.Login {
 	if d.verified {
 		unproven = auth.TrustAll
@@ -32,7 +32,8 @@ func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *au
 	return c.Login(user, d.binding, unproven)
 }
 
-// open connects to a server without TLS. If t is not nil, the connection is tied to that term.
+// open connects to a server without TLS. If t is not nil, the connection works only as long as that term of
+// the primary lasts.
 func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn, error) {
 	to, err := pgaddr.Parse(address)
 	if err != nil {

@@ -37,7 +37,8 @@ func (c *driverConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// configureDriver makes pgconn connect through r, also for cancel requests, and authenticate using login.
+// configureDriver makes pgconn open all its connections through r, including those for cancel requests. The
+// function login supplies the authentication exchange.
 func (r *route) configureDriver(config *pgconn.Config, login func(*dialed) *auth.Login) {
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		d, err := r.dial(ctx)

@@ -50,7 +50,8 @@ func (m *monitor) connectToRead(ctx context.Context, b cluster.Backend, t Term, 
 	}
 	conn, err := m.connectAs(ctx, g.identity, b, t, database, CatalogTimeout)
 	if err != nil {
-		m.fallbackLogins.CompareAndDelete(database, g) // the password may have changed, so let the next client replace it
+		// Forget these credentials, so that the next client can offer its own. The password may have changed.
+		m.fallbackLogins.CompareAndDelete(database, g)
 		return nil, errors.Join(refused, fmt.Errorf("connect as a client: %w", err))
 	}
 	return conn, nil

@@ -30,8 +30,8 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	return c.monitor.connectTo(ctx, b, t, now.Database, oid)
 }
 
-// connectTo is like connectToRead, but reports that the database does not exist if oid is nonzero and the
-// named database has a different OID.
+// connectTo opens a connection to a database as the monitor role or, failing that, as a client. If oid is not
+// 0 and the named database has a different OID, it reports that the database does not exist.
 func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
 	conn, err := m.connectToRead(ctx, b, t, database)
 	if err != nil || oid == 0 {

@@ -49,21 +49,25 @@ type Conn struct {
 	Notices  []byte             // complete NoticeResponse messages received during the login
 	Later    []pgwire.Parameter // parameters that the server reported during the queries that follow the login
 
-	Started  uint64 // server start time in microseconds since 1970, or 0 if unknown
-	Account  auth.Account
-	Defaults auth.SettingDefaults // server defaults of the settings that Account overrides
+	Started uint64 // server start time in microseconds since 1970, or 0 if unknown
+	Account auth.Account
+	// Defaults holds the server's default values of the settings that ALTER ROLE or ALTER DATABASE override
+	// for this connection.
+	Defaults auth.SettingDefaults
 }
 
 // terminate sends a Terminate message and closes the connection.
 func (c *Conn) terminate() { pgwire.CloseSession(c, time.Now().Add(time.Second)) }
 
-// logInOnce connects to b and logs a client in with the names in as and the credential cred. If the server
-// refuses, the error is a *pgwire.ServerError.
+// logInOnce makes one attempt to log a client in on b. It uses the credential cred and the user and database
+// names given by the argument as. If the server refuses, the error is a *pgwire.ServerError.
 func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName, cred *auth.Credential) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	var before *auth.Access
-	if t != nil { // the cache comes from the primary, and a standby may lag behind it
+	// Use the cached role and database only for a login on the primary. They were read there, and a standby
+	// may lag behind.
+	if t != nil {
 		before = c.accounts.cached(as)
 	}
 	route := c.route(b.Address, t)
@@ -162,12 +166,12 @@ func refusal(body []byte) *pgwire.ServerError {
 	}
 }
 
-// identify sets conn.Started and conn.Account by querying the server. They remain zero if the server rejects
-// the query.
+// identify queries the server for its start time and for the role and database of the new connection. It
+// stores them in conn.Started and conn.Account, which remain zero if the server rejects the query.
 //
-// For a connection to the primary, before is the cached account from before the login, or nil. If a fresh
-// lookup returns the same account, the login must have seen it too, and the more expensive loginSQL is
-// skipped.
+// For a connection to the primary, before is the role and database state that was cached before the login, or
+// nil. If a lookup after the login returns the same state, the login must have seen it too, and the more
+// expensive loginSQL is skipped.
 func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountName, before *auth.Access) error {
 	if before != nil {
 		began := time.Now()
@@ -187,8 +191,8 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 	return err
 }
 
-// queryIdentity runs sql and passes its result row to noteLogin. If the server reports an error, failed is
-// its SQLSTATE.
+// queryIdentity runs sql and stores the start time, role and database from its result row in c. If the server
+// reports an error, failed is its SQLSTATE.
 func (c *Conn) queryIdentity(sql string) (failed string, err error) {
 	if _, err := c.Write(pgwire.AppendQuery(nil, sql)); err != nil {
 		return "", fmt.Errorf("query session identity after login: %w", err)

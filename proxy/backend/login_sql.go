@@ -7,10 +7,12 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// settingsSQL returns an SQL expression that computes auth.Account.Settings. role and database are SQL
-// expressions for their OIDs. The result does not depend on search_path, on the client's settings, or on the
-// encoding, because databases with different encodings share pg_db_role_setting. For the setting "role", it
-// appends the OID of the target role if SET ROLE to it is permitted.
+// settingsSQL returns an SQL expression that encodes the settings from ALTER ROLE and ALTER DATABASE as one
+// string (auth.Account.Settings). role and database are SQL expressions for the OIDs.
+//
+// The result does not depend on search_path or the client's settings. Nor does it depend on the encoding,
+// because databases with different encodings share pg_db_role_setting. For the setting "role", the OID of the
+// target role is appended if SET ROLE to it is permitted.
 func settingsSQL(role, database string) string {
 	return "(SELECT pg_catalog.encode(pg_catalog.replace(pg_catalog.array_agg(" +
 		"CASE WHEN pg_catalog.left(e.c, 5)" + equals + "'role=' THEN pg_catalog.concat(e.c, '=', (SELECT m.oid FROM pg_catalog.pg_roles AS m" +
@@ -31,8 +33,9 @@ const startedSQL = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_ti
 // catalog caches.
 const identitySQL = startedSQL + ", a.usesysid, a.datid, NULL, NULL FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()) AS a"
 
-// loginSQL is like identitySQL, but also selects the superuser flag and the settings of the role and
-// database. Right after a login it takes three times as long.
+// loginSQL selects the server's start time, the OIDs of the session's role and database, the superuser flag,
+// and the settings of that role and database. Right after a login, it takes three times as long as
+// identitySQL, which omits the last two.
 var loginSQL = startedSQL + ", r.oid, d.oid, r.rolsuper, " + settingsSQL("r.oid", "d.oid") +
 	" FROM pg_catalog.pg_roles AS r, pg_catalog.pg_database AS d" +
 	" WHERE r.rolname" + equals + "SESSION_USER AND d.datname" + equals + "pg_catalog.current_database()"

@@ -23,12 +23,13 @@ import (
 )
 
 const (
-	// MaxAuthQueries limits the number of concurrent auth queries, and therefore the monitor connections that
-	// they use.
+	// MaxAuthQueries limits how many auth queries, which fetch a role's password verifier, may run at once.
+	// It therefore also limits the connections that they use.
 	MaxAuthQueries = 4
 	// maxIdleTime is how long an idle monitor connection is kept while queries go to other servers.
 	maxIdleTime = time.Minute
-	// authQueryTimeout is the statement_timeout of an auth query.
+	// authQueryTimeout is the statement_timeout of an auth query. It also limits the time for opening a
+	// connection for pgproxy's own queries.
 	authQueryTimeout = 5 * time.Second
 )
 
@@ -48,18 +49,20 @@ type monitor struct {
 	}
 }
 
-// MonitorConn is a connection for pgproxy's own queries. It is logged in as the monitor role or, as a
-// fallback, as a client.
+// MonitorConn is a connection for pgproxy's own queries. It is logged in as the monitor role (monitor.user)
+// or, if that role may not connect to the database, with a client's credentials.
 type MonitorConn struct {
 	*pgx.Conn
 	connector *Connector
 	address   string
-	term      Term // term of the primary; nil for a connection to a standby
-	rules     *Rules
-	used      time.Time // when the connection last became idle
+	// term is the period in which this member may use the server as the primary. It is nil for a standby.
+	term  Term
+	rules *Rules
+	used  time.Time // when the connection last became idle
 }
 
-// Current reports whether the connection is open, belongs to term t, and was opened with the current rules.
+// Current reports whether the connection may still be used: it is open, it belongs to the primary's term t,
+// and the connection settings have not been reloaded since it was opened.
 func (conn *MonitorConn) Current(t Term) bool {
 	return !conn.IsClosed() && conn.term == t && conn.rules == conn.connector.rules.Load()
 }
@@ -97,7 +100,8 @@ func (m *monitor) onAny(ctx context.Context, query func(context.Context, *Monito
 func noServer(s *cluster.State) error {
 	for _, p := range s.Problems {
 		if p.Kind == cluster.ProblemLoginRefused {
-			_, why, _ := strings.Cut(p.Detail, ": ") // strip the list of members from the start
+			// The detail starts with a list of cluster members. Keep only the reason that follows it.
+			_, why, _ := strings.Cut(p.Detail, ": ")
 			return &auth.MonitorRefusedError{Why: why}
 		}
 	}
@@ -118,8 +122,8 @@ func usable(s *cluster.State) []cluster.Backend {
 	return servers
 }
 
-// runOnWithTimeout is like runOn. If another server remains to be tried, it gives this one only
-// Connector.Patience.
+// runOnWithTimeout runs query on b. If another server remains to be tried, b must respond within
+// Connector.Patience, so that an unresponsive server does not hold up the query.
 func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
 	if another {
 		within, cancel := context.WithTimeout(ctx, m.connector.Patience)
@@ -162,9 +166,11 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 	return err
 }
 
-// takeIdle removes and returns an idle connection to address that belongs to term t and uses the current
-// rules, or nil. It closes connections that have become stale, for example because the primary has changed
-// (rule S1 in docs/failover.md). Recently used connections to other servers are kept, since queries alternate
+// takeIdle removes and returns an idle connection to address that belongs to the primary's term t and was
+// opened with the current settings. It returns nil if there is none.
+//
+// It also closes stale connections, such as those to a former primary, which must no longer be used (rule S1
+// in docs/failover.md). Recently used connections to other servers are kept, because queries alternate
 // between standbys.
 func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
 	m.mu.Lock()
@@ -227,7 +233,8 @@ func (m *monitor) connect(ctx context.Context, b cluster.Backend, t Term, databa
 	return m.connectAs(ctx, nil, b, t, database, timeout)
 }
 
-// connectAs is like connect, but logs in with a client's role and credential if who is not nil.
+// connectAs opens a connection for pgproxy's own queries. It logs in with the role and credential of the
+// client who or, if who is nil, as the monitor role.
 func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backend, t Term, database string, timeout time.Duration) (*MonitorConn, error) {
 	rules := m.connector.rules.Load()
 	config, err := m.config(b.Address, database, t)
@@ -288,12 +295,12 @@ func (m *monitor) noteVersion(version string) {
 // logged in yet.
 func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
 
-// maxEvictions limits how many idle client connections are closed for one monitor login. More than one may be
-// needed, because another login can take the freed slot first.
+// maxEvictions limits how many idle pooled connections are closed to make room on a full server for one login
+// of the monitor role. More than one may be needed, because another login can take the freed slot first.
 const maxEvictions = 3
 
-// logIn connects to a server. If the server has no free connection slot, logIn has an idle client connection
-// closed and tries again.
+// logIn connects to a server. If the server has no free connection slot, logIn asks the pool to close an idle
+// connection and tries again.
 func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (*pgx.Conn, error) {
 	for evictions := 0; ; evictions++ {
 		conn, err := pgx.ConnectConfig(ctx, config)
@@ -324,16 +331,17 @@ func (m *monitor) config(address, database string, t Term) (*pgx.ConnConfig, err
 	config.Host, config.Port = to.Host, uint16(n)
 	r := m.connector.rules.Load()
 	config.User, config.Database = r.monitor.User, database
-	// pgconn does not authenticate; see driverConn
+	// This package authenticates the connection itself (see driverConn), so turn off pgconn's authentication.
 	config.Password, config.RequireAuth, config.ChannelBinding = "", "", "disable"
 	config.Fallbacks = nil
 	config.RuntimeParams = map[string]string{
 		"application_name": "pgproxy",
-		// the configured default may be serializable, which a standby rejects
+		// Override the server's default isolation level, which may be serializable. A standby rejects that
+		// level.
 		"default_transaction_isolation": "read committed",
 	}
 	config.LookupFunc = func(context.Context, string) ([]string, error) { return []string{to.Host}, nil }
-	// logInDriver sends a version 3.0 startup message
+	// pgconn must expect protocol 3.0, because logInDriver sends the startup message with that version.
 	config.MinProtocolVersion, config.MaxProtocolVersion = "3.0", "3.0"
 	pgprobe.CleanFatalErrors(&config.Config)
 	m.connector.route(address, t).configureDriver(&config.Config, r.monitorLogin)
@@ -354,11 +362,12 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 	}
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
 		route := c.route(address, nil)
-		// the caller may have wrapped DialFunc
+		// Reconnect through config.DialFunc, because the caller may have wrapped it.
 		route.open = func(ctx context.Context) (net.Conn, error) { return config.DialFunc(ctx, "", "") }
 		d, err := route.secure(ctx, raw)
 		if err != nil {
-			return raw, err // pgconn needs a connection to close
+			// Return raw even on error, because pgconn closes the connection that is returned.
+			return raw, err
 		}
 		return route.logInDriver(ctx, d, config, r.monitorLogin)
 	}
@@ -374,7 +383,8 @@ func (m *monitor) closeIdle() {
 	closeAll(old...)
 }
 
-// close waits for the running calls of onAny, blocks further ones, and closes the idle connections.
+// close waits for the running auth queries and other lookups that use onAny, blocks further ones, and closes
+// the idle connections.
 func (m *monitor) close() {
 	for range MaxAuthQueries {
 		m.slots <- struct{}{}

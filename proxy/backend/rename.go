@@ -40,7 +40,9 @@ func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *I
 		return nil, &pgwire.Error{Code: pgerrcode.InvalidCatalogName, Message: fmt.Sprintf("database %d does not exist", who.Account.Database)}
 	case now == as && err != nil:
 		return nil, err
-	case now == as: // the names have changed again, or b is a lagging standby
+	case now == as:
+		// The names are current, yet the login reached another role or database. Either they were renamed
+		// again, or b is a lagging standby.
 		return nil, fmt.Errorf("backend %q %w", b.Name, ErrOtherAccount)
 	}
 	if conn, err = c.logInAs(ctx, b, t, who, now); err == nil && !conn.Account.Same(&who.Account) {
@@ -62,9 +64,9 @@ func (who *Identity) mayBeRenamed(conn *Conn, err error) bool {
 	return pgwire.RefusesPassword(err)
 }
 
-// logInAs logs a client in with the names in as. If the server rejects the client's credential, the password
-// has probably changed, so it also tries a credential that another client of the role has presented since. If
-// all are rejected, it calls Deps.PasswordRefused.
+// logInAs logs a client in with the user and database names given by the argument as. If the server rejects
+// the client's credential, the password has probably changed, so it also tries a credential that another
+// client of the role has presented since. If all are rejected, it calls Deps.PasswordRefused.
 func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName) (conn *Conn, err error) {
 	for _, cred := range who.Credential.Candidates() {
 		conn, err = c.logInOnce(ctx, b, t, who, as, cred)

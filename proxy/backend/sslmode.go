@@ -19,8 +19,10 @@ type route struct {
 	connector *Connector
 	tls       *serverTLS
 	address   string
-	term      Term // nil for a standby, and for connections that need no lease
-	open      func(context.Context) (net.Conn, error)
+	// term is the primary's term, which limits how long the connections may be used. It is nil for a standby,
+	// and for connections that need no lease, such as health checks.
+	term Term
+	open func(context.Context) (net.Conn, error)
 }
 
 func (c *Connector) route(address string, t Term) *route {
@@ -30,7 +32,8 @@ func (c *Connector) route(address string, t Term) *route {
 	}
 }
 
-// dial opens a connection, with or without TLS according to the first choice of the mode.
+// dial opens a connection. It requests TLS unless backend_tls.mode is disable or allow, or the address is a
+// Unix socket.
 func (r *route) dial(ctx context.Context) (*dialed, error) {
 	raw, err := r.open(ctx)
 	if err != nil {
@@ -39,7 +42,8 @@ func (r *route) dial(ctx context.Context) (*dialed, error) {
 	return r.secure(ctx, raw)
 }
 
-// secure is like dial for a connection that is already open. It takes ownership of raw.
+// secure negotiates TLS on the open connection raw if backend_tls.mode calls for it, and takes ownership of
+// raw. In mode prefer, it reconnects without TLS if the handshake fails.
 func (r *route) secure(ctx context.Context, raw net.Conn) (*dialed, error) {
 	d, err := r.negotiate(ctx, raw, r.tls.mode != SSLDisable && r.tls.mode != SSLAllow)
 	if r.tls.mode != SSLPrefer || !errors.Is(err, errHandshake) || ctx.Err() != nil {
@@ -91,9 +95,10 @@ func (r *route) logIn(ctx context.Context, d *dialed, try func(*dialed) error) (
 	if first == nil {
 		return d, nil
 	}
-	// a verified connection without TLS is a Unix socket, which never uses TLS
+	// Mode allow retries with TLS, except on a Unix socket. That is the only kind of connection that counts
+	// as verified without TLS.
 	encrypt := r.tls.mode == SSLAllow && !d.verified
-	// Unlike libpq, mode prefer does not resend a rejected password without TLS.
+	// Mode prefer retries without TLS. Unlike libpq, it does not do so if the password was rejected.
 	decrypt := r.tls.mode == SSLPrefer && d.encrypted && refusalCode(first) != pgerrcode.InvalidPassword
 	if !pgerrcode.IsInvalidAuthorizationSpecification(refusalCode(first)) || !encrypt && !decrypt {
 		return nil, first

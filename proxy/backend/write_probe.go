@@ -11,10 +11,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// beginProbeSQL begins the transaction of a write probe. It selects whether the server's configuration makes
-// transactions read-only by default, and whether the role may emit a logical decoding message. A read-only
-// default for the monitor role alone is ignored, because it does not affect clients. The commit uses the
-// configured synchronous_commit, but waits at least for the local flush.
+// beginProbeSQL begins the transaction that tests whether the primary accepts writes. It selects two values:
+// whether the server's configuration makes transactions read-only by default, and whether the role may emit a
+// logical decoding message. A read-only default for the monitor role alone is ignored, because it does not
+// affect clients. The commit uses the configured synchronous_commit, but waits at least for the local flush.
 const beginProbeSQL = `BEGIN READ WRITE; SET application_name = 'pgproxy write probe';
 SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '2s';
 SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off';
@@ -29,9 +29,10 @@ const (
 	writeFileSQL = "SET LOCAL work_mem = '64kB'; SET LOCAL temp_tablespaces = ''; SELECT count(*) FROM generate_series(1, 3000)"
 )
 
-// ProbeWrite logs in on the primary as the monitor role, makes a small write and commits it. It calls reached
-// before the write and before the commit. The connection requires the lease, like a client's. If ctx ends
-// while the commit is waiting, the driver cancels it.
+// ProbeWrite logs in on the primary as the monitor role, makes a small write and commits it. It reports its
+// progress by calling reached before the write and before the commit. Like a client's connection, it works
+// only while this member holds the lease on the primary. If ctx ends while the commit is waiting, the driver
+// cancels the commit.
 func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, reached func(cluster.WriteStep, cluster.LSN)) error {
 	t, err := c.deps.Term(primary)
 	if err != nil {
@@ -40,7 +41,9 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 	conn, err := c.OpenMonitor(ctx, primary, t, "", authQueryTimeout)
 	if err != nil {
 		if refusesRole(err) && c.canLookUpRoles(ctx) {
-			return cluster.ErrNoVerdict // clients can still log in, and the health checks report the refusal
+			// Only the monitor role was refused, which says nothing about writes. Clients can still log in,
+			// and the health checks report the refusal.
+			return cluster.ErrNoVerdict
 		}
 		return err
 	}
@@ -74,7 +77,7 @@ func probeWrite(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err 
 		}
 	}
 	_, err = lastRow(ctx, conn, "SAVEPOINT file; "+writeFileSQL)
-	// exceeding temp_file_limit does not mean that writes fail
+	// Ignore an error from exceeding temp_file_limit, because it does not mean that the server cannot write.
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok && e.Code == pgerrcode.ConfigurationLimitExceeded {
 		_, err = conn.Exec(ctx, "ROLLBACK TO file").ReadAll()
 	}
