@@ -28,9 +28,13 @@ func UsableStandbys(state *cluster.State, observations map[string]cluster.Observ
 }
 
 // CurrentStandbys returns the standbys that may serve reads, in the order of state.Backends. A standby
-// qualifies if the cluster state records it as a standby that is up, this member sees it as a ready standby,
-// it is compatible with the primary, and its lag is at most maxLag. A maxLag of 0 means no limit. A standby
-// on a newer timeline than the recorded one has diverged from the cluster and is excluded.
+// qualifies if:
+//
+//   - the cluster state records it as a standby that is up,
+//   - this member sees it as a ready standby,
+//   - it is compatible with the primary,
+//   - it has not diverged from the cluster, for example onto a newer timeline than the recorded one, and
+//   - its lag is at most maxLag, where 0 means no limit.
 func CurrentStandbys(state *cluster.State, observations map[string]cluster.Observation, maxLag time.Duration) []Candidate {
 	var out []Candidate
 	for i := range state.Backends {
@@ -131,15 +135,16 @@ func gcd(a, b uint64) uint64 {
 	return a
 }
 
-// Turn chooses between the primary and the session's standby for each read of one session. It uses error
-// diffusion: after any number of reads, the primary's share differs from its weight by less than one read.
+// Turn chooses between the primary and the session's standby for each read of one session. It carries the
+// rounding error over from one read to the next. The number of reads sent to the primary therefore always
+// differs from its weighted share by less than one.
 type Turn struct {
 	phase uint32
 }
 
-// NewTurn returns the Turn for the session with the given number. Consecutive sessions start at phases that
-// are far apart, so that they do not all use the primary at the same time. Multiples of the golden ratio are
-// evenly distributed.
+// NewTurn returns the Turn for the session with the given number. Consecutive sessions start at distant
+// points of the cycle, so that they do not all use the primary at the same time. The starting points are
+// multiples of the golden ratio, which are evenly distributed.
 func NewTurn(session uint64) Turn {
 	const golden = 0x9E3779B9 // 2^32 / golden ratio
 	return Turn{phase: uint32(session) * golden}

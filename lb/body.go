@@ -2,10 +2,10 @@ package lb
 
 import "strings"
 
-// readBody analyzes the source code of a routine in SQL or PL/pgSQL, or of a DO block. It returns the facts
-// of the code itself and the names that it refers to. Changes to the session are recorded as such only if
-// they outlast the transaction. String constants are analyzed only if EXECUTE or DO runs them (dynamic_sql.go).
-// Source code that exceeds the budget is assumed to do anything.
+// readBody analyzes the source code of a routine in SQL or PL/pgSQL, or of a DO block. It returns what the
+// code itself may do and the names that it refers to. A change counts as a session change only if it outlasts
+// the transaction. String constants are analyzed only if EXECUTE or DO runs them (dynamic_sql.go). Code that
+// is too long or complex to analyze is assumed to do anything.
 func readBody(source, language string, budget *budget) uses {
 	ts, clock, ok := bodyTokens(source, budget)
 	if !ok {
@@ -45,8 +45,8 @@ type body struct {
 	u                  uses
 	depth              int // number of enclosing DO and EXECUTE statements
 	budget             *budget
-	// mentions maps each name that readAssignments has not yet handled to its positions in ts. It is nil
-	// until EXECUTE runs a string held in a variable.
+	// mentions maps each name to its positions in ts, for tracing the assignments to a variable that EXECUTE
+	// runs. A name is removed once it has been traced. The map is nil until it is first needed.
 	mentions map[string][]mention
 }
 
@@ -77,7 +77,7 @@ func (b *body) startsStatement(i int) bool {
 		prev.is("then") || prev.is("else") || prev.is("loop") || prev.is("begin") || prev.is("atomic")
 }
 
-// keyword records the facts implied by the word at i, if it is a keyword.
+// keyword records what the routine may do if the word at i is a keyword such as INSERT, SET or EXECUTE.
 func (b *body) keyword(i int) {
 	prev, next := b.ts.at(i-1), b.ts.at(i+1)
 	if b.startsStatement(i) {
@@ -134,14 +134,15 @@ func (b *body) keyword(i int) {
 	}
 }
 
-// command records the facts implied by the first keyword of the statement that starts at i.
+// command records what the routine may do because of the first keyword of the statement that starts at i.
 func (b *body) command(i int) {
 	next := b.ts.at(i + 1)
 	switch b.ts[i].text {
 	case "alter", "create", "drop", "grant", "revoke", "comment", "refresh", "reindex", "cluster", "analyze", "analyse", "import", "security",
 		"reassign", "vacuum", "checkpoint":
 		if next.self(':') || next.self('=') {
-			return // an assignment to a variable with this name
+			// This is not a command, but an assignment to a PL/pgSQL variable that is named like one.
+			return
 		}
 		b.inSetClauseCommand = true
 		b.u.facts |= factsUnknown | factDDL
@@ -171,7 +172,9 @@ func (b *body) statementEnd(i int) int {
 	for i < len(b.ts) && !b.ts[i].self(';') {
 		i++
 	}
-	const passes = 4 // number of passes that the callers make over these tokens
+	// The callers make up to this many passes over the statement's tokens, so charge the work limit for all
+	// of them.
+	const passes = 4
 	b.budget.spend(passes * (i - start))
 	return i
 }
@@ -231,7 +234,8 @@ func (b *body) readNested(text, language string) {
 // exactly, and calls of set_config, whose effect depends on the arguments.
 func (b *body) call(i int) {
 	name := b.ts[i].text
-	// The server would truncate the name, or the name is computed at run time.
+	// The called function cannot be identified if the server would truncate its name, or if the name is
+	// computed at run time.
 	if len(name) > maxName || strings.Contains(name, placeholder) {
 		if isCall(b.ts, i) && !b.hasColumns(i) {
 			b.u.facts |= factsAnything
@@ -247,7 +251,7 @@ func (b *body) call(i int) {
 	}
 	b.budget.spend(b.ts[i+1].match - i)
 	args := b.ts[i+1 : b.ts[i+1].match].arguments()
-	// is_local is true, so the change ends with the transaction
+	// If the third argument of set_config (is_local) is true, the change ends with the transaction.
 	if len(args) == 3 && len(args[2]) == 1 && args[2][0].is("true") {
 		if len(args[0]) == 0 || args[0][0].kind != kindText {
 			b.u.facts |= factMovesPath | factMovesMeaning

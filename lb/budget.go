@@ -7,8 +7,8 @@ import (
 
 // Classification runs on an event loop while other clients wait, so a budget limits the work for one query
 // string. Most passes visit each token a fixed number of times and are covered by the limit on tokens. A
-// search that may visit the same tokens repeatedly must call spend. test/work checks that the total work is
-// linear.
+// search that may visit the same tokens repeatedly must call budget.spend. The tests in test/work check that
+// the total work is linear.
 const (
 	// maxTokens limits the tokens in a query string, including the code that it runs with DO and EXECUTE. A
 	// list of constants counts as one token.

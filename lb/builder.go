@@ -16,10 +16,11 @@ type graphBuilder struct {
 	volatile        map[int32]bool     // set of the nodes that are volatile functions
 	extension       map[uint32]string  // name of the extension that owns each function, by function OID
 	relationObjects map[uint32]*object // relations by OID
-	// partitionKey maps the OID of a partitioned table to the node for its partition key and those of its
-	// ancestors.
-	partitionKey  map[uint32]int32
-	pathDependent map[*object]bool // result of pathDependentFunctions
+	// partitionKey maps the OID of a partitioned table to a node that stands for evaluating its partition key
+	// and those of its ancestors.
+	partitionKey map[uint32]int32
+	// pathDependent is the set of functions that declare a variable whose type depends on search_path.
+	pathDependent map[*object]bool
 }
 
 // buildGraph creates the nodes for all objects and connects each object with the objects that it refers to.
@@ -56,7 +57,8 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 	for _, o := range objects {
 		b.declare(o)
 	}
-	delete(b.typ, 0) // added by objects that have no row type or array type
+	// Objects without a row type or array type were registered under OID 0, which is not a type.
+	delete(b.typ, 0)
 	for _, o := range objects {
 		b.connect(o)
 	}
@@ -135,12 +137,13 @@ func (b *graphBuilder) declare(o *object) {
 		if len(o.uses.functions) > 0 {
 			b.operator[o.oid] = o.uses.functions[0]
 		}
-	default: // other kinds are attached to existing nodes by connect
+	default:
+		// Objects of other kinds get their edges later, in connect, and need no registration here.
 	}
 }
 
-// addFacts adds f to node n. If f includes factPrimary and the node has no reason yet, why becomes its
-// reason.
+// addFacts adds the facts f to node n. If they require the primary and the node has no explanation for that
+// yet, why becomes its explanation.
 func (b *graphBuilder) addFacts(n int32, f facts, why string) {
 	b.nodes[n].facts |= f
 	if f&factPrimary != 0 && b.nodes[n].why == "" {
@@ -182,7 +185,8 @@ func (b *graphBuilder) connect(o *object) {
 			b.addEdge(b.operatorNode(o.name), b.functionNode(f))
 		}
 	case objectCast, objectSupport:
-		// These can run without being named in a statement, whenever one of their types is used.
+		// A cast or an operator class support function can run without being named in a statement, whenever
+		// one of its types is used.
 		users := false
 		for _, oid := range o.operandTypes {
 			if n, ok := b.typ[oid]; ok {
@@ -240,7 +244,7 @@ func (b *graphBuilder) operatorNode(name string) int32 {
 }
 
 // functionNode returns the node of the function with the given OID. If the catalog has no such function, it
-// creates a node with factsUnknown.
+// creates a node that stands for code that could not be analyzed.
 func (b *graphBuilder) functionNode(oid uint32) int32 {
 	if n, ok := b.builtins.byOID[oid]; ok {
 		return n
@@ -307,7 +311,8 @@ func (b *graphBuilder) connectPart(o *object) {
 		}
 	}
 	if o.when == onRead && o.view { // a write to a view is a write to its underlying tables
-		if o.uses.facts&factPrimary != 0 { // the underlying relation may be pg_settings
+		// The view may be based on pg_settings, in which case an UPDATE of it changes settings.
+		if o.uses.facts&factPrimary != 0 {
 			b.addFacts(read+2, changesSettings, why)
 		}
 		for _, oid := range o.uses.relations {
@@ -385,7 +390,8 @@ func (b *graphBuilder) connectForeignKey(o *object) {
 	}
 }
 
-// addUses adds the facts in u to node n, and edges to all objects that u refers to.
+// addUses connects node n to the code that it runs. u is the result of analyzing that code. Its facts are
+// added to n, along with edges to all objects that it refers to.
 func (b *graphBuilder) addUses(n int32, u *uses, why string) {
 	next, f := b.startNodes(u)
 	for _, name := range u.calls {
@@ -431,7 +437,8 @@ func (b *graphBuilder) addUses(n int32, u *uses, why string) {
 	for _, oid := range u.relations {
 		r, ok := b.relation[oid]
 		if !ok {
-			continue // not in the catalog, for example a temporary view
+			// The relation is not in the catalog. It may be a temporary view, for example.
+			continue
 		}
 		b.addEdge(n, r)
 		for i := int32(1); u.modifies && i < nodesPerRelation; i++ {
@@ -440,8 +447,8 @@ func (b *graphBuilder) addUses(n int32, u *uses, why string) {
 	}
 }
 
-// prune removes the edges to nodes from which no fact, table or user-defined function is reachable. It also
-// computes anyAsks and unknownNameFacts.
+// prune removes the edges that cannot affect a verdict, because they lead to no fact, table or user-defined
+// function. It also computes the summary fields graph.anyAsks and graph.unknownNameFacts.
 func (b *graphBuilder) prune() {
 	callers := make([][]int32, len(b.nodes))
 	var effective, lasting []int32

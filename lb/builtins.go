@@ -12,8 +12,9 @@ type builtinFunctions struct {
 	volatile map[int32]bool
 	kinds    map[string]function
 
-	// These maps correspond to userFunctions, attributes and triggers in graph. They omit the nodes of
-	// functions that have no facts.
+	// These maps give the nodes of built-in functions by name: ordinary functions, functions that the
+	// notation t.f may call, and trigger functions. They omit the nodes of functions that cannot affect a
+	// verdict.
 	functions, attributes, triggers map[string][]int32
 }
 

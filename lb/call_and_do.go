@@ -22,7 +22,8 @@ func (p *classification) call(st statement) {
 	}
 }
 
-// do classifies a DO statement by analyzing its code, which the fingerprint contains in full.
+// do classifies a DO statement by analyzing its PL/pgSQL code. A block that cannot be analyzed, such as one
+// in another language, is assumed to change the session and the schema.
 func (p *classification) do(st statement) {
 	p.effects |= EffectCall
 	p.evaluates = true

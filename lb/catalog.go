@@ -6,8 +6,10 @@ import "strings"
 // their schemas, so search_path does not matter. If an object in one schema prevents a read, so does the same
 // name in every other schema.
 type Catalog struct {
-	id               [16]byte            // digest of the contents, so that equal catalogs share cached verdicts
-	functions        map[string]function // only names that have a user-defined function; see Catalog.function
+	id [16]byte // digest of the contents, so that equal catalogs share cached verdicts
+	// functions holds only the names that have a user-defined function. Catalog.function also looks up the
+	// built-in ones.
+	functions        map[string]function
 	closure          *graph
 	traits           Traits
 	nonASCIIVolatile bool // true if a volatile function has a non-ASCII name
@@ -22,8 +24,8 @@ type Traits struct {
 	// TypesByPath is true if a PL/pgSQL function declares a variable whose type depends on search_path. The
 	// compiled function stays cached, so a server connection can serve only one search_path.
 	TypesByPath bool
-	// TypesEscape is true if some type has a check constraint or cast that is not proven to stay read-only.
-	// See [Verdict.StaysReadOnly].
+	// TypesEscape is true if some type has a check constraint or cast that might leave a read-only
+	// transaction or write in one. See [Verdict.StaysReadOnly].
 	TypesEscape bool
 }
 
@@ -47,8 +49,10 @@ func (c *Catalog) ChangedSettings() []string {
 // function summarizes all functions with the same name, in any schema. A field is true if it is true for at
 // least one of them.
 type function struct {
-	volatile     bool
-	hasArguments bool // a volatile overload takes arguments, so t.f may be a call of f(t)
+	volatile bool
+	// hasArguments is true if a volatile function of this name takes arguments. PostgreSQL then accepts t.f
+	// as a call of f(t).
+	hasArguments bool
 }
 
 // with returns f extended by o, another function with the same name.

@@ -2,9 +2,9 @@ package lb
 
 import "reflect"
 
-// Size estimates the memory used by the catalog and the rows of its snapshot, in bytes, excluding the
-// built-in functions. Databases that share this memory have the same *Catalog. The size of a nil catalog is
-// 0.
+// Size estimates the memory used by the catalog and the cached rows from which it was built, in bytes,
+// excluding the built-in functions. Databases that share this memory have the same *Catalog, so it can be
+// counted once. The size of a nil catalog is 0.
 func (c *Catalog) Size() int {
 	if c == nil {
 		return 0

@@ -40,8 +40,9 @@ UNION ALL SELECT 'e', d.objid, 0, d.xmin, 0, d.refobjid
     WHERE d.classid = 'pg_proc'::regclass AND d.deptype = 'e'
 UNION ALL SELECT 'x', oid, 0, xmin, 0, 0 FROM pg_extension`
 
-// ListedRow is one result row of ListQuery. For inheritance, columns and extension membership it is complete,
-// and no RowsQuery is needed.
+// ListedRow is one result row of ListQuery. It identifies a system catalog row and its version. For
+// inheritance, columns and extension membership it holds all the data that is needed, so those rows are not
+// fetched with RowsQuery.
 type ListedRow struct {
 	Kind    string // letter that identifies the system catalog
 	OID     uint32
@@ -64,10 +65,12 @@ type Row struct {
 // rowsQueries holds the query for each kind of row. The result columns are the fields of Row. Each query ends
 // with an OID column, to which RowsQuery appends a comparison.
 var rowsQueries = map[byte]string{
-	// Refs holds the result type and the types of the arguments and output columns. For an aggregate, its
-	// support functions follow; their number is aggregateFunctions. Texts holds prokind, provolatile, the
-	// language, the result type, three markers (has arguments, has an argument of type internal, sets
-	// search_path), the source code, the stored SQL body and the argument defaults.
+	// For a function, Refs holds the result type and the types of the arguments and output columns. For an
+	// aggregate, the support functions follow (aggregateFunctions of them).
+	//
+	// Texts holds prokind, provolatile, the language, the result type, three markers (has arguments, has an
+	// argument of type internal, sets search_path), the source code, the stored SQL body and the argument
+	// defaults.
 	'p': `SELECT p.oid, p.pronamespace, p.proname::text,
     p.prorettype || coalesce(p.proallargtypes, p.proargtypes::oid[]) || CASE WHEN p.prokind = 'a' THEN
         (SELECT ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn, a.aggdeserialfn,
@@ -82,7 +85,8 @@ var rowsQueries = map[byte]string{
           coalesce(p.proargdefaults::text, '')]
 FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid = p.prorettype WHERE p.oid`,
 
-	// Refs holds the row type and its array type. Texts holds relkind, relpersistence and relrowsecurity.
+	// For a relation, Refs holds the row type and its array type. Texts holds relkind, relpersistence and
+	// relrowsecurity.
 	'r': `SELECT oid, relnamespace, relname::text, ARRAY[reltype, coalesce((SELECT t.typarray FROM pg_type t WHERE t.oid = reltype), 0)],
     ARRAY[relkind::text, relpersistence::text, relrowsecurity::text]
 FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
@@ -101,10 +105,10 @@ FROM pg_type t WHERE typtype <> 'c' AND (typcategory <> 'A' OR typtype = 'd') AN
 
 	'o': `SELECT oid, 0::oid, oprname::text, ARRAY[oprcode]::oid[], ARRAY[]::text[] FROM pg_operator WHERE oid`,
 
-	// Refs holds the cast function, the source type and the target type.
+	// For a cast, Refs holds the cast function, the source type and the target type.
 	'c': `SELECT oid, 0::oid, '', ARRAY[castfunc, castsource, casttarget], ARRAY[]::text[] FROM pg_cast WHERE oid`,
 
-	// Texts holds attgenerated and the default expression.
+	// For a column default, Texts holds attgenerated and the default expression.
 	'd': `SELECT d.oid, d.adrelid, '', ARRAY[]::oid[], ARRAY[a.attgenerated::text, d.adbin::text]
 FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE d.oid`,
 
@@ -119,7 +123,7 @@ FROM pg_index WHERE (indexprs IS NOT NULL OR indpred IS NOT NULL) AND indexrelid
 
 	'l': `SELECT partrelid, partrelid, '', ARRAY[]::oid[], ARRAY[partexprs::text] FROM pg_partitioned_table WHERE partrelid`,
 
-	// Texts holds ev_type and the rule's condition and action.
+	// For a rule, Texts holds ev_type, the condition and the action.
 	'w': `SELECT oid, ev_class, '', ARRAY[]::oid[], ARRAY[ev_type::text, coalesce(ev_qual::text, ''), coalesce(ev_action::text, '')]
 FROM pg_rewrite WHERE ev_class >= 16384 AND oid`,
 
@@ -137,7 +141,7 @@ FROM pg_trigger WHERE (tgfoid >= 16384 OR NOT tgisinternal) AND oid`,
     AND d.objid = s.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'), ARRAY[s.seqcache::text]
 FROM pg_sequence s WHERE s.seqrelid`,
 
-	// Refs holds the support function and its left and right input types.
+	// For an operator class support function, Refs holds the function and its left and right input types.
 	'm': `SELECT oid, 0::oid, '', ARRAY[amproc, amproclefttype, amprocrighttype]::oid[], ARRAY[]::text[] FROM pg_amproc WHERE oid`,
 
 	'x': `SELECT oid, 0::oid, extname::text, ARRAY[]::oid[], ARRAY[]::text[] FROM pg_extension WHERE oid`,

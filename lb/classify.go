@@ -9,7 +9,8 @@ import (
 	"strings"
 )
 
-// Classifier distinguishes reads from all other statements. It is safe for concurrent use.
+// Classifier decides whether a query string may run on a standby and how it affects its session. It is safe
+// for concurrent use.
 type Classifier struct {
 	readFunctions, writeFunctions map[string]bool
 	sessionFunctions              map[string]bool // functions that are configured as leaving the session unchanged
@@ -59,8 +60,9 @@ func (c *Classifier) declaredSessionNeutral(name string) bool {
 	return c.sessionFunctions[name] || c.readFunctions[name]
 }
 
-// Scratch is a buffer that is reused between calls. Only one goroutine may use it at a time. The zero value
-// is ready to use. Denied reads the fingerprint that the last call of Classify stored in it.
+// Scratch is a buffer that is reused between calls of Classify. It keeps the fingerprint of the last
+// classified query string, which Classifier.Denied reads. Only one goroutine may use it at a time. The zero
+// value is ready to use.
 type Scratch struct {
 	key         []byte // cache key: the fingerprint, its flags byte and the catalog ID
 	fingerprint int    // length of the fingerprint in key, including the flags byte
@@ -97,8 +99,8 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 		e = newEntry(hash, scratch.key, c.verdict(cat, scratch.key[:scratch.fingerprint]))
 		c.cache.put(e)
 	}
-	// Patterns are matched on every call, because they may depend on literals and comments, which the
-	// fingerprint omits.
+	// Match balance.primary_patterns on every call instead of caching the result. A pattern may depend on
+	// literals and comments, which the cache key omits.
 	if e.verdict.Read {
 		for _, p := range c.patterns {
 			if p.Match(sql) {
@@ -113,7 +115,8 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 // several statements, the session can track these changes only if it knows which statement made them.
 const trackedStateEffects = EffectPrepare | EffectDeallocate | EffectSet | EffectResetAll | EffectDiscardAll
 
-// verdict classifies all statements in a fingerprint and combines the results.
+// verdict classifies all statements of a query string and combines the results. fingerprint is the tokenized
+// query string, followed by one byte of flags.
 func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	flags := fingerprint[len(fingerprint)-1]
 	fingerprint = fingerprint[:len(fingerprint)-1]
@@ -151,7 +154,9 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		v.Executes = append(v.Executes, p.executes...)
 		v.Settings = append(v.Settings, p.settings...)
 		settings = settings && p.effects&EffectSet != 0
-		certain := v.Quiet // true unless the query string is invalid or ambiguous
+		// certain is false if the query string is invalid or ambiguous. It is used only if there is a single
+		// statement.
+		certain := v.Quiet
 		v.Quiet = v.Quiet && p.quiet
 		v.Unknown = v.Unknown || p.unknown
 		v.Evaluates = v.Evaluates || p.evaluates
@@ -191,7 +196,8 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	v.conclude(&proven)
 	switch {
 	case !settings || len(v.Settings) == 0 || v.Effects&EffectUnknownInSession != 0,
-		// only Steps can determine which settings return to their defaults
+		// With several statements, the verdict cannot tell which settings return to their defaults. The
+		// caller must use Steps for that.
 		len(statements) > 1 && v.Effects&EffectToDefault != 0:
 		v.Settings = nil
 		v.Steps = v.hasSteps(statements, flags)
@@ -204,7 +210,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	return v
 }
 
-// deny marks the verdict as not being a read, for the given reason.
+// deny records that the query must run on the primary, for the given reason.
 func (v *Verdict) deny(why string) {
 	v.Read, v.Inner = false, false
 	v.Why = why
@@ -234,11 +240,12 @@ type classification struct {
 	proof
 }
 
-// markNotRead records that the statement is not a read, for the given reason.
+// markNotRead records that the statement must run on the primary, for the given reason.
 func (p *classification) markNotRead(why string) { p.read, p.reason = false, why }
 
-// scan scans st and adds its effects to p. A call of a function that is not in the catalog is assumed to
-// change the session.
+// scan searches st for reasons to run it on the primary, and adds its session effects to p. A call of a
+// function that is not in the catalog is assumed to change the session, unless the query has the
+// pgproxy:standby hint.
 func (p *classification) scan(st statement, queries bool) scan {
 	s := scan{c: p.c, cat: p.cat, queries: queries}
 	s.run(st)
@@ -283,8 +290,8 @@ func (p *classification) query(st statement) {
 	}
 }
 
-// into records whether SELECT INTO creates a temporary or a permanent table. Inside a SELECT, the words
-// insert and merge before INTO are column names.
+// into records whether a SELECT INTO creates a temporary or a permanent table. It skips INSERT INTO and MERGE
+// INTO, except inside a SELECT, where insert or merge before INTO is a column name.
 func (p *classification) into(st statement) {
 	depth, selectAt := 0, -1 // selectAt is the parenthesis depth of the outermost open SELECT, or -1
 	for i, t := range st {

@@ -9,13 +9,13 @@ import (
 // table. Its edges lead to the actions that it causes in turn.
 type node struct {
 	name        string // function name, or "" if the node is not a function
-	why         string // human-readable reason for factPrimary
+	why         string // human-readable reason why the action must run on the primary
 	builtin     bool
 	userDefined bool // true for a user-defined function, whose facts the configuration may override
 	facts       facts
 	settings    []string
 	next        []int32
-	read        int32 // bucket of the table that the node reads, or -1
+	read        int32 // hash bucket of the table that the node reads, or -1
 	written     int32
 }
 
@@ -23,29 +23,33 @@ type node struct {
 // UPDATE, DELETE and TRUNCATE, in this order.
 const nodesPerRelation = 5
 
-// changesSettings holds the facts of an UPDATE of pg_settings, which a rule rewrites into a call of
+// changesSettings describes what an UPDATE of pg_settings may do. PostgreSQL rewrites it into a call of
 // set_config.
 const changesSettings = factEscapesReadOnly | factUnqueryable | factSurvivesReset | factUnproven | factPrimary | factSideEffects
 
-// graph records which actions cause which others in one database. It omits edges to nodes that have no facts
-// and lead to no table. Its nodes and maps hold user-defined objects only. The built-in functions are in
-// builtins.
+// graph records which actions cause which others in one database, such as an INSERT that fires a trigger. It
+// omits edges that cannot affect a verdict. Its nodes and maps hold user-defined objects only. The built-in
+// functions are in the field builtins.
 type graph struct {
-	builtins           *builtinFunctions
-	nodes              []node
-	userFunctions      map[string][]int32 // user-defined functions by name; functionsOf also returns built-in ones
-	triggers           map[string][]int32
-	procs              map[string][]int32
-	relations          map[string][]int32 // read nodes by relation name; the nodes for the other commands follow each read node
-	types              map[string][]int32
-	operators          []operator         // sorted by name
-	attributes         map[string][]int32 // functions that the notation t.f may call, by name
-	implicitCalls      int32              // node for the casts and support functions that any expression may call without naming them
-	settings           []string           // names of all settings that any node changes
-	anyAsks            bool               // true if any user-defined object has factAsks
-	anyCachingSequence bool               // true if any sequence has a CACHE greater than 1
-	// unknownNameFacts holds the facts, in addition to changes of session settings, that must be assumed for
-	// a table, type or operator whose name is not known.
+	builtins      *builtinFunctions
+	nodes         []node
+	userFunctions map[string][]int32 // user-defined functions by name; functionsOf also returns built-in ones
+	triggers      map[string][]int32
+	procs         map[string][]int32
+	// relations maps a relation name to the nodes for reading it. The nodes for INSERT, UPDATE, DELETE and
+	// TRUNCATE directly follow each of those.
+	relations     map[string][]int32
+	types         map[string][]int32
+	operators     []operator         // sorted by name
+	attributes    map[string][]int32 // functions that the notation t.f may call, by name
+	implicitCalls int32              // node for the casts and support functions that any expression may call without naming them
+	settings      []string           // names of all settings that any node changes
+	// anyAsks is true if some user-defined object may leave session state for which the server must be
+	// queried afterwards.
+	anyAsks            bool
+	anyCachingSequence bool // true if any sequence has a CACHE greater than 1
+	// unknownNameFacts holds what must be assumed about a table, type or operator whose name is not known, as
+	// in dynamic SQL. Changes of session settings are assumed in addition.
 	unknownNameFacts facts
 	transitionTables map[string]bool // names of the transition tables of all triggers
 }
@@ -90,7 +94,9 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 	var out walkResult
 	type visit struct {
 		node int32
-		mask facts // facts that no override on the path to this node has removed
+		// mask holds the facts that still count on this path. A function listed in read_functions or
+		// session_functions removes some for everything that it calls.
+		mask facts
 	}
 	seen := make(map[int32]facts)
 	todo := make([]visit, 0, len(from))
@@ -109,7 +115,9 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 		f := n.facts
 		if n.name != "" {
 			switch overrideOf(n.name) {
-			case overrideRead: // The function may still read any table or the clock, so those facts remain.
+			case overrideRead:
+				// A function listed in read_functions may still read any table or the clock, so keep those
+				// facts.
 				v.mask &^= factsNotOfRead
 			case overrideSession:
 				v.mask &^= factsOfSession
@@ -141,7 +149,8 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 }
 
 // expandFacts adds to f the facts that follow from it in this database. It returns the settings that may
-// change: all known settings if f has factAsksAll, and otherwise the given ones.
+// change. If the code runs SQL that is not fully known, these are all settings that any object changes.
+// Otherwise they are the given ones.
 func (g *graph) expandFacts(f *facts, settings []string) []string {
 	if *f&factAsksAll != 0 {
 		*f |= g.unknownNameFacts
@@ -166,8 +175,9 @@ const (
 
 func noOverrides(string) override { return overrideNone }
 
-// startNodes returns the nodes for the names in u, except for u.calls, which the caller resolves with
-// resolveCall. It also returns the facts to assume for names that are not in the catalog.
+// startNodes returns the graph nodes for the names that some code uses (u). It leaves out the function calls
+// in u.calls, which the caller resolves with resolveCall. It also returns the facts to assume for names that
+// are not in the catalog.
 func (g *graph) startNodes(u *uses) (nodes []int32, f facts) {
 	nodes = append(nodes, g.implicitCalls)
 	for _, name := range u.possibleCalls {
@@ -195,8 +205,9 @@ func (g *graph) startNodes(u *uses) (nodes []int32, f facts) {
 	}
 	for _, name := range u.tables {
 		if g.relations[name] == nil && !strings.HasPrefix(name, "pg_") && !g.transitionTables[name] {
-			// The unknown table may be a view that was just created. Reads of it are not forced to the
-			// primary, because standbys must keep serving while there is no primary.
+			// A table that is not in the catalog may be a view that was just created, so assume that it may
+			// read or write any table. Do not require the primary for it, because standbys must keep serving
+			// reads while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
 			if !ascii(name) { // the catalog may hold the name in a different encoding
 				f |= factEscapesReadOnly
@@ -237,9 +248,9 @@ func (g *graph) hasType(name string) bool {
 	return ok
 }
 
-// resolveCall returns the nodes of the functions with the given name. If the name looks like a built-in
-// function but is not in the catalog, it returns the facts that the function has in other PostgreSQL
-// versions.
+// resolveCall returns the nodes of the functions with the given name. If the name looks like that of a
+// built-in function but is not in the catalog, it returns the facts that such a function has in other
+// PostgreSQL versions.
 func (g *graph) resolveCall(name string) (nodes []int32, f facts) {
 	nodes, ok := g.functionsOf(name)
 	if _, differing := serverDependent(name); !ok && differing {

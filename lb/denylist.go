@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 )
 
-// maxDenied limits the number of denylist entries. A dropped entry costs an extra round trip to a standby,
-// but never causes a wrong result.
+// maxDenied limits the number of statements that are remembered as having failed on a standby. Forgetting one
+// costs an extra round trip to a standby, but never causes a wrong result.
 const maxDenied = 1024
 
 // denylist holds the fingerprints of statements that failed on a standby, each with the time until which it
@@ -48,8 +48,9 @@ func (l *denylist) all() map[denylistKey]int64 {
 	return nil
 }
 
-// Denied reports whether the query string that was last classified with scratch is on the denylist at time
-// now. If so, it must go to the primary even if it is a read.
+// Denied reports whether the query string that was last classified with scratch recently failed on a standby
+// (see Deny), and its entry has not expired by now. If so, it must go to the primary even if its verdict
+// allows a standby.
 func (c *Classifier) Denied(database string, scratch *Scratch, now int64) bool {
 	all := c.denylist.all()
 	if len(all) == 0 {

@@ -56,7 +56,8 @@ func (b *body) readDynamicSQL(e statement, followed int) {
 // variable. If there is no assignment, as for a parameter, the routine is assumed to do anything.
 func (b *body) readAssignments(name string, followed int) {
 	const maxFollowed = 100 // limits the recursion depth
-	// The variable may be a parameter that is assigned on only some code paths.
+	// The assignments may not show every value, because the variable may be a parameter that is assigned on
+	// only some code paths. The SQL is therefore not proven to stay read-only.
 	b.u.facts |= factEscapesReadOnly
 	if followed == maxFollowed {
 		b.u.facts |= factsAnything

@@ -19,8 +19,8 @@ const (
 	// factAsks means that the code may change a setting or create session state that outlasts the
 	// transaction, and that the server can be queried for this state afterwards.
 	factAsks
-	// factPins accompanies factAsks if the state may be something other than a setting, such as a temporary
-	// table or an advisory lock.
+	// factPins accompanies factAsks if the session state that the code leaves may be something other than a
+	// setting, such as a temporary table or an advisory lock.
 	factPins
 	// factAsksAll means that the code runs SQL that is not fully known, so it may change any setting that
 	// some object in the database changes.
@@ -68,7 +68,7 @@ const (
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for
-// functions listed in session_functions.
+// functions listed in balance.session_functions.
 const factsOfSession = factUnproven | factAsks | factPins | factAsksAll | factUnqueryable | factSurvivesReset
 
 // factsNotOfRead are the facts that are ignored for functions listed in read_functions.
@@ -90,8 +90,10 @@ type uses struct {
 	settings []string // names of the settings that the code changes
 
 	// The following fields hold names found in SQL or PL/pgSQL code.
-	calls         []string // functions that are called with an argument list
-	possibleCalls []string // names before a parenthesis that are calls only if such a user-defined function exists
+	calls []string // functions that are called with an argument list
+	// possibleCalls lists names before a parenthesis that do not look like calls. They count as calls only if
+	// such a user-defined function exists.
+	possibleCalls []string
 	attributes    []string // names after a dot, since t.f may call f(t)
 	triggers      []string // trigger functions
 	procedures    []string
@@ -157,7 +159,7 @@ func (u *uses) addSessionSettings(names ...string) {
 		case "seed":
 			u.facts |= factUnqueryable | factSurvivesReset
 		case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
-			// these settings end with the transaction
+			// These settings end with the transaction, so there is nothing to query afterwards.
 		default:
 			u.settings = append(u.settings, name)
 		}
@@ -167,7 +169,7 @@ func (u *uses) addSessionSettings(names ...string) {
 // addLocalSettings records that the named settings are changed at least until the end of the transaction.
 func (u *uses) addLocalSettings(names ...string) {
 	for _, name := range names {
-		// the role determines "$user" in search_path
+		// Changing the role also changes the search path, because the role determines "$user" in it.
 		if name == "search_path" || name == "role" || name == "session_authorization" {
 			u.facts |= factMovesPath
 		}

@@ -32,7 +32,8 @@ const (
 	flagBroken // PostgreSQL's lexer would reject the query string
 	// flagAmbiguousString means that the end of a string constant depends on standard_conforming_strings.
 	flagAmbiguousString
-	// flagUnsafeBytes means that flagUnsafeEncoding is set and the query string contains non-ASCII bytes.
+	// flagUnsafeBytes means that the query string contains non-ASCII bytes in a client_encoding that allows
+	// ASCII bytes inside multibyte characters.
 	flagUnsafeBytes
 	flagUnsafeEncoding // client_encoding allows ASCII bytes inside multibyte characters
 	flagUnicodeName    // an identifier uses Unicode escapes (U&"..."), which are not decoded
@@ -96,8 +97,8 @@ type lexer struct {
 	flags byte
 	scs   bool // value of standard_conforming_strings
 	// While verbatim is true, the fingerprint keeps the values of strings, the words true, false and null,
-	// and all elements of lists. This is needed for DO. A semicolon clears verbatim unless allVerbatim is
-	// true.
+	// and all elements of lists. A DO statement turns it on, because its code is a string. A semicolon turns
+	// it off again unless allVerbatim is true.
 	verbatim, allVerbatim bool
 
 	recordSemicolons bool
@@ -265,7 +266,8 @@ func (l *lexer) self(i int) int {
 	if l.verbatim {
 		l.verbatim = l.allVerbatim || c != ';'
 	} else if c == ')' {
-		// Collapse (?),(?) to (?), so that the number of rows in VALUES does not affect the fingerprint.
+		// Collapse consecutive rows of constants, as in VALUES (1), (2), into one row, so that the number of
+		// rows does not affect the fingerprint.
 		if b := l.out; bytes.HasSuffix(b, []byte{'(', tagLiteral, ')', ',', '(', tagLiteral}) {
 			l.out = b[:len(b)-4]
 		}
@@ -296,8 +298,8 @@ func (l *lexer) literal() {
 	l.out = append(b[:n], tagLiteral)
 }
 
-// text replaces the literal at the end of the fingerprint with its string value, if the lexer is in verbatim
-// mode.
+// text replaces the literal at the end of the fingerprint with its string value. It does nothing unless the
+// lexer is keeping the values of strings, as it does for DO.
 func (l *lexer) text(value []byte) {
 	if !l.verbatim || l.flags&flagBroken != 0 {
 		return
@@ -499,8 +501,8 @@ func (l *lexer) continuation(i int) int {
 		case class[c]&classSpace != 0:
 			i++
 		case c == '-' && i+1 < len(s) && s[i+1] == '-':
-			// A hint in this comment counts. If the string is not continued, the comment is read a second
-			// time, which is harmless.
+			// A routing hint such as pgproxy:primary also counts in a comment between string segments. If the
+			// string turns out not to be continued, the comment is read a second time, which is harmless.
 			end := lineEnd(s, i+2)
 			l.hint(s[i+2 : end])
 			i = end

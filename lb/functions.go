@@ -30,8 +30,7 @@ var clockFunctions = set(`now transaction_timestamp statement_timestamp clock_ti
 // settingFunctions lists the built-in functions that read a setting.
 var settingFunctions = set(`current_setting current_schema current_schemas`)
 
-// builtinFacts returns the facts of a built-in function. A function that is not volatile and is on none of
-// the lists has no facts.
+// builtinFacts returns what a built-in function may do, judging by its name and volatility.
 func builtinFacts(name string, volatile bool) facts {
 	var f facts
 	effects, differing := serverDependent(name)
@@ -126,7 +125,7 @@ var extensions = func() map[string]extension {
 		"hll_set_max_sparse": {facts: variable},
 	})
 	special("temporal_tables", map[string]extensionFunction{
-		// versioning writes to the table named by its argument
+		// The function versioning writes to the table named by its argument.
 		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable},
 	})
 	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factNextval | factAnySequence | factsVolatile}})
@@ -149,13 +148,15 @@ var extensions = func() map[string]extension {
 	return m
 }()
 
-// extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. If the
-// extension is not listed, only its volatile functions are assumed to leave lasting session state. Otherwise
-// the operators of an extension's data type would pin every session to its connection.
+// extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. For an
+// extension that this file does not list, only volatile functions are assumed to leave lasting session state.
+// Assuming that for all its functions would pin every session that uses an operator of the extension's data
+// type to its connection.
 func extensionFacts(ext string, o *object) extensionFunction {
 	e, ok := extensions[ext]
 	if strings.HasPrefix(ext, "pl") && ext != "plpgsql" && !ok {
-		e.survivesReset = true // probably a procedural language
+		// An unlisted extension whose name starts with pl is probably a procedural language.
+		e.survivesReset = true
 	}
 	f := e.exceptions[o.name]
 	if o.volatile {
@@ -163,7 +164,9 @@ func extensionFacts(ext string, o *object) extensionFunction {
 	}
 	switch _, exception := e.exceptions[o.name]; {
 	case exception:
-	case e.survivesReset && o.immutable: // for example the function of an operator, which any query with that symbol may call
+	case e.survivesReset && o.immutable:
+		// An immutable function may implement an operator, which any query with that symbol may call. Do not
+		// assume that it escapes from a read-only transaction.
 		f.facts |= factsAnything &^ factEscapesReadOnly
 	case e.survivesReset, !e.listed && o.volatile:
 		f.facts |= factsAnything

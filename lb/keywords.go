@@ -3,10 +3,14 @@ package lb
 import "strings"
 
 // notFunction lists the keywords that are not a function name when they precede a parenthesis (kwlist.h of
-// PostgreSQL 13 to 18). These are the reserved keywords, the col_name_keyword entries of gram.y, whose
-// constructs call nothing volatile, and the type_func_name_keyword entries that are operators. The catalog is
-// still consulted for them, because they can name a function after a dot, or in a version that predates the
-// keyword.
+// PostgreSQL 13 to 18). They are:
+//
+//   - the reserved keywords,
+//   - the col_name_keyword entries of gram.y, whose constructs call nothing volatile, and
+//   - the type_func_name_keyword entries that are operators.
+//
+// The catalog is still consulted for them, because they can name a function after a dot, or in a version that
+// predates the keyword.
 var notFunction = set(`
 	all analyse analyze and any array as asc asymmetric both case cast check collate
 	column constraint create current_catalog current_date current_role current_time
@@ -27,8 +31,9 @@ var notFunction = set(`
 
 	ilike join like overlaps`)
 
-// notFunctionAfter lists keywords that can be function names, each with the preceding tokens after which it
-// is not. A nil set matches any preceding token.
+// notFunctionAfter lists keywords that can be function names but are not in certain positions. Each maps to
+// the preceding tokens after which it is only a keyword, such as OVER after ")". A nil set matches any
+// preceding token.
 var notFunctionAfter = map[string]map[string]bool{
 	"over":         set(")"),
 	"filter":       set(")"),
@@ -78,7 +83,8 @@ var serverDependentFunctions = map[string]Effect{
 	"pg_backup_stop":                      EffectMayChangeState | EffectSurvivesReset,
 }
 
-// sideEffectFreeFunctions lists the server-dependent functions that only return a value.
+// sideEffectFreeFunctions lists the functions whose result depends on the server but that only return a
+// value, so that they are safe to run twice.
 var sideEffectFreeFunctions = map[string]bool{
 	"version": true, "current_setting": true, "pg_is_in_recovery": true, "pg_backend_pid": true,
 	"inet_server_addr": true, "inet_server_port": true, "inet_client_addr": true, "inet_client_port": true,

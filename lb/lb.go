@@ -5,19 +5,20 @@ import "strings"
 // Verdict is the result of classifying a query string. If the string contains several statements, the verdict
 // combines them all.
 type Verdict struct {
-	// Read is true if the query changes nothing and returns the same result on every server. All other
-	// queries go to the primary.
+	// Read is true if the query may run on a standby. That normally requires that it changes nothing and
+	// returns the same result on every server. All other queries go to the primary.
 	Read bool
 	// Quiet is true if the query writes nothing, locks nothing and leaves no state, so that it is safe to run
 	// twice. Its result may still depend on the server, in which case Read is false.
 	Quiet bool
-	// Unknown is true if the catalog is not loaded or does not contain a function that the query calls. Read
-	// is then false and Effects may be incomplete. The caller should reload the catalog in the background.
+	// Unknown is true if the query calls a function that is not in the cached catalog, or needs the catalog
+	// while none is loaded. Read is then false and Effects may be incomplete. The caller should reload the
+	// catalog in the background.
 	Unknown bool
 	// Missing is true if the query string itself names a function or table that is not in the catalog.
 	Missing bool
-	// Unread is true if the query string was not classified, because it is too long or exceeded its budget.
-	// The query may do anything.
+	// Unread is true if the query string was not classified, because it is too long or too complex. The query
+	// may then do anything.
 	Unread bool
 	// Evaluates is true if the query may call functions, so that the verdict depends on the catalog.
 	Evaluates bool
@@ -46,22 +47,23 @@ type Verdict struct {
 	// Named lists the names that PREPARE, EXECUTE and DEALLOCATE use anywhere in the query string, sorted and
 	// unique.
 	Named []string
-	// Inner is true for PREPARE if the statement being prepared is a read. It is true for EXECUTE if the
-	// arguments qualify as a read. The session effects of the statement being prepared are included in the
-	// Effects of PREPARE.
+	// Inner applies to PREPARE and EXECUTE. For PREPARE, it is true if the statement being prepared may run
+	// on a standby. For EXECUTE, it is true if the arguments may be evaluated on a standby. The session
+	// effects of the statement being prepared are included in the Effects of PREPARE.
 	Inner bool
-	// InnerQuiet is like Inner, but for Quiet instead of Read.
+	// InnerQuiet is true if the statement that PREPARE prepares, or the argument list of EXECUTE, is safe to
+	// run twice (see Quiet).
 	InnerQuiet bool
 	// Setting is the lower-case name of the setting that a single SET or RESET changes (EffectSet). Otherwise
 	// it is "".
 	Setting string
-	// Settings lists the lower-case names, in order, if the query string changes more than one setting. It is
-	// set for SET SESSION CHARACTERISTICS, and for several statements that are all a plain SET to a value
-	// other than the default. Effects then has EffectSet but not EffectUnknownInSession.
+	// Settings lists the lower-case names of the changed settings, in order, if the query string changes more
+	// than one. It is set for SET SESSION CHARACTERISTICS, and for several statements that are all a plain
+	// SET to a value other than the default. Effects then has EffectSet but not EffectUnknownInSession.
 	Settings []string
 	// Steps is true if the query string has several statements, some of which change settings or LISTEN
-	// channels in a way that Settings cannot describe. Call the function [Steps] on each such query string to
-	// get the changes.
+	// channels in a way that the field Settings cannot describe. Call the function [Steps] on each such query
+	// string to get the changes.
 	Steps bool
 	// Custom lists the lower-case names of the custom settings ("a.b") that appear in SET, SET LOCAL or
 	// RESET, or in a SET clause of CREATE or ALTER (EffectCustom).
@@ -79,14 +81,15 @@ type Verdict struct {
 	// TwoPhase is true if the only statement is PREPARE TRANSACTION.
 	TwoPhase bool
 
-	// confined is true if the query cannot escape from a read-only transaction, except through a direct call
-	// of set_config. namesSetConfig is true if the query string mentions set_config. StaysReadOnly uses both.
+	// confined is true if the query can neither make a read-only transaction read-write nor write in spite of
+	// it, unless it calls set_config directly. namesSetConfig is true if the query string mentions
+	// set_config. StaysReadOnly uses both.
 	confined, namesSetConfig bool
 
 	// The remaining fields are derived from the catalog. A zero value means that nothing is proven.
 
-	// Clean is true if the query leaves no state in the server session, except for its Effects and, unless
-	// NoNextval is true, the current values of sequences.
+	// Clean is true if the query is proven to leave no state in the server session beyond what Effects
+	// reports. It may still leave the current values of sequences, unless NoNextval is true.
 	Clean bool
 	// NoNextval is true if the query never calls nextval or setval, so that it leaves no sequence values in
 	// the session.
@@ -94,19 +97,22 @@ type Verdict struct {
 	// NoCurrval is true if the query does not depend on the sequence state of the session. It does not call
 	// currval or lastval, and uses no sequence that caches values.
 	NoCurrval bool
-	// Asks is true if code that the query calls may change settings beyond the transaction, or create state
-	// that DISCARD ALL removes. The caller can find these changes by querying the server, using the names in
-	// AskedSettings. Changes that cannot be queried are reported as EffectMayChangeState instead.
+	// Asks is true if the caller must ask the server afterwards which session state the query has left. That
+	// is needed if code that the query calls may change settings beyond the transaction, or create state that
+	// DISCARD ALL removes. AskedSettings names the settings to ask for. Changes that cannot be found by
+	// asking are reported as EffectMayChangeState instead.
 	Asks bool
-	// OnlySettings is true if Asks is true and settings are the only state that must be queried.
+	// OnlySettings is true if the server must be asked for the session's state after the query (Asks), but
+	// only for the values of settings.
 	OnlySettings bool
-	// AskedSettings lists the lower-case names of the settings to query if Asks is true.
+	// AskedSettings lists the lower-case names of the settings that the query may change indirectly, and
+	// whose values must be read from the server afterwards. It is set only if Asks is true.
 	AskedSettings []string
-	// AsksLater is true if AskedSettings may be incomplete until the catalog has been reloaded. The caller
-	// sets it, on a copy of the verdict.
+	// AsksLater is true if the list in AskedSettings may be incomplete until the catalog has been reloaded.
+	// This package never sets it. The caller does, on a copy of the verdict.
 	AsksLater bool
-	// Untyped is true if the query runs no function that has a variable whose type depends on search_path
-	// (see Traits.TypesByPath).
+	// Untyped is true if the query is proven to run no PL/pgSQL function that declares a variable whose type
+	// depends on search_path (see Traits.TypesByPath).
 	Untyped bool
 	// NoPlans is true if the query runs no function that caches plans in the session, as PL/pgSQL functions
 	// do.
@@ -126,15 +132,15 @@ type Verdict struct {
 // TableBuckets is the number of buckets into which table names are hashed.
 const TableBuckets = 1024
 
-// Tables is a set of tables in one database, represented by the hash buckets of their names. If two tables
-// share a bucket, a set that contains one also contains the other. The zero value means that the set is
-// unknown.
+// Tables is a set of tables in one database, represented by the hash buckets of their names. Tables that
+// share a bucket cannot be told apart, so a set that contains one also contains the other. The zero value
+// means that the set is unknown.
 type Tables struct {
 	Known   bool
 	Buckets []uint16 // sorted and unique; each is less than TableBuckets
-	// Schema applies to Verdict.Reads. It is true if the result depends on the schema, even if the query
-	// reads no table. For example, the result may change with a new function body, a new enum value, or a new
-	// relation that to_regclass finds.
+	// Schema is used only in Verdict.Reads. It is true if DDL can change the query's result, even if the
+	// query reads no table. Examples are a new function body, a new enum value, or a new relation that
+	// to_regclass finds.
 	Schema bool
 	// Shared applies to Verdict.Writes if Known is false. It is true if the query may change objects that all
 	// databases share, such as roles and role memberships.
@@ -210,14 +216,14 @@ const (
 	// connected to the database.
 	EffectDatabase
 	// EffectUnknownInSession means that the session's prepared statements and settings are unknown after the
-	// query. Typically the query string has several statements, one of which changes them in a way that
-	// neither Settings nor Steps can describe.
+	// query. Typically the query string has several statements, and the verdict cannot describe how one of
+	// them changes that state.
 	EffectUnknownInSession
 	// EffectCustom marks a statement that defines a custom setting ("a.b"), even if the statement fails.
 	// DISCARD ALL empties such a setting but does not remove it.
 	EffectCustom
-	// EffectSetConfig marks a statement that calls set_config. If EffectMayChangeState is not set, the
-	// function SetConfig may be able to extract the changes from the query string.
+	// EffectSetConfig marks a statement that calls set_config. If EffectMayChangeState is not also set, the
+	// Go function [SetConfig] may be able to extract the changed settings from the query string.
 	EffectSetConfig
 	// EffectCall marks CALL and DO, even inside a command such as EXPLAIN ANALYZE. They may commit
 	// transactions internally.

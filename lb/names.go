@@ -24,7 +24,9 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			i = u.operator(ts, i)
 			continue
 		case !procedural && t.literal() && (ts.at(i-1).self('(') || ts.at(i-1).self(',')):
-			u.operators = append(u.operators, "+-") // the fingerprint may have dropped the constant's sign
+			// The fingerprint drops the sign of a constant in a list, so assume that a + or - operator may be
+			// called here.
+			u.operators = append(u.operators, "+-")
 			continue
 		case !t.ident():
 			continue
@@ -50,7 +52,8 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 		}
 		switch {
 		case ts.at(i + 1).self('('):
-			if procedural && ts.at(ts.nameStart(i)-1).is("call") { // a procedure, which body.keyword records
+			// A name after CALL is a procedure and not a function. body.keyword records it.
+			if procedural && ts.at(ts.nameStart(i)-1).is("call") {
 				continue
 			}
 			if procedural || isCall(ts, i) {
@@ -104,13 +107,16 @@ type tableScan struct {
 	budget              *budget
 	levels              []level // one entry for the statement and one for each open parenthesis
 	usingTakesArguments bool    // true after EXECUTE or RAISE, where USING introduces arguments and not tables
-	upserts             int     // u.inserts[:upserts] have already been added to u.updates
+	// upserts is the number of entries of u.inserts that ON CONFLICT DO UPDATE has already copied to
+	// u.updates.
+	upserts int
 }
 
 // level is the state of a tableScan inside one pair of parentheses.
 type level struct {
-	list       bool // true inside a FROM or USING list, where a table follows each comma
-	expression bool // true if FROM is part of a function call such as extract
+	list bool // true inside a FROM or USING list, where a table follows each comma
+	// expression is true inside a call such as extract(... FROM ...), where FROM does not introduce a table.
+	expression bool
 }
 
 // listEnds lists the keywords that end a FROM list.
@@ -300,7 +306,7 @@ func schemaIndependent(st statement) bool {
 		case t.literal():
 			own = true
 		case !t.ident():
-			// punctuation only, since an operator may be user-defined
+			// Accept only punctuation, because an operator may be user-defined.
 			own = strings.IndexByte("(),.:[]", t.text[0]) >= 0
 		case isCall(st, i):
 			own = clockFunctions[t.text]

@@ -7,8 +7,8 @@ const (
 	routineTrigger   = "trigger"
 )
 
-// object is a system catalog row, reduced to the data that the graph needs. Its kind determines which fields
-// are used. It is immutable, so several catalogs can share it.
+// object is a system catalog row, reduced to the data that is needed to classify statements. Its kind
+// determines which fields are used. It is immutable, so several catalogs can share it.
 type object struct {
 	kind   objectKind
 	oid    uint32 // PostgreSQL's OID, unique within the kind
@@ -18,11 +18,12 @@ type object struct {
 	uses   uses
 
 	// The following fields describe functions.
-	routine       string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function
-	builtin       bool
-	volatile      bool
-	immutable     bool
-	hasArguments  bool     // the function takes arguments, so t.f may be a call of f(t)
+	routine   string // routineFunction, routineProcedure or routineTrigger; "" if SQL cannot call the function
+	builtin   bool
+	volatile  bool
+	immutable bool
+	// hasArguments is true if the function takes arguments. PostgreSQL then accepts t.f as a call of f(t).
+	hasArguments  bool
 	analyzed      bool     // the function's definition was analyzed, and the result is in uses
 	declaredTypes []string // unqualified type names in the function's variable declarations and casts
 	opaque        bool     // the function's definition cannot be analyzed
@@ -36,14 +37,23 @@ type object struct {
 	arrayType    uint32 // also set for objectType
 	composite    bool   // the relation is only a composite type
 
-	when             commands // for objectPart, the commands that evaluate it
-	view             bool     // for objectPart, true if it is the query of a view
-	policy           bool     // for objectPart, true if it is a row-level security policy
+	// when is the set of commands on the relation that evaluate this default, check, index, policy, trigger
+	// or rule.
+	when commands
+	// view is true for the rule that holds the query of a view.
+	view bool
+	// policy is true for a row-level security policy.
+	policy           bool
 	transitionTables []string // for a trigger, the names of its transition tables
 
-	// to is the OID of a related object: the table that a foreign key references, the parent in an
-	// inheritance, the type of a column, the domain of a check, the extension of a member, or the table that
-	// owns an identity sequence.
+	// to is the OID of a related object. Depending on the kind, that is:
+	//
+	//   - the table that a foreign key references,
+	//   - the parent of an inheriting table,
+	//   - the type of a column,
+	//   - the domain of a check constraint,
+	//   - the extension that owns a function, or
+	//   - the table that owns an identity sequence.
 	to           uint32
 	onUpdate     byte // for a foreign key, confupdtype from pg_constraint
 	onDelete     byte
@@ -57,7 +67,8 @@ type objectKind byte
 const (
 	objectFunction objectKind = 'p'
 	objectRelation objectKind = 'r'
-	// a default, check, index, policy, trigger or rule, which commands on its relation evaluate
+	// objectPart is a default, check, index, policy, trigger or rule, which is evaluated by commands on its
+	// relation.
 	objectPart        objectKind = 'x'
 	objectType        objectKind = 't'
 	objectOperator    objectKind = 'o'
@@ -65,7 +76,7 @@ const (
 	objectInheritance objectKind = 'h'
 	objectForeignKey  objectKind = 'f'
 	objectSequence    objectKind = 's'
-	objectColumn      objectKind = 'a' // a column of a user-defined type
+	objectColumn      objectKind = 'a' // a column whose type is user-defined
 	objectMember      objectKind = 'e' // the membership of a function in an extension
 	objectSupport     objectKind = 'm' // a support function of an operator class
 	objectDomainCheck objectKind = 'k'

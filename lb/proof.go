@@ -2,7 +2,8 @@ package lb
 
 import "slices"
 
-// override returns the configured override for the named function.
+// override returns how the configuration (write_functions, read_functions or session_functions) says to treat
+// the named function.
 func (c *Classifier) override(name string) override {
 	switch {
 	case c.writeFunctions[name]:
@@ -15,7 +16,8 @@ func (c *Classifier) override(name string) override {
 	return overrideNone
 }
 
-// proof collects the facts, settings and tables that the catalog yields for a statement.
+// proof collects what the catalog shows about a statement: what it may do, which settings it may change, and
+// which tables it reads and writes.
 type proof struct {
 	// complete is true if all code that the statement runs was analyzed. If it is false, the absence of a
 	// fact proves nothing.
@@ -41,13 +43,15 @@ func (p *proof) add(o *proof) {
 	p.missing = p.missing || o.missing
 }
 
-// manyNames is the number of names in a statement above which duplicates are removed before they are looked up. One
-// name may stand for a table in each of thousands of schemas.
+// manyNames is the number of names in a statement above which duplicates are removed before the names are
+// looked up. Repeated lookups can be expensive, because one name may stand for a table in each of thousands
+// of schemas.
 const manyNames = 256
 
-// follow walks the graph from the names in u and returns what it finds. direct is true if u comes from the
-// client's statement itself and not from a routine. The scan has then already recorded the session effects of
-// the built-in functions in u.
+// follow looks up the names in u in the catalog and returns everything that the code may do, directly or
+// indirectly. direct is true if u comes from the client's statement itself and not from a routine. In that
+// case it omits the session effects of the built-in functions in u, because the token scan has already
+// recorded them.
 func (p *classification) follow(u *uses, direct bool) proof {
 	out := proof{facts: u.facts, settings: u.settings}
 	if p.cat == nil {
@@ -61,7 +65,9 @@ func (p *classification) follow(u *uses, direct bool) proof {
 	nodes, f := g.startNodes(u)
 	out.facts |= f
 	out.missing = f&factReadsAny != 0
-	for _, name := range u.possibleCalls { // startNodes looked these names up only among user-defined functions
+	// These names were looked up only among user-defined functions so far. Also check whether a built-in
+	// function of that name could escape from a read-only transaction.
+	for _, name := range u.possibleCalls {
 		for _, n := range g.builtins.functions[name] {
 			out.facts |= g.at(n).facts & factEscapesReadOnly
 		}
@@ -109,8 +115,8 @@ func (f facts) effects() (e Effect) {
 	return e
 }
 
-// conclude fills in the fields of v that are derived from the catalog. p is the combined proof for all
-// statements.
+// conclude fills in the fields of v that are derived from the catalog. p is the combined result of the
+// catalog analysis for all statements of the query string.
 func (v *Verdict) conclude(p *proof) {
 	const state = EffectMayChangeState | EffectSurvivesReset
 	f := p.facts

@@ -45,8 +45,9 @@ func (v *Verdict) StaysReadOnly(sql []byte, settings LexSettings) bool {
 	return !b.exceeded
 }
 
-// SurelyReadOnly is a stricter form of StaysReadOnly for callers that cannot examine the query string or wait
-// for the catalog.
+// SurelyReadOnly reports whether the verdict alone proves that the query can neither leave a read-only
+// transaction nor write in one. It is a stricter form of StaysReadOnly, for callers that cannot examine the
+// query string or wait for the catalog.
 func (v *Verdict) SurelyReadOnly() bool {
 	return v.confined && !v.namesSetConfig && !v.Unknown && v.Effects&EffectExecute == 0
 }
@@ -86,11 +87,12 @@ func (s statement) allowedReadOnly() bool {
 	case "select", "values", "table", "with", "insert", "update", "delete", "merge", "explain", "execute", "deallocate",
 		"declare", "fetch", "move", "close", "show", "discard", "unlisten", "savepoint", "release", "end", "abort":
 		return true
-	case "copy": // classification.copy checks where the data goes
+	case "copy":
+		// COPY is allowed here. classification.copy separately flags the forms that use a file or program.
 		return true
 	case "begin", "start", "set", "reset":
-		// The server converts a non-ASCII name to lower case using its locale, which may produce an ASCII
-		// name.
+		// Reject non-ASCII setting names. The server converts them to lower case using its locale, which may
+		// produce the ASCII name of a setting that controls read-only mode.
 		return !s.readWrite(false) && (s.at(2).self('.') || ascii(s.at(1).text)) && (!s.at(1).is("local") && !s.at(1).is("session") || ascii(s.at(2).text))
 	case "commit", "rollback":
 		return !s.at(1).is("prepared")
@@ -123,9 +125,10 @@ func (s statement) setsReadWriteDefault() bool {
 var writesInReadOnly = set(`pg_notify txid_current pg_current_xact_id
 	lo_creat lo_create lo_export lo_from_bytea lo_import lo_put lo_truncate lo_truncate64 lo_unlink lowrite`)
 
-// harmlessInReadOnly reports whether a volatile built-in function writes nothing or is rejected in a
-// read-only transaction. The caller must also check writesInReadOnly, which takes precedence. The arguments
-// of set_config are checked at each call.
+// harmlessInReadOnly reports whether a volatile built-in function cannot write in a read-only transaction,
+// either because it writes nothing or because the server rejects it there. The caller must also check
+// writesInReadOnly, which takes precedence. set_config counts as harmless here, because its arguments are
+// checked at each call.
 func harmlessInReadOnly(name string) bool {
 	for _, prefix := range []string{
 		"pg_get_", "pg_stat_get_", "pg_control_", "pg_ls_", "pg_show_", "pg_read_", "pg_stat_file", "pg_current_logfile", "pg_hba_file_rules",

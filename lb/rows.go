@@ -99,7 +99,9 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	o.volatile, o.immutable = volatility == "v", volatility == "i"
 	o.hasArguments = text(4) != ""
 	if row.Refs[0] >= firstUserOID {
-		result = "" // a user-defined type may have the same name as a built-in one, such as trigger
+		// Ignore the name of a user-defined result type, because it may equal that of a built-in type such as
+		// trigger.
+		result = ""
 	}
 	switch {
 	case kind == "p":
@@ -122,8 +124,8 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 			o.uses.function(f)
 		}
 	case language == "internal":
-		// The only known internal functions are the range and multirange constructors that CREATE TYPE
-		// generates.
+		// A user-defined function in language internal cannot be analyzed. The exceptions are the range and
+		// multirange constructors that CREATE TYPE generates.
 		o.analyzed = strings.Contains(source, "range_constructor")
 		o.opaque = !o.analyzed
 	case source != "":

@@ -2,8 +2,8 @@ package lb
 
 import "cmp"
 
-// scan searches a statement for anything that prevents it from being a read. It keeps three kinds of reason
-// apart, because the pgproxy:standby hint overrides softReason and unknown, but not hardReason.
+// scan searches a statement for anything that requires the primary. It keeps three kinds of reason apart,
+// because the comment hint pgproxy:standby overrides softReason and unknown, but not hardReason.
 type scan struct {
 	c   *Classifier
 	cat *Catalog // nil if the catalog is not loaded
@@ -12,10 +12,12 @@ type scan struct {
 	queries bool
 	sampled bool // true if TABLESAMPLE has been seen
 
-	hardReason  string // why the statement may write, lock or change the session
-	softReason  string // why the result may differ between servers
-	unknown     string // a called function that is not in the catalog
-	sideEffects bool   // true if a function found for softReason may write, lock or leave state behind
+	hardReason string // why the statement may write, lock or change the session
+	softReason string // why the result may differ between servers
+	unknown    string // a called function that is not in the catalog
+	// sideEffects is true if a called function may write, take locks or leave state behind, so that the
+	// statement must not run twice.
+	sideEffects bool
 	effects     Effect
 }
 
@@ -91,7 +93,8 @@ func (s *scan) name(st statement, i int) {
 	s.call(t.text)
 }
 
-// call checks a call of a function that is not known to be server-dependent by its name.
+// call checks the catalog for a called function whose name alone does not require the primary. It records
+// whether the function is volatile or unknown.
 func (s *scan) call(name string) {
 	if s.cat == nil {
 		if s.queries {
@@ -129,7 +132,8 @@ func (s *scan) addProof(proven *proof) {
 	if proven.facts&(factPrimary|session) != 0 && s.softReason == "" {
 		s.softReason = cmp.Or(proven.why, "reads or calls an object that could not be analyzed")
 	}
-	if proven.facts&session != 0 && s.hardReason == "" { // a hint cannot turn a session change into a read
+	// A statement that changes the session must run on the primary even if it has the pgproxy:standby hint.
+	if proven.facts&session != 0 && s.hardReason == "" {
 		s.hardReason = s.softReason
 	}
 }
@@ -137,8 +141,8 @@ func (s *scan) addProof(proven *proof) {
 // isCall reports whether the identifier at i is the name in a function call. If the tokens are ambiguous, it
 // returns true.
 func isCall(st statement, i int) bool {
-	// A name that follows a call is an alias, like t in f(1) t (a). The result therefore alternates along a
-	// chain of such names. Valid SQL has no long chains.
+	// A name that directly follows a function call is an alias, like t in f(1) t (a). In a chain of such
+	// names, calls and aliases therefore alternate. Valid SQL has no long chains, so the search is limited.
 	const maxChain = 8
 	for n := range maxChain {
 		call, before := isCallUnlessAlias(st, i)
@@ -150,8 +154,9 @@ func isCall(st statement, i int) bool {
 	return true
 }
 
-// isCallUnlessAlias performs one step of isCall. If the result depends on whether the preceding name is a
-// call, before is the index of that name. Otherwise before is -1.
+// isCallUnlessAlias reports whether the identifier at i looks like a function call. If it would be an alias
+// in case the preceding name is itself a call, before is the index of that name. Otherwise before is -1 and
+// the result is final.
 func isCallUnlessAlias(st statement, i int) (call bool, before int) {
 	t, prev := st[i], st.at(i-1)
 	if !st.at(i+1).self('(') || t.label {

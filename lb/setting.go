@@ -35,7 +35,8 @@ func (p *classification) set(st statement) {
 		name, next := settingName(st, i)
 		for _, t := range st[min(next, len(st)):] {
 			if name == "search_path" && t.ident() && strings.HasPrefix(t.text, "pg_temp") {
-				p.effects |= EffectTemp // objects created from now on may be temporary
+				// With pg_temp in search_path, objects that are created from now on may be temporary.
+				p.effects |= EffectTemp
 			}
 		}
 		if name == "" || !(st.at(next).is("to") || st.at(next).self('=') || name == "role") {
@@ -73,9 +74,9 @@ func (p *classification) reset(st statement) {
 	p.effects |= EffectToDefault
 }
 
-// discard classifies DISCARD. SEQUENCES and PLANS need no effect, because the state that they drop exists
-// only on the primary or does not affect results. TEMP drops objects that pin a session and creates no new
-// state.
+// discard classifies DISCARD. DISCARD SEQUENCES and DISCARD PLANS are not recorded, because the state that
+// they drop exists only on the primary or does not affect results. DISCARD TEMP creates no state, but drops
+// objects that may have pinned the session to its connection.
 func (p *classification) discard(st statement) {
 	switch {
 	case st.at(1).is("all"):
@@ -110,7 +111,7 @@ func (p *classification) noteSettingChange(name string) {
 	case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 		p.effects |= EffectIsolation
 		p.makeLocal()
-	case "seed": // equivalent to setseed, which cannot be undone
+	case "seed": // SET seed is equivalent to setseed, which cannot be undone
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}
 	p.noteCustomSetting(name)

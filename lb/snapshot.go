@@ -18,13 +18,16 @@ import (
 type Snapshot struct {
 	// Builtins is shared with the snapshots of other databases. If it is nil, nothing is shared.
 	Builtins *Builtins
-	// Server identifies one server between two restarts. Databases with the same Server and the same row
-	// versions of the built-in functions have identical built-in functions, which are therefore transferred
-	// only once.
+	// Server identifies one run of one server, from its start to its next restart. Databases with the same
+	// Server and the same row versions of the built-in functions have identical built-in functions, which are
+	// therefore transferred only once.
 	Server string
 
-	rows    map[rowKey]*snapshotRow // excludes the built-in functions after they have moved to builtins
-	listing [16]byte                // digest of the built-in functions in the last call of List
+	// rows holds the cached catalog rows. Those of the built-in functions are removed once they have moved to
+	// the shared copy in builtins.
+	rows map[rowKey]*snapshotRow
+	// listing is a digest of the row versions of the built-in functions, as of the last call of List.
+	listing [16]byte
 	// builtins holds the shared built-in functions. If List finds no shared copy, it is nil until the next
 	// call of Catalog.
 	builtins *builtinFunctions
@@ -186,7 +189,9 @@ func (s *Snapshot) Catalog() *Catalog {
 	}
 	sum := sha256.Sum256(versions)
 	if s.last != nil && s.last.catalog.id == id {
-		if !maps.Equal(s.rows, s.last.rows) { // only the row versions have changed
+		// The contents are unchanged but some row versions are new, so keep the catalog and store the new
+		// rows.
+		if !maps.Equal(s.rows, s.last.rows) {
 			s.last = &loadedCatalog{rows: s.rows, catalog: s.last.catalog}
 		}
 	} else {

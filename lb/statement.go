@@ -26,7 +26,7 @@ func (p *classification) statement(st statement) {
 	if !st.allowedReadOnly() {
 		p.facts |= factEscapesReadOnly
 	}
-	// EXPLAIN and PREPARE cannot be nested, so do not recurse
+	// PostgreSQL rejects EXPLAIN or PREPARE inside another EXPLAIN or PREPARE, so do not recurse.
 	if p.nested && (st[0].is("explain") || st[0].is("prepare")) {
 		p.markNotRead("not a query")
 		p.facts |= factEscapesReadOnly
@@ -34,7 +34,9 @@ func (p *classification) statement(st statement) {
 	}
 	if !st.balanced() {
 		p.markNotRead("unbalanced parentheses")
-		p.facts |= factEscapesReadOnly // split may have missed semicolons, so st may contain further statements
+		// With unbalanced parentheses, st may not have ended at its semicolon and may contain further
+		// statements.
+		p.facts |= factEscapesReadOnly
 		p.scan(st, true)
 		return
 	}
@@ -126,7 +128,7 @@ func (p *classification) statement(st statement) {
 // copy classifies COPY. Only COPY TO STDOUT, from a query or a table, can be a read.
 func (p *classification) copy(st statement) {
 	to := 1
-	if st.at(to).is("binary") { // the syntax of PostgreSQL before 7.3
+	if st.at(to).is("binary") { // COPY BINARY t is the syntax of PostgreSQL before 7.3
 		to++
 	}
 	source := to
@@ -285,8 +287,8 @@ func (p *classification) explain(st statement) {
 	p.custom, p.executes = inner.custom, inner.executes
 }
 
-// MaxCustom is the number of custom settings that a session can track. Executing adds no names to a list that
-// is already longer.
+// MaxCustom is the number of custom settings ("a.b") that a session can track. Verdict.Executing adds no
+// names to a Custom list that is already longer than this.
 const MaxCustom = 256
 
 // Executing combines v, the verdict for a query string that contains EXECUTE, with inner, the verdict for the

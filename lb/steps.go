@@ -80,10 +80,11 @@ func channel(st statement) string {
 	return ""
 }
 
-// effectsPreventingSteps are the effects that prevent Steps from describing a multi-statement query string.
-// Without them, the statements succeed or fail together, either in an implicit transaction or in the
-// client's.
-const effectsPreventingSteps = EffectBegin | EffectEnd | EffectSavepoint | // only some of the statements may be rolled back
+// effectsPreventingSteps are the effects with which a multi-statement query string cannot be described as a
+// list of session changes (see Steps). Without them, the statements succeed or fail together, either in an
+// implicit transaction or in the client's.
+// with these, a rollback may undo just some of the statements
+const effectsPreventingSteps = EffectBegin | EffectEnd | EffectSavepoint |
 	EffectPrepare | EffectDeallocate | EffectExecute | // prepared statements are not affected by a rollback
 	EffectDiscardAll | EffectSetConfig | EffectUnknownInSession
 
@@ -92,7 +93,8 @@ const effectsPreventingSteps = EffectBegin | EffectEnd | EffectSavepoint | // on
 func (v *Verdict) hasSteps(statements []statement, flags byte) bool {
 	const told = EffectSet | EffectResetAll | EffectListen | EffectUnpin
 	return len(statements) > 1 && flags&unreliableTokenFlags == 0 && v.Effects&told != 0 && v.Effects&effectsPreventingSteps == 0 &&
-		// Steps would wrongly split a statement that contains a semicolon.
+		// Steps splits at every semicolon, so it cannot handle a statement that contains one, such as CREATE
+		// RULE.
 		!slices.ContainsFunc(statements, func(st statement) bool {
 			return slices.ContainsFunc(st, func(t token) bool { return t.self(';') })
 		})

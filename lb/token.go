@@ -12,7 +12,7 @@ const (
 	kindSelf         // single punctuation or operator character
 )
 
-// token is one token of a fingerprint.
+// token is one lexical token of a query string, decoded from its fingerprint.
 type token struct {
 	text  string
 	value string // value of a string constant, for kindText

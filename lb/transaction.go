@@ -5,8 +5,9 @@ import (
 	"strings"
 )
 
-// UnderIsolation returns the verdict v on sql as it is in a session whose default_transaction_isolation is level. It
-// counts for a BEGIN READ ONLY that names no level.
+// UnderIsolation adjusts v, the verdict for sql, for a session whose default_transaction_isolation is level.
+// The default matters only for a single BEGIN READ ONLY that names no isolation level. In all other cases it
+// returns v. It does not modify v.
 func (v *Verdict) UnderIsolation(level string, sql []byte) *Verdict {
 	const begins = EffectBegin | EffectReadOnly
 	if v.Statements != 1 || v.Effects&begins != begins || level == "" || strings.HasPrefix(level, "read") || bytes.Contains(bytes.ToLower(sql), []byte("isolation")) {
@@ -14,12 +15,14 @@ func (v *Verdict) UnderIsolation(level string, sql []byte) *Verdict {
 	}
 	w := *v
 	if w.Effects |= EffectIsolation; level == "serializable" {
-		w.Effects &^= EffectReadOnly // as transactionModes has it: no standby can run it
+		// A standby cannot run a serializable transaction, so do not treat this one as read-only.
+		w.Effects &^= EffectReadOnly
 	}
 	return &w
 }
 
-// transactionModes reads the modes of BEGIN, START TRANSACTION, SET TRANSACTION.
+// transactionModes parses the transaction modes of BEGIN, START TRANSACTION or SET TRANSACTION, starting at
+// token i. It returns EffectReadOnly and EffectIsolation where they apply.
 func transactionModes(st statement, i int) Effect {
 	if st.at(i).is("work") || st.at(i).is("transaction") {
 		i++
@@ -46,7 +49,7 @@ func transactionModes(st statement, i int) Effect {
 			i += 2
 		case st[i].self(','):
 			i++
-		default: // DEFERRABLE, SNAPSHOT, or a mode of a later version
+		default: // DEFERRABLE, SNAPSHOT, or a mode from a later PostgreSQL version
 			isolation, unusual = true, true
 			i++
 		}
@@ -69,9 +72,11 @@ func (p *classification) end(st statement) {
 		i++
 	}
 	switch {
-	case st.at(i).is("prepared"): // COMMIT PREPARED, ROLLBACK PREPARED: another's transaction
+	case st.at(i).is("prepared"):
+		// COMMIT PREPARED and ROLLBACK PREPARED do not end the session's own transaction. The prepared
+		// transaction may have written to any table.
 		p.facts |= factWritesAny
-	case st.at(i).is("to") && st[0].is("rollback"): // ABORT has no TO
+	case st.at(i).is("to") && st[0].is("rollback"): // ROLLBACK TO SAVEPOINT; ABORT has no such form
 		p.savepoints(st)
 	default:
 		p.effects |= EffectEnd | EffectUnpin
@@ -83,8 +88,8 @@ func (p *classification) end(st statement) {
 	}
 }
 
-// savepoints classifies SAVEPOINT, RELEASE, and ROLLBACK TO, which undoes what was made
-// since. What is not well-formed fails on the server and names nothing here.
+// savepoints classifies SAVEPOINT, RELEASE and ROLLBACK TO. It records the operation and the savepoint's name
+// only if the statement is well-formed and the name is ASCII. A malformed statement fails on the server.
 func (p *classification) savepoints(st statement) {
 	p.effects |= EffectSavepoint
 	kind, i := SavepointSet, 1

@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// These are the OIDs of the built-in functions whose arguments are analyzed in a stored tree, and of their
-// argument types. The OIDs never change.
+// These are the OIDs of the built-in functions whose arguments are analyzed in a stored expression tree
+// (pg_node_tree), and of their argument types. The OIDs never change.
 const (
 	oidNextval   = 1574
 	oidSetval    = 1576
@@ -61,8 +61,8 @@ func (u *uses) field(name, value, text string, i int) {
 			u.facts |= factPrimary // the relation is a system catalog
 		}
 	case "resulttype", "consttype":
-		// A coercion runs the type's functions or a domain's checks. A constant such as NULL::t may select
-		// the type that a function creates.
+		// Record user-defined types, because a coercion runs the type's functions or a domain's checks. A
+		// constant counts too, because one such as NULL::t can tell a function which type of value to create.
 		if oid := number(value); oid >= firstUserOID {
 			u.types = append(u.types, oid)
 		}
@@ -92,7 +92,9 @@ func (u *uses) field(name, value, text string, i int) {
 		}
 	case "op":
 		if strings.HasSuffix(text[:i-1], "{SQLVALUEFUNCTION ") {
-			const localTimestamp = 8 // last SQLValueFunctionOp that reads the clock
+			// PostgreSQL's SQLValueFunctionOp values up to this one read the clock. The later ones read
+			// session state such as the current user.
+			const localTimestamp = 8
 			if number(value) <= localTimestamp {
 				u.facts |= factClock
 			} else {
@@ -114,7 +116,8 @@ func appendList(oids []uint32, text string) []uint32 {
 }
 
 func (u *uses) function(oid uint32) {
-	// set_config is called indirectly, for example by an aggregate, so its arguments are unknown
+	// If set_config is called indirectly, for example by an aggregate, its arguments are unknown, so it may
+	// change any setting.
 	if oid == oidSetConfig {
 		u.addUnknownSetting()
 	}
