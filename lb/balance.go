@@ -52,11 +52,11 @@ func whyUnusable(state *cluster.State, b *cluster.Backend, o *cluster.Observatio
 	case b.Status != cluster.StatusUp:
 		return "is " + b.Status.String()
 	case b.Role != cluster.RoleStandby || b.Rebuild || !o.Ready || o.Role != cluster.RoleStandby:
-		return "is no standby that answers"
+		return "is not a responding standby"
 	case o.Incompatible != "":
 		return o.Incompatible
 	case state.Timeline != 0 && o.Timeline > state.Timeline, state.SystemID != 0 && o.SystemID != 0 && o.SystemID != state.SystemID:
-		return "has other data"
+		return "has data from another timeline or cluster"
 	case maxLag > 0 && !(o.LagSeconds <= maxLag.Seconds()): // negated so that a lag of NaN exceeds the limit
 		return "is further behind than balance.max_lag"
 	}

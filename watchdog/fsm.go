@@ -38,11 +38,11 @@ func (f *fsm) Apply(entry *raft.Log) any {
 	}
 	c, err := cluster.DecodeCommand(entry.Data)
 	if err != nil {
-		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("apply Raft log entry %d: %w", entry.Index, err))
 	}
 	next, err := cluster.Apply(*f.state(), c)
 	if errors.Is(err, cluster.ErrUnknown) {
-		return f.halt(fmt.Errorf("Raft log entry %d: %w", entry.Index, err))
+		return f.halt(fmt.Errorf("apply Raft log entry %d: %w", entry.Index, err))
 	}
 	if err == nil && next.Epoch != f.state().Epoch {
 		f.publish(next)

@@ -164,8 +164,8 @@ the agent on its host does not report
 an operator has paused that, and pg_wal_replay_resume() ends it
 its log may say why
 NAME is STATUS
-NAME is no standby that answers
-NAME has other data
+NAME is not a responding standby
+NAME has data from another timeline or cluster
 NAME is further behind than balance.max_lag
 no standby is available to confirm commits
 an unknown server has confirmed commits in the name of NAME

@@ -12,6 +12,8 @@ its agent sees that its postmaster is gone
 nobody listens there for NAMES
 its host acknowledges nothing to NAMES
 NAME is silent
+NAME is no standby that answers
+NAME has other data
 its postmaster has been stopped for DURATION
 it runs, and cannot be reached by NAMES
 it has answered nobody for DURATION
