@@ -11,8 +11,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
-// addrDrain is a drain of the sessions on IP addresses that are about to be removed from this host. The list
-// of addresses is immutable.
+// addrDrain keeps sessions from starting new transactions on local IP addresses that are about to be removed
+// from this host. The list of addresses is immutable.
 type addrDrain struct {
 	addrs    []netip.Addr
 	addrLeft atomic.Bool   // true if an address was removed; set before done is closed
@@ -20,8 +20,9 @@ type addrDrain struct {
 	end      func()        // closes done; safe to call more than once
 }
 
-// drainCheckInterval is how often DrainAddrs checks for busy sessions. leaveTimeout is how long Leave waits
-// for clients to be sent their final error.
+// drainCheckInterval is how often DrainAddrs checks whether the drained sessions are idle. leaveTimeout is
+// how long Server.Leave waits for the final error to be sent to the clients of an address that is being
+// removed.
 const (
 	drainCheckInterval = 5 * time.Millisecond
 	leaveTimeout       = 50 * time.Millisecond

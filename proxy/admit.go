@@ -43,8 +43,8 @@ func (s *Server) watchListener(from net.Listener, a *admission.Acceptor) (admiss
 	return &w.conn, nil
 }
 
-// Readable accepts pending connections. A connection that is assigned to l is read in the same iteration,
-// because with TCP_DEFER_ACCEPT its first packet has normally arrived already.
+// Readable accepts pending connections. If a new connection is assigned to this event loop, the loop reads it
+// in the same iteration, because with TCP_DEFER_ACCEPT its first packet has normally arrived already.
 func (w *watchedListener) Readable(l *netpoll.Loop) (again bool) {
 	return w.acceptor.Readable(func(watched admission.Conn) {
 		if c := watched.(*startingConn); c.loop.Loop == l {
@@ -62,7 +62,9 @@ type startingConn struct {
 	*socket
 	loop    *eventLoop
 	startup *admission.Startup
-	asOwner socketOwner // this startingConn as an interface value, for socket.owner to point to
+	// asOwner holds this startingConn as an interface value. socket.owner is an atomic pointer, so it needs
+	// such a variable to point to.
+	asOwner socketOwner
 }
 
 // Watch registers fd with the event loop and directs its read events to s.
@@ -82,7 +84,7 @@ func (*startingConn) writable(*socket) {}
 // Take reads the available bytes without blocking.
 func (c *startingConn) Take(b []byte) (int, error) { return c.tryRead(b) }
 
-// Resume makes the event loop notify the startup again if there is unread input.
+// Resume makes the event loop deliver another read event if the socket has unread input.
 func (c *startingConn) Resume() { c.conn.Resume() }
 
 // Control calls f with the socket's file descriptor.
@@ -153,7 +155,8 @@ func (s *Server) admit(c *client) error {
 		return err
 	}
 	c.overridesAppName = s.sessions.statements != nil && c.namesApplication()
-	// use the cleaned name, because the session compares it with the name that the server reports
+	// Use the sanitized application_name, because the session compares its name with the one that the server
+	// reports, and the server sanitizes it too.
 	if c.overridesAppName && c.SentAppName() != c.AppName {
 		c.setAppName(c.AppName)
 	}
@@ -186,7 +189,8 @@ func (s *Server) countClient(c *client) error {
 // and otherwise in a new goroutine. inLoop is true if the caller is the client's event loop.
 func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	k := c.sock
-	// these clients are served by a goroutine until they disconnect
+	// Replication clients and clients of the PgBouncer console leave the event loop. Each is served by its
+	// own goroutine until it disconnects.
 	ownGoroutine := c.Replication != pgwire.ReplicationNone || c.Console
 	if !ownGoroutine {
 		if params := s.sessions.paramsIfReady(c); params != nil {

@@ -5,18 +5,21 @@ import (
 	"time"
 )
 
-// maxSampleWait is how long a read waits for a sample of WAL positions to show that a standby has replayed
-// everything the session has seen or written. After that the read goes to the primary. With 64 sessions
-// saturating two cores, sampling and replay take less than 65 ms in 99 of 100 cases.
+// maxSampleWait is how long a read waits for evidence that a standby has replayed everything the session has
+// seen or written. The evidence is a sample of the servers' WAL positions. After this time the read goes to
+// the primary. With 64 sessions saturating two cores, sampling and replay take less than 65 ms in 99 of 100
+// cases.
 const maxSampleWait = 100 * time.Millisecond
 
-// maxSampleWaitPoolBusy replaces maxSampleWait if the read would also have to queue for a connection to the
-// primary, and the session holds no server connection that other sessions could be waiting for.
+// maxSampleWaitPoolBusy is a longer limit on how long a read waits for a standby to catch up. It applies if
+// the read would have to queue for a connection to the primary anyway. The session must hold no server
+// connection, because other sessions could be waiting for it.
 const maxSampleWaitPoolBusy = time.Second
 
-// awaitSamples makes the session core check each new sample of WAL positions until it stops waiting or the
-// timeout expires. If the core still has to wait after that, it checks only once per timeout, because many
-// sessions may be waiting at the same time.
+// awaitSamples runs while a read waits for a standby to catch up. It lets the session's state machine retry
+// the read after each new sample of WAL positions. After the timeout it tells the state machine to stop
+// waiting. If the read still cannot proceed, it is retried only once per timeout, because many sessions may
+// be waiting at the same time.
 func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -28,7 +31,8 @@ func (s *clientSession) awaitSamples(ctx context.Context, timeout time.Duration)
 			timer.Reset(timeout)
 		}
 		s.mu.Lock()
-		s.noteProgress() // resumeInput passes the waiting read to the session core again
+		// Record progress, so that resumeInput retries the waiting read.
+		s.noteProgress()
 		s.mu.Unlock()
 		select {
 		case <-changed:

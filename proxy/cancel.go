@@ -48,7 +48,7 @@ type canceler interface {
 type cancelRegistry struct {
 	connector *backend.Connector
 	syncRep   *syncRepChecker
-	// forwards a request to the other members; nil if there are none
+	// cancelRemote forwards a cancel request to the other cluster members. It is nil if there are none.
 	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool
 	slots        chan struct{}
 	unknownKeys  *cancelLimiter
@@ -219,10 +219,11 @@ func (r *cancelRegistry) cancelSession(ctx context.Context, target canceler) err
 	return r.send(ctx, serverConn, mayCommit)
 }
 
-// send sends a CancelRequest for serverConn and calls EndCancel. The caller must have called BeginCancel. The
-// request is withheld if the server process is waiting for a synchronous standby to confirm a commit. A
-// commit that starts waiting after this check is canceled with a warning from the server, and the session
-// does not report it as successful.
+// send sends a CancelRequest for serverConn and calls EndCancel. The caller must have called BeginCancel.
+//
+// If mayCommit is true, send first checks whether the server process is waiting for a synchronous standby to
+// confirm a commit, and withholds the request if so. A commit can still start waiting after this check. The
+// server then cancels the wait with a warning, and the session does not report the commit as successful.
 func (r *cancelRegistry) send(ctx context.Context, serverConn *pool.LeasedConn, mayCommit bool) error {
 	lost := false
 	defer func() { serverConn.EndCancel(lost) }()

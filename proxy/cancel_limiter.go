@@ -16,11 +16,12 @@ const (
 )
 
 const (
-	// maxLimitedNetworks limits the number of networks that have their own budget. All further networks share
-	// one budget, so forged source addresses cannot raise the total rate without limit.
+	// maxLimitedNetworks limits the number of client networks that have their own rate limit for unknown
+	// cancel keys. All further networks share one limit, so forged source addresses cannot raise the total
+	// rate indefinitely.
 	maxLimitedNetworks = 4096
-	// limiterSweepInterval is the minimum time between two sweeps for networks with a full budget. Sweeps run
-	// only while maxLimitedNetworks are tracked.
+	// limiterSweepInterval is the minimum time between two scans that remove the networks whose token bucket
+	// has refilled. The scans run only while the limiter tracks maxLimitedNetworks networks.
 	limiterSweepInterval = time.Second
 )
 
@@ -72,7 +73,8 @@ func (l *cancelLimiter) refund(from netip.Addr) {
 	}
 }
 
-// budgetFor returns the budget of a network. l.mu must be held.
+// budgetFor returns the token bucket of a client network, creating it if necessary. If too many networks are
+// tracked, it returns the shared overflow bucket. l.mu must be held.
 func (l *cancelLimiter) budgetFor(key netip.Prefix, now time.Time) *cancelBudget {
 	if a := l.mu.byNetwork[key]; a != nil {
 		return a

@@ -18,12 +18,14 @@ type catalogs struct {
 	// load reads the catalog of a database. It returns the previous *lb.Catalog if nothing has changed.
 	// behind is true if the catalog came from a standby, which may not have replayed the latest DDL. Calls
 	// for the same database never overlap.
-	load         func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
-	refresh      atomic.Int64  // balance.catalog_refresh, as a time.Duration
-	memory       atomic.Int64  // balance.catalog_memory, in bytes
-	grown        notify.Signal // set when a catalog has grown or the memory limit may have changed
-	log          *slog.Logger
-	loadRequests chan *databaseCatalog // consumed by run; if it is full, the next statement repeats the request
+	load    func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
+	refresh atomic.Int64  // balance.catalog_refresh, as a time.Duration
+	memory  atomic.Int64  // balance.catalog_memory, in bytes
+	grown   notify.Signal // set when a catalog has grown or the memory limit may have changed
+	log     *slog.Logger
+	// loadRequests queues the databases whose catalog must be loaded. If the queue is full, the request is
+	// dropped, and the next statement in that database repeats it.
+	loadRequests chan *databaseCatalog
 	// watch is called periodically while a database is in use. It reports whether a connection is listening
 	// for DDL in that database, or is about to. It does not block.
 	watch func(*databaseCatalog) bool
@@ -40,7 +42,7 @@ type catalogs struct {
 // schema is an immutable snapshot of a database's catalog and of how far that catalog can be trusted.
 type schema struct {
 	catalog *lb.Catalog // most recently loaded catalog; nil if none is loaded
-	// version increases with each new schema of a database. It is never 0.
+	// version increases each time the database's catalog or its trust level is republished. It is never 0.
 	version uint64
 	trust   trust
 }
@@ -60,16 +62,17 @@ const (
 	trustListenerLost
 	// trustChanged means that DDL has run since the catalog was loaded.
 	trustChanged
-	// trustNewSettings is like trustChanged, but the DDL may also have added code that changes settings that
-	// the catalog does not list.
+	// trustNewSettings means that DDL has run since the catalog was loaded, and that it may have added code
+	// that changes session settings, such as a function that runs SET. The cached catalog does not know about
+	// those settings.
 	trustNewSettings
 )
 
 // outdated reports whether DDL is known to have run since the catalog was loaded.
 func (t trust) outdated() bool { return t >= trustChanged }
 
-// mayMissSettings reports whether DDL may have added code that changes settings that the catalog does not
-// list.
+// mayMissSettings reports whether the database may have new code that changes session settings, such as a
+// function that runs SET, which the cached catalog does not know about.
 func (t trust) mayMissSettings() bool { return t == trustNewSettings || t == trustListenerLost }
 
 // databaseCatalog is the cached catalog of one database, with the state needed to keep it current.
@@ -90,18 +93,21 @@ type databaseCatalog struct {
 	// loading points to a channel that is closed when the running load ends. It is nil if no load is running.
 	loading atomic.Pointer[chan struct{}]
 
-	loadAwaited notify.Signal // set when a session is waiting for the next load attempt
+	loadAwaited notify.Signal // set when a session waits for the next load attempt, to make it start sooner
 
 	mu struct {
 		sync.Mutex
-		changes     uint64                      // number of DDL notifications so far
-		newSettings uint64                      // value of changes after the last DDL that may involve new settings
+		changes uint64 // number of DDL notifications so far
+		// newSettings is the value that changes had after the last DDL that may have added code that changes
+		// session settings.
+		newSettings uint64
 		listening   uint64                      // ID of the connection that listens for DDL; 0 if there is none
 		gapUntil    time.Time                   // time until which a lost DDL listener is expected to be replaced
 		waiters     map[*clientSession]struct{} // sessions to recheck after the next load attempt
 	}
 
-	// Only the goroutine that set queued may use the following fields.
+	// The queued flag acts as a lock for the following fields: only the goroutine that handles the queued
+	// load may use them.
 	failures     int           // consecutive failed load attempts
 	lastDuration time.Duration // duration of the last load attempt
 }
@@ -112,8 +118,9 @@ const (
 	// minLoadInterval is the usual minimum time between two loads of one catalog. The interval doubles with
 	// each failure, at most six times.
 	minLoadInterval = 250 * time.Millisecond
-	// maxLoadInterval caps the interval between two successful loads. The interval grows with the duration of
-	// a load, so that a server does not spend all its time reading a large catalog after each DDL statement.
+	// maxLoadInterval caps the minimum delay between two successful loads of a catalog. That delay grows with
+	// the duration of a load, so that a server does not spend all its time reading a large catalog after each
+	// DDL statement.
 	maxLoadInterval = 2 * time.Second
 	// ddlDebounce is how long a load waits for further DDL, and for a duplicate notification. DDL that passes
 	// through this member is reported twice: by the session and by the event trigger.
@@ -123,8 +130,8 @@ const (
 	// unwatchedRefresh is the age at which a catalog is reloaded if DDL in its database is not reported. A
 	// shorter balance.catalog_refresh takes precedence.
 	unwatchedRefresh = 10 * time.Second
-	// maxListenerGap is how long a catalog stays at trustListenerLost while pgproxy tries to reopen the
-	// connection that listens for DDL.
+	// maxListenerGap is how long pgproxy expects a lost connection that listened for DDL to be reopened.
+	// During that time the catalog's trust level is trustListenerLost.
 	maxListenerGap = 10 * time.Second
 	// watchIdle is how long after its last use a database still counts as in use and is watched for DDL.
 	watchIdle = 10 * time.Minute
@@ -218,14 +225,16 @@ func (d *databaseCatalog) publish(s schema) {
 	d.current.Store(&s)
 }
 
-// invalidate marks the catalog as outdated after DDL and requests a reload. Until the reload, statements
-// whose verdict depends on the catalog are not treated as reads, and are not assumed to leave their
-// connection clean.
+// invalidate marks the catalog as outdated after DDL and requests a reload. Until the reload, a statement
+// that cannot be classified without the catalog is treated cautiously: it does not count as a read, and it
+// may have left session state on its connection.
 func (d *databaseCatalog) invalidate(newSettings bool) {
 	d.mu.Lock()
 	d.mu.changes++
 	s := *d.current.Load()
-	if newSettings || s.trust.mayMissSettings() { // earlier DDL, reported or not, may have involved new settings
+	// The catalog may lack session settings that new code changes, either because of this DDL or because of
+	// earlier DDL that has not been loaded yet or was never reported.
+	if newSettings || s.trust.mayMissSettings() {
 		d.mu.newSettings = d.mu.changes
 		s.trust = trustNewSettings
 	} else {
@@ -247,8 +256,8 @@ func (d *databaseCatalog) listenerLost() {
 	d.setListener(0)
 }
 
-// setListener records the ID of the connection that now listens for DDL, or 0 if none does. The catalog loses
-// trustProven, and only a later load can restore it.
+// setListener records the ID of the connection that now listens for DDL, or 0 if none does. DDL may have been
+// missed during the change, so the catalog counts as verified (trustProven) again only after a later load.
 func (d *databaseCatalog) setListener(connection uint64) {
 	d.mu.Lock()
 	select {
@@ -297,7 +306,8 @@ func (c *catalogs) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case d := <-c.loadRequests:
-			wg.Go(func() { // at most one goroutine per database, because of d.queued
+			// The d.queued flag ensures that each database has at most one load pending or running.
+			wg.Go(func() {
 				if !d.awaitLoadInterval(ctx) {
 					return
 				}
@@ -305,7 +315,8 @@ func (c *catalogs) run(ctx context.Context) {
 				case loads <- struct{}{}:
 					c.update(ctx, d)
 					<-loads
-					d.recheckWaiters() // runs after the load slot is released, because it writes to clients
+					// Waking the sessions may write to their clients, so the load slot is released first.
+					d.recheckWaiters()
 				case <-ctx.Done():
 				}
 			})
@@ -313,7 +324,8 @@ func (c *catalogs) run(ctx context.Context) {
 	}
 }
 
-// forget drops the cached catalog. Only the goroutine that set d.queued may call it.
+// forget drops the cached catalog. The caller must have set d.queued or be handling the queued load, so that
+// no other load runs concurrently.
 func (d *databaseCatalog) forget() {
 	d.cache.onForget(d.database)
 	d.mu.Lock()
@@ -334,8 +346,8 @@ func (d *databaseCatalog) recheckAfterLoad(s *clientSession) {
 	d.loadAwaited.Set()
 }
 
-// recheckWaiters rechecks the sessions that were waiting for a load attempt. Without this, an idle session
-// would never release its server connection.
+// recheckWaiters wakes the sessions that were waiting for an attempt to load the catalog. An idle session has
+// no other event to wake it, so it would otherwise keep its server connection.
 func (d *databaseCatalog) recheckWaiters() {
 	d.mu.Lock()
 	waiters := d.mu.waiters
@@ -351,9 +363,9 @@ func (d *databaseCatalog) loadInterval() time.Duration {
 	return min(max(minLoadInterval, 4*d.lastDuration), maxLoadInterval) << min(d.failures, 6)
 }
 
-// awaitLoadInterval waits until loadInterval has passed since the last attempt. If a session is waiting for
-// the load, the interval is shortened to the duration of the last attempt. It returns false if ctx is
-// canceled.
+// awaitLoadInterval delays a catalog load until loadInterval has passed since the last attempt. If a session
+// is waiting for the load, the interval is based on the duration of the last attempt instead, which is
+// shorter. It returns false if ctx is canceled.
 func (d *databaseCatalog) awaitLoadInterval(ctx context.Context) bool {
 	tried := d.lastAttempt.Load()
 	if tried == 0 {
@@ -379,7 +391,8 @@ func (d *databaseCatalog) awaitLoadInterval(ctx context.Context) bool {
 // update loads the catalog of one database and records the result.
 func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 	d.mu.Lock()
-	// DDL that is reported during the load may be missing from the result
+	// Remember the number of DDL notifications and the listening connection. If either changes during the
+	// load, the result may be missing some DDL.
 	changes, listening := d.mu.changes, d.mu.listening
 	d.mu.Unlock()
 	within, done := context.WithTimeout(ctx, backend.CatalogTimeout)
@@ -417,10 +430,12 @@ func (c *catalogs) update(ctx context.Context, d *databaseCatalog) {
 	}
 }
 
-// install publishes a newly loaded catalog. changes and listening are the values of those fields when the
-// load began. It returns false if they have changed since, in which case another load is needed. A catalog
-// from a standby (behind) never gets trustProven, because it may be missing DDL that was reported before the
-// load.
+// install publishes a newly loaded catalog. changes is the number of DDL notifications when the load began,
+// and listening is the ID of the connection that listened for DDL then. If either has changed since, install
+// returns false, and another load is needed.
+//
+// behind is true if the catalog came from a standby. Such a catalog never gets trustProven, because the
+// standby may not have replayed DDL that was reported before the load.
 func (d *databaseCatalog) install(cat *lb.Catalog, behind bool, changes, listening uint64) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -8,18 +8,22 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// Choose picks the server for a read, by a matching redirect or else by weight. It returns the name of a
-// standby, or "" for the primary.
+// Choose picks the server for a read. It follows the statement's hint or a matching entry of
+// balance.redirects, and otherwise chooses by weight. attached is the standby to which the session is already
+// connected, if any. The result is the name of a standby, or "" for the primary.
 func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	cfg := &e.shared.cfg.Load().Balance
 	r := e.shared.routing.Load()
 	e.updateRedirect()
 	switch {
 	case e.session.client.readOnly:
-		return "" // a read-only session has its only server in slot Primary; see read_only.go
+		// A read-only session has a single server connection. It is kept in the slot for the primary, even if
+		// the server is a standby (see read_only.go).
+		return ""
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
 		return ""
-	// a session may learn of a pause before the routing is updated
+	// Prefer a standby if the primary is unavailable or a standby was asked for. The session's own draining
+	// flag is checked too, because a session may learn of a pause before the shared routing is updated.
 	case r.primary != primaryOpen, e.session.mu.draining,
 		hint == lb.ToStandby, e.redirectTarget == "standby":
 		return e.keepOrPickStandby(r, attached)
@@ -42,8 +46,8 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	return e.setReadBackend(e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
-// LongPoolWait reports whether the session would wait in a long pool queue if it moved from that standby to
-// the primary.
+// LongPoolWait reports whether the session would wait in a long pool queue if it moved from the given standby
+// to the primary.
 func (e *sessionEnv) LongPoolWait(standby string) bool {
 	p := e.shared.pools
 	return p.Queued() > 0 && p.Crowded(e.session.client.request(), e.shared.cluster.State().Primary, standby)
@@ -60,8 +64,8 @@ func (e *sessionEnv) anyStandby() string {
 	return e.keepOrPickStandby(r, "")
 }
 
-// keepOrPickStandby returns attached if that standby is still usable, and otherwise picks a standby by
-// weight. It returns "" if none is usable.
+// keepOrPickStandby returns attached, the session's current standby, if it is still usable. Otherwise it
+// picks a standby by weight. It returns "" if none is usable.
 func (e *sessionEnv) keepOrPickStandby(r *routing, attached string) string {
 	if attached != "" && e.usable(r, attached) {
 		return attached
@@ -127,7 +131,7 @@ func (e *sessionEnv) setReadBackend(name string) string {
 	return name
 }
 
-// avoid stops the session from using that standby for standbyAvoidTime.
+// avoid stops the session from using the named standby for standbyAvoidTime.
 func (e *sessionEnv) avoid(backend string) {
 	e.avoided, e.avoidedUntil = backend, e.time()+int64(standbyAvoidTime)
 }

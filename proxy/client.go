@@ -21,12 +21,15 @@ type client struct {
 	conn net.Conn
 	// raw is the underlying TCP or Unix connection. Without TLS it equals conn.
 	raw net.Conn
-	// loop is the event loop that serves the session. While it is set, conn and raw are both sock. loop and
-	// sock are nil for replication and console clients, which use blocking I/O.
+	// loop is the event loop that serves the session, and sock is the client's socket in that loop. While
+	// they are set, the fields conn and raw both refer to sock. Both are nil for replication and console
+	// clients after authentication, because those use blocking I/O.
 	loop *eventLoop
 	sock *socket
 
-	application string // application_name, sanitized for display, without the suffix from addHost
+	// application is the client's application_name, sanitized for display. It does not include the client
+	// address that addHost may append.
+	application string
 	sentAppName string // application_name exactly as sent; used to match balance.redirects
 	// overridesAppName is true if the session sets its own application_name on every server connection that
 	// it acquires (transaction mode). It can then use connections that other applications opened.
@@ -73,9 +76,9 @@ func (c *client) setAppName(name string) {
 	c.Params = append(c.Params, pgwire.Parameter{Name: "application_name", Value: name})
 }
 
-// namesApplication reports whether the startup parameter application_name alone determines the session's
-// name. That is not certain if the client also sends options, and without the parameter a setting of the role
-// may apply.
+// namesApplication reports whether the client's startup packet is certain to determine its application_name.
+// The packet must have that parameter, because otherwise a setting of the role may apply. It must not have
+// the parameter "options", which can set the name too.
 func (c *client) namesApplication() bool {
 	named := false
 	for _, p := range c.Params {

@@ -24,7 +24,8 @@ func (c *client) request() *pool.Request {
 	return c.poolRequest.Load()
 }
 
-// setWants records in the pool request which state the session prefers in its next server connection.
+// setWants records in the pool request which session state the client's next server connection should
+// preferably have already.
 func (c *client) setWants(w session.Wants) {
 	r := c.request()
 	if next := r.LookingFor(w); next != r {
@@ -37,7 +38,7 @@ func (c *client) setWants(w session.Wants) {
 type clientLogin struct {
 	backend.Identity
 	appName          string     // value of application_name in Params
-	overridesAppName bool       // see client.overridesAppName
+	overridesAppName bool       // true if the session sets application_name on each connection it acquires
 	loop             *eventLoop // event loop for the new connection; nil for blocking I/O
 }
 
@@ -51,10 +52,12 @@ func (c *client) login() *clientLogin {
 	}
 }
 
-// keys returns the pool key for this client's connections under account a. basis is the same key without the
-// superuser flag and the settings of the role and the database. The key contains all startup parameters. That
-// includes application_name, because RESET must restore the client's own value, unless overridesAppName is
-// set. Both keys are empty for a replication connection, which is never reused.
+// keys returns the pool key for this client's connections under account a. Only connections with the same key
+// are interchangeable. basis is the same key without the superuser flag and the settings of the role and the
+// database. Both are empty for a replication connection, which is never reused.
+//
+// The key contains the startup parameters, because RESET must restore the client's own values.
+// application_name is left out if the session sets it on each connection itself (overridesAppName).
 func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	if l.Replication != pgwire.ReplicationNone {
 		return "", ""
@@ -68,7 +71,8 @@ func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	if l.loop != nil {
 		b = append(b, 0, 2) // do not share with clients that use blocking I/O
 	}
-	// clients that proved no PostgreSQL password must not get the connections of clients that did
+	// A client that logged in without a PostgreSQL password must not get a server connection that was opened
+	// with another client's password.
 	switch l.Credential.Kind {
 	case auth.CredentialNone:
 		b = append(b, 0, 5)

@@ -28,9 +28,11 @@ func (sh *sessions) notifyCommitWaits(ctx context.Context) {
 	}
 }
 
-// notifyCommitWait sends the notice why to the sessions whose commit has waited for commitNoticeAfter. It
-// does nothing if why is empty. notified maps each session that already got the notice to the start time of
-// its statement, so that a statement gets only one. The result is the map for the next call.
+// notifyCommitWait sends a notice with the text why to each session whose commit has waited for
+// commitNoticeAfter. It does nothing if why is empty.
+//
+// Each statement gets only one notice. For that, notified maps the sessions that already got one to the start
+// time of their statement. The result is the map for the next call.
 func (sh *sessions) notifyCommitWait(why string, notified map[*clientSession]int64) map[*clientSession]int64 {
 	if why == "" {
 		return nil

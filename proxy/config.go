@@ -28,8 +28,8 @@ type Config struct {
 	// OwnRoles lists the roles that pgproxy itself connects as. The built-in HBA rules reject clients that
 	// use these roles.
 	OwnRoles []string
-	// FirstRelease is true if the member was set up by the first release. Such a member keeps that release's
-	// built-in HBA rules.
+	// FirstRelease is true if the member was set up by the first release of pgproxy. Such a member keeps that
+	// release's built-in HBA rules.
 	FirstRelease bool
 }
 
@@ -108,8 +108,8 @@ type BackendConfig struct {
 	// Storage is "drbd" if two backends are the same server, with its data directory on a DRBD disk. It is
 	// empty if the backend has its own storage.
 	Storage string `yaml:"storage"`
-	// Hosts is a shorthand that lists the two backends of a DRBD disk in one entry. Loading the configuration
-	// expands it into separate backends.
+	// Hosts is a shorthand for a server whose data directory is replicated between two hosts with DRBD.
+	// Loading the configuration expands it into one backend per host.
 	Hosts []HostConfig `yaml:"hosts"`
 }
 
@@ -122,16 +122,21 @@ type HostConfig struct {
 // LimitConfig is one entry of `limits`. Only the first entry that matches a client applies. A limit of zero
 // means no limit.
 type LimitConfig struct {
-	User           string        `yaml:"user"`            // empty matches every user
-	Database       string        `yaml:"database"`        // empty matches every database
-	MaxClients     int           `yaml:"max_clients"`     // total number of clients that match this entry
-	MaxConnections int           `yaml:"max_connections"` // server connections per backend
-	Query          time.Duration `yaml:"query"`           // time from sending a batch to its response; the batch is then canceled
-	Transaction    time.Duration `yaml:"transaction"`     // time since BEGIN; the session is then ended
-	// idle time in a transaction; the session is then ended
+	User           string `yaml:"user"`            // empty matches every user
+	Database       string `yaml:"database"`        // empty matches every database
+	MaxClients     int    `yaml:"max_clients"`     // limit on all clients that match this entry, taken together
+	MaxConnections int    `yaml:"max_connections"` // server connections per backend
+	// Query limits the time from sending a simple query or a pipeline until its response. When it is
+	// exceeded, the statement is canceled.
+	Query time.Duration `yaml:"query"`
+	// Transaction limits the duration of a transaction. When it is exceeded, the session is ended.
+	Transaction time.Duration `yaml:"transaction"`
+	// IdleInTransaction limits the idle time inside a transaction. When it is exceeded, the session is ended.
 	IdleInTransaction time.Duration `yaml:"idle_in_transaction"`
-	Idle              time.Duration `yaml:"idle"` // idle time outside a transaction; the session is then ended
-	// time for which a client reads none of its pending output; the session is then ended
+	// Idle limits the idle time outside a transaction. When it is exceeded, the session is ended.
+	Idle time.Duration `yaml:"idle"`
+	// Stalled limits how long a client may read none of its pending output. When it is exceeded, the session
+	// is ended.
 	Stalled time.Duration `yaml:"stalled"`
 }
 

@@ -43,7 +43,8 @@ func (e *LimitConfig) connections() pool.Limit {
 	return pool.Limit{User: e.User, Database: e.Database, MaxConnections: e.MaxConnections}
 }
 
-// newRules builds the rules for connecting to the servers, and reads the files that they name.
+// newRules builds the TLS and login settings for connecting to the servers, and reads the files that those
+// settings name.
 func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	return backend.NewRules(backend.Config{
 		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile,

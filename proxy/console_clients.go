@@ -25,7 +25,8 @@ const (
 	// maxConsoleClients limits the number of console clients. They do not count toward listen.max_clients or
 	// `limits`, because monitoring must still work when those limits are reached.
 	maxConsoleClients = 100
-	// reservedConsoleClients is the number of console clients that may use reserved file descriptors.
+	// reservedConsoleClients is the number of console clients that are admitted even when file descriptors
+	// are too scarce for ordinary clients.
 	reservedConsoleClients = 4
 )
 
@@ -47,11 +48,12 @@ type consoles struct {
 // consoleClient is the session of one client of the PgBouncer console.
 type consoleClient struct {
 	*client
-	id        uint64
-	began     time.Time
-	lastShow  atomic.Int64            // monotonic time of the last SHOW command, or of the login
-	endReason atomic.Pointer[pgError] // error for the client; nil until the session is ordered to end
-	ended     chan struct{}           // closed when the session has ended
+	id       uint64
+	began    time.Time
+	lastShow atomic.Int64 // monotonic time of the last SHOW command, or of the login
+	// endReason is the error to send to the client. It is nil until the end method is called.
+	endReason atomic.Pointer[pgError]
+	ended     chan struct{} // closed when the session has ended
 }
 
 // admitConsole counts an authenticated console client, or returns an error if there are too many clients or

@@ -18,7 +18,8 @@ type consoleRoles struct {
 	byUser sync.Map // user name to *auth.Access, whose Fresh field is never nil
 }
 
-// entersConsole reports whether name selects the console database and its user is allowed to use the console.
+// entersConsole reports whether a login asks for the PgBouncer console's database as a user that is listed in
+// auth.stats_users.
 func (s *Server) entersConsole(name auth.AccountName) bool {
 	return name.Database == consoleDatabase && slices.Contains(s.cfg.Load().Auth.StatsUsers, name.User)
 }

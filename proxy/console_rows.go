@@ -357,9 +357,11 @@ func pgbouncerSettings(cfg *Config) []setting {
 		{"default_pool_size", strconv.Itoa(cfg.Pool.Size), false},
 		{"listen_addr", address.Host, true},
 		{"listen_port", address.Port, true},
-		{"log_pooler_errors", "1", true}, // check_postgres recognizes the response by this row
+		// The monitoring script check_postgres recognizes the output of SHOW CONFIG by this row.
+		{"log_pooler_errors", "1", true},
 		{"max_client_conn", strconv.Itoa(cfg.Listen.MaxClients), false},
-		{"max_db_connections", "0", false}, // pgproxy sets such limits per entry of `limits`
+		// pgproxy has no global limit per database or user. Each entry of `limits` sets its own.
+		{"max_db_connections", "0", false},
 		{"max_prepared_statements", strconv.Itoa(cfg.Pool.Statements), false},
 		{"max_user_connections", "0", false},
 		{"min_pool_size", strconv.Itoa(cfg.Pool.Min), false},

@@ -23,7 +23,7 @@ const (
 	statQueryTime
 	statWaitTime // time that sessions waited for a server connection
 	statClientParses
-	statServerParses // the Parse and Bind counters are always 0
+	statServerParses // always 0, like statClientParses and statBinds
 	statBinds
 	statLogins
 	databaseStatCount
@@ -41,7 +41,7 @@ type databaseShard struct {
 
 func (d *databaseShard) add(stat databaseStat, n uint64) { d.counters[stat].Add(n) }
 
-// addDuration adds the time between from and to to a counter.
+// addDuration adds the interval between two monotonic times, from and to, to the counter stat.
 func (d *databaseShard) addDuration(stat databaseStat, from, to int64) {
 	d.add(stat, uint64(max(to-from, 0)))
 }
@@ -125,8 +125,8 @@ func (d *databaseStats) report() (names []string, totals, averages map[string]da
 	return slices.Sorted(maps.Keys(totals)), totals, averages
 }
 
-// averagesSince returns the averages for the period between the totals before and t. Times are averaged per
-// transaction, query or acquired connection. All other counters are averaged per second.
+// averagesSince returns the averages for the period between an earlier snapshot, before, and t. Times are
+// averaged per transaction, query or acquired connection. All other counters are averaged per second.
 func (t databaseTotals) averagesSince(before databaseTotals, elapsed time.Duration) (average databaseTotals) {
 	for stat := range t {
 		t[stat] -= before[stat]

@@ -17,11 +17,11 @@ const (
 	watchOK           watchProblem = iota
 	watchNoTrigger                 // the event trigger is missing or disabled, or its function is not owned by a superuser
 	watchNoConnect                 // the monitor role may not connect to the database
-	watchLimitReached              // maxWatched other databases are being watched
+	watchLimitReached              // the limit on watched databases (maxWatched) is reached
 )
 
-// maxNamedDatabases is the number of databases with the same problem up to which each gets its own notice.
-// Above that they share one notice.
+// maxNamedDatabases limits the number of separate notices about databases that cannot be watched for DDL. If
+// more databases have the same problem, they share one notice.
 const maxNamedDatabases = 5
 
 // setProblem records why a database is not watched, and logs the problem if it has changed. watchLimitReached

@@ -26,9 +26,9 @@ const (
 	// each failure, up to maxWatchRetry.
 	watchRetry    = 100 * time.Millisecond
 	maxWatchRetry = time.Minute
-	// watchSuspendTime is the delay before reconnecting after the connection was closed for DROP DATABASE or
-	// a similar command. Such a command fails while other sessions are connected, but blocks new connections
-	// after it has started.
+	// watchSuspendTime is the delay before reconnecting after a connection that listened for DDL was closed
+	// to let DROP DATABASE or a similar command run. Such a command fails while other sessions are connected.
+	// The delay gives it time to start, after which it blocks new connections itself.
 	watchSuspendTime = time.Second
 	// watchQueryTimeout is the timeout for each query on a listening connection.
 	watchQueryTimeout = 5 * time.Second
@@ -49,8 +49,9 @@ type ddlWatch struct {
 
 	mu struct {
 		sync.Mutex
-		problems map[string]watchProblem                      // keyed by database name
-		cancels  map[*databaseCatalog]context.CancelCauseFunc // each function closes the connection of one database
+		problems map[string]watchProblem // keyed by database name
+		// for each database, the function that closes its listening connection
+		cancels map[*databaseCatalog]context.CancelCauseFunc
 	}
 }
 
@@ -236,7 +237,8 @@ func openDDLListener(ctx context.Context, to *backend.Connector, b cluster.Backe
 	if err != nil {
 		return nil, err
 	}
-	// Go through pg_settings, because PostgreSQL 13 has no idle_session_timeout.
+	// Disable idle_session_timeout. A plain SET would fail on PostgreSQL 13, which lacks that setting, so the
+	// query looks it up in pg_settings.
 	if _, err := conn.PgConn().Exec(ctx, "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout';"+
 		"LISTEN "+ddlChannel).ReadAll(); err != nil {
 		conn.Close()

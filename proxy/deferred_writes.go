@@ -31,9 +31,9 @@ func (l *eventLoop) deferWrite(s *clientSession, pieces [][]byte) []byte {
 	return l.deferredBytes[from:len(l.deferredBytes):len(l.deferredBytes)]
 }
 
-// canDefer reports whether s may defer work to the end of this iteration. That requires that the loop has
-// other work too, and that it is the client's own loop. Another loop has a different buffer and ends its
-// iterations at different times.
+// canDefer reports whether s may defer work to the end of this loop's iteration. Deferring pays off only if
+// the loop has other work too. l must also be the client's own loop, because another loop has a different
+// buffer and ends its iterations at different times.
 func (l *eventLoop) canDefer(s *clientSession) bool { return l == s.client.loop && l.Crowded() }
 
 // deferSession schedules s to be served again at the end of the iteration. The session does not end before
@@ -84,7 +84,7 @@ func (l *eventLoop) sendDeferred() {
 			continue
 		}
 		b.locked = append(b.locked, s)
-		for _, sv := range s.mu.servers { // servers before the client, as in emit
+		for _, sv := range s.mu.servers { // write to the servers before the client, in the same order as emit
 			if sv != nil {
 				b.add(s, &sv.outbound)
 			}
@@ -105,8 +105,9 @@ func (l *eventLoop) sendDeferred() {
 	b.locked, b.sends, b.from = b.locked[:0], b.sends[:0], b.from[:0]
 }
 
-// add adds the deferred output for p to the batch. The lease is checked here, just before sending, because it
-// may have expired since the bytes were queued (rule S1 in docs/failover.md).
+// add adds the deferred output for p to the batch. Nothing may be sent to the primary without a valid lease
+// (rule S1 in docs/failover.md). The lease may have expired since the bytes were queued, so it is checked
+// here, just before sending.
 func (b *deferredBatch) add(s *clientSession, p *outbound) {
 	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leaseValid() {
 		b.sends = append(b.sends, netpoll.Send{To: &p.sock.conn, Bytes: p.queue})

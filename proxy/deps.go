@@ -27,8 +27,8 @@ type Deps struct {
 	// Lease is this member's permission to use the primary. If it is nil, the primary in the cluster state
 	// may always be used.
 	Lease pool.Lease
-	// Nudge is called when the result of Server.Drained or Server.BarrierAcknowledged changes. It must not
-	// block, and may be nil.
+	// Nudge is called when this member's progress in a switchover or failover changes, that is, the result of
+	// Server.Drained or Server.BarrierAcknowledged. It must not block, and may be nil.
 	Nudge func()
 	// Observations returns this member's latest health check result for each backend.
 	Observations func() map[string]cluster.Observation

@@ -13,17 +13,16 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// descriptors divides the file descriptors of this process among their users. A member that runs out of
-// descriptors cannot probe or control a server, renew its lease or hold a virtual IP. Two reserves prevent
-// that. Clients can use neither. The first is for the server connections that admitted clients need, and the
-// second is left to the rest of pgproxy.
+// descriptors is the budget for this process's file descriptors. A member that runs out of them cannot probe
+// or control a server, renew its lease or hold a virtual IP. To prevent that, two reserves are kept from
+// clients: one for the server connections that admitted clients need, and one for the rest of pgproxy.
 type descriptors struct {
 	limit   int
 	reserve int // size of each of the two reserves
 }
 
-// maxReserve is the maximum of descriptors.reserve. A member with an agent needs a few dozen descriptors for
-// itself.
+// maxReserve caps the size of each reserve of file descriptors. A member that also runs an agent needs a few
+// dozen descriptors for its own work.
 const maxReserve = 200
 
 // descriptorBudget computes the budget from RLIMIT_NOFILE. It reads the limit on every call, because an
@@ -48,8 +47,9 @@ func (s *Server) sockets() int {
 	return int(s.clients.Load()+s.sessions.consoles.admitted.Load()) + s.pools.Open()
 }
 
-// descriptorsLow reports whether a new client can be accepted only by evicting a client that has not
-// authenticated yet. It is called for each accepted connection, and also refreshes s.clientSockets.
+// descriptorsLow reports whether file descriptors are so scarce that accepting a new client requires evicting
+// one that has not authenticated yet. It is called for each accepted connection, and also refreshes the
+// cached socket limit, s.clientSockets.
 func (s *Server) descriptorsLow() bool {
 	most := descriptorBudget().forClients()
 	s.clientSockets.Store(int64(most))

@@ -14,8 +14,9 @@ type lastWrites struct {
 // userDatabase is a pair of user name and database name, used as a map key.
 type userDatabase struct{ user, database string }
 
-// userLastWrite is the last write of one user. mark is 1 + the value of Sampler.Mark at the time that the
-// server's response was read. Sessions keep a pointer to it and update it without a lock.
+// userLastWrite records when one user last wrote to a database. mark is 1 + the value that Sampler.Mark had
+// when the server's response was read, so 0 means no write. Sessions keep a pointer to the entry and update
+// it without a lock.
 type userLastWrite struct{ mark atomic.Uint64 }
 
 // evictedMark is the mark of a userLastWrite that was evicted from lastWrites.
@@ -31,8 +32,8 @@ func newLastWrites() *lastWrites {
 	}}
 }
 
-// note records a write and returns the user's entry. at is the entry that the session's previous call
-// returned, or nil on the first call.
+// note records that the user has written, at the given value of Sampler.Mark, and returns the user's entry.
+// To save a map lookup, the session passes the result of its previous call as at, or nil on the first call.
 func (w *lastWrites) note(at *userLastWrite, user userDatabase, mark uint64) *userLastWrite {
 	for at == nil || !at.record(mark) {
 		at = w.get(user)

@@ -17,8 +17,8 @@ type limits struct {
 	shortest time.Duration
 }
 
-// stallChecks is how many times a client with pending output is checked within its `stalled` timeout.
-// Progress can be detected only by comparing two checks.
+// stallChecks is how many times a client with pending output is checked within its `stalled` timeout. Several
+// checks are needed, because only a comparison of two checks shows whether the client is reading.
 const stallChecks = 4
 
 func newLimits(entries []LimitConfig) *limits {
@@ -85,7 +85,7 @@ func (c *clientCounts) enter(l *limits, user, database string) error {
 	return nil
 }
 
-// leave undoes enter.
+// leave removes a disconnected client from the counts.
 func (c *clientCounts) leave(user, database string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -61,8 +61,10 @@ type sharedListener struct {
 
 // channelSet is the set of channels that one session listens on.
 type channelSet struct {
-	names  []string
-	active bool // true if the session already receives notifications, for this set or an earlier one
+	names []string
+	// active is true if the session already receives notifications, because the server has confirmed this set
+	// of channels or an earlier one.
+	active bool
 }
 
 // subscriber is a session that receives notifications through a shared LISTEN connection.
@@ -130,7 +132,9 @@ func (ls *listenHub) set(sub subscriber, of listenedDatabase, channels []string,
 		ls.mu.starting = append(ls.mu.starting, l)
 		ls.hasStarting.Set()
 	}
-	if l.wanted[sub] == nil && !answer { // not a subscriber; every session calls set when it ends
+	// Every session calls set when it ends, even if it never listened. There is nothing to remove for such a
+	// session.
+	if l.wanted[sub] == nil && !answer {
 		return
 	}
 	before, now := l.wanted[sub], &channelSet{names: channels}
@@ -277,9 +281,10 @@ func (l *sharedListener) idle() bool {
 	return len(l.wanted) == 0
 }
 
-// ping detects a dead connection, which otherwise looks like one without notifications. It queues an empty
-// query if no request is outstanding. It fails if a request is outstanding and no response has arrived since
-// the previous call, which returned seen.
+// ping detects a dead connection, which would otherwise look like one without notifications. If no request is
+// outstanding, it queues an empty query. Otherwise it returns an error unless a response has arrived since
+// the previous call. It returns the number of responses so far, which the caller passes to the next call as
+// seen.
 func (l *sharedListener) ping(seen uint64) (answers uint64, err error) {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
@@ -311,7 +316,8 @@ func (l *sharedListener) nextRequests(conn *listenConn) (requests []string) {
 	for _, r := range taken {
 		switch {
 		case r.subscriber != nil && l.wanted[r.subscriber] != r.wants:
-			// obsolete: the session has since left, been dropped or changed its channels
+			// Skip an obsolete request. The session has since ended, been unsubscribed or changed its
+			// channels.
 		case r.subscriber != nil && r.encoding != conn.encoding && !r.wants.active:
 			refused = append(refused, r.subscriber)
 			l.drop(r.subscriber)

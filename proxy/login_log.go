@@ -14,8 +14,8 @@ const (
 	// maxLoginLines limits the number of lines that are buffered while the log output is slow. Further lines
 	// are dropped and counted.
 	maxLoginLines = 4096
-	// loginLogDelay is how long lines are collected before they are written, unless the buffer fills to half.
-	// Waking the writer costs more than writing one line.
+	// loginLogDelay is how long log lines are collected before they are written, because waking the writer
+	// goroutine costs more than writing one line. They are written sooner if the buffer becomes half full.
 	loginLogDelay = 100 * time.Millisecond
 )
 
@@ -63,7 +63,9 @@ func (l *loginLog) run(ctx context.Context) {
 		case <-l.added:
 		case <-ctx.Done():
 		}
-		last := ctx.Err() != nil // check before writing, because lines can be added during the write
+		// Check for shutdown before writing. A check afterwards could lose lines that were added during the
+		// write.
+		last := ctx.Err() != nil
 		l.write()
 		if last {
 			return

@@ -27,7 +27,7 @@ type stallWatch struct {
 // sampledIteration is the iteration that an event loop was in when it was last sampled.
 type sampledIteration struct {
 	began   int64
-	start   time.Duration // CPU time of the loop's thread when the iteration began
+	start   time.Duration // estimated CPU time of the loop's thread when the iteration began
 	stalled bool
 }
 
@@ -53,10 +53,12 @@ func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometh
 			switch {
 			case !running:
 			case began != iteration.began:
-				// a new iteration; assume that it has been on a CPU since it began, for at most one interval
+				// The loop is in a new iteration, whose CPU time so far is unknown. Estimate it as the
+				// wall-clock time since the iteration began, capped at one sampling interval.
 				*iteration = sampledIteration{began: began, start: cpu - min(time.Duration(monotonic()-began), stallInterval)}
 			case !iteration.stalled && cpu-iteration.start >= stallTime-stallInterval:
-				// report one interval early, because the iteration may end before the next sample
+				// Report the stall one sampling interval before it reaches stallTime, because the iteration
+				// may end before the next sample.
 				iteration.stalled = true
 				stalls.Inc()
 				log.Warn("event loop is stalled: one iteration has used a second of CPU time, and its clients are waiting", "loop", i, "connections", l.Conns())

@@ -19,9 +19,12 @@ import (
 )
 
 // A session is read-only if its client connected to listen.read_only or to the virtual IP for reads. All its
-// statements run on one server, which the session core holds in slot Primary. That server is a standby within
-// balance.max_lag, or the primary while no such standby exists. The session moves when its standby stops
-// serving reads, or when it is on the primary and a standby becomes available.
+// statements run on one server. That server is a standby within balance.max_lag. While no such standby
+// exists, it is the primary, unless the configuration forbids that fallback. Either way, the session's state
+// machine holds the connection in the slot session.Primary.
+//
+// The session moves to another server when its standby stops serving reads, or when it is on the primary and
+// a standby becomes available.
 
 // ReadAddress is a virtual IP whose sessions are read-only.
 type ReadAddress struct {
@@ -73,7 +76,8 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 		return r.servesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
 	}
 	address := cfg.readAddress(s.client)
-	// prefer the local server, because this member holds the virtual IP on account of it
+	// For a client of the virtual IP for reads, prefer the server on this host. This member holds the address
+	// because of that server.
 	if e.readBackend == "" && address != nil {
 		if i := slices.IndexFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" && b.Agent == cfg.Member }); i >= 0 {
 			e.readBackend = state.Backends[i].Name
@@ -135,8 +139,9 @@ func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx con
 	}
 }
 
-// acquireReadOnly acquires a server connection for a read-only session. If w is not nil, it first waits for
-// w, and tries other servers only after a retryable error.
+// acquireReadOnly acquires a server connection for a read-only session. w is the session's existing place in
+// the pool's queue, or nil. If there is one, it waits there first, and tries other servers only after a
+// retryable error.
 func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	if w != nil {
 		if serverConn, err = w.Wait(ctx); err == nil || !pool.MayRetry(err) || ctx.Err() != nil {
@@ -160,7 +165,8 @@ func (s *clientSession) avoidReadOnlyServer(name string) {
 	s.env.setTime(0)
 }
 
-// firstReadOnlyServer is firstServer for a read-only session.
+// firstReadOnlyServer obtains the initial parameters, and a connection if one is needed, with which a
+// read-only session starts.
 func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startState, err error) {
 	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
 		first, err = s.startOn(ctx, session.Primary, b)
@@ -204,10 +210,11 @@ func (s *clientSession) onPrimary() bool {
 	return s.mu.core.OnPrimary() && (!s.client.readOnly || sv != nil && sv.toPrimary())
 }
 
-// effectiveSlot returns the slot that matches the actual role of the server in slot. They differ for a
-// read-only session, which holds its standby in slot Primary. s.mu must be held.
+// effectiveSlot returns session.Primary or session.Standby according to the actual role of the server in
+// slot. The result differs from slot only for a read-only session, which keeps even a standby in the slot
+// session.Primary. s.mu must be held.
 func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
-	// use lastServer, because the connection may have been released already
+	// Use the client's record of its last server, because the connection may have been released already.
 	if s.client.readOnly && s.client.lastServer.standby {
 		return session.Standby
 	}

@@ -15,24 +15,28 @@ const (
 	readOnlyRetry = 100 * time.Millisecond
 )
 
-// readOnlyWait is the state of a read-only session that waits for a catalog reload. One wait covers the whole
-// batch.
+// readOnlyWait is the state of a read-only session that waits for a catalog reload. All statements of a
+// pipeline share one wait and its deadline.
 type readOnlyWait struct {
-	until int64  // deadline, in monotonic time
-	loads uint64 // load count that proves that a load started after the wait began
+	until int64 // deadline, in monotonic time
+	// loads is the count of successful catalog loads at which the wait is over. It is two more than when the
+	// wait began, because the next load to finish may have started before that.
+	loads uint64
 	retry *time.Timer
 }
 
 // CheckReadOnly decides whether the primary may run a query string for a read-only session. If the catalog is
 // outdated, or may be missing a new object that the query names, the query waits for the next catalog load.
 func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
-	readings := e.catalog.loads.Load() // read the count first, so that the catalog is at least as new
+	// Read the number of completed loads before the catalog, so that the catalog is at least as new as that
+	// count.
+	readings := e.catalog.loads.Load()
 	known := e.catalog.get(e.time())
 	buf, _ := scratches.Get().(*scratch)
 	defer scratches.Put(buf)
 	v := e.shared.classifier.Load().Classify(known.catalog, e.settings, sql, &buf.Scratch)
 
-	// the wait is left over from an earlier statement
+	// Discard a long-expired wait for the catalog. It is left over from an earlier statement.
 	if w := e.catalogWait; w != nil && e.time() > w.until+int64(time.Second) {
 		e.catalogWait = nil
 	}

@@ -47,7 +47,9 @@ func (s *Server) serveReplication(ctx context.Context, c *client) error {
 	var up sync.WaitGroup
 	up.Go(func() {
 		if _, err := io.Copy(serverConn.Conn, c.conn); errors.Is(err, pool.ErrNoLease) {
-			_ = pool.Abandon(serverConn.Raw) // without the lease, the server's remaining output must not be forwarded
+			// The lease on the primary has expired. Abort the connection, so that the server's remaining
+			// output is not forwarded to the client.
+			_ = pool.Abandon(serverConn.Raw)
 		}
 		closeWrite(serverConn.Conn)
 	})
@@ -95,7 +97,9 @@ func (c *client) unwatch(keepalive admission.KeepaliveConfig) error {
 	if err != nil {
 		return fmt.Errorf("remove the client from its event loop: %w", err)
 	}
-	if tcp, ok := conn.(*net.TCPConn); ok { // package net has replaced the keepalive settings with its defaults
+	// Restore the configured TCP keepalive settings, because net.FileConn has replaced them with its
+	// defaults.
+	if tcp, ok := conn.(*net.TCPConn); ok {
 		_ = tcp.SetKeepAliveConfig(keepalive.Net())
 	}
 	c.loop, c.sock, c.conn, c.raw = nil, nil, conn, conn

@@ -52,7 +52,9 @@ type Server struct {
 	clients atomic.Int64   // number of authenticated clients, excluding console clients
 	conns   sync.WaitGroup // tracks each client from its admission to the end of its session
 
-	clientSockets atomic.Int64 // value of descriptors.forClients when the last client was accepted
+	// clientSockets is the number of open sockets above which new clients are refused. It is derived from the
+	// file descriptor limit and refreshed each time a client is accepted.
+	clientSockets atomic.Int64
 }
 
 // New creates a Server. It reads the files that the configuration names, but opens no connections.
@@ -105,9 +107,9 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	return s, nil
 }
 
-// MonitorConfig returns the configuration with which health probes connect to the server at address. It
-// applies backend_tls in AfterNetConnect, so a cancel request from pgconn would be sent without TLS. The
-// caller must apply its own timeout (health.timeout).
+// MonitorConfig returns the configuration with which health probes connect to the server at address. The
+// caller must apply its own timeout (health.timeout). TLS is set up in the hook AfterNetConnect, which pgconn
+// does not use for cancel requests, so those would be sent unencrypted.
 func (s *Server) MonitorConfig(address string) (*pgconn.Config, error) {
 	return s.connector.ProbeConfig(address)
 }
@@ -117,9 +119,9 @@ func (s *Server) MonitorConfig(address string) (*pgconn.Config, error) {
 // are ignored, because their streams never end.
 func (s *Server) Drained() uint64 { return s.sessions.switchoverDrain.done.Load() }
 
-// BarrierAcknowledged returns the ID of the last operation whose barrier this member has completed, or 0 if
-// there is none. At that point all connections to the old primary are closed, including those that were being
-// opened, and no write to one is in progress (rule S2 in docs/failover.md).
+// BarrierAcknowledged returns the ID of the last failover or switchover for which this member has cut itself
+// off from the old primary, or 0 if there is none. Cut off means that no write to that server is in progress
+// and all connections to it are closed, including those that were being opened (rule S2 in docs/failover.md).
 func (s *Server) BarrierAcknowledged() uint64 { return s.pools.BarrierAcknowledged() }
 
 // Notices returns messages for the operator. They name the databases whose schema changes are not reported,
@@ -148,8 +150,8 @@ func (s *Server) Run(ctx context.Context) error {
 		return fmt.Errorf("make event loops: %w", err)
 	}
 
-	// These contexts are detached from ctx, because their cause is sent to clients and the cause of ctx would
-	// mean nothing to them.
+	// The following contexts are detached from ctx, because their cancellation cause is sent to clients as an
+	// error. The cause of ctx would mean nothing to a client.
 	accepting, stopAccepting := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, func() { stopAccepting(errShutdown) })()
 	serving, stopServing := context.WithCancelCause(context.WithoutCancel(ctx))
@@ -245,8 +247,9 @@ func (s *Server) admitterDeps() admission.Deps {
 		Access:       s.access,
 		RecentAccess: func(name auth.AccountName, age time.Duration) *auth.Access {
 			if !s.pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
-				// a new server login needs the current verifier, which changes even if the same password is
-				// set again
+				// The client will probably need a new server connection, so do not use cached role data.
+				// Logging in needs the current password verifier, which changes even if the same password is
+				// set again.
 				return nil
 			}
 			return s.connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))

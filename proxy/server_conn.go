@@ -47,7 +47,7 @@ type connExtras struct {
 	sock     *socket              // nil for a replication connection, which uses blocking I/O
 	appName  string               // application_name with which the connection was opened
 	account  auth.Account         // role and database as they were when the connection logged in
-	defaults auth.SettingDefaults // default values of the settings in account
+	defaults auth.SettingDefaults // default values of the settings that the role or database overrides
 	attached attachedConn         // guarded by the lock of the session that holds the connection
 }
 
@@ -87,10 +87,11 @@ func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 	p.Renew(old, c.request())
 }
 
-// settingsToRestore returns the SET values that make connection l behave like the client's own login, if
-// ALTER ROLE or ALTER DATABASE changed settings between the two logins. The session must apply them again
-// after a RESET. A setting that only the connection has is skipped if its default is unknown, because there
-// is no value to restore.
+// settingsToRestore returns the SET values that make connection l behave like the client's own login. They
+// are needed if ALTER ROLE or ALTER DATABASE changed settings between the client's login and the
+// connection's. The session must apply them again after a RESET.
+//
+// A setting that only the connection has is set back to its default, or skipped if that default is unknown.
 func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	if l.Key == c.request().Key {
 		return nil
@@ -120,8 +121,9 @@ func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	return all
 }
 
-// setsAtStartup reports whether the client set the named setting in its startup packet. Such a value takes
-// precedence over the settings of the role and the database.
+// setsAtStartup reports whether the client's startup packet sets the named setting. Such a value takes
+// precedence over the settings of the role and the database. Any occurrence of the name in the parameter
+// "options" counts as setting it.
 func (c *client) setsAtStartup(name string) bool {
 	for _, p := range c.Params {
 		if strings.EqualFold(p.Name, name) {
@@ -150,8 +152,9 @@ func (c *client) defaultIsolation() string {
 	return level
 }
 
-// isolationIn returns the last value of default_transaction_isolation in a list of settings, or "" if the
-// list has none.
+// isolationIn returns the isolation level to which a list of settings last sets
+// default_transaction_isolation, or "" if the list does not set it. Any value other than repeatable read or
+// serializable is reported as "read committed".
 func isolationIn(settings string) string {
 	const name = "default_transaction_isolation="
 	settings = strings.ReplaceAll(strings.ToLower(settings), "-", "_")
@@ -160,7 +163,8 @@ func isolationIn(settings string) string {
 		return ""
 	}
 	for _, level := range []string{"repeatable read", "serializable"} {
-		// compare only the first word, because the space may be escaped
+		// Compare only the first word of the isolation level, because the space in "repeatable read" may be
+		// escaped.
 		if first, _, _ := strings.Cut(level, " "); strings.HasPrefix(settings[at+len(name):], first) {
 			return level
 		}

@@ -26,32 +26,41 @@ type clientSession struct {
 	clock     activityClock
 	cancelKey *cancelEntry // the session's entry in the cancel registry
 	io        ioState
-	asOwner   socketOwner     // the session as an interface value, for socket.owner to point to
-	timeouts  sessionTimeouts // owned by sessions.sweep
+	// asOwner holds this session as an interface value. socket.owner is an atomic pointer, so it needs such a
+	// variable to point to.
+	asOwner  socketOwner
+	timeouts sessionTimeouts // used by the periodic timeout check, sessions.sweep
 
 	mu struct {
 		sync.Mutex
-		core              *session.Core
-		client            outbound
-		servers           [session.Standby + 1]*attachedConn
-		ctx               context.Context // canceled when the session ends; created on first use
-		cancel            context.CancelFunc
-		spawned           int  // number of goroutines and pool waits that must finish before the session is done
-		waiting           int  // number of goroutines blocked in wait
-		progress          bool // true if resumeInput should offer the blocked input to the session core again
-		stage             sessionStage
-		attaching         session.Slot            // slot for which a connection is being acquired, or None
-		cancelAttach      context.CancelCauseFunc // cancels the acquisition for the slot in attaching
-		visibilityRequest uint32                  // number of the session core's last request for a visibility check
-		checkingShutdown  bool                    // true while checkShutdown is running
-		draining          bool                    // true while the session core must not start new work on the primary
-		pauseTimer        *time.Timer             // fails a batch that is queued by a pause after hold.timeout; nil if none is queued
-		sampling          bool                    // true while awaitSamples is running
-		// time until which the session core keeps its idle connection to the primary; zero if it does not
+		core    *session.Core
+		client  outbound
+		servers [session.Standby + 1]*attachedConn
+		ctx     context.Context // canceled when the session ends; created on first use
+		cancel  context.CancelFunc
+		spawned int // number of goroutines and pool waits that must finish before the session is done
+		waiting int // number of goroutines blocked in wait
+		// progress is true if the session's state machine may now accept client input that it refused
+		// earlier.
+		progress     bool
+		stage        sessionStage
+		attaching    session.Slot            // slot for which a connection is being acquired, or None
+		cancelAttach context.CancelCauseFunc // cancels the acquisition for the slot in attaching
+		// visibilityRequest is the sequence number of the last check that was submitted to the
+		// visibilityChecker. It keeps the same check from being submitted twice.
+		visibilityRequest uint32
+		checkingShutdown  bool // true while checkShutdown asks whether the primary is shutting down
+		draining          bool // true while the session core must not start new work on the primary
+		// pauseTimer fails the statements that wait for a paused primary when hold.timeout expires. It is nil
+		// if none are waiting.
+		pauseTimer *time.Timer
+		sampling   bool // true while a goroutine (awaitSamples) waits for a standby to catch up
+		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
+		// releasing it. It is zero if the session is not doing so.
 		lingerUntil        time.Time
-		lingerTimerRunning bool // true while endLinger is running
+		lingerTimerRunning bool // true while a goroutine (endLinger) waits for lingerUntil
 
-		cancelling bool // true while cancelOverdue blocks the client's input
+		cancelling bool // true while client input is blocked to cancel a timed-out statement
 	}
 }
 
@@ -140,11 +149,11 @@ func (s *clientSession) spawn(f func()) {
 // pgproxy is stopping, and releases its connection to a primary that is paused or being drained. A busy
 // session repeats these checks after each response.
 func (s *clientSession) recheck() {
-	s.update(func() {}) // also lets a queued batch proceed
+	// The update also retries statements that were waiting for the primary.
+	s.update(func() {})
 }
 
-// locked calls f with s.mu held. Because f may have closed the session core, locked then advances the
-// teardown of the session.
+// locked calls f with s.mu held. Afterwards it tears the session down if f has ended it.
 func (s *clientSession) locked(f func()) {
 	s.mu.Lock()
 	f()
@@ -175,8 +184,8 @@ func (s *clientSession) update(f func()) {
 	})
 }
 
-// noteProgress records that the session core may now accept input that it refused earlier, and schedules a
-// retry on the event loop. s.mu must be held.
+// noteProgress records that the session's state machine may now accept client input that it refused earlier,
+// and schedules a retry on the event loop. s.mu must be held.
 func (s *clientSession) noteProgress() {
 	s.mu.progress = true
 	s.wakeLoop()

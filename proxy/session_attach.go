@@ -11,8 +11,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// applyRequests carries out the session core's requests other than writes, such as releasing and acquiring
-// server connections. It returns the slot that received a connection immediately, or None. s.mu must be held.
+// applyRequests carries out what the session's state machine has requested, other than writes: for example,
+// releasing and acquiring server connections. If an idle connection could be attached at once, it returns
+// that connection's slot, and otherwise session.None. s.mu must be held.
 func (s *clientSession) applyRequests() (placed session.Slot) {
 	want := s.mu.core.Requests()
 	for _, d := range want.Released {
@@ -77,7 +78,8 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 		Defaults: defaults, Backend: serverConn.Backend, ID: serverConn.ID, Fresh: serverConn.Fresh, Writable: serverConn.Term != nil, Server: serverConn.Started, State: serverConn.State,
 		Uses: serverConn.Uses, PID: serverConn.PID, Name: conn.appName, Restores: s.client.settingsToRestore(serverConn.BackendConn),
 	})
-	// on error the connection is closed, and Resume reports that to the session
+	// Move the connection to the client's event loop. If that fails, the connection is closed, and the
+	// session finds out through the read that Resume triggers below.
 	_ = sv.sock.conn.Move(s.client.loop.Loop)
 	sv.sock.owner.Store(&s.asOwner)
 	sv.sock.conn.Resume() // data may have arrived while the socket had no owner
@@ -143,8 +145,8 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 	s.locked(func() { s.attachEnded(ctx, slot, backend, err) })
 }
 
-// attachEnded handles an attach that produced no usable connection. err is the reason, or nil if a connection
-// was acquired but is no longer wanted. s.mu must be held.
+// attachEnded handles an attempt to acquire a server connection that produced no usable one. err is the
+// reason, or nil if a connection was acquired but is no longer wanted. s.mu must be held.
 func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, backend string, err error) {
 	canceled, rerouted := errors.Is(context.Cause(ctx), errCanceled), errors.Is(context.Cause(ctx), errRerouted)
 	if err == nil && canceled {
@@ -187,17 +189,18 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 	return true
 }
 
-// attachRequested calls attachIdle for the connection that the session core has requested, and reports
-// whether it attached one. It does nothing if the slot is still occupied, because emit must first remove the
-// connection that the core has released.
+// attachRequested attaches an idle pooled connection if the session's state machine has requested one, and
+// reports whether it did. It does nothing while the slot still holds a previous connection, which emit must
+// release first.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
 	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
 }
 
-// backendFor returns the server from which the requested connection can be acquired without a goroutine. It
-// returns nil if attach must handle the request: in session mode, if the session core wants one specific
-// connection, or if the server is unavailable or paused. s.mu must be held.
+// backendFor returns the server from which the requested connection can be acquired on the event loop,
+// without blocking. It returns nil if a goroutine must handle the request instead. That is the case in
+// session mode, if one specific connection is wanted, or if the server is unavailable or paused. s.mu must be
+// held.
 func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	state := s.shared.cluster.State()
 	if want.Exact || s.shared.statements == nil {
@@ -242,8 +245,8 @@ func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 	return nil
 }
 
-// acquire blocks until it has a connection whose leftover state is compatible with the session. If w is not
-// nil, the first candidate comes from w.
+// acquire blocks until it has a server connection whose leftover state is compatible with the session. w is
+// the session's existing place in the pool's queue, or nil.
 func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend string, w *pool.Waiter) (serverConn *pool.LeasedConn, err error) {
 	switch {
 	case s.client.readOnly:
@@ -282,8 +285,8 @@ type poolWait struct {
 	cancelCause error        // why the wait was canceled; nil if it was not
 }
 
-// enqueue puts the session into the pool's queue, where it waits without a goroutine. It returns false if the
-// request cannot wait that way.
+// enqueue puts the session into the pool's queue, where it waits without a goroutine. It returns false if
+// that is not possible, and the caller must then acquire the connection in a goroutine.
 func (s *clientSession) enqueue(want session.ConnRequest) bool {
 	b := s.backendFor(want)
 	if b == nil {
@@ -297,7 +300,9 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 		return false
 	}
 	s.mu.attaching, s.mu.cancelAttach = want.Slot, s.leaveQueue
-	s.mu.spawned++ // keeps the session alive until onAcquired.Turn has run
+	// Count the wait as background work, so that the session cannot finish before the pool's callback has
+	// run.
+	s.mu.spawned++
 	s.wakeAll()
 	return true
 }
@@ -317,8 +322,8 @@ func (q *onAcquired) Turn(l *netpoll.Loop) {
 	s.serve(owner, func() { s.attachAcquired(owner) })
 }
 
-// attachAcquired attaches the connection that the pool has granted, if it is ready for use. In all other
-// cases a goroutine takes over the wait.
+// attachAcquired runs when the session's wait in the pool's queue has ended. It attaches the granted
+// connection if that is ready and still wanted. Otherwise it starts a goroutine to finish the acquisition.
 func (s *clientSession) attachAcquired(l *eventLoop) {
 	s.mu.spawned--
 	w, slot := s.io.poolWait.w, s.mu.attaching

@@ -22,8 +22,10 @@ func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bo
 
 // cancelWaiting cancels a statement that is waiting for a server connection or for a primary, and reports
 // whether it did. If the statement is about to be sent, cancelWaiting waits for that and returns false, so
-// that the caller can cancel it on the server. Canceling the wait for a standby connection makes the session
-// core fall back to the primary, so the loop then checks again.
+// that the caller can cancel it on the server.
+//
+// Canceling the wait for a standby connection is not enough, because the statement then falls back to the
+// primary. In that case cancelWaiting keeps checking.
 func (s *clientSession) cancelWaiting(ctx context.Context) (canceled bool) {
 	defer context.AfterFunc(ctx, func() {
 		s.mu.Lock()

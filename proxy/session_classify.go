@@ -8,8 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// Classify returns the verdict on a query string. It makes the verdict more conservative if the catalog may
-// be stale, or if a standby has recently rejected the statement.
+// Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
+// classifier's verdict more conservative if the catalog may be stale, or if a standby has recently rejected
+// the statement.
 func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 	sh := e.shared
 	known := e.catalog.get(e.time())
@@ -23,7 +24,9 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 			e.catalog.recheckAfterLoad(e.session)
 		}
 	case v.Evaluates && known.trust == trustListenerLost && v.Read:
-		w := *v // still a read, so that a standby can run it while the primary is down
+		// DDL may have gone unnoticed, so drop the guarantees that depend on the catalog. The statement still
+		// counts as a read, so that a standby can run it while the primary is down.
+		w := *v
 		clearGuarantees(&w)
 		return &w
 	case v.Evaluates && known.trust >= trustListenerLost:
@@ -39,7 +42,8 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 		return w
 	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
 		w := notRead(v, "it recently failed on a standby")
-		w.Inner = false // also applies to the prepared statement that an EXECUTE runs
+		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
+		w.Inner = false
 		return w
 	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
 		return v.UnderIsolation(e.session.client.defaultIsolation(), sql)
@@ -53,7 +57,8 @@ func (e *sessionEnv) CatalogReads() uint64 { return e.catalog.attempts.Load() }
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.
 func (e *sessionEnv) Sharing() session.Sharing {
-	// part of the version, so that prepared statements are reclassified after DenyOnStandby
+	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
+	// so that prepared statements are then reclassified.
 	denials := e.shared.denials.Load()
 	known := e.catalog.current.Load()
 	s := session.Sharing{Schema: known.version + denials, Traits: known.catalog.Traits()}
@@ -93,8 +98,8 @@ func (e *sessionEnv) CatalogChanged(sql []byte) {
 	e.shared.connector.AccountsChanged()
 }
 
-// namesSettings matches DDL that may add code that changes settings. It is a rough filter; the event trigger
-// reports a more precise result shortly afterwards.
+// namesSettings matches DDL that may add code that changes session settings, such as a function that runs
+// SET. It is a rough filter; the event trigger reports a more precise result shortly afterwards.
 var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extension|\bdo\b`)
 
 func mayNameSettings(sql []byte) bool { return sql == nil || namesSettings.Match(sql) }

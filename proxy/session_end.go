@@ -16,8 +16,8 @@ const (
 	stageOpen       sessionStage = iota
 	stageClientGone              // the client has closed its side and sends no more input
 	stageOver                    // the session must end now
-	stageReleased                // its server connections are released and it is unregistered
-	stageDone                    // all its goroutines have also finished
+	stageReleased                // the session has released its server connections and is unregistered
+	stageDone                    // all goroutines of the session have finished too
 )
 
 // over reports whether the session is ending and must not start new work. s.mu must be held.
@@ -35,7 +35,9 @@ func (s *clientSession) end(reason func() *pgError) (ended bool) {
 		}
 		ended = true
 		s.mu.core.End(why.Encode(pgwire.SeverityFatal))
-		s.releaseAll() // release first, because the client may retry its statement as soon as it sees the error
+		// Release the server connections before sending the error, because the client may retry its statement
+		// as soon as it sees the error.
+		s.releaseAll()
 		s.noteProgress()
 		s.flush()
 		notified = s.mu.client.state == writeReady
@@ -46,8 +48,8 @@ func (s *clientSession) end(reason func() *pgError) (ended bool) {
 	return ended
 }
 
-// killTimeout is how long ending a session waits for a client that is not reading, and for the cancel request
-// to its server.
+// killTimeout limits two waits when a session is ended by force: for the client to accept the final error,
+// and for the cancel request to reach the server.
 const killTimeout = time.Second
 
 // abort ends the session immediately, without sending an error to the client.
@@ -86,9 +88,10 @@ func (s *clientSession) unregister() {
 	s.shared.remove(s)
 }
 
-// advanceEnd tears the session down if it was aborted, or if the session core is closed, all output is
-// written and no deferred work is left. It returns true exactly once, when the session's goroutines have also
-// finished. s.mu must be held.
+// advanceEnd tears the session down when it is ready for that. An aborted session is ready at once. Otherwise
+// its state machine must be closed, with all output written and no deferred work left.
+//
+// It returns true exactly once, when the session's goroutines have finished too. s.mu must be held.
 func (s *clientSession) advanceEnd() (done bool) {
 	if s.mu.stage < stageReleased && (s.over() || s.mu.core.Closed() && s.mu.client.state == writeReady && !s.io.deferred) {
 		s.flushDeferred()

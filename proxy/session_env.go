@@ -12,8 +12,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// sessionEnv implements session.Env for one session. It is used only while the session's lock is held. All
-// times are values of monotonic.
+// sessionEnv gives one session's state machine access to the rest of the proxy, by implementing session.Env.
+// It is used only while the session's lock is held. Its timestamps come from the function monotonic.
 type sessionEnv struct {
 	shared  *sessions
 	session *clientSession
@@ -37,11 +37,11 @@ type sessionEnv struct {
 	readBackend       string        // server chosen for reads; empty means the primary
 	readBackendSince  int64         // when readBackend was chosen
 	avoided           string        // standby to which the session recently failed to connect
-	avoidedUntil      int64         // time until which that standby is not tried again
+	avoidedUntil      int64         // time until which the avoided standby is not tried again
 
 	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
 
-	userWrite           *userLastWrite // the user's entry in lastWrites; nil until the session writes
+	userWrite           *userLastWrite // record of the user's last write; nil until the session writes
 	writes              *tableWrites   // write history of the session's database; nil until it is needed
 	commit              sessionCommit  // the session's commit in progress
 	lastStandbyResponse int64          // when a standby last completed a batch for this session
@@ -98,8 +98,8 @@ type scratch struct {
 // scratches is shared by all sessions, because a recently used buffer is likely to be in the CPU cache.
 var scratches = sync.Pool{New: func() any { return new(scratch) }}
 
-// ParameterStatus records a parameter that a server has reported. If the client also sees the value (own), it
-// updates the settings that affect how query strings are tokenized.
+// ParameterStatus records a parameter that a server has reported. own is true if the client sees the value
+// too. In that case it also updates the settings that affect how the client's query strings are tokenized.
 func (e *sessionEnv) ParameterStatus(slot session.Slot, name, value []byte, own bool) {
 	if sv := e.session.mu.servers[slot]; sv != nil {
 		sv.serverConn.NoteParameter(string(name), string(value))
@@ -179,21 +179,25 @@ func (e *sessionEnv) DenyOnStandby(sql []byte) {
 	time.AfterFunc(denyTime, func() { denials.Add(1) })
 }
 
-// NotePrimaryOnly routes read-only transactions that start with the same query to the primary for denyTime.
+// NotePrimaryOnly records that a standby could not finish a read-only transaction. first is the verdict on
+// that transaction's first query. For denyTime, read-only transactions that start with the same query go to
+// the primary.
 func (e *sessionEnv) NotePrimaryOnly(first *lb.Verdict) {
 	e.shared.primaryOnlyReads.add(first, e.time())
 }
 
-// IsPrimaryOnly reports whether NotePrimaryOnly was recently called for this first query.
+// IsPrimaryOnly reports whether a standby recently failed to finish a read-only transaction that began with
+// the same query.
 func (e *sessionEnv) IsPrimaryOnly(first *lb.Verdict) bool {
 	return e.shared.primaryOnlyReads.has(first, e.time)
 }
 
-// NoteNoLastValue records that querying lastval failed after this statement, so that the failing query is not
-// repeated.
+// NoteNoLastValue records that pgproxy's own query for lastval() failed after the statement with verdict v,
+// so that the failing query is not repeated.
 func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.shared.noLastVal.add(v, e.time()) }
 
-// HasNoLastValue reports whether NoteNoLastValue was recently called for this statement.
+// HasNoLastValue reports whether pgproxy's own query for lastval() recently failed after the statement with
+// verdict v.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.shared.noLastVal.has(v, e.time) }
 
 // ClockOff reports whether the standby's clock differs from the primary's. It returns false while the primary
@@ -240,9 +244,12 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 	start.FirstReadWaits = start.Written
 }
 
-// LastWrite returns the sampling round whose WAL position a standby must have replayed before it may serve a
-// read of these tables. It returns 0 if any standby will do. That is also the case without a primary, because
-// the WAL position of a write cannot be sampled then and reads must continue.
+// LastWrite returns how far a standby must have caught up to serve a read of these tables. The result is the
+// number of a round of WAL position sampling, or session.InFlight while a commit to the tables is in
+// progress.
+//
+// It returns 0 if any standby will do. That includes the time without a primary, because the WAL position of
+// a write cannot be sampled then and reads must continue.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if r := e.shared.routing.Load(); r == nil || r.primary == primaryAbsent || !e.ReadsOwnWrites() {
 		return 0
@@ -306,7 +313,7 @@ func (e *sessionEnv) SuspectPrimary() {
 	}
 }
 
-// Routed records the time at which a batch was sent.
+// Routed records the time at which a query or pipeline was sent to a server, for the duration metrics.
 func (e *sessionEnv) Routed(session.Slot) { e.batchSentAt = e.time() }
 
 // Answered updates the duration metrics and statistics when a server has completed a batch.

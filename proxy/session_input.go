@@ -18,15 +18,19 @@ const _ uint = netpoll.BufferLen - session.MinBuffer
 
 // ioState is the event loop state of a session. The session's lock guards it.
 type ioState struct {
-	// serving is the loop that is running this session now, or nil. It handles pending progress before it
-	// returns.
-	serving          *eventLoop
-	deferred         bool  // true while the session is in eventLoop.deferred
-	posted           bool  // true while a task for the session is posted to its loop
-	yielded          bool  // true if the session core stopped to let other sessions run; it continues in the next iteration
-	inputBlocked     bool  // true if the client's input must wait until noteProgress is called
-	vacuumHeld       bool  // true while delayVacuum holds back the client's input
-	startupBytesLeft int32 // unsent bytes of the startup response, which statSent does not count
+	// serving is the event loop that is running this session now, or nil. That loop retries any unblocked
+	// client input before it moves on, so the session need not be posted to it.
+	serving  *eventLoop
+	deferred bool // true while the session is in eventLoop.deferred
+	posted   bool // true while a task for the session is posted to its loop
+	// yielded is true if the session has stopped processing input to let other sessions run. It continues in
+	// the next iteration of the loop.
+	yielded      bool
+	inputBlocked bool // true if the client's input must wait until noteProgress is called
+	vacuumHeld   bool // true while delayVacuum holds back the client's input
+	// startupBytesLeft is the number of unsent bytes of the startup response. They are excluded from the
+	// statistics on bytes sent.
+	startupBytesLeft int32
 	poolWait         poolWait
 	waitsSince       atomic.Int64 // when the wait for a server connection began; 0 if not waiting
 }
@@ -91,7 +95,9 @@ func (s *clientSession) readable(l *eventLoop, k *socket) (again bool) {
 			again = s.readServer(l, sv)
 		case k == s.client.sock:
 			again = s.readClient(l)
-			if s.mu.core.Closed() && l.canDefer(s) { // closing sends a packet, so batch it with the deferred writes
+			// Closing the client's socket sends a packet, so do it together with the deferred writes at the
+			// end of the iteration.
+			if s.mu.core.Closed() && l.canDefer(s) {
 				l.deferSession(s)
 			}
 		}
@@ -111,7 +117,9 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 		return false
 	}
 	n += r
-	k.unread = k.unread[:0] // the bytes are in buf now; release must not see them as unread
+	// The unread bytes are in buf now. Clear them, because a connection that is released with unread bytes is
+	// closed instead of reused.
+	k.unread = k.unread[:0]
 	s.env.setTime(l.Now())
 	done := s.mu.core.Server(slot, buf[:n])
 	sv.unread = done < n
@@ -120,7 +128,9 @@ func (s *clientSession) readServer(l *eventLoop, sv *attachedConn) (again bool) 
 	}
 	s.noteProgress()
 	s.emit(&l.outputs, buf[:n])
-	if s.mu.servers[slot] == sv { // a released connection may already belong to another session
+	// Save the unconsumed bytes only if the session still holds the connection. A released one may already
+	// belong to another session.
+	if s.mu.servers[slot] == sv {
 		k.keepUnread(buf[done:n])
 	}
 	return true
@@ -153,11 +163,11 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 // inputMustWait reports whether reading from the client must pause. When the reason goes away, noteProgress
 // is called.
 func (s *clientSession) inputMustWait() bool {
-	// Limit the output queue too, because responses that pgproxy generates itself could otherwise grow it
-	// without bound.
+	// Stop reading also when too much output is queued for the client. Responses that pgproxy generates
+	// itself could otherwise grow that queue without bound.
 	s.io.inputBlocked = s.io.inputBlocked || s.mu.cancelling || s.io.vacuumHeld || s.addrDraining() || len(s.mu.client.queue) > maxQueued
 	for _, sv := range s.mu.servers {
-		// a server has not accepted all earlier input
+		// Stop reading while a server has not accepted all earlier input.
 		s.io.inputBlocked = s.io.inputBlocked || sv != nil && sv.state >= writeBlocked
 	}
 	return s.io.inputBlocked
@@ -174,7 +184,8 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 		return
 	}
 	done := s.mu.core.Client(b)
-	// the usual path at the start of a transaction in transaction mode
+	// If the input needs a server connection and an idle one is available, attach it and retry at once. This
+	// is the usual path at the start of a transaction in transaction mode.
 	for done == 0 && !s.io.yielded && s.attachRequested() {
 		done = s.mu.core.Client(b)
 	}
@@ -182,7 +193,9 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.io.inputBlocked = s.mu.core.Paused()
 	s.emit(&l.outputs, b)
 	s.client.sock.keepUnread(b[done:])
-	if s.io.inputBlocked && !s.mu.core.Paused() { // emit has already provided what the session core was waiting for
+	// The session's state machine had paused, but emit has already provided what it was waiting for, such as
+	// a connection. Retry the blocked input.
+	if s.io.inputBlocked && !s.mu.core.Paused() {
 		s.mu.progress = true
 	}
 }

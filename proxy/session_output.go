@@ -31,7 +31,9 @@ const (
 type pendingWrite struct {
 	to     *outbound
 	pieces [][]byte
-	own    []byte // buffer for the bytes that the session core generated itself; swapped with the core's buffer
+	// own holds the bytes that the session's state machine generated itself, as opposed to forwarded bytes.
+	// It is swapped with the state machine's buffer to avoid a copy.
+	own []byte
 }
 
 // collect takes the session core's output for peer p. If p is ready, the output is stored in w for an
@@ -43,7 +45,8 @@ func (w *pendingWrite) collect(p *outbound, out *session.Output, input []byte) {
 	pieces := out.Take(w.pieces[:0], input)
 	switch p.state {
 	case writeReady:
-		p.state = writeBlocked // temporary, so that later output queues up until write has sent this
+		// Mark the peer as blocked for now, so that later output is queued until this output has been sent.
+		p.state = writeBlocked
 		w.to, w.pieces, w.own = p, pieces, out.Swap(w.own)
 	case writeDeferred, writeBlocked:
 		for _, piece := range pieces {
@@ -64,14 +67,17 @@ func (s *clientSession) flush() {
 	s.emit(&o, nil)
 }
 
-// emit finishes a call into the session core. It applies a pending shutdown or pause, carries out the core's
-// requests, and writes its output. input is the buffer that the core was given. s.mu must be held.
+// emit runs after a call into the session's state machine. It applies a pending shutdown or pause, carries
+// out the state machine's requests, and writes its output. input is the buffer that was passed to that call.
+// s.mu must be held.
 func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.shared.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
 	s.applyPrimaryBlock()
-	s.mu.core.Settle() // must come first, because the session core may send a query before it releases a connection
+	// Settle must run before the output is collected, because it may produce a query that has to be sent
+	// before a connection is released.
+	s.mu.core.Settle()
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {
 		out := s.mu.core.ToServer(slot)
@@ -81,7 +87,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 			out.Take(nil, input) // discard output for a connection that was just lost
 		}
 	}
-	// collect the messages that were waiting for the new connection
+	// If a connection was attached just now, also collect the messages that were waiting for it.
 	if slot := s.applyRequests(); slot != session.None {
 		o[slot].collect(&s.mu.servers[slot].outbound, s.mu.core.ToServer(slot), nil)
 	}
@@ -147,10 +153,13 @@ func (s *clientSession) flushDeferredTo(p *outbound) {
 func (s *clientSession) send(p *outbound, pieces [][]byte) {
 	n, err := p.sock.tryWrite(pieces)
 	if err != nil {
-		// For a server, the next read fails too and reports the loss to the session core.
+		// If the peer is a server, nothing more is needed here: the next read fails too, and reports the lost
+		// connection to the session.
 		p.state, p.queue = writeFailed, nil
 		if p == &s.mu.client {
-			s.mu.core.ClientGone() // a half-closed client could still be written to, so this one is really gone
+			// A failed write means that the client is completely gone. One that had closed only its sending
+			// side could still be written to.
+			s.mu.core.ClientGone()
 			s.markOver()
 		}
 		return

@@ -28,10 +28,12 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 	})
 }
 
-// enforceLease drops the connection to the primary if the lease has expired, and applies a pause or drain. It
-// is called before client input is passed to the session core, so that a statement is queued instead of being
-// sent to a former primary. The write checks the lease again, in case the process was suspended in between;
-// the outcome is then reported as unknown. s.mu must be held.
+// enforceLease drops the connection to the primary if the lease has expired, and applies a pause or
+// switchover drain. It runs before client input is processed, so that a statement is queued instead of being
+// sent to a former primary.
+//
+// The process could be suspended after this check, so the write checks the lease again. If that later check
+// fails, the statement's outcome is reported as unknown. s.mu must be held.
 func (s *clientSession) enforceLease() {
 	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
 		s.serverLost(session.Primary, sv)
@@ -63,9 +65,9 @@ func (s *clientSession) applyPrimaryBlock() {
 	}
 }
 
-// limitQueuedWait applies hold.timeout to a batch that is queued in the session because the primary is
-// blocked. Such a batch does not wait in the pool, which has its own timer, for example because the session
-// is pinned. s.mu must be held.
+// limitQueuedWait starts or stops the timer that fails statements after they have waited hold.timeout for a
+// paused or draining primary. It covers statements that wait inside the session, for example because the
+// session is pinned to its connection. Those that wait in the pool are timed by the pool. s.mu must be held.
 func (s *clientSession) limitQueuedWait() {
 	switch waits := s.mu.draining && s.mu.core.Queued() && !s.over(); {
 	case !waits:
@@ -112,7 +114,8 @@ func (s *clientSession) limitLinger(lingers bool) {
 	}
 }
 
-// endLinger waits until lingerUntil and then makes the session core release its idle connection.
+// endLinger waits until the session has kept its idle connection to the primary long enough
+// (s.mu.lingerUntil), and then makes the session release it.
 func (s *clientSession) endLinger(ctx context.Context) {
 	timer := time.NewTimer(session.LingerTime)
 	defer timer.Stop()

@@ -40,8 +40,8 @@ func (sh *sessions) startSession(ctx context.Context, c *client) error {
 	return nil
 }
 
-// startSessionNow is the non-blocking variant of startSession, for a client whose initial parameters
-// paramsIfReady has returned. inLoop is true if the caller is the client's event loop.
+// startSessionNow starts a session without blocking. params holds the cached server parameters that
+// paramsIfReady returned for the client. inLoop is true if the caller is the client's event loop.
 func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
 	var l *eventLoop
 	if inLoop {
@@ -69,8 +69,10 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 			s.fillSlot(first.slot, first.serverConn)
 		}
 		s.writeResponse(&o[0], response)
-		s.emit(o, nil)                // apply a pause or shutdown that was announced before the session was registered
-		if s.parentCtx.Err() != nil { // endAll may have run before the session was registered
+		s.emit(o, nil) // apply a pause or shutdown that was announced before the session was registered
+		// A forced shutdown (endAll) misses this session if it ran before the session was registered, so
+		// check for one here.
+		if s.parentCtx.Err() != nil {
 			s.markOver()
 		}
 	}
@@ -85,7 +87,8 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 func (s *clientSession) coreStart(first startState) session.Start {
 	sh, c := s.shared, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
-	// without a primary, the WAL position of earlier writes is unknown, so reads do not wait
+	// Make the first read wait for the user's earlier writes only if a primary is up. Without one, the WAL
+	// position of those writes is unknown.
 	if first.slot == session.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
 	}
@@ -106,7 +109,8 @@ var responseBuffers = sync.Pool{New: func() any { return new(responseBuffer) }}
 // manual, "Start-up"). It updates first.params if it has to override in_hot_standby.
 func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 	b = append(b, s.client.TakeUnsent(nil)...)
-	// report "off", because this session's writes wait for a primary instead of failing
+	// A session that starts on a standby still reports in_hot_standby as "off", because its writes wait for a
+	// primary instead of failing.
 	if i := slices.IndexFunc(first.params, isHotStandby); first.slot == session.Standby && i >= 0 {
 		first.params = slices.Clone(first.params)
 		first.params[i].Value = "off"
@@ -164,7 +168,8 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	return s.startWith(session.Primary, serverConn), nil
 }
 
-// startOnStandby calls startOn with any usable standby. It returns false if there is none or the login fails.
+// startOnStandby obtains the session's start state from any usable standby. It returns false if there is none
+// or the login fails.
 func (s *clientSession) startOnStandby(ctx context.Context) (first startState, ok bool) {
 	b := s.shared.cluster.State().Backend(s.env.anyStandby())
 	if b == nil {
@@ -174,8 +179,8 @@ func (s *clientSession) startOnStandby(ctx context.Context) (first startState, o
 	return first, err == nil
 }
 
-// startOn obtains the session's start state from server b. It acquires a connection unless the initial
-// parameters are cached.
+// startOn obtains the session's start state from server b. It acquires a connection unless the parameters
+// that b reports at login are cached.
 func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *cluster.Backend) (startState, error) {
 	sh := s.shared
 	if known := sh.knownParams(*b, s.client); known != nil {
@@ -212,7 +217,7 @@ func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn
 	return first
 }
 
-// paramsIfReady returns the cached initial parameters for c if its session can start without waiting for
+// paramsIfReady returns the cached ParameterStatus values for c if its session can start without waiting for
 // anything. Otherwise it returns nil.
 func (sh *sessions) paramsIfReady(c *client) *pool.InitialParams {
 	state := sh.cluster.State()
@@ -257,6 +262,6 @@ func clientError(err error) *pgError {
 	if errors.Is(err, context.Canceled) {
 		return &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: shutting down"}
 	}
-	// the cause is logged, but not revealed to the client
+	// Do not reveal the internal cause of the error to the client. It is only logged.
 	return &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: cannot connect to the server"}
 }

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// The minimum time between two sweeps over all sessions is the shortest timeout divided by sweepShare,
-	// clamped to the range from minSweep to maxSweep. A timeout can fire late by that much.
+	// A sweep checks all sessions for timeouts. The minimum time between two sweeps is the shortest
+	// configured timeout divided by sweepShare, but at least minSweep and at most maxSweep. A timeout can
+	// fire late by that much.
 	minSweep   = 100 * time.Millisecond
 	maxSweep   = time.Second
 	sweepShare = 10
@@ -29,7 +30,7 @@ type activityClock struct {
 	transaction atomic.Int64  // start of the open transaction block; 0 if there is none
 	writes      atomic.Uint64 // incremented when a write to the client starts or ends; odd during a write
 
-	answered        bool // a server has completed a batch since the last call of note
+	answered        bool // true if a server has completed a query or pipeline since the last call of note
 	committed       bool // a transaction has committed since the last call of note
 	answeredLocally bool // pgproxy itself has responded to the client since the last call of note
 }
@@ -51,14 +52,14 @@ func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool
 // sessionTimeouts is the state that the timeout sweep keeps for a session. Only the sweep uses it, except for
 // the field ending.
 type sessionTimeouts struct {
-	limits *limits      // the limits in which entry was looked up
+	limits *limits      // the configuration from which entry was taken, to detect a reload
 	entry  *LimitConfig // nil if no limits apply to the session
 	ending atomic.Bool  // true while the session is being ended for a timeout
 
-	cancelled   int64 // activity.since of the statement that was last canceled; 0 if none
+	cancelled   int64 // start time of the statement that was last canceled; 0 if none
 	cancelledAt int64
 
-	writes       uint64 // activityClock.writes at the last check
+	writes       uint64 // the session's counter of writes to the client, at the last check
 	acked        uint64 // bytes that the client had acknowledged at the last check
 	lastProgress int64  // when the client was last seen reading; 0 if no output is pending
 }
@@ -66,7 +67,7 @@ type sessionTimeouts struct {
 // activity is a snapshot of a session's state and of when that state began.
 type activity struct {
 	state              sessionState
-	since, transaction int64 // copied from activityClock
+	since, transaction int64 // monotonic start times of the state and of the open transaction, if any
 }
 
 func (s *clientSession) activity() activity {
@@ -81,8 +82,8 @@ type violation struct {
 	activity activity
 }
 
-// check compares a session's activity with its timeouts. next is the earliest time at which the same activity
-// can cause a violation.
+// check returns the timeout that a session's activity a has exceeded, if any. next is the earliest time at
+// which that activity needs to be checked again.
 func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64) {
 	e := t.entry
 	next = never
@@ -99,7 +100,8 @@ func (t *sessionTimeouts) check(a activity, now int64) (v violation, next int64)
 		bound(limitIdleInTransaction, a.since, e.IdleInTransaction)
 	case stateIdle:
 		bound(limitIdle, a.since, e.Idle)
-	case stateQueued: // hold.timeout and pool.wait limit this state
+	case stateQueued:
+		// A session that waits for a server is limited by hold.timeout and pool.wait instead.
 	}
 	switch {
 	case next > now:
@@ -152,8 +154,8 @@ func (sh *sessions) enforceLimits(ctx context.Context) {
 }
 
 // sweep checks all sessions and calls act for each one that has exceeded a timeout. It returns the delay
-// until the next sweep. An activity that starts in the meantime cannot time out before the shortest timeout
-// has passed.
+// until the next sweep. That delay is based on the earliest deadline, and on the shortest configured timeout
+// for activity that starts in the meantime.
 func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.Duration {
 	now := monotonic()
 	next := now + int64(l.shortest)
@@ -226,7 +228,8 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		})
 	}
 	if !did {
-		s.timeouts.ending.Store(false) // the session's activity changed just in time
+		// The session moved on before the timeout could be enforced, so later sweeps must check it again.
+		s.timeouts.ending.Store(false)
 		return
 	}
 	sh.metrics.countLimitExceeded(v.limit)

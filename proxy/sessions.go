@@ -23,11 +23,12 @@ import (
 
 // sessions holds the list of all sessions and the state that they share.
 type sessions struct {
-	cfg                 atomic.Pointer[Config] // active configuration; replaced on reload
-	cluster             Cluster
-	lease               pool.Lease
-	observed            func() map[string]cluster.Observation
-	observationsChanged func() <-chan struct{} // Deps.ObservationsChanged; may be nil
+	cfg      atomic.Pointer[Config] // active configuration; replaced on reload
+	cluster  Cluster
+	lease    pool.Lease
+	observed func() map[string]cluster.Observation
+	// returns a channel that is closed on new health check results; may be nil
+	observationsChanged func() <-chan struct{}
 	requestProbe        func(backend string)
 	stillRunning        func(ctx context.Context, backend string, began uint64) bool
 	sampler             Sampler
@@ -38,28 +39,30 @@ type sessions struct {
 	connector           *backend.Connector
 	statements          *session.Statements // shared prepared statements; nil in session mode
 	classifier          atomic.Pointer[lb.Classifier]
-	denials             atomic.Uint64 // incremented when a DenyOnStandby entry is added or expires
-	redirects           atomic.Pointer[lb.Redirects]
-	catalogs            *catalogs
-	ddlWatch            *ddlWatch
-	listenHub           *listenHub
-	visibility          *visibilityChecker
-	lastWrites          *lastWrites
-	writes              *writeTracker
-	primaryOnlyReads    verdictDenylist // first queries of read-only transactions that a standby could not finish
-	noLastVal           verdictDenylist // statements after which querying lastval failed
-	switchoverDrain     *switchoverDrain
-	metrics             *metrics
-	databases           *databaseStats
-	health              func(backend string) HealthStats
-	version             string // pgproxy's version
-	log                 *slog.Logger
-	logins              *loginLog
-	consoles            consoles
+	// denials is incremented when a statement is barred from standbys after failing on one, and again when
+	// that ban expires.
+	denials          atomic.Uint64
+	redirects        atomic.Pointer[lb.Redirects]
+	catalogs         *catalogs
+	ddlWatch         *ddlWatch
+	listenHub        *listenHub
+	visibility       *visibilityChecker
+	lastWrites       *lastWrites
+	writes           *writeTracker
+	primaryOnlyReads verdictDenylist // first queries of read-only transactions that a standby could not finish
+	noLastVal        verdictDenylist // statements after which querying lastval failed
+	switchoverDrain  *switchoverDrain
+	metrics          *metrics
+	databases        *databaseStats
+	health           func(backend string) HealthStats
+	version          string // pgproxy's version
+	log              *slog.Logger
+	logins           *loginLog
+	consoles         consoles
 
-	firstID       uint64 // initial value of lastID
+	firstID       uint64 // session IDs of this process start after this random value
 	lastID        atomic.Uint64
-	suspectErrors atomic.Uint64 // number of errors counted by sessionEnv.SuspectPrimary
+	suspectErrors atomic.Uint64 // number of errors that suggest that the primary cannot write
 	routing       atomic.Pointer[routing]
 	addrDrain     atomic.Pointer[addrDrain]
 	paused        atomic.Bool            // true if the primary is paused and every session has applied the pause
@@ -81,8 +84,8 @@ type sessions struct {
 }
 
 // idRange is the spacing of the starting points for session IDs. Each process starts at a random multiple of
-// it, so an ID is very unlikely to match a session on another member or after a restart. IDs stay below 2^53,
-// because some JSON parsers cannot represent larger integers exactly.
+// it, so an ID is very unlikely to match a session on another member or after a restart. The multiples are
+// chosen to keep IDs below 2^53, because some JSON parsers cannot represent larger integers exactly.
 const idRange = 1e6
 
 // newSessions creates the state that sessions share. No background work starts until run is called.
@@ -124,7 +127,7 @@ func newSessions(cfg Config, deps Deps, p *pool.Pool, c *cancelRegistry, to *bac
 type routing struct {
 	standbys         []lb.Candidate // standbys that may receive load-balanced reads
 	readOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
-	all              []lb.Candidate // the field standbys, plus the primary if it is usable
+	all              []lb.Candidate // the standbys for load-balanced reads, plus the primary if it is usable
 	standbyWeight    int
 	primaryWeight    int
 	commitsWait      bool // true if commits wait for synchronous standbys
@@ -135,7 +138,8 @@ type routing struct {
 type primaryAvailability uint8
 
 const (
-	// no primary is up or the lease is missing, so the WAL position of recent writes is unknown
+	// primaryAbsent means that no primary is up or that this member has no lease on it. The WAL position of
+	// recent writes is then unknown.
 	primaryAbsent  primaryAvailability = iota
 	primaryBlocked                     // the primary accepts no new work, so its share of the reads goes to standbys
 	primaryOpen
@@ -224,8 +228,9 @@ func (sh *sessions) updateRouting() time.Duration {
 	return remaining
 }
 
-// reportFreeSlots passes the number of total and free connection slots from each new probe to the pool.
-// probed holds the time of the last reported probe of each backend.
+// reportFreeSlots tells the pool how many connection slots each server has, in total and free, according to
+// its latest health probe. probed holds the time of each server's last reported probe, so that none is
+// reported twice.
 func (sh *sessions) reportFreeSlots(probed map[string]time.Time) {
 	for name, o := range sh.observed() {
 		if o.Slots > 0 && o.At.After(probed[name]) {
@@ -302,8 +307,8 @@ func (sh *sessions) committingPIDs() (pids []uint32) {
 	return pids
 }
 
-// primaryOpener returns a function that calls open with the current primary and its term. The resulting
-// connections are not pooled.
+// primaryOpener returns a function that opens an unpooled connection to the current primary by calling open.
+// The connection belongs to the primary's current term, so it is covered by this member's lease.
 func primaryOpener[C, For any](sh *sessions, open func(context.Context, *backend.Connector, cluster.Backend, backend.Term, For) (C, error)) func(context.Context, For) (C, error) {
 	return func(ctx context.Context, of For) (conn C, err error) {
 		state := sh.cluster.State()

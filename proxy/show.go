@@ -66,7 +66,9 @@ func (r *reporter) sql(name string, s *clientSession) string {
 		return selectOf(cacheColumns, [][]string{{"0", "0", "0.00", "0", "0", "0", "0", "0", "0"}})
 	case "pool_status":
 		return selectOf(statusColumns, r.status())
-	case "pools", "clients", "servers", "stats": // PgBouncer commands; the server's error message quotes this hint
+	case "pools", "clients", "servers", "stats":
+		// These are PgBouncer's commands, which work only in its console. Ask the server for a nonexistent
+		// setting whose name is a hint, so that its error message shows that hint to the user.
 		return `SHOW "` + name + `: connect to the database ` + consoleDatabase + `"`
 	}
 	return "SHOW " + name // not a pgproxy command, so leave it to the server

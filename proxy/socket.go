@@ -29,7 +29,8 @@ type socketOwner interface {
 // for example when the pool resets a connection or a session is closing.
 type socket struct {
 	conn netpoll.Conn
-	// term is the primary's term if the peer is the primary, and nil otherwise. It is set at most once.
+	// term ties a connection to the primary to this member's lease on that server. It is nil if the peer is a
+	// client or a standby, and is set at most once.
 	term atomic.Pointer[pool.PrimaryTerm]
 	// tls is the TLS session, and transport connects it to conn. Both are nil without TLS.
 	tls       *tls.Conn
@@ -74,7 +75,8 @@ func newSocket(l *netpoll.Loop, conn net.Conn, t *pool.PrimaryTerm) (*socket, er
 		return nil, pool.ErrNoLease
 	}
 	_ = conn.Close()
-	if k.tls != nil { // crypto/tls may already have buffered further bytes
+	// Trigger a read, because crypto/tls may have buffered bytes that the socket will not signal again.
+	if k.tls != nil {
 		k.conn.Again()
 		k.conn.Resume()
 	}
@@ -111,8 +113,8 @@ func (s *socket) ServedBy(worker any) bool {
 	return ok && s.conn.On(l.Loop)
 }
 
-// leaseValid reports whether data may pass now. That is the case if the peer is not the primary or this
-// member holds the lease.
+// leaseValid reports whether the socket may send and receive data now. A connection to the primary may do so
+// only while this member holds the lease. Other connections always may.
 func (s *socket) leaseValid() bool {
 	t := s.term.Load()
 	return t == nil || t.Valid()
@@ -143,9 +145,9 @@ func (s *socket) tryWrite(pieces [][]byte) (int, error) {
 	return s.tryWriteRaw(pieces)
 }
 
-// tryWriteRaw writes to the socket below TLS. If the peer is the primary and the lease has expired, it closes
-// the socket instead. Otherwise the lease could be renewed unnoticed, and the session would wait forever for
-// a response.
+// tryWriteRaw writes directly to the socket, bypassing TLS. If the peer is the primary and the lease has
+// expired, it closes the socket instead. If the socket stayed open and the lease were renewed, the session
+// would wait forever for a response to data that was never sent.
 func (s *socket) tryWriteRaw(pieces [][]byte) (int, error) {
 	if !s.leaseValid() {
 		_ = pool.Abandon(s)

@@ -37,7 +37,8 @@ func (t *tlsTransport) Read(b []byte) (int, error) {
 	return t.sock.conn.Read(b)
 }
 
-// Write accepts all of b unless it returns an error.
+// Write sends encrypted bytes. In an event loop it buffers whatever the socket does not accept, because
+// crypto/tls cannot recover from a short write.
 func (t *tlsTransport) Write(b []byte) (int, error) {
 	if t.sock == nil {
 		return t.Conn.Write(b)
@@ -80,7 +81,7 @@ func (s *socket) secure(conn *tls.Conn, under *tlsTransport) {
 	under.sock = s
 }
 
-// tryReadTLS is tryRead for a TLS connection. It reads until no more data is available or b is full.
+// tryReadTLS reads decrypted data without blocking, until no more is available or b is full.
 func (s *socket) tryReadTLS(b []byte) (n int, err error) {
 	for n < len(b) && err == nil {
 		var r int
@@ -108,8 +109,8 @@ var recordBuffers = sync.Pool{New: func() any {
 	return &b
 }}
 
-// tryWriteTLS is tryWrite for a TLS connection. Some of the bytes that it reports as written may still be
-// buffered; see hasPendingWrite.
+// tryWriteTLS encrypts and writes as much as the socket accepts without blocking. Some of the bytes that it
+// reports as written may still be buffered; see hasPendingWrite.
 func (s *socket) tryWriteTLS(pieces [][]byte) (n int, err error) {
 	if err := s.transport.flush(); err != nil {
 		return 0, err
@@ -149,8 +150,8 @@ func (s *socket) writeTLS(b []byte) (n int, err error) {
 // Any later tryWrite, even with no data, continues to send them.
 func (s *socket) hasPendingWrite() bool { return s.transport != nil && len(s.transport.pending) > 0 }
 
-// quietTLS is Quiet for a TLS connection. It reads through crypto/tls, because pending bytes may be a TLS
-// message such as a session ticket instead of application data.
+// quietTLS reports whether a TLS connection is open and has no unread application data. It reads through
+// crypto/tls, because pending bytes may be only a TLS message such as a session ticket.
 func (s *socket) quietTLS() bool {
 	s.conn.Again()
 	var b [1]byte

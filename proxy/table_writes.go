@@ -15,9 +15,9 @@ type writeTracker struct {
 	shared tableWrites // writes that may have changed cluster-wide objects such as roles; they affect every database
 }
 
-// tableWrites records the last writes to the tables of one database. Each value is 1 + Sampler.Mark at the
-// time that the server's response was read. That is the first sampling round whose WAL position is certain to
-// include the write. Sessions keep a pointer to it and use it without a lock.
+// tableWrites records the last writes to the tables of one database. A write is stored as the number of the
+// first round of WAL position sampling that is certain to include it. That is 1 + the value of Sampler.Mark
+// when the server's response was read. Sessions keep a pointer to the tableWrites and use it without a lock.
 type tableWrites struct {
 	evicted  atomic.Bool              // true after eviction from the writeTracker
 	inFlight atomic.Pointer[inFlight] // nil until a commit is tracked under synchronous replication
@@ -51,8 +51,8 @@ func storeMax(at *atomic.Uint64, round uint64) {
 	}
 }
 
-// note records writes to tables and returns the database's entry. at is the entry that the session's previous
-// call returned, or nil on the first call.
+// note records writes to tables and returns the entry for the session to cache. To save a map lookup, the
+// session passes that entry as at in its next call, or nil on the first call.
 func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables, mark uint64) *tableWrites {
 	if changesShared(tables) {
 		w.shared.note(tables, mark+1)
@@ -61,8 +61,8 @@ func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables
 	for {
 		if at != nil {
 			at.note(tables, mark+1)
-			// If the entry is evicted after this check, its replacement starts with a round that covers this
-			// write.
+			// Retry if the entry has been evicted. An eviction after this check is harmless, because a new
+			// entry treats all tables as just written.
 			if !at.evicted.Load() {
 				return at
 			}
@@ -96,9 +96,9 @@ func (t *tableWrites) note(tables []lb.Tables, round uint64) {
 	}
 }
 
-// last returns the database's entry and the sampling round that a standby must have replayed before it may
-// serve a read of tables. The round is session.InFlight if a commit to them is in progress. at is the
-// session's cached entry, or nil.
+// last returns the database's entry, and how far a standby must have caught up to serve a read of tables. The
+// latter is the number of a round of WAL position sampling, or session.InFlight if a commit to those tables
+// is in progress. at is the session's cached entry, or nil.
 func (w *writeTracker) last(at *tableWrites, database string, tables lb.Tables) (*tableWrites, uint64) {
 	for {
 		if at != nil {
@@ -163,7 +163,7 @@ func (f *inFlight) has(tables lb.Tables) bool {
 
 // sessionCommit is the commit that one session has in progress. Any goroutine may read pid.
 type sessionCommit struct {
-	at     *inFlight // where the commit is counted; nil if none is in progress
+	at     *inFlight // the counters that include this commit; nil if none is in progress
 	tables []lb.Tables
 	pid    atomic.Uint32 // ID of the committing server process; 0 if none
 }

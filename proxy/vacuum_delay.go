@@ -34,9 +34,11 @@ func startsVacuum(input []byte) bool {
 	return vacuumText.Match(text)
 }
 
-// delayVacuum holds back input that begins with VACUUM until the running catalog load has finished, and
-// reports whether it did so. The load's snapshot may be older than the client's last commit, which would keep
-// VACUUM from marking pages all-visible. A load that starts later is harmless. s.mu must be held.
+// delayVacuum holds back input that begins with VACUUM while pgproxy is loading the database's catalog, for
+// at most maxVacuumWait. It reports whether it did so.
+//
+// The load's snapshot may be older than the client's last commit, which would keep VACUUM from marking pages
+// all-visible. A load that starts later is harmless. s.mu must be held.
 func (s *clientSession) delayVacuum(input []byte) bool {
 	reading := s.env.catalog.loading.Load()
 	if reading == nil || !startsVacuum(input) {

@@ -52,14 +52,16 @@ import (
 // If the standby is unreachable, the check passes. Commits that were visible only there may have been lost
 // with it.
 type visibilityChecker struct {
-	cluster        Cluster
-	query          func(context.Context, cluster.Backend, string) ([]string, error) // backend.Connector.Ask, except in tests
-	committingPIDs func() []uint32                                                  // sessions.committingPIDs
+	cluster Cluster
+	// runs a query on a server; replaced in tests
+	query          func(context.Context, cluster.Backend, string) ([]string, error)
+	committingPIDs func() []uint32 // returns the server processes that may be committing for this member's sessions
 	running        sync.WaitGroup
 
 	mu struct {
 		sync.Mutex
-		// requests for the next round, by standby; a key exists while run is active for it
+		// pending holds the requests for the next round of checks, by standby name. A key exists as long as
+		// that standby's goroutine is running.
 		pending map[string][]visibilityRequest
 	}
 }
@@ -83,11 +85,12 @@ const (
 		" FROM pg_catalog.unnest('{%s}'::pg_catalog.xid8[]) x LEFT JOIN pg_catalog.pg_locks l ON l.locktype = 'transactionid'" +
 		" AND l.mode = 'ExclusiveLock' AND l.granted AND l.transactionid = pg_catalog.xid(x) LEFT JOIN pg_catalog.pg_stat_activity a USING (pid)" +
 		" WHERE NOT pg_catalog.pg_visible_in_snapshot(x, pg_catalog.pg_current_snapshot()) AND NOT coalesce(l.pid = ANY ('{%s}'), false)"
-	// maxCheckedXIDs limits the number of transactions that one round examines. A larger difference means
-	// that the two servers are not a primary and its standby.
+	// maxCheckedXIDs limits the number of transaction IDs that one visibility check examines. If more lie
+	// between the two servers' snapshots, the servers are assumed not to be a primary and its standby, and
+	// the check passes.
 	maxCheckedXIDs = 10000
-	// visibilityRoundTimeout is the timeout of one round. It allows for a slow login on a busy server; later
-	// rounds reuse the connection.
+	// visibilityRoundTimeout is the timeout for one round of queries to the standby and the primary. It
+	// allows for a slow login on a busy server; later rounds reuse the connection.
 	visibilityRoundTimeout = 5 * time.Second
 	// visibilityMargin is the tolerance for measurement error when the start of a commit is compared with a
 	// standby's last response.
@@ -112,7 +115,7 @@ func (r *visibilityChecker) submit(standby string, q visibilityRequest) {
 	}
 }
 
-// run performs rounds against a standby until no requests are left.
+// run serves the queued visibility checks for one standby, in rounds, until none are left.
 func (r *visibilityChecker) run(standby string) {
 	for {
 		r.mu.Lock()
@@ -130,7 +133,8 @@ func (r *visibilityChecker) run(standby string) {
 	}
 }
 
-// allVisible is the result of a round that found no invisible commit. It compares later than any real time.
+// allVisible stands in for the start time of the oldest commit that is not yet visible on the primary, if
+// there is no such commit. It is later than any real time.
 const allVisible = math.MaxInt64
 
 // round queries the standby and the primary. It returns the monotonic start time of the oldest commit that is
