@@ -39,11 +39,15 @@ const (
 
 // Acceptor accepts the clients of one listener.
 type Acceptor struct {
-	admitter  *Admitter
-	path      string          // path of the Unix socket; empty for TCP
-	readOnly  bool            // true if this listener's sessions are read-only
-	accepting context.Context // cancels clients that are waiting for a half-open slot
-	serving   context.Context // cancels work for clients that have a slot
+	admitter *Admitter
+	path     string // path of the Unix socket; empty for TCP
+	readOnly bool   // true if this listener's sessions are read-only
+	// Canceling accepting rejects clients that are still waiting for room under the limit on unauthenticated
+	// connections.
+	accepting context.Context
+	// Canceling serving stops the work for clients that are past that wait, whether they are authenticating
+	// or have a session.
+	serving context.Context
 
 	mu struct {
 		sync.Mutex
@@ -84,8 +88,9 @@ func (a *Acceptor) stop() {
 	}
 }
 
-// Readable accepts pending connections. It calls watched for each connection that could start without waiting
-// for a half-open slot. again is true if more connections may be pending.
+// Readable accepts pending connections. It calls watched for each one that it registers with an event loop at
+// once. A connection that must wait for room under the limit on unauthenticated clients is registered later,
+// without that call. again is true if more connections may be pending.
 func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -104,7 +109,9 @@ func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 			return false
 		}
 		if crowded := a.startClient(fd, from, watched); crowded {
-			return true // return to the loop, so that it closes the evicted client before the next accept
+			// File descriptors are scarce, so the new client has evicted an unauthenticated one. Return to
+			// the event loop, so that it closes that client before the next accept.
+			return true
 		}
 	}
 	return true
@@ -134,9 +141,9 @@ func (a *Acceptor) resume() {
 	socket.Resume()
 }
 
-// startClient starts the startup of an accepted connection. If no half-open slot is free, the acceptor pauses
-// while a goroutine waits for one. crowded is true if file descriptors are so scarce that the client must
-// replace another unauthenticated client. a.mu must be held.
+// startClient begins to serve an accepted connection. If the limit on unauthenticated clients leaves no room
+// for it, the acceptor pauses while a goroutine waits for room. crowded is true if file descriptors are so
+// scarce that the client must replace another unauthenticated client. a.mu must be held.
 func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) (crowded bool) {
 	admitter := a.admitter
 	s := admitter.newStartup(from, a.serving)
@@ -164,7 +171,9 @@ func (a *Acceptor) startClient(fd int, from netip.AddrPort, watched func(Conn)) 
 			s.start(fd)
 			return
 		}
-		s.mu.done = true // a concurrent eviction must not close s.Conn, which was never registered with a loop
+		// The connection was never registered with an event loop. Mark the startup as done, so that a
+		// concurrent eviction does not try to close s.Conn.
+		s.mu.done = true
 		s.slot.Leave()
 		closeFD(fd)
 		admitter.starting.Done()

@@ -26,8 +26,8 @@ type Deps struct {
 	// RecentAccess returns a cached result of Access that is younger than age and allows the login. It
 	// returns nil if Access must be called. It does not block.
 	RecentAccess func(name auth.AccountName, age time.Duration) *auth.Access
-	// EntersConsole reports whether the client gets the PgBouncer console if the database that it names does
-	// not exist.
+	// EntersConsole reports whether the client may use the PgBouncer console. The console is offered only if
+	// no real database has the name that the client asked for.
 	EntersConsole func(name auth.AccountName) bool
 	// Cancel handles a CancelRequest. It returns when the server has received the request.
 	Cancel func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error
@@ -95,9 +95,10 @@ func (a *Admitter) ReadOnlyAddr() net.Addr {
 	return nil
 }
 
-// Accept starts accepting clients, which continues until Stop is called. It does not block. Canceling
-// accepting ends the wait of clients that have no half-open slot yet. Canceling serving ends the work for
-// clients that have one.
+// Accept starts accepting clients, which continues until Stop is called. It does not block.
+//
+// Canceling the context accepting rejects the clients that are still waiting for room under the limit on
+// unauthenticated connections. Canceling the context serving stops the work for all other clients.
 func (a *Admitter) Accept(accepting, serving context.Context) error {
 	for _, l := range a.listeners {
 		acceptor, err := a.newAcceptor(l, accepting, serving)
@@ -120,7 +121,7 @@ func (a *Admitter) Stop(why error) {
 	a.halfOpen.Clear(why)
 }
 
-// Wait blocks until all startups have finished. Call it after Stop.
+// Wait blocks until every accepted client has been rejected or handed to its session. Call it after Stop.
 func (a *Admitter) Wait() { a.starting.Wait() }
 
 // logFailure logs why a connection was closed before its session began.

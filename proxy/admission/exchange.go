@@ -25,10 +25,11 @@ var errStartupTimeout = fmt.Errorf("not authenticated in time: %w", errSilent)
 // errEvicted is sent to an unauthenticated client that is disconnected to make room for a new one.
 var errEvicted = &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: "pgproxy: too many connections are authenticating"}
 
-// exchange is the protocol state machine of a client between accept and the start of its session. A Startup
-// passes the client's bytes to advance, sends Unsent, and performs the action that advance returns. The
-// exchange does not read or write the connection, and only lookUpAndProceed and proceed can block. Only one
-// goroutine at a time may use it.
+// exchange is the protocol state machine of a client between accept and the start of its session. It does not
+// read or write the connection. Its driver, a Startup, passes the client's bytes to advance, sends the queued
+// output in Unsent, and performs the action that advance returns.
+//
+// Only the methods proceed and lookUpAndProceed can block. Only one goroutine at a time may use an exchange.
 type exchange struct {
 	Client
 	admitter      *Admitter
@@ -38,16 +39,18 @@ type exchange struct {
 
 	encryptionRequested bool // true after the client has requested encryption
 	sslDone, gssDone    bool
-	certificate         *certificate // certificate for the pending TLS handshake (needTLS)
+	certificate         *certificate // certificate for the pending TLS handshake
 	direct              bool         // true if the client started TLS directly, without SSLRequest
-	request             []byte       // body of the CancelRequest (needCancel)
+	request             []byte       // body of the CancelRequest, if the client sent one
 
 	auth       *auth.Exchange // nil until the StartupMessage has arrived
 	access     *auth.Access   // lookup result for the client's role and database; nil if unknown
 	accessTime time.Time      // when access was looked up; zero if it was not
 	step       auth.Step      // most recent step of the authentication
-	typ        byte           // type of the pending authentication message (needAuth)
-	body       []byte         // body of that message; points into the buffer that was passed to advance
+	typ        byte           // type of the authentication message that is waiting to be processed
+	// body is the body of the authentication message that is waiting to be processed. It may point into the
+	// buffer that was passed to advance.
+	body []byte
 }
 
 // layer is the transport that currently carries the client's messages.
@@ -63,10 +66,10 @@ const (
 type need uint8
 
 const (
-	needBytes   need = iota // send Unsent and wait for more input
+	needBytes   need = iota // send the queued output and wait for more input
 	needTLS                 // perform the TLS handshake, starting with the unconsumed input
 	needCancel              // handle the CancelRequest, which is the client's last message
-	needAuth                // call proceed
+	needAuth                // run the next authentication step by calling proceed
 	needSession             // the client is authenticated; start its session
 	needClose               // the request is complete; close the connection without a message
 )
@@ -122,9 +125,9 @@ func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	return used, needAuth, nil
 }
 
-// handleEncryptionRequest responds to an SSLRequest or a GSSENCRequest. early is true if more bytes arrived
-// before the response. That is an error, because an attacker may have injected them, and after the handshake
-// they would be treated as encrypted (CVE-2021-23214).
+// handleEncryptionRequest responds to an SSLRequest or a GSSENCRequest. early is true if more bytes followed
+// the request before pgproxy responded. That is an error: an attacker may have injected those bytes, and
+// after the handshake they would be mistaken for encrypted data (CVE-2021-23214).
 func (x *exchange) handleEncryptionRequest(code uint32, early bool) (need, error) {
 	x.encryptionRequested = true
 	x.gssDone = x.gssDone || code == pgwire.GSSENCRequestCode
@@ -256,8 +259,8 @@ func (x *exchange) handleAuthMessage(b []byte) (used int, n need, err error) {
 // cache, clients that connect for every transaction would each cause a query on the primary.
 const maxAccessAge = 200 * time.Millisecond
 
-// canProceedInline reports whether proceed can run on the event loop, because it will neither query a server
-// nor do a long computation.
+// canProceedInline reports whether the next authentication step can run on the event loop, because it will
+// neither query a server nor do a long computation.
 func (x *exchange) canProceedInline() bool { return x.hasFreshAccess() && x.auth.Prompt() }
 
 // hasFreshAccess reports whether the role information is recent enough to handle the next message without
@@ -297,8 +300,8 @@ func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
 	return x.proceed(ctx)
 }
 
-// proceed runs the next step of the authentication. Unless canProceedInline is true, it may query a server or
-// compute for several milliseconds.
+// proceed runs the next step of the authentication. It may query a server or compute for several
+// milliseconds, so the event loop may call it only if canProceedInline is true.
 func (x *exchange) proceed(ctx context.Context) (need, error) {
 	if !x.step.Wait {
 		x.step = x.auth.Start(ctx)

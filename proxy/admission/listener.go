@@ -81,7 +81,9 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (
 		}
 	}
 	lc := net.ListenConfig{
-		KeepAlive: -1, // disabled here, because Control sets the keepalive on the listener
+		// Turn off the keepalive defaults of package net. Accepted connections inherit the settings that
+		// Control puts on the listener.
+		KeepAlive: -1,
 		Control: func(_, _ string, rc syscall.RawConn) error {
 			_ = setListenerKeepalive(rc, keepalive)
 			return errors.Join(setDeferAccept(rc), setNoDelay(rc))

@@ -18,8 +18,8 @@ func setDeferAccept(socket controller) error {
 	})
 }
 
-// setNoDelay sets TCP_NODELAY (tcp(7)) on a listening socket, so that accepted connections inherit it.
-// Package net would set it on each connection.
+// setNoDelay sets TCP_NODELAY (tcp(7)) on a listening socket, so that accepted connections inherit it. That
+// saves setting it on each connection, as package net would.
 func setNoDelay(socket controller) error {
 	return control(socket, func(fd int) error {
 		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)

@@ -25,13 +25,16 @@ type Startup struct {
 		sync.Mutex
 		unread     []byte                  // bytes that were read but not yet consumed
 		cancelWork context.CancelCauseFunc // cancels the running goroutine; nil if none is running
-		cause      error                   // error with which to close the connection after that goroutine has returned
-		done       bool                    // true after the connection was closed or handed to its session
-		inLoop     bool                    // true while Readable is processing input
+		// cause is set if the startup is ended while a blocking step is running. The connection is closed
+		// with this error when the step has returned.
+		cause  error
+		done   bool // true after the connection was closed or handed to its session
+		inLoop bool // true while Readable is processing input
 	}
 }
 
-// newStartup creates the Startup of an accepted client that does not hold a half-open slot yet.
+// newStartup creates the Startup of an accepted client. The client does not count toward the limit on
+// unauthenticated connections yet.
 func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Startup {
 	s := &Startup{serving: serving}
 	s.Conn, s.Remote, s.admitter = a.deps.Open(), from, a
@@ -54,7 +57,8 @@ func (s *Startup) Readable(buf []byte) (again bool) {
 	case errors.Is(err, errWouldBlock):
 		return false
 	case err != nil:
-		// This is usually a port scan or a health check, so it is logged only at debug level.
+		// A client that disconnects before it has logged in is usually a port scan or a health check, so
+		// errSilent limits the log entry to debug level.
 		s.closeWith(fmt.Errorf("read: %w: %w", err, errSilent))
 		return false
 	}
@@ -75,7 +79,8 @@ func (s *Startup) feed(b []byte) {
 		case err == nil && need == needAuth:
 			need, err = s.proceed(s.serving)
 		}
-		// done last, because s.body may have pointed into this buffer
+		// Save the remaining input only now. This overwrites s.mu.unread, into which the body of the message
+		// just handled may have pointed.
 		s.mu.unread = append(s.mu.unread[:0], b[used:]...)
 		if later {
 			s.spawn(s.lookUpAndProceed)
@@ -158,9 +163,9 @@ func (s *Startup) cancel(ctx context.Context) (need, error) {
 	return needClose, nil
 }
 
-// evicted ends a startup that has lost its half-open slot. If a new client took the slot, the connection is
-// closed by an event loop task. Closing then keeps pace with accepting, which keeps the number of open
-// descriptors within the limit.
+// evicted disconnects an unauthenticated client, for example because it timed out or must make room for a new
+// one. In the latter case a task on the event loop closes the connection. Closing then keeps pace with
+// accepting, which keeps the number of open file descriptors within the limit.
 func (s *Startup) evicted(cause error) {
 	switch {
 	case errors.Is(cause, halfopen.ErrEvicted):

@@ -62,14 +62,15 @@ type Access struct {
 	// Fresh is the result of the auth query for the role, fetched at the same time. If it is nil, the role is
 	// looked up in the Store.
 	Fresh *Role
-	// Remembered is true if no server is available and Fresh must be used regardless of its age.
+	// Remembered is true if no server responded and this is the last known result. The role data in Fresh is
+	// then used regardless of its age.
 	Remembered bool
 	// The following privileges give a role access to all data, even if it is not a superuser.
 	Replicates     bool // has the REPLICATION attribute, and so can copy the whole cluster
 	ReadsVerifiers bool // may call pgproxy.user_lookup, and so can read all password verifiers
 }
 
-// Present returns the fields of a that an Exchange needs.
+// Present returns the information about the role that an authentication Exchange needs.
 func (a *Access) Present() Present {
 	return Present{
 		Known: true, OID: a.Role, CanLogin: a.CanLogin, Super: a.Super, Replicates: a.Replicates, ReadsVerifiers: a.ReadsVerifiers,

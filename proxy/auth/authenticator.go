@@ -20,8 +20,9 @@ type AuthenticatorConfig struct {
 	Store     *Store
 	Directory Directory
 
-	// MockSecret is the result of the MockSecret function and should be the same on all members. If it is
-	// empty, a random secret is used, and the salt sent for an unknown user changes with each restart.
+	// MockSecret determines the fake SCRAM salt that is sent for an unknown user. It should come from the
+	// function MockSecret and be the same on all members. If it is empty, a random secret is used, and the
+	// salt changes with each restart.
 	MockSecret []byte
 
 	Rand io.Reader // if nil, crypto/rand is used
@@ -81,7 +82,9 @@ func (x *Exchange) Prompt() bool {
 	case expectSASLInitial, expectSASLFirst:
 		return true
 	case expectSASLFinal:
-		return x.loginDenial() == "" // before denying a login, finish may look up the role again
+		// The last SCRAM step can block only if the login is about to be denied, because the role may then be
+		// looked up again.
+		return x.loginDenial() == ""
 	case expectNothing:
 		return x.startIsNonBlocking()
 	case expectPassword, expectMD5:
@@ -89,8 +92,8 @@ func (x *Exchange) Prompt() bool {
 	return false
 }
 
-// startIsNonBlocking implements Prompt for Start. If it returns true, it has also set x.Rule, so that Start
-// need not match the rules again.
+// startIsNonBlocking reports whether Start can run without blocking. If so, it also stores the matching HBA
+// rule in x.Rule, so that Start need not match the rules again.
 func (x *Exchange) startIsNonBlocking() bool {
 	if x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked) {
 		return false
@@ -105,7 +108,8 @@ func (x *Exchange) startIsNonBlocking() bool {
 	case MethodPeer, MethodCert, MethodUnknown: // looking up OS users or applying user name maps may block
 		return false
 	case MethodTrust, MethodMD5, MethodSCRAM:
-		// load the role now, because it may have expired when Start runs
+		// Load the role now. By the time Start runs, its data may have expired, and Start would then block on
+		// a query.
 		x.role = x.auth.store.storeFresh(x.conn.User, x.current)
 	case MethodPassword, MethodLDAP, MethodReject:
 	}
@@ -119,8 +123,8 @@ func (x *Exchange) Concludes() bool {
 }
 
 // Know supplies current information about the client's role. It may be called again before each call to Start
-// or Next. A password authenticates the client only as the role that the password belongs to, even if another
-// role has taken the name in the meantime.
+// or Next. If the information shows that another role has taken the name in the meantime, the login fails,
+// because the password belongs to the earlier role.
 func (x *Exchange) Know(now Present) { x.current = now }
 
 // loadRole sets x.role to the client's role, unless it is already loaded.

@@ -93,7 +93,8 @@ func (r *confReader) errorf(l confLine, format string, args ...any) {
 	r.errs.Add(l.place(), l.quotable.sprintf(format, args...))
 }
 
-// stop records that a limit was exceeded, which ends parsing. The error must not quote the file.
+// stop records that a limit was exceeded, which ends parsing. The error is not checked for secrets, so it
+// must not contain text from the file.
 func (r *confReader) stop(l confLine, limit error) { r.errs.Stop(l.place(), limit.Error()) }
 
 // errorCount returns the number of errors recorded so far.
@@ -128,7 +129,9 @@ func (r *confReader) lines(from confLine, name, text string, each func(l confLin
 func (r *confReader) line(l confLine, fields [][]token) {
 	l.quotable = r.quotable(fields)
 	if field, text, mark := findTypographicChar(fields); mark != "" {
-		subject := publicText(text) // used only if the whole line is safe to quote
+		// The message names the offending token only if the line contains nothing that may be secret.
+		// Otherwise it gives the field number.
+		subject := publicText(text)
 		if !l.quotable.all {
 			subject = publicText(fmt.Sprint("field ", field))
 		}
@@ -203,7 +206,7 @@ func (r *confReader) include(l confLine, directive publicText, name string) {
 	}
 }
 
-// countFiles charges n files that were skipped or missing against the limit on included files.
+// countFiles counts n skipped or missing files toward the limit on included files.
 func (r *confReader) countFiles(l confLine, n int) {
 	if err := r.includes.Count(n, 0); err != nil {
 		r.stop(l, err)
@@ -297,9 +300,9 @@ type token struct {
 // is reports whether the token is the given keyword and is not quoted.
 func (t token) is(keyword string) bool { return !t.quoted && t.text == keyword }
 
-// splitFields splits a line into fields, each of which is a list of tokens. As in PostgreSQL's
-// next_field_expand, a comma directly after a token continues the field, even across whitespace, but a comma
-// after whitespace does not. It fails if the line has more than limit tokens.
+// splitFields splits a line into fields, each of which is a list of tokens. It fails if the line has more
+// than limit tokens. As in PostgreSQL's next_field_expand, a list continues only if the comma directly
+// follows a token: "a, b" is one field, but "a ,b" is two.
 func splitFields(line string, limit int) (fields [][]token, tokens int, err error) {
 	comma := false
 	for rest := line; ; {

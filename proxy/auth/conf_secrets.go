@@ -9,10 +9,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
-// A typo can turn any part of a password into a field, an option or a file name, so the parser cannot
-// recognize a secret by how it interprets a token. Instead, every error message is formatted by a quotable,
-// which decides by position. It hides everything from the first token that may begin a secret to the end of
-// the line.
+// This file keeps passwords out of error messages about pg_hba.conf and pg_ident.conf. A typo can turn any
+// part of a password into a field, an option or a file name, so the parser cannot recognize a secret by how
+// it interprets a token. Secrets are hidden by position instead: everything from the first token that may
+// begin a secret to the end of the line.
 
 // hidden replaces text that may be part of a secret.
 var hidden inputlimit.Hidden
@@ -45,7 +45,9 @@ func quotableOf(fields [][]token) quotable {
 	for _, field := range fields {
 		for _, t := range field {
 			if m := optionName.FindStringSubmatch(t.text); m != nil && !slices.Contains(publicOptions, m[1]) {
-				q.tokens = append(q.tokens, m[1]) // allow only the option's name: it may be a misspelled ldapbindpasswd
+				// An option that is not known to be harmless may be a misspelled ldapbindpasswd, so error
+				// messages may show only its name.
+				q.tokens = append(q.tokens, m[1])
 				return q
 			}
 			if t.text != MethodPassword.String() && secretWord.MatchString(t.text) {
@@ -57,9 +59,9 @@ func quotableOf(fields [][]token) quotable {
 	return quotable{all: true}
 }
 
-// quotableOfRule is quotableOf for an HBA file. It allows nothing if the line does not begin like a rule,
-// because the line may be the rest of a wrapped line or come from a password file that was configured by
-// mistake.
+// quotableOfRule determines which tokens of a pg_hba.conf line are safe to show in error messages. If the
+// line does not begin like a rule, none are. Such a line may be the rest of a wrapped line, or come from a
+// password file that was configured by mistake.
 func quotableOfRule(fields [][]token) quotable {
 	first := strings.ToLower(fields[0][0].text)
 	beginsRule := slices.ContainsFunc([]string{"host", "local", "include", "@"}, func(s string) bool { return strings.HasPrefix(first, s) })
@@ -69,8 +71,9 @@ func quotableOfRule(fields [][]token) quotable {
 	return quotableOf(fields)
 }
 
-// sprintf is like fmt.Sprintf, but hides each argument that is neither a publicText nor part of a quotable
-// token. An error argument is assumed to quote the preceding argument, and is shown only if that argument is.
+// sprintf is like fmt.Sprintf, but hides arguments that may be secret. An argument is shown if it is a
+// publicText or part of a token that q allows. An error argument is assumed to quote the preceding argument,
+// and is shown only if that argument is.
 func (q quotable) sprintf(format string, args ...any) string {
 	if q.all {
 		return fmt.Sprintf(format, args...)

@@ -35,8 +35,8 @@ func (k CredentialKind) String() string { return credentialKindWords[k] }
 // requests.
 var ErrNoCredential = errors.New("no credential for the authentication method that the server requests")
 
-// ErrOtherVerifier wraps ErrNoCredential. It means that the client authenticated against a different kind of
-// verifier than the server has, which indicates a password change.
+// ErrOtherVerifier means that the client authenticated against a different kind of password verifier (md5 or
+// SCRAM) than the server has, which indicates a password change. It wraps ErrNoCredential.
 var ErrOtherVerifier = fmt.Errorf("%w", ErrNoCredential)
 
 // Credential is the secret obtained from a client's authentication, with which pgproxy logs the session in to
@@ -49,14 +49,14 @@ type Credential struct {
 
 	hasher *hasher // limits concurrent key derivations; nil means no limit
 
-	// role is shared by all credentials of the role whose password this credential matched. It is nil if no
-	// role's password was checked.
+	// role gives access to the newest credential of the role whose password this credential matched. All
+	// credentials of that role share it. It is nil if no role's password was checked.
 	role    atomic.Pointer[roleKeys]
 	refused atomic.Bool // true if the last server that was tried rejected this credential
 
-	// keys holds exactly one entry for CredentialSCRAM. For a password, it caches up to maxKeys of the most
-	// recently derived keys. One role has the same verifier on all backends, but a password file entry may
-	// serve many roles.
+	// keys holds the SCRAM keys. A CredentialSCRAM has exactly one set. A plaintext password caches up to
+	// maxKeys recently derived sets, because one password file entry may serve many roles, each with its own
+	// salt.
 	keys struct {
 		sync.Mutex
 		known []SCRAMKeys
@@ -90,9 +90,10 @@ func (c *Credential) GoString() string { return "auth.Credential(" + c.Kind.Stri
 // LogValue returns only the kind, so that the secret is never logged.
 func (c *Credential) LogValue() slog.Value { return slog.StringValue(c.Kind.String()) }
 
-// WithPassfile returns the credential from the matching entry of password file p if c's kind is
-// CredentialNone or CredentialLDAP. Otherwise, or if no entry matches, it returns c. p may be nil. For
-// physical replication, database is "replication", as in libpq.
+// WithPassfile falls back to the password file p for a client that proved no PostgreSQL password
+// (CredentialNone or CredentialLDAP). It returns the credential of the matching entry. For other clients, or
+// if no entry matches, it returns c. p may be nil. For physical replication, database is "replication", as in
+// libpq.
 func (c *Credential) WithPassfile(p *Passfile, host, port, database, user string) *Credential {
 	if c.Kind != CredentialNone && c.Kind != CredentialLDAP {
 		return c
@@ -157,7 +158,8 @@ func (c *Credential) keysFor(salt []byte, iterations int) (SCRAMKeys, error) {
 	if c.Kind == CredentialSCRAM {
 		return SCRAMKeys{}, ErrKeyMismatch
 	}
-	// For an LDAP login, hasher.check has not already limited the iteration count.
+	// Limit the cost of deriving keys from an LDAP password. For a password that was checked against the
+	// role's verifier, hasher.check has already applied this limit.
 	if c.Kind == CredentialLDAP && iterations > maxCheckIterations {
 		return SCRAMKeys{}, fmt.Errorf("the server requests %d SCRAM iterations, but the limit is %d", iterations, maxCheckIterations)
 	}

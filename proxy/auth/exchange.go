@@ -22,9 +22,11 @@ const (
 // Step tells the caller of an Exchange what to do next. The caller first writes Send to the client, and then
 // acts on Wait, Done or Fail. Exactly one of those three is set.
 type Step struct {
-	Send    []byte      // complete messages for the client; may be empty; must not be modified
-	Wait    bool        // read one client message and pass it to Next
-	MaxBody int         // maximum body size of that message; call Oversized if it is exceeded
+	Send []byte // complete messages for the client; may be empty; must not be modified
+	Wait bool   // read one client message and pass it to Next
+	// MaxBody is the maximum body size of the client's next message. If it is exceeded, call Oversized
+	// instead of Next.
+	MaxBody int
 	Done    *Credential // authentication succeeded; Send does not include AuthenticationOk
 	Fail    *Error      // send Fail.Encode() and close the connection
 }
@@ -35,8 +37,8 @@ type Exchange struct {
 
 	auth  *Authenticator
 	rules *clientRules
-	// lookup is the search that found Rule. It is nil if Prompt found the rule, which happens only for rules
-	// that need no user name map.
+	// lookup is the search through the HBA rules that found Rule. It is kept for checking user name maps. It
+	// is nil if Prompt found the rule, which happens only for rules that need no map.
 	lookup     *hbaLookup
 	conn       ConnInfo
 	current    Present    // latest information about the client's role, from Know
@@ -61,7 +63,8 @@ const (
 
 // Start finds the matching rule and begins its authentication method, like PostgreSQL's ClientAuthentication.
 func (x *Exchange) Start(ctx context.Context) Step {
-	if x.Rule.Method == MethodUnknown { // Prompt has not already found the rule
+	// Match the HBA rules, unless an earlier call of Prompt has already done so.
+	if x.Rule.Method == MethodUnknown {
 		x.lookup = x.rules.hba.visit(ctx, x.conn, x.current, x.auth.directory)
 		var err error
 		if x.Rule, err = x.lookup.rule(); err != nil {
@@ -255,9 +258,9 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 	}
 }
 
-// refresh looks up the role again, unless it was fetched less than minRefreshAge ago or no server is
-// available. It reports whether the verifier has changed. Because of the age limit, that normally happens at
-// most once per exchange.
+// refresh looks up the role again and reports whether its password verifier has changed. It skips the lookup
+// if the role was fetched less than minRefreshAge ago or no server is available. Because of that age limit,
+// an exchange normally repeats the lookup at most once.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 	if x.current.Remembered {
 		return false, nil
@@ -312,8 +315,8 @@ func (x *Exchange) saslFirst(message []byte) Step {
 	return Step{Send: mustEncode(&pgproto3.AuthenticationSASLContinue{Data: answer}), Wait: true, MaxBody: maxSASLBody}
 }
 
-// saslFinal checks the client's SCRAM proof. A wrong proof may be due to an outdated salt, so it invalidates
-// the cached role, and the next attempt gets the current one.
+// saslFinal checks the client's SCRAM proof. After a wrong proof it invalidates the cached role, because the
+// password may have changed. The client's next attempt then gets the current salt.
 func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 	answer, keys, err := x.scram.Final(message)
 	if errors.Is(err, errInvalidProof) {
@@ -341,7 +344,9 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 		return Step{Send: send, Fail: err}
 	}
 	refused := x.loginDenial()
-	if refused != "" && x.current.matches(x.role.role) { // the role may have just been created or granted LOGIN
+	// Look the role up again before refusing the login, because it may have just been created or granted
+	// LOGIN.
+	if refused != "" && x.current.matches(x.role.role) {
 		if _, fail := x.refresh(ctx); fail != nil {
 			return Step{Send: send, Fail: fail}
 		}

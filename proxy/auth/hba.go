@@ -83,11 +83,13 @@ type Rule struct {
 	Method     Method
 	ClientCert ClientCert
 	ClientName ClientName
-	Map        string // map name in pg_ident.conf; if empty, the names must be equal
-	File       string
-	Line       int
-	Implicit   bool   // true if no line matched; Method is then MethodReject
-	Hint       string // hint to send to a rejected client
+	// Map is the name of a user name map in pg_ident.conf. If it is empty, the OS user or certificate name
+	// must equal the role name.
+	Map      string
+	File     string
+	Line     int
+	Implicit bool   // true if no line matched; Method is then MethodReject
+	Hint     string // hint to send to a rejected client
 
 	ldap *ldapDirectory // set only for MethodLDAP
 }

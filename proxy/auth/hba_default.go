@@ -24,10 +24,13 @@ host   all          privileged  all          reject
 host   all          all         all          scram-sha-256`
 
 // DefaultHBA returns the rules that apply if auth.hba_file is not set. Clients authenticate with
-// scram-sha-256. Roles that can read or copy all data may connect only from this host, because the servers
-// see pgproxy's address instead of the client's, so their own address rules give no protection. own lists the
-// roles that pgproxy itself connects as. Clients may not use those, except for superusers, which people may
-// need too.
+// scram-sha-256, and physical replication is rejected.
+//
+// Roles that can read or copy all data may connect only from this host. The servers' own address rules cannot
+// protect those roles, because the servers see pgproxy's address instead of the client's.
+//
+// own lists the roles that pgproxy itself connects as. Clients may not use such a role unless it is a
+// superuser, which people may need too.
 func DefaultHBA(own ...string) *HBA {
 	ours := make([]nameMatch, len(own))
 	for i, name := range own {
@@ -49,8 +52,8 @@ func DefaultHBA(own ...string) *HBA {
 	return h
 }
 
-// FirstReleaseHBA returns the built-in rules of the first release, which allow every role to connect with
-// scram-sha-256.
+// FirstReleaseHBA returns the built-in rules of pgproxy's first release, which allow every role to connect
+// with scram-sha-256.
 func FirstReleaseHBA() *HBA {
 	return builtinHBA("local all,replication all scram-sha-256\nhost all,replication all all scram-sha-256")
 }

@@ -31,7 +31,8 @@ func (p *hbaParser) ldapOption(given ldapOptions, name, value string) {
 		p.errorf("the value of %s is longer than %s bytes", name, publicText(strconv.Itoa(maxLDAPValue)))
 		return
 	}
-	// other options' values are logged when a login fails
+	// Reject a bind password that has ended up inside another option's value, because those values are logged
+	// when a login fails.
 	if name != "ldapbindpasswd" && strings.Contains(value, "ldapbindpasswd") {
 		p.errorf("ldapbindpasswd is part of another option's value: check the quotes and spaces before it")
 		return

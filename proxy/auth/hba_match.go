@@ -74,8 +74,8 @@ func (h *HBA) visit(ctx context.Context, c ConnInfo, now Present, dir Directory)
 // rule returns the first rule that matches the connection, or an implicit reject rule if none does. It
 // returns an error if a rule depends on information that is unavailable.
 func (v *hbaLookup) rule() (Rule, error) {
-	// Setting addr here keeps HBA.visit small enough to inline, so that a nonblocking hbaLookup stays on the
-	// stack.
+	// The address is normalized here instead of in the constructor, HBA.visit. That keeps the constructor
+	// small enough to inline, so that a nonblocking hbaLookup needs no heap allocation.
 	v.addr = v.conn.Remote.Unmap().WithZone("")
 	for i := range v.hba.entries {
 		e := &v.hba.entries[i]

@@ -19,7 +19,9 @@ type IdentMap struct{ lines []identLine }
 type identLine struct {
 	name   string
 	system nameMatch // system user name; its kind is nameExact or nameRegex
-	role   nameMatch // in a nameExact, \1 stands for the first capture group of system
+	// role is the role to log in as. If it is a plain name, \1 in it stands for the first capture group of
+	// the regular expression in system.
+	role nameMatch
 }
 
 // ParseIdentMap parses a pg_ident.conf as PostgreSQL 16 does (manual, "User Name Maps"). The error lists the

@@ -61,7 +61,8 @@ func (l *ldapDirectory) GoString() string { return "auth.ldapDirectory" }
 // contains no password.
 func (l *ldapDirectory) verify(ctx context.Context, dir Directory, user, password string) error {
 	if user == "" || password == "" {
-		// unauthenticated bind; see RFC 4513, section 5.1.2
+		// LDAP would treat this as an unauthenticated bind, which can succeed without checking a password
+		// (RFC 4513, section 5.1.2).
 		return errors.New("an empty user name or password is not allowed, because LDAP would treat it as an anonymous bind")
 	}
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
@@ -122,7 +123,7 @@ type ldapConn struct {
 	socket net.Conn
 }
 
-// abortOnCancel makes all I/O on the connection fail when ctx ends. Calling release undoes the arrangement.
+// abortOnCancel makes all I/O on the connection fail when ctx ends. The returned function stops watching ctx.
 func (c *ldapConn) abortOnCancel(ctx context.Context) (release func()) {
 	stop := context.AfterFunc(ctx, func() { _ = c.socket.SetDeadline(time.Unix(1, 0)) })
 	return func() { stop() }
@@ -140,7 +141,9 @@ func (l *ldapDirectory) connect(ctx context.Context, dir Directory) (*ldapConn, 
 	deadline, _ := ctx.Deadline()
 	var errs []error
 	for i, address := range addresses {
-		share := time.Until(deadline) / time.Duration(len(addresses)-i+1) // reserve one share for the bind and search
+		// Divide the remaining time equally among the servers that are left, plus one share for the bind and
+		// search.
+		share := time.Until(deadline) / time.Duration(len(addresses)-i+1)
 		conn, err := l.dial(ctx, address, share, dir.Authorities)
 		if err == nil {
 			return conn, nil
@@ -176,7 +179,9 @@ func (l *ldapDirectory) dial(ctx context.Context, address string, timeout time.D
 		err := conn.StartTLS(config)
 		release()
 		if err == nil {
-			err = ctx.Err() // if ctx has ended, abortOnCancel may have expired the socket's deadline
+			// If ctx ended during StartTLS, abortOnCancel may have made the socket unusable, even though
+			// StartTLS succeeded.
+			err = ctx.Err()
 		}
 		if err != nil {
 			conn.end()

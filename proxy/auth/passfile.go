@@ -145,10 +145,11 @@ func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 // maxComparisons limits the running time of LackPasswords, which is quadratic, to about a second.
 const maxComparisons = 100_000_000
 
-// LackPasswords returns a warning for each rule whose method yields no secret (trust, cert or peer) and whose
-// users have no password file entry for one of the backend addresses. For a rule that does not name a
-// specific user, an entry for any user is enough. The results are only warnings, because a backend may trust
-// this host. p may be nil.
+// LackPasswords checks the rules whose method gives pgproxy no secret for logging in to the servers (trust,
+// cert or peer). It returns a warning for each user of such a rule that has no password file entry for one of
+// the backend addresses. If a rule does not name a specific user, an entry for any user is enough.
+//
+// The results are only warnings, because a backend may trust this host. p may be nil.
 func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 	var out []error
 	work, entries := 0, 1
@@ -184,7 +185,8 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 	return out
 }
 
-// covered reports whether the password file has an entry for the user in every database that the line lists.
+// covered reports whether the password file has an entry for the user in every database that this pg_hba.conf
+// line lists.
 func (e *entry) covered(p *Passfile, host, port string, user nameMatch) bool {
 	var name *string
 	if user.kind == nameExact {

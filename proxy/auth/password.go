@@ -8,8 +8,8 @@ import (
 )
 
 // maxCheckIterations limits the SCRAM iteration count for checking a plaintext password, so that one check
-// takes at most tens of milliseconds while other logins wait. Any user can set a verifier with two billion
-// iterations for their own role. PostgreSQL's default is 4096.
+// takes at most tens of milliseconds. Without it, any user could stall other logins by giving their own role
+// a verifier with two billion iterations. PostgreSQL's default is 4096.
 const maxCheckIterations = 1 << 17
 
 // hasher limits how many SCRAM key derivations run concurrently, so that a flood of logins cannot starve

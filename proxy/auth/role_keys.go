@@ -6,9 +6,9 @@ import (
 )
 
 // A session may open server connections at any time, but its client's credential stops working when the
-// role's password changes. All sessions of a role therefore share the credential that matched the most
-// recently fetched verifier (roleKeys). A credential that matched an older, cached verifier must not replace
-// it.
+// role's password changes. All sessions of a role therefore share the newest credential with which any client
+// has logged in. "Newest" refers to when its verifier was fetched, so a login that was checked against an
+// older, cached verifier does not replace it.
 
 // roleKeys holds the newest credential of one role. It is safe for concurrent use.
 type roleKeys struct {
@@ -50,7 +50,9 @@ func (c *Credential) Candidates() []*Credential {
 	case newest.Equal(c):
 		return []*Credential{c}
 	case c.refused.Load():
-		return []*Credential{newest, c} // a lagging standby may still have the old password
+		// Keep the rejected credential as a second choice, because a lagging standby may still have the old
+		// password.
+		return []*Credential{newest, c}
 	}
 	return []*Credential{c, newest}
 }
@@ -73,7 +75,9 @@ func (s *Store) roleKeysFor(c cachedRole) *roleKeys {
 	k := s.mu.keys[of]
 	if k == nil {
 		if len(s.mu.keys) >= s.cfg.MaxEntries {
-			clear(s.mu.keys) // existing sessions keep their own roleKeys pointers
+			// Start over when the map is full. Existing sessions are not harmed, because their credentials
+			// point to their roleKeys directly.
+			clear(s.mu.keys)
 		}
 		k = new(roleKeys)
 		s.mu.keys[of] = k

@@ -24,10 +24,10 @@ var ErrKeyMismatch = errors.New("the server's password verifier differs from the
 // which may return stored keys or derive them from a password.
 type SCRAMClient struct {
 	keys    func(salt []byte, iterations int) (SCRAMKeys, error)
-	header  string // gs2-header
+	header  string // gs2-header of RFC 5802, which carries the channel binding flag
 	binding string // value of the "c" attribute in the client-final-message
 	nonce   string
-	bare    string // client-first-message-bare
+	bare    string // the client-first-message without its header
 
 	serverSignature [keyLen]byte
 }
@@ -42,7 +42,9 @@ func NewSCRAMClient(plus bool, binding ChannelBinding, keys func(salt []byte, it
 		c.header = "p=" + endpointBindingName + ",,"
 		c.binding = bindingInput(binding)
 	case !plus && binding != nil:
-		c.header = "y,," // lets a server that did offer -PLUS detect the downgrade
+		// The flag "y" says that the client supports channel binding but saw no offer of it. A server that
+		// did offer it can then detect the downgrade.
+		c.header = "y,,"
 	default:
 		c.header = "n,,"
 	}
@@ -53,7 +55,8 @@ func NewSCRAMClient(plus bool, binding ChannelBinding, keys func(salt []byte, it
 	if c.nonce, err = newNonce(rand); err != nil {
 		return nil, err
 	}
-	c.bare = "n=,r=" + c.nonce // PostgreSQL takes the user name from the startup packet
+	// The user name is left empty, because PostgreSQL takes it from the startup packet.
+	c.bare = "n=,r=" + c.nonce
 	return c, nil
 }
 

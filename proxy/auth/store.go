@@ -45,9 +45,9 @@ type StoreConfig struct {
 	TTL       time.Duration // how long a role is cached (auth.cache); 0 disables the cache
 	// KeyChanged is called when a client authenticates with a new password for the role. It may be nil.
 	KeyChanged     func(user string)
-	Timeout        time.Duration // for one query, including the wait for a slot; 0 means 5 s
-	MaxEntries     int           // cached roles, including nonexistent ones; 0 means 10000
-	MaxAuthQueries int           // concurrent auth queries; 0 means 8
+	Timeout        time.Duration // time limit for one auth query, including queuing; 0 means 5 s
+	MaxEntries     int           // limit on cached roles, including nonexistent ones; 0 means 10000
+	MaxAuthQueries int           // limit on concurrent auth queries; 0 means 8
 }
 
 // Store caches the results of the auth query, including those for roles that do not exist.
@@ -150,8 +150,8 @@ func (s *Store) refresh(ctx context.Context, old cachedRole, now Present) (cache
 	return c, err == nil && !c.role.Verifier.equal(old.role.Verifier), err
 }
 
-// get returns the role with the given name, from the cache if the entry is fresh and consistent with now, and
-// otherwise from the auth query.
+// get returns the named role from the cache, or runs the auth query. A cached entry is used only if it has
+// not expired and agrees with now, the latest information from a server about that role.
 func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, error) {
 	if !Queryable(user) {
 		return cachedRole{user: user, role: Role{Name: user}, at: time.Now()}, nil
@@ -173,8 +173,8 @@ func (s *Store) get(ctx context.Context, user string, now Present) (cachedRole, 
 	}
 }
 
-// storeFresh caches the role in now.Fresh and returns it. If the cache has an entry that is at least as new,
-// it returns that entry instead.
+// storeFresh caches an auth query result that the caller already has, now.Fresh, and returns it. If the cache
+// has an entry that is at least as new, it returns that entry instead.
 func (s *Store) storeFresh(user string, now Present) cachedRole {
 	c := cachedRole{user: user, role: *now.Fresh, at: now.Asked}
 	s.mu.Lock()
@@ -223,7 +223,8 @@ func (s *Store) cached(user string, now Present) (cachedRole, bool) {
 		return cachedRole{}, false
 	}
 	c := e.Value.(cachedRole)
-	// the entry has expired, or the role was replaced or granted LOGIN
+	// Drop the entry if it has expired, if another role now has the name, or if the role has since been
+	// granted LOGIN.
 	if !s.fresh(c.at) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin {
 		s.remove(e)
 		return cachedRole{}, false

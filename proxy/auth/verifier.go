@@ -155,15 +155,15 @@ type Present struct {
 	OID      uint32 // 0 if the role does not exist
 	CanLogin bool
 
-	Super, Replicates, ReadsVerifiers bool // see the fields of Access
+	Super, Replicates, ReadsVerifiers bool // superuser, REPLICATION attribute, may read password verifiers
 
-	Fresh      *Role     // see Access.Fresh
+	Fresh      *Role     // result of the auth query, if it was fetched at the same time
 	Asked      time.Time // when the query for this information was sent
-	Remembered bool      // see Access.Remembered
+	Remembered bool      // true if no server responded and this is the last known information
 }
 
-// matches reports whether the cached role r is still the role with the client's name. It assumes so if the
-// OIDs cannot be compared.
+// matches reports whether the cached role r is still the role that has the client's user name on the server.
+// It compares their OIDs, and returns true if they cannot be compared.
 func (p Present) matches(r Role) bool { return !p.Known || r.Exists && r.OID == 0 || r.OID == p.OID }
 
 // expired reports whether the role's password has expired.

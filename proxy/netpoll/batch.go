@@ -73,8 +73,9 @@ func (l *Loop) makeCalls(op uint8) []call {
 	return calls
 }
 
-// readAheadLen is the number of bytes that are read ahead from one connection. readAheadStride offsets the
-// buffers, so that they do not all start in the same cache set.
+// readAheadLen is the number of bytes that are read from one connection before its handler runs.
+// readAheadStride is the distance between the buffers for those bytes. It is slightly larger, so that the
+// buffers do not all start in the same CPU cache set.
 const (
 	readAheadLen    = 4 << 10
 	readAheadStride = readAheadLen + 128

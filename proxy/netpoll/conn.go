@@ -25,9 +25,9 @@ type Conn struct {
 		slot      int32 // index in the loop's table of connections; gen distinguishes reuses of the slot
 		gen       uint32
 		fd        int    // -1 after Close or Release
-		queued    bool   // true while the connection is in Loop.again
+		queued    bool   // true while the connection is queued for another read in the next iteration
 		readable  bool   // true if the socket may have unread data
-		forceRead bool   // set by Again; the handler must read even if the socket is empty
+		forceRead bool   // set by the Again method, to force a read even without an epoll event
 		ended     bool   // true after EOF or an error was signaled; epoll will not report it again
 		blocked   bool   // true after a partial write, while EPOLLOUT is requested
 		everRead  bool   // true after the first Read, which shows that this is not a listener
@@ -145,7 +145,8 @@ func (c *Conn) notifyReadable(l *Loop) {
 	}
 }
 
-// serveAgain serves a connection that the previous iteration queued in Loop.again.
+// serveAgain gives another read to a connection that still had data at the end of its turn in the previous
+// iteration.
 func (c *Conn) serveAgain(l *Loop) {
 	c.mu.Lock()
 	c.mu.queued = false
@@ -248,16 +249,17 @@ func (c *Conn) received(n, room int, e syscall.Errno) int {
 	case n == 0:
 		c.mu.failed = io.EOF
 	default:
-		// A short read means that the socket is drained (epoll(7), "Questions and answers").
+		// A short read means that the socket is drained (epoll(7), "Questions and answers"). After the peer
+		// has shut down, one more read is still needed to get the EOF or error.
 		c.mu.readable = n == room || c.mu.ended
 		return n
 	}
 	return 0
 }
 
-// Quiet reports whether the connection is open and has no unread data. It skips the system call if the loop
-// has polled within pollFreshness. The call costs more than most of the handling of a message, and data could
-// arrive right after it anyway.
+// Quiet reports whether the connection is open and has no unread data. If the loop has polled within the last
+// pollFreshness, Quiet trusts that result instead of asking the kernel. The system call is expensive compared
+// with handling a message, and data could arrive right after it anyway.
 func (c *Conn) Quiet() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -308,7 +310,8 @@ func (c *Conn) Accept() (fd int, from netip.AddrPort, err error) {
 		return -1, from, ErrClosed
 	}
 	for c.mu.readable {
-		// unix.Accept4 would make an extra system call to get the socket's protocol.
+		// Use syscall.Accept4, because unix.Accept4 would make an extra system call to get the socket's
+		// protocol.
 		fd, sa, err := syscall.Accept4(c.mu.fd, syscall.SOCK_NONBLOCK|syscall.SOCK_CLOEXEC)
 		switch {
 		case err == nil:

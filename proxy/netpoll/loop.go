@@ -51,7 +51,9 @@ type Loop struct {
 	iterationStart atomic.Int64 // when the current iteration began; 0 between iterations
 	thread         atomic.Int32 // ID of the thread that runs the loop
 	open           atomic.Int64
-	wakers         sync.WaitGroup // tracks writes to wake; none starts after mu.closed is set
+	// wakers counts the writes to the wake eventfd that are in progress, so that shutdown can wait for them.
+	// None starts after mu.closed is set.
+	wakers sync.WaitGroup
 }
 
 // New creates a loop, which the caller starts with Run. clock must return a monotonic time in nanoseconds.
@@ -67,7 +69,8 @@ func New(owner any, clock func() int64) (*Loop, error) {
 		return nil, fmt.Errorf("create an eventfd: %w", err)
 	}
 	l := &Loop{epoll: epoll, wake: wake, owner: owner, clock: clock, buffer: make([]byte, BufferLen), ahead: make([]byte, maxCalls*readAheadStride)}
-	// edge-triggered, so each write wakes the loop and the eventfd never has to be read
+	// The eventfd is registered edge-triggered, so each write to it wakes the loop and it never has to be
+	// read.
 	ev := event(watchedEvents, wakeSlot, 0)
 	if err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, wake, &ev); err != nil {
 		_ = unix.Close(epoll)
@@ -100,12 +103,12 @@ func (l *Loop) Now() int64 { return l.now }
 // loop's goroutine may call it.
 func (l *Loop) Crowded() bool { return l.crowded }
 
-// AtEnd schedules t for the end of the current iteration. In a long iteration, t runs after at most
-// maxServedBeforeAtEnd more connections. Only the loop's goroutine may call AtEnd.
+// AtEnd schedules t for the end of the current iteration. In a long iteration t runs sooner, after at most
+// maxServedBeforeAtEnd more connections and tasks have been served. Only the loop's goroutine may call AtEnd.
 func (l *Loop) AtEnd(t Task) { l.atEnd = append(l.atEnd, t) }
 
-// pollFreshness is how long after a complete poll the loop's view of its connections counts as current, in
-// nanoseconds.
+// pollFreshness is how long the result of a complete epoll wait is trusted to show which connections have
+// unread data, in nanoseconds.
 const pollFreshness = int64(5 * time.Millisecond)
 
 func (l *Loop) polledRecently() bool { return l.clock()-l.lastPoll.Load() < pollFreshness }
@@ -127,7 +130,8 @@ func (l *Loop) Post(t Task) {
 	if wake {
 		var one [8]byte
 		binary.NativeEndian.PutUint64(one[:], 1)
-		_, _ = unix.Write(l.wake, one[:]) // can fail only with EAGAIN, and the loop has been signaled then
+		// The write can fail only with EAGAIN, which means that the eventfd has been signaled already.
+		_, _ = unix.Write(l.wake, one[:])
 		l.wakers.Done()
 	}
 }
@@ -223,7 +227,9 @@ func (l *Loop) serve(n int) {
 		}
 	}
 	l.crowded = work > 1
-	if n < maxEvents { // a full buffer means that more events may be pending
+	// Record the poll as complete only if the event buffer was not full. Otherwise more events may be
+	// pending.
+	if n < maxEvents {
 		l.lastPoll.Store(l.now)
 	}
 	for from := 0; from < n; from += maxCalls {
@@ -291,7 +297,9 @@ func (l *Loop) shutdown() {
 	for _, c := range conns {
 		_ = c.Close()
 	}
-	l.wakers.Wait() // otherwise Post could write to a descriptor number that has been reused
+	// Wait for Post calls that are writing to the eventfd. After the close, its descriptor number could
+	// belong to another file.
+	l.wakers.Wait()
 	_ = unix.Close(l.epoll)
 	_ = unix.Close(l.wake)
 	if l.ring != nil {
@@ -319,7 +327,7 @@ func (l *Loop) allocSlot(c *Conn) error {
 	return nil
 }
 
-// freeSlot undoes allocSlot.
+// freeSlot removes a connection from the loop's table and makes its slot available again.
 func (l *Loop) freeSlot(slot int32) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -49,12 +49,12 @@ func (p *policy) releaseThread() {
 	runtime.UnlockOSThread()
 }
 
-// yieldAfter returns the time, in nanoseconds, after which the loop should yield at its next iteration. The
-// Go runtime would preempt the loop after 10 ms, including time spent in epoll, and then spend several
-// milliseconds looking for other work.
+// yieldAfter returns how long the loop runs, in nanoseconds, before it yields to other goroutines
+// voluntarily. Yielding avoids preemption by the Go runtime, which would occur after 10 ms, including time
+// spent in epoll. The runtime would then spend several milliseconds looking for other work.
 func (p *policy) yieldAfter() int64 {
-	// yield later, because iterations are frequent and each yield costs two extra system calls under
-	// SCHED_BATCH
+	// A busy loop yields less often, because each yield costs two extra system calls under SCHED_BATCH. Its
+	// iterations are frequent enough that it still yields before the runtime preempts it.
 	if p.busy {
 		return 9_000_000
 	}

@@ -12,9 +12,11 @@ import (
 )
 
 // ring performs a batch of receives or sends with one system call (io_uring(7)). Every operation uses
-// MSG_DONTWAIT and is complete when run returns, so none is ever left in flight. As a result, a closed
-// connection sends nothing more, and no send is still pending when its lease ends (rules S2 and S1 in
-// docs/failover.md). The kernel also never keeps a pointer to Go memory.
+// MSG_DONTWAIT and is complete when run returns, so none is ever left in flight.
+//
+// Failover depends on that: a closed connection must send nothing more, and no send to the primary may still
+// be pending when the lease ends (rules S2 and S1 in docs/failover.md). It also means that the kernel never
+// keeps a pointer to Go memory.
 //
 // Only one goroutine at a time may use a ring, on any thread.
 type ring struct {
@@ -27,7 +29,8 @@ type ring struct {
 	completions                []completion
 }
 
-// The names and layouts are those of linux/io_uring.h. Every operation listed here must be tried by probe.
+// These constants correspond to those in linux/io_uring.h. An operation that is added here must also be
+// tested in ring.probe.
 const (
 	opSend = 26 // IORING_OP_SEND
 	opRecv = 27 // IORING_OP_RECV
@@ -186,7 +189,7 @@ func (r *ring) run(op uint8, calls []call) {
 		}
 	}
 	r.submitTail.Store(first + uint32(len(calls)))
-	// submitHead shows how many entries the kernel accepted
+	// The result of io_uring_enter is ignored, because submitHead shows how many entries the kernel accepted.
 	_, _, _ = syscall.RawSyscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(len(calls)), 0, 0, 0, 0)
 	taken := r.submitHead.Load() - first
 	if int(taken) < len(calls) {
@@ -194,7 +197,9 @@ func (r *ring) run(op uint8, calls []call) {
 	}
 
 	head := r.completeHead.Load()
-	for r.completeTail.Load()-head < taken { // some kernels report a failure a moment later
+	// The operations never wait for data, but some kernels report a failure slightly after the submission.
+	// Wait until all results have arrived.
+	for r.completeTail.Load()-head < taken {
 		_, _, e := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), 0, uintptr(taken), enterGetEvents, 0, 0)
 		if e != 0 && e != unix.EINTR {
 			panic("BUG: wait for calls that the kernel has taken: " + e.Error())
