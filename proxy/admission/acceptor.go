@@ -109,8 +109,8 @@ func (a *Acceptor) Readable(watched func(Conn)) (again bool) {
 			return false
 		}
 		if crowded := a.startClient(fd, from, watched); crowded {
-			// File descriptors are scarce, so the new client has evicted an unauthenticated one. Return to
-			// the event loop, so that it closes that client before the next accept.
+			// File descriptors are scarce, so the new client must replace an unauthenticated one. Return to
+			// the event loop, so that it closes the evicted client before the next accept.
 			return true
 		}
 	}
