@@ -8,9 +8,9 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// missing returns the entries that a connection still lacks. key identifies the connection's current
-// settings. It returns false if those settings are not a prefix of the session's entries, so that appending
-// entries is not enough.
+// missing returns the session's settings that a connection still lacks. key identifies the settings that the
+// connection has, in the order in which they were applied. It returns false if those are not a prefix of the
+// session's settings, so that applying more settings is not enough.
 func (own *settings) missing(key string) ([]setting, bool) {
 	switch {
 	case key == "":
@@ -23,8 +23,8 @@ func (own *settings) missing(key string) ([]setting, bool) {
 	return nil, false
 }
 
-// loginSettings returns the key that describes the settings of a connection right after its login. opener is
-// the application_name with which the connection logged in, which may be that of another client.
+// loginSettings returns the value of server.settings for a connection that has just logged in. opener is the
+// application_name with which it logged in, which may be that of another client.
 func (own *settings) loginSettings(opener string) string {
 	if own.appNameSQL == "" {
 		return ""
@@ -72,7 +72,8 @@ func (own *settings) apply(s *server) {
 	s.markDirty(connResettable)
 }
 
-// lacksCustom reports whether no session has named the custom setting on this connection.
+// lacksCustom reports whether the custom setting (one with a dot in its name) has yet to be defined on this
+// connection.
 func (s *server) lacksCustom(name string) bool { return !s.custom[name] }
 
 // defineCustom records that the custom setting exists on this connection.
@@ -121,8 +122,9 @@ func (own *settings) dropSetting(text, code string) bool {
 	return true
 }
 
-// noteCustom records the custom settings that a statement names, when the statement is sent. A session that
-// names more than lb.MaxCustom of them is pinned.
+// noteCustom records the custom settings (those with a dot in their name) that a statement mentions. It is
+// called when the statement is sent. A session that mentions more than lb.MaxCustom of them is pinned to its
+// connection.
 func (own *settings) noteCustom(s *server, names []string) {
 	for _, name := range names {
 		if !slices.Contains(own.custom, name) {

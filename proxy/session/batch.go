@@ -30,8 +30,8 @@ type batch struct {
 
 	hint      lb.Target
 	needsData bool // some statement in the batch reads or writes data
-	// visibilityFailures counts the checks that found a commit seen on a standby not yet visible on the
-	// primary. See monotonicRead.
+	// visibilityFailures counts how often the batch had to wait because a commit that the session saw on a
+	// standby was not yet visible on the primary. See monotonicRead.
 	visibilityFailures uint8
 	readsOnPrimary     bool  // the batch goes to the primary even if it only reads
 	connectFailures    uint8 // failed attempts to acquire a standby connection
@@ -39,13 +39,14 @@ type batch struct {
 	// failure, if not nil, is the ErrorResponse that the client receives instead of a result, because its
 	// transaction cannot continue.
 	failure []byte
-	// writesRound is the round of WAL position sampling that a standby must have replayed to see other
-	// sessions' writes to the tables that the batch reads. The value InFlight means that the round is not
-	// known yet and must be looked up.
+	// writesRound identifies a sample of the primary's WAL position by its round number. A standby that has
+	// replayed up to that position shows other sessions' writes to the tables that the batch reads. The value
+	// InFlight means that the round is not known yet and must be looked up.
 	writesRound uint64
 	candidate   string // standby that was chosen but is not known to have caught up
-	// standbyRun is the run ID of the standby, recorded when the batch is routed again because the standby
-	// may have restarted. It prevents a second rerouting for the same restart.
+	// standbyRun identifies the standby's current run (the time since its last start). It is recorded when
+	// the batch is routed again because the standby may have restarted, so that this happens only once per
+	// restart.
 	standbyRun uint64
 }
 
@@ -65,8 +66,8 @@ const (
 	batchWrites                   // a statement not known to be a read
 )
 
-// batchState is the progress of a batch. It only increases, so a batch that has started on the primary never
-// moves to a standby.
+// batchState is the progress of a batch. Within a batch it only increases, so a batch that has started on the
+// primary never moves to a standby.
 type batchState uint8
 
 const (
@@ -79,9 +80,9 @@ const (
 // begun reports whether any part of the batch has been sent to a server.
 func (b *batch) begun() bool { return b.state >= batchOnStandby }
 
-// reopen marks the batch as open and started in slot. It is called when that server is skipping messages
-// after an error and no Sync has been sent yet. The server also skips a Query in this state, so a Query that
-// was already sent did not end the batch.
+// reopen marks the batch as unfinished and as already started on the server in slot. It is called when that
+// server discards messages after an error and is still waiting for a Sync. The server discards a Query too,
+// so a Query that was already sent did not end the batch as it normally would.
 func (b *batch) reopen(slot Slot) {
 	if b.begun() {
 		return

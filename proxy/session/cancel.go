@@ -1,7 +1,8 @@
 package session
 
 // MayCommit reports whether the primary may currently be committing a write for the client. That is the case
-// if a statement in flight is neither known to be a read nor inside a transaction block that stays open.
+// if a statement in flight may write outside a transaction block or may commit a transaction, or if the
+// client sent malformed input.
 func (c *Core) MayCommit() bool {
 	s := c.exchange.conn(Primary)
 	all := lostBatches(s, false)

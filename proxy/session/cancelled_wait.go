@@ -32,8 +32,9 @@ const lowerMinMessagesLocal = "SET LOCAL " + minMessages + " = warning"
 
 var raisesMinMessages = regexp.MustCompile(minMessages + `\W+(to\W+)?(error|fatal|panic)\b`)
 
-// keepWarnings makes sure that the primary sends warnings, so that a canceled synchronous replication wait is
-// noticed. It is called before each batch for the primary.
+// keepWarnings lowers client_min_messages on the primary if necessary, so that the core sees the warning
+// about a canceled wait for a synchronous standby. It is called before each batch for the primary, and does
+// nothing unless failover.synchronous is on and the client's earlier batches are complete.
 func (x *exchange) keepWarnings() {
 	s := x.server[Primary]
 	if s.sendsWarnings || !s.writable || s.clientPending > 0 || s.unsynced || !x.env.Synchronous() {
@@ -49,8 +50,8 @@ func (x *exchange) keepWarnings() {
 	s.raisedToError = false
 }
 
-// noteMinMessages discards the cached state of client_min_messages if sql may change that setting. A nil sql
-// means that any setting may change.
+// noteMinMessages forgets what the core knows about the connection's client_min_messages if sql may change
+// that setting. A nil sql means that any setting may change.
 func (s *server) noteMinMessages(sql []byte) {
 	if sql == nil || mentionsMinMessages(sql) {
 		s.sendsWarnings, s.hidesWarnings, s.raisedToError = false, false, raisesMinMessages.Match(bytes.ToLower(sql))
@@ -95,8 +96,8 @@ func unconfirmedError() []byte {
 
 // reportUnconfirmed tells the client that a commit's wait for a synchronous standby was canceled, and reports
 // whether it did so. It handles only a simple query with one statement, whose CommandComplete it replaces
-// with the error. In other batches, more responses may follow the commit. handleReady then sends the error
-// just before ReadyForQuery, as PostgreSQL does for a deferred constraint.
+// with the error. In other batches, more responses may follow the commit. For those, handleReady sends the
+// error just before ReadyForQuery, as PostgreSQL does for a deferred constraint.
 func (x *exchange) reportUnconfirmed(slot Slot, e *pendingResponse) bool {
 	s := x.server[slot]
 	if !s.commitUnconfirmed || e.kind != pgwire.Query || e.hidden || e.verdict == nil || e.verdict.Statements != 1 {

@@ -28,11 +28,12 @@ func (own *settings) addListen(kind lb.Effect, name string) {
 	own.uncommitted = append(own.uncommitted, setting{kind: kind, names: []string{name}})
 }
 
-// noteListen records a statement that succeeded, if its tag is LISTEN or UNLISTEN. The change takes effect at
-// commit. If v is nil or covers several statements, the channel is unknown.
+// noteListen records a statement that succeeded, if its command tag is LISTEN or UNLISTEN. The change takes
+// effect at commit. The channel name comes from the statement's classification v, and is unknown if v is nil
+// or covers several statements.
 func (own *settings) noteListen(v *lb.Verdict, tag []byte) {
-	// Skip a multi-statement query that is tracked statement by statement. applySteps records its LISTEN and
-	// UNLISTEN commands after the whole query succeeds.
+	// Ignore other commands. Also ignore a multi-statement query whose statements were classified separately
+	// (v.Steps), because applySteps records its LISTEN and UNLISTEN commands after the whole query succeeds.
 	if string(tag) != "LISTEN" && string(tag) != "UNLISTEN" || v != nil && v.Steps {
 		return
 	}

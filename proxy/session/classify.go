@@ -67,8 +67,8 @@ func (st *statement) nameOr(name []byte) string {
 	return string(name)
 }
 
-// unsafeVerdict is the worst-case verdict. It is used when the query string is incomplete and so cannot be
-// classified.
+// unsafeVerdict is the classification that assumes the worst: the query may write and may leave unknown
+// session state. It is used when the query string is incomplete and so cannot be classified.
 var unsafeVerdict = &lb.Verdict{Statements: 2, Effects: lb.EffectMayChangeState | lb.EffectUnknownInSession}
 
 func (n *statements) classifyQuery(m *message, body []byte) {
@@ -97,7 +97,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 			n.retainParse(st, b)
 		}
 	}
-	if len(st.parse) == 0 { // the message was not retained, which is represented by nil
+	if len(st.parse) == 0 { // a nil parse means that the Parse message was not kept
 		st.parse = nil
 	}
 	m.st, m.verdict, m.name = st, st.verdict, st.name
@@ -171,8 +171,8 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 			v = v.Executing(st.executed())
 		}
 	}
-	// Earlier SQL in the batch may have given the name to another statement, so do not assume that the
-	// EXECUTE changes nothing.
+	// Earlier SQL in the batch may have prepared a different statement under the name that EXECUTE uses. So
+	// do not assume that the EXECUTE changes nothing.
 	if n.renames && len(v.Executes) > 0 && v.InnerQuiet {
 		w := *v
 		w.InnerQuiet = false
@@ -182,8 +182,8 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 	return v
 }
 
-// standbyCanRun reports whether a standby can run a query with verdict v. onStandby is true if the query
-// belongs to a read-only transaction that is already open on a standby.
+// standbyCanRun reports whether a standby can run a query that was classified as v. onStandby is true if the
+// query belongs to a read-only transaction that is already open on a standby.
 func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Read || v.Show != "" || beginsReadOnly(v) {
 		return true
@@ -191,8 +191,8 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Effects == lb.EffectExecute && v.Inner {
 		st := n.lookup([]byte(v.Name))
 		n.reclassify(st)
-		// The core does not know the name, but a function may have prepared such a statement on the primary.
-		// So use the primary, unless a transaction is already open on the standby.
+		// EXECUTE names a statement that the core does not know, but a function may have prepared it on the
+		// primary. So use the primary, unless a transaction is already open on the standby.
 		if st == nil {
 			return onStandby
 		}
@@ -201,8 +201,8 @@ func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	return false
 }
 
-// kindOf returns the kind of server that the message needs. Execute is normally neutral, because the Bind of
-// its portal has already determined the server.
+// kindOf returns the kind of server that the message needs. An Execute normally adds no requirement
+// (batchNeutral), because the Bind of its portal has already determined the server.
 func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 	switch m.typ {
 	case pgwire.Query:
@@ -242,7 +242,8 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 // refuseWrites marks the session as read-only.
 func (n *statements) refuseWrites() { n.readOnly = true }
 
-// commandOf returns the effect on the transaction of a message that executes a statement.
+// commandOf returns how the statement that m executes affects the transaction, for example by writing,
+// beginning or committing.
 func (n *statements) commandOf(m *message) txCommand {
 	if m.typ == pgwire.FunctionCall {
 		return commandWrite
@@ -306,8 +307,8 @@ func (n *statements) repeatable(m *message) bool {
 }
 
 // newStatement returns a new statement with the given name. An unnamed statement reuses the memory of an
-// earlier unnamed statement if nothing refers to it anymore. idle is true if no client message is queued, in
-// flight or kept for replay.
+// earlier unnamed statement if nothing can refer to that one anymore. This requires idle, which is true if no
+// client message is queued, in flight or kept for replay.
 func (n *statements) newStatement(name []byte, idle bool) (st *statement) {
 	if old := n.spare; len(name) > 0 || old == nil || !idle || old == n.portal || len(n.portals) > 0 || !n.changeList.empty() {
 		st = &statement{name: string(name)}

@@ -102,9 +102,9 @@ func (c *Core) classifyNext(b []byte) bool {
 		c.queueCopy(typ, at, n, have)
 		return true
 	}
-	// Discard messages up to Sync after an error that the core raised. Also answer a Sync locally if it
-	// directly follows a Flush for a standby, because the standby already received a Sync in place of that
-	// Flush.
+	// Handle two cases without a server. After an error that the core raised, discard messages up to Sync.
+	// And answer a Sync that directly follows a Flush for a standby, because the standby already received a
+	// Sync in place of that Flush.
 	if c.input.skipsToSync || typ == pgwire.Sync && c.input.batch.flushed && !c.input.batch.open && c.exchange.busy() == None {
 		c.exchange.skipMessage(typ, n, have)
 		return true
@@ -159,7 +159,7 @@ func (c *Core) handleTerminate(raw []byte) {
 }
 
 // queueCopy handles CopyData, CopyDone and CopyFail. A server ignores these messages outside COPY FROM STDIN,
-// so they are discarded if the primary is idle. A standby never runs COPY FROM STDIN.
+// so the core discards them if the primary cannot be running one. A standby never runs COPY FROM STDIN.
 func (c *Core) queueCopy(typ byte, at, n, have int) {
 	if len(c.input.queued) == 0 && (c.input.batch.slot == None && c.exchange.busy() != Primary || c.input.batch.slot == Standby || c.input.skipsToSync) {
 		c.input.queuedLen += have

@@ -55,8 +55,8 @@ type Core struct {
 	rare *rareState
 
 	detached []Detachment
-	// releasedCount is the number of leading entries of detached that the last Settle made visible to the
-	// caller.
+	// releasedCount is the number of entries at the start of detached that Requests reports to the caller.
+	// Settle sets it, and the next Settle removes those entries.
 	releasedCount int32
 	// buffers is message storage borrowed from bufferPool. An idle session has none.
 	buffers *buffers
@@ -93,8 +93,9 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.settings.restoreLogin(a.Restores)
 	}
 	c.exchange.toClient(None, c.settings.reportDefaults(slot, a.Defaults))
-	// Treat leftover state as another session's, unless this is the connection of the session's last write
-	// and no other session has used it since.
+	// Decide who owns the state that earlier statements may have left in the connection (residue). It is this
+	// session's only if the connection ran the session's last write and no other session has used it since.
+	// Otherwise it counts as inherited from another session.
 	if !c.sequences.isNextUse(s.use) {
 		s.residue, s.inherited = 0, s.inherited|s.residue
 	}
@@ -103,7 +104,7 @@ func (c *Core) Attach(slot Slot, a Attachment) {
 		c.router.clearRequest()
 	}
 	if c.exchange.replayPending() && slot == Primary {
-		c.listenOnOwnConn() // LISTEN must run before the batches that are sent again
+		c.listenOnOwnConn() // restore the LISTEN channels before the interrupted batches run again
 		c.sendReplay()
 	}
 	c.listenOnOwnConn()
@@ -155,7 +156,7 @@ func (c *Core) Settle() {
 }
 
 // End sends the ErrorResponse raw to the client and ends the session immediately, even if a statement is
-// running.
+// running. The error is omitted if the client has received only part of a server message.
 func (c *Core) End(raw []byte) {
 	c.exchange.sendFinalError(raw)
 	c.phase = sessionClosed
@@ -167,7 +168,8 @@ func (c *Core) InTransaction() bool {
 }
 
 // ClientGone informs the core that the client has sent Terminate or closed its side of the connection.
-// Messages in flight still receive their responses, because PostgreSQL also processes its input to the end.
+// Complete batches in flight still receive their responses, because PostgreSQL also processes its input to
+// the end. If the client left in the middle of a batch, a message or a COPY, the session closes immediately.
 func (c *Core) ClientGone() {
 	c.clientLeft = c.clientLeft || c.phase == sessionOpen
 	c.phase = max(c.phase, clientGone)

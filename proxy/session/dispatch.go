@@ -61,8 +61,8 @@ func (c *Core) routeQueued(base []byte) sendStep {
 // requests a connection if the slot is empty. base is the buffer of client input that starts with the queued
 // messages.
 func (c *Core) prepareServer(base []byte) sendStep {
-	// Avoid a connection whose functions were compiled for another search_path. This must come first, because
-	// it also determines which connection is requested below.
+	// Avoid a connection on which PL/pgSQL functions were compiled for another search_path. This check must
+	// come first, because it also determines which connection is requested below.
 	if next := c.replaceStaleTypes(base); next != sendNow {
 		return next
 	}
@@ -72,8 +72,8 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	case !s.attached():
 		c.router.requestConn(slot)
 		if slot == Primary && begins {
-			// While waiting for the connection, start checking that the commits seen on a standby are visible
-			// on the primary.
+			// Use the wait for the connection to start checking that the commits that the session saw on a
+			// standby are visible on the primary. The call requests that check as a side effect.
 			c.router.awaitsVisibility()
 		}
 		// If the messages need currval or lastval, request the connection that ran the session's last write.
@@ -111,9 +111,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	}
 	switch {
 	case s.setupPending > 0 && !c.exchange.canReplayQueued():
-		// The primary has not yet answered the queries that reset the connection or apply settings. If they
-		// fail, the messages behind them must go to another connection, so wait unless the messages can be
-		// kept for a replay. A write must never run under the wrong settings or role.
+		// The server has not yet answered the queries that reset the connection or apply settings. If they
+		// fail, the client's messages must go to another connection. So hold the messages back, unless they
+		// can be kept and sent again. A write must never run under the wrong settings or role.
 		return sendLater
 	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
 		return sendLater
@@ -134,8 +134,8 @@ func (c *Core) prepareServer(base []byte) sendStep {
 
 // replaceStaleTypes closes the batch's connection if PL/pgSQL functions were compiled on it for another
 // search_path (see search_path.go). It normally waits for pending responses first. It does not wait in the
-// middle of a batch, because the server would not send the responses before the batch ends. Such a batch is
-// handled as if its connection were lost.
+// middle of a batch, because the server would not send the responses before the batch ends. The interrupted
+// batch is then handled as if its connection had been lost.
 func (c *Core) replaceStaleTypes(base []byte) sendStep {
 	slot := c.input.batch.slot
 	if !c.exchange.batchSharing().TypesByPath || !c.exchange.pooled() || !c.router.hasStaleTypes(slot, base) {

@@ -47,9 +47,9 @@ func (c *Core) OnPrimary() bool {
 // KeepsIdle reports whether the session holds a primary connection with no work in progress.
 func (c *Core) KeepsIdle() bool { return c.exchange.conn(Primary).attached() && !c.OnPrimary() }
 
-// Queued reports whether a batch is held back because the primary accepts no new work (SetDraining). The
-// batch may be waiting on a primary connection that the session already has, or be a read that waits for a
-// standby to catch up. A batch that is waiting for a connection does not count.
+// Queued reports whether a batch is held back because the primary accepts no new work (SetDraining). This
+// covers a batch for the primary connection that the session already holds, and a read that waits for a
+// standby to catch up. It does not cover a batch that is waiting to acquire a connection.
 func (c *Core) Queued() bool {
 	return c.router.readQueued() || c.router.isDraining() && len(c.input.queued) > 0 && c.input.batch.slot == Primary && c.router.requestedSlot() == None && !c.exchange.replayPending() &&
 		c.exchange.conn(Primary).attached() && c.exchange.busy() == None && !c.exchange.continuesOnPrimary()

@@ -34,10 +34,11 @@ type Env interface {
 	Mark() uint64
 	RequestSample()
 	// ReadsOwnWrites reports whether a standby must have replayed everything that the session has written or
-	// seen before it serves a read. If false, any standby may be used.
+	// seen before it serves a read. If false, the session's earlier statements do not restrict the choice of
+	// a standby.
 	ReadsOwnWrites() bool
-	// Sharing returns the current schema version and database traits, which decide whether a connection must
-	// be reset before another session uses it.
+	// Sharing returns the current schema version and the properties of the database (lb.Traits). They decide
+	// whether a connection must be reset before another session uses it.
 	Sharing() Sharing
 	// HasWaiters reports whether another session is waiting for a pooled connection and could use the one in
 	// slot.
@@ -50,8 +51,8 @@ type Env interface {
 	KeepsListening() bool
 	// Synchronous reports whether pgproxy makes commits wait for a standby (failover.synchronous).
 	Synchronous() bool
-	// ParameterStatus is called for each ParameterStatus message. own is true if the message is passed on to
-	// the client.
+	// ParameterStatus is called when a server reports the value of a parameter. own is true if the message is
+	// passed on to the client.
 	ParameterStatus(slot Slot, name, value []byte, own bool)
 	// DenyOnStandby is called with a statement that was classified as a read but failed on a standby. It
 	// changes Sharing.Schema, so that sessions that have prepared the statement classify it again.

@@ -24,9 +24,9 @@ type exchange struct {
 	txCheckPending bool
 	partialReply   Slot // slot whose message is partly forwarded to the client, or None
 
-	reportedPID uint32 // process ID reported to the client; 0 if it is the server's own
-	// sharing holds the schema version and database traits, as read just before the last batch was
-	// classified.
+	reportedPID uint32 // process ID that the client was given at login; 0 if it is the backend's real one
+	// sharing holds the schema version and the properties of the database, as Env.Sharing returned them just
+	// before the last batch was classified.
 	sharing Sharing
 	// cold points to the shared, read-only noColdState until writableCold allocates a private one.
 	cold *coldState
@@ -97,7 +97,7 @@ func (x *exchange) refusesWrites() bool { return x.readOnlySession.on }
 // inLostTx reports whether the client is still inside a transaction that was lost with its server.
 func (x *exchange) inLostTx() bool { return x.cold.lostTx.open() }
 
-// setSharing stores the schema version and database traits under which the next batch is classified.
+// setSharing stores the schema version and the properties of the database that apply to the next batch.
 // batchSharing returns them.
 func (x *exchange) setSharing(s Sharing)   { x.sharing = s }
 func (x *exchange) batchSharing() *Sharing { return &x.sharing }

@@ -22,10 +22,11 @@ type message struct {
 	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
 	st      *statement
 	prev    *statement // for Parse, the statement that previously had the name
-	renamed bool       // for Parse, earlier SQL in the batch may have created or dropped statements
+	renamed bool       // for Parse, true if earlier SQL in the batch may have created or dropped prepared statements
 	name    string     // statement name in Parse, Bind, Describe or Close
 	portal  *statement // for Describe of a portal, the portal's statement
 	// seq is the sequence number of the last change to the session's prepared statements before this message.
+	// It determines which statement a name referred to at this point in a pipeline.
 	seq uint64
 	// changeSeq identifies the change that this Parse, Close or Query makes to the session's prepared
 	// statements. It is 0 if there is none.

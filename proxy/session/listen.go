@@ -31,8 +31,8 @@ import (
 type listenState struct {
 	shared []string // channels on which the shared connection listens for the session
 	wanted []string // channels on which the shared connection should listen
-	// changed is true if the proxy must be sent the wanted channels, because they changed or because the
-	// session needs to know that earlier notifications were delivered.
+	// changed is true if the core must report the wanted channels to the proxy. Either they have changed, or
+	// the session needs the proxy's confirmation (ChannelsJoined) that earlier notifications were delivered.
 	changed bool
 	// requested is true while Core.Requests reports the wanted channels to the proxy, from one Settle to the
 	// next.
@@ -91,8 +91,8 @@ func (l *listenState) joined(ok bool) {
 	}
 }
 
-// add holds a notification until take is called. It returns false if the held notifications exceed
-// maxPendingNotifications.
+// add holds a notification back until take is called. It returns false if the total size of the held
+// notifications now exceeds maxPendingNotifications.
 func (l *listenState) add(body []byte) bool {
 	l.pending = append(l.pending, body)
 	l.size += len(body)

@@ -22,8 +22,8 @@ type longStatement struct {
 	st  *statement // for Parse, the statement being created
 	b   []byte     // bytes received so far; nil if the message exceeds maxLongStatement
 	// mayPrepare is true if the message is too long to keep and its start contains "prepare". The core must
-	// then assume unknown session state, because its later query for the session's state does not detect a
-	// PREPARE.
+	// then assume that the session has unknown state, because querying the server for that state afterward
+	// would not reveal a PREPARE.
 	mayPrepare  bool
 	openOutcome txOutcome // effect on the transaction of the batch's earlier statements
 }
@@ -35,7 +35,8 @@ var pendingVerdict = &lb.Verdict{Statements: 2}
 // query the server for the session's state afterward.
 var hugeVerdict = &lb.Verdict{Statements: 2, Asks: true, Unread: true}
 
-// beginLong starts tracking a long statement after its first bytes, b, were sent.
+// beginLong starts tracking a statement that is too long to queue, after its first bytes, b, were sent.
+// before is the effect on the transaction of the batch's earlier statements.
 func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
 	l := &longStatement{typ: m.typ, st: m.st, openOutcome: before}
 	if m.n <= maxLongStatement {

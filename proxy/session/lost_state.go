@@ -68,8 +68,8 @@ func stateLostError(p pin, statement bool) []byte {
 // stateLost returns the error that ends the session if the lost primary connection held state that cannot be
 // restored. It returns nil if the session can continue.
 func (x *exchange) stateLost(gone *server, open bool, l lossError) []byte {
-	// Classify the statements with unknown functions again, because the catalog may have been reloaded since
-	// they ran.
+	// Some statements called functions that were missing from the cached catalog. Classify them again,
+	// because the catalog may have been reloaded since they ran.
 	if x.settings.pinned(pinUnclassified) {
 		x.settings.recheckUnclassified(x.server[Primary])
 	}

@@ -51,8 +51,8 @@ func (c *Core) serverLost(slot Slot, why string) {
 		return
 	}
 	refused := s.status == serverRefused
-	// The server ran nothing after the failed reset or setting, so the session has no state in this
-	// connection.
+	// If the connection ended because a reset or a setting failed, the server ran none of the client's
+	// messages. The session then has no state in this connection to lose.
 	if refused {
 		c.settings.unpin(pinBound)
 	}
@@ -63,8 +63,8 @@ func (c *Core) serverLost(slot Slot, why string) {
 		c.exchange.conn(Primary).reportLostWrites(c.env)
 	}
 	if slot == Primary && !refused {
-		// The server may have run the client's messages even if it never answered the internal queries before
-		// them.
+		// Treat the reset and the settings as applied. Even if the server never answered those internal
+		// queries, it may have run the client's messages that followed them.
 		c.exchange.setupDone()
 	}
 	c.exchange.clearSlot(slot)
@@ -106,9 +106,9 @@ func (c *Core) serverLost(slot Slot, why string) {
 	c.listenOnOwnConn()
 }
 
-// recheckWrites classifies the messages in the replay buffer again before they are sent a second time. After
-// a schema change, a statement that was classified as a read may have written. If so, the batches are not
-// sent again and are treated as possible writes.
+// recheckWrites classifies the messages that were in flight on the lost primary again, before they are sent a
+// second time. After a schema change, a statement that was classified as a read may have written. If so, the
+// batches are not sent again and are treated as possible writes.
 func (x *exchange) recheckWrites(gone *server) {
 	replay := &x.replay
 	if replay.slot != Primary || replay.incomplete || !slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return replay.mayWriteNow(x.statements, m) }) {
@@ -121,9 +121,9 @@ func (x *exchange) recheckWrites(gone *server) {
 	}
 }
 
-// recoverBatches decides whether to replay or fail the batches that a lost server did not complete (rules 2
-// to 4). open is true if the end of the last batch was not sent. It returns true if the batches are to be
-// replayed on the primary.
+// recoverBatches decides whether to send again or to fail the batches that a lost server did not complete
+// (rules 2 to 4 at the top of this file). open is true if the end of the last batch was not sent. It returns
+// true if the caller must send the batches again, to the primary.
 func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossError) (again bool) {
 	replay := &x.replay
 	unfinished := gone.clientPending > 0 || open
@@ -221,8 +221,9 @@ func firstUncertain(all []lostBatch, state txState) int {
 	return len(all)
 }
 
-// failLostBatches sends the client an error for each batch that a lost server did not complete. The SQLSTATE
-// is 08007 if the batch may have committed (rule 3), and 40001 otherwise (rule 4).
+// failLostBatches sends the client an error for each of its batches that a lost server did not complete,
+// unless the batch has already failed. The SQLSTATE is 08007 if the batch may have committed, and 40001
+// otherwise (rules 3 and 4 at the top of this file).
 func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossError) {
 	x.forgetTransaction(slot)
 	x.writableCold()
@@ -274,8 +275,8 @@ func (x *exchange) failLostBatches(slot Slot, gone *server, open bool, l lossErr
 	if x.cold.lostTx.set(state, nil); state != txOutside && !reported {
 		x.cold.lostTx.set(state, l.error(pgerrcode.SerializationFailure))
 	}
-	// Classify the queued messages again, because they were classified for a transaction or connection that
-	// no longer exists.
+	// Empty the queue, so that Client classifies its messages again. They were classified for a transaction
+	// or connection that no longer exists.
 	if state != txOutside || x.input.batch.slot == slot || !x.input.batch.begun() {
 		x.input.requeue(x.statements)
 	}

@@ -35,8 +35,8 @@ func (l *lostTx) set(state txState, unreported []byte) {
 	}
 }
 
-// open reports whether the core responds to the client's messages itself. failed reports whether it responds
-// as a server does in a failed transaction.
+// open reports whether a lost transaction is in progress, so that the core answers the client's messages in
+// place of a server. failed reports whether the client has yet to end that transaction.
 func (l *lostTx) open() bool   { return l.state != lostTxNone }
 func (l *lostTx) failed() bool { return l.state == lostTxFailed }
 
@@ -49,9 +49,9 @@ func (l *lostTx) refuse(raw []byte) []byte {
 	return raw
 }
 
-// end returns the response to a statement that PostgreSQL accepts in a failed transaction. ROLLBACK TO and
-// AND CHAIN fail, because the savepoints and the server are gone. COMMIT fails if the client does not yet
-// know that the transaction was lost.
+// end returns the response to a statement that PostgreSQL accepts in a failed transaction, such as COMMIT or
+// ROLLBACK. ok is false if the response is an error. ROLLBACK TO and AND CHAIN fail, because the savepoints
+// and the server are gone. COMMIT fails if the client does not yet know that the transaction was lost.
 func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 	if v.Effects&lb.EffectEnd == 0 || v.Effects&lb.EffectChain != 0 {
 		return l.refuse(proxyError(pgerrcode.SerializationFailure, "the transaction was lost with its server, try again")), false
@@ -84,8 +84,9 @@ func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	return taken
 }
 
-// answerInFailedTx responds to a message in the lost transaction. It returns false for a multi-statement
-// Query that starts by ending the transaction, because a server must run the rest.
+// answerInFailedTx responds to a message in the lost transaction. It returns false if a server must run the
+// message instead. That applies to a multi-statement Query that starts by ending the transaction, once the
+// client knows of the loss.
 func (x *exchange) answerInFailedTx(typ byte, b []byte) bool {
 	l := &x.cold.lostTx
 	m := x.statements.classify(typ, b, false)

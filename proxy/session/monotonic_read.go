@@ -67,7 +67,8 @@ func (pl *router) visibilityChecked(number uint32, shows bool) bool {
 	case shows:
 		m.unconfirmed = false
 	case pl.attaching != None || len(pl.input.queued) == 0 && !pl.exchange.replayPending():
-		// No batch is ready to be sent, so ignore the failure. The check is repeated when one is ready.
+		// The check failed, but no batch is ready to be sent, so ignore the result. The check is repeated
+		// when a batch is ready.
 	case b.visibilityFailures == maxVisibilityFailures && pl.exchange.busy() == None:
 		b.failure = proxyError(pgerrcode.SerializationFailure, "a commit that is visible on a standby may not be visible on the primary yet, try again")
 		if pl.exchange.conn(Primary).tx == pgwire.TxInTransaction {

@@ -35,8 +35,8 @@ func (o *Output) Take(dst [][]byte, input []byte) [][]byte {
 	return dst
 }
 
-// Swap returns the buffer that backs the slices from the last Take, and replaces it with spare. spare may be
-// nil. Its contents will be overwritten.
+// Swap hands the output's buffer over to the caller, so that the slices from the last Take remain valid. The
+// output continues with spare as its buffer and overwrites its contents. spare may be nil.
 func (o *Output) Swap(spare []byte) (own []byte) {
 	own, o.own = o.own, spare[:0]
 	return own

@@ -17,7 +17,7 @@ type pin uint16
 const (
 	pinUnknown      pin = 1 << iota // the session has state that cannot be reproduced on another connection
 	pinTemporary                    // temporary relations, which hide permanent ones of the same name
-	pinIsolation                    // transactions may not default to READ COMMITTED and read-write
+	pinIsolation                    // the session's default transaction mode may differ from READ COMMITTED, READ WRITE
 	pinListen                       // the session listens on its own connection
 	pinLock                         // session-level advisory locks
 	pinCursor                       // WITH HOLD cursors
@@ -102,11 +102,11 @@ func (own *settings) predictPins(s *server, v *lb.Verdict) {
 }
 
 // scheduleStateQuery handles a statement that may change session state in ways that its text does not reveal.
-// It records what the core must fetch from the primary after the transaction. That query cannot run on a
-// standby, so a statement on a standby pins the session with pinUnknown instead.
+// It records what the core must ask the primary after the transaction. The core cannot ask a standby, so a
+// statement that runs there pins the session with pinUnknown instead.
 func (own *settings) scheduleStateQuery(s *server, v *lb.Verdict) {
-	// s may also be the placeholder for an empty slot. In that case the next primary connection runs the
-	// query.
+	// Test for the standby, because s may also be the placeholder for an empty slot (noServer). In that case
+	// the next primary connection runs the query for the session's state.
 	if s.slot == Standby {
 		own.pins |= pinUnknown
 		return
@@ -154,8 +154,8 @@ func (own *settings) predictCallPins(s *server, b []byte) {
 // prepared statement for sql, or nil.
 func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sql []byte) {
 	// If the statement calls a function that is not in the cached catalog, decide whether to pin the session
-	// after the catalog has been reloaded. Also postpone the decision if the statement runs on a standby and
-	// would need a state query, because that query cannot be run there later.
+	// after the catalog has been reloaded. This also covers such a statement on a standby if the core would
+	// have to query the server for the session's state, which it cannot do on a standby.
 	if v != nil && v.Unknown && (v.Effects&lb.EffectMayChangeState != 0 || v.AsksLater || v.Asks && s.slot != Primary) && own.recheckLater(sql) {
 		known := *v
 		known.Asks = false
