@@ -37,6 +37,8 @@
 //   - A commit that the session saw on a standby is not yet visible on the primary (monotonic_read.go), or a
 //     commit's wait for a synchronous standby was canceled (cancelled_wait.go).
 //   - The result columns of a prepared statement have changed (reprepare.go).
+//   - A read-only session sends a statement that may write (refuse_writes.go).
+//   - Notifications were lost, or too many of them are waiting for a transaction to end (listen.go).
 //
 // # Structure
 //

@@ -205,7 +205,8 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 }
 
 // mayNameTemp reports whether sql may put pg_temp in search_path. In that case CREATE TABLE can create a
-// temporary table without the TEMP keyword.
+// temporary table without the TEMP keyword. Backslashes and U& escapes also count, because they can hide the
+// name.
 func mayNameTemp(sql []byte) bool {
 	return bytes.Contains(bytes.ToLower(sql), []byte("pg_temp")) || bytes.IndexByte(sql, '\\') >= 0 || bytes.Contains(bytes.ToLower(sql), []byte("u&"))
 }
@@ -227,9 +228,9 @@ func (own *settings) recheckLater(sql []byte) bool {
 	return true
 }
 
-// recheckUnclassified classifies again the statements whose functions were unknown when they ran. If a
-// function is still unknown after the catalog was read, it does not exist or the read failed. The server is
-// then queried for the session's state.
+// recheckUnclassified classifies again the statements that called functions missing from the cached catalog,
+// and pins the session accordingly. If a function is still unknown after the catalog was read, it does not
+// exist or the read failed. The core then asks the server for the session's state.
 func (own *settings) recheckUnclassified(primary *server) {
 	read := own.env.Sharing().Proof != 0 || own.env.CatalogReads() >= own.unclassifiedUntil
 	for i, u := range own.unclassified {
@@ -258,8 +259,8 @@ func (own *settings) recheckUnclassified(primary *server) {
 	own.pinsBeforeTx &^= pinUnclassified
 }
 
-// predictPinsInFlight restores the pins of the statements in flight after the session's pins were cleared or
-// replaced.
+// predictPinsInFlight pins the session again for the state that the statements in flight may create. It is
+// called after the session's pins were cleared or replaced.
 func (own *settings) predictPinsInFlight(s *server) {
 	for i := s.head; i < len(s.responses); i++ {
 		own.predictTextPins(s, s.responses[i].verdict, s.responses[i].st, s.responses[i].sqlText())
@@ -276,14 +277,14 @@ func (own *settings) notePinsBeforeTx(command txCommand, v *lb.Verdict) {
 			own.unclassified[i].beforeTx = true
 		}
 	case command == commandUnknown && (v == nil || v.Effects&(lb.EffectBegin|lb.EffectEnd) != 0):
-		own.pinsBeforeTx = pinBound // the query may create any pin before it begins a transaction
+		own.pinsBeforeTx = pinBound // assume every pin, because the query may create any state before its BEGIN
 	}
 }
 
 // dropLostPins clears the pins for state that lived in the lost primary connection, and returns the pins
-// whose state the client has lost. undone means that the open transaction was rolled back. The state that it
-// created is then not lost, because it would be gone anyway. Advisory locks are the exception, because they
-// survive a ROLLBACK.
+// whose state the client has lost. undone means that the open transaction was rolled back. State created by
+// that transaction then does not count as lost, because the rollback would have removed it anyway. Advisory
+// locks still count, because they survive a ROLLBACK.
 func (own *settings) dropLostPins(undone bool) pin {
 	lost := own.pins & pinBound
 	if undone {
@@ -303,7 +304,7 @@ type Pin struct {
 	word   string    // word that represents the pin in the result of queryPins
 }
 
-// AllPins lists every reason for which a session can be pinned.
+// AllPins lists the reasons for which a session keeps its primary connection between transactions.
 var AllPins = []Pin{
 	{"temporary table", "DROP or DISCARD TEMP", pinTemporary, lb.EffectTemp, "temporary"},
 	{"LISTEN", "UNLISTEN *", pinListen, lb.EffectListen, "listen"},
@@ -318,7 +319,8 @@ func (c *Core) Pinned() bool {
 	return c.exchange.pooled() && (c.settings.pinned(pinBound) || !c.statements.allRetained(false)) && c.exchange.conn(Primary).attached() && !c.OnPrimary()
 }
 
-// Pins returns the session's pins. It returns nil unless the session is in transaction mode.
+// Pins returns the reasons why the session keeps its primary connection between transactions. It returns nil
+// unless the session is in transaction mode.
 func (c *Core) Pins() (all []Pin) {
 	for _, p := range AllPins {
 		if c.exchange.pooled() && (c.settings.pinned(p.pin) || p.pin == 0 && !c.statements.allRetained(false)) {
@@ -355,8 +357,9 @@ func (own *settings) recheck(by pin) { own.recheckPins = own.recheckPins || own.
 // pinned, or a query is due that checks whether its pins still apply.
 func (own *settings) mayRelease() bool { return !own.pinned(pinBound) || own.recheckPins }
 
-// canRecheckPins reports whether a query that checks the session's pins is due and could remove them. No
-// query can rule out unknown state.
+// canRecheckPins reports whether the core should now ask the server which of the session's pins still apply.
+// It returns false while the session has unknown state or unclassified statements, because the answer could
+// not unpin the session.
 func (own *settings) canRecheckPins() bool {
 	return own.recheckPins && own.pinned(pinBound) && !own.pinned(pinUnknown|pinUnclassified)
 }

@@ -44,8 +44,8 @@ func (x *exchange) awaitsEarlierBatches(typ byte, body []byte) bool {
 // enough to keep the server busy.
 const maxInFlight = 1024
 
-// awaitsPipelineRoom reports whether the client's next message must wait because the pipeline is full. The
-// wait ends when half of the pending responses have arrived.
+// awaitsPipelineRoom reports whether the client's next message must wait because a connection has maxInFlight
+// pending responses. The wait ends when half of them have arrived.
 func (x *exchange) awaitsPipelineRoom() bool {
 	return len(x.server[Primary].responses)+len(x.server[Standby].responses) > maxInFlight/2 && x.pipelineFull()
 }
@@ -87,8 +87,8 @@ func usesUnnamed(typ byte, body []byte) bool {
 }
 
 // noteBatchEffect records whether the next batch must wait for the batch that was just sent to s, because
-// that batch may change the session's state. listens is true if the batch's ReadyForQuery may have to wait
-// for notifications.
+// that batch may change the session's state. listens is true if the session uses the shared LISTEN
+// connection, which may delay the batch's ReadyForQuery.
 func (x *exchange) noteBatchEffect(s *server, listens bool) {
 	outcome := &s.responses[len(s.responses)-1].outcome
 	begins := outcome.statements == 1 && outcome.last == commandBegin

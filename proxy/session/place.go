@@ -16,7 +16,7 @@ type routeFacts struct {
 	attached bool // the session has a primary connection
 	tx       byte // transaction status of the primary connection
 	copying  bool // the primary is in COPY FROM STDIN
-	unsynced bool // the primary ignored a Sync during COPY, so its transaction is open
+	unsynced bool // the primary ignored a Sync during COPY and still waits for the end of the batch
 	moved    bool // a read-only transaction is moving to the primary
 
 	standbyFits bool // the standby can run the messages and has replayed enough WAL
@@ -27,10 +27,10 @@ type routeFacts struct {
 	movable      bool // the transaction can move to the primary even after a result
 	timeReported bool // an earlier query used the transaction's start time
 	needsTime    bool // the queued messages depend on the current time
-	standbyLags  bool // the standby could run the messages, but lacks other sessions' writes
-	// canDelaySnapshot is true if a REPEATABLE READ transaction has not taken its snapshot yet and the writes
-	// that the standby lacks have completed. The transaction can then wait briefly for the standby to catch
-	// up.
+	standbyLags  bool // the standby could run the messages, but has not replayed other sessions' writes
+	// canDelaySnapshot is true if a REPEATABLE READ transaction has not taken its snapshot yet, and none of
+	// the writes that the standby lacks is still running on the primary. The transaction can then wait
+	// briefly for the standby to catch up.
 	canDelaySnapshot bool
 }
 
@@ -39,8 +39,8 @@ type placement uint8
 
 const (
 	placeRead placement = iota // to a standby that has caught up, or else to the primary
-	// placeOnPrimary sends the messages to the primary, but not while the batch waits to check again that the
-	// commits seen on a standby are visible there.
+	// placeOnPrimary sends the messages to the primary. They are held back while the batch waits for the
+	// commits that the session saw on a standby to become visible on the primary (see monotonicRead).
 	placeOnPrimary
 	placeOnPrimaryNow // to the primary immediately, e.g. to continue work in progress there
 	placeOnStandby
@@ -65,8 +65,8 @@ func place(f routeFacts) placement {
 	case f.attached && f.tx == pgwire.TxInTransaction && !f.unsynced:
 		return placeOnPrimary
 	case f.attached && (f.tx != pgwire.TxIdle || f.unsynced || f.moved):
-		// A failed transaction reads no data, so it need not wait for commits to become visible. The other
-		// cases continue work that is already in progress on the primary.
+		// Do not wait for commits seen on a standby to become visible on the primary. A failed transaction
+		// reads no data, and the other cases continue work that is already in progress on the primary.
 		return placeOnPrimaryNow
 
 	case f.readOnly && f.standbyFits:
@@ -87,9 +87,9 @@ func place(f routeFacts) placement {
 	case f.kind > batchShows:
 		return placeRead
 
-	// A lone Sync and pgproxy's SHOW commands need no data and no particular server, so they use a connection
-	// that the session already has. If there is none, SHOW goes to the primary and other messages are routed
-	// like a read.
+	// A lone Sync and pgproxy's SHOW commands need no data and no particular server, so they use the
+	// session's primary connection, or else its standby connection if the standby has caught up. Without
+	// either, SHOW goes to the primary and other messages are routed like a read.
 	case f.attached:
 		return placeOnPrimaryNow
 	case f.standbyFits:
@@ -120,16 +120,16 @@ func (pl *router) routeFacts() routeFacts {
 			f.canDelaySnapshot = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.primaryOnlyTx()
 		}
 	case f.kind <= batchShows:
-		// The standby must have caught up even for a batch that reads no data. A server that sent the
-		// session's last response is assumed to have everything that the session has seen, so the next read
-		// would use it without a check.
+		// The standby must have caught up even for a batch that reads no data. The core assumes that the
+		// server that responded last has everything that the session has seen. After this batch, the next
+		// read would therefore use the standby without checking it.
 		f.standbyFits = s.attached() && pl.caughtUp(s.backend, s.run)
 	}
 	return f
 }
 
-// route acts on the routing decision where, and returns the connection (Primary or Standby) to which the
-// queued messages are sent. It returns None if they must wait.
+// route carries out a routing decision (where), and returns the slot to which the queued messages must be
+// sent. It returns None if they must wait.
 func (c *Core) route(where placement) Slot {
 	switch where {
 	case placeRead:
@@ -148,11 +148,11 @@ func (c *Core) route(where placement) Slot {
 		}
 		return Standby
 	case placeLater:
-		// wait until the standby catches up or StopWaiting is called
+		// The open read-only transaction waits until its standby catches up or StopWaiting is called.
 		if c.exchange.inStandbyTx() && c.exchange.busy() == None {
 			if c.input.batch.writesRound == InFlight {
-				// A write that the read must see is still in flight. Request a sample, whose arrival makes
-				// the core look at that write again.
+				// Another session's write that the read must see has not completed yet. Request a WAL
+				// position sample, because its arrival makes the core check that write again.
 				c.env.RequestSample()
 			}
 			c.router.waitForSample(true)
@@ -166,9 +166,11 @@ func (c *Core) route(where placement) Slot {
 	return None
 }
 
-// toPrimary returns Primary, or None while the batch waits to check again that the commits seen on a standby
-// are visible on the primary (see monotonicRead). If the transaction used now() on a standby before it moved
-// to the primary, a batch that depends on the time fails, because now() has changed.
+// toPrimary returns Primary, or None while the batch waits for the commits that the session saw on a standby
+// to become visible on the primary (see monotonicRead).
+//
+// It also fails a batch that depends on the current time, if the transaction used now() on a standby and then
+// moved to the primary. now() would return a different value there.
 func (pl *router) toPrimary() Slot {
 	if first, retimed := pl.exchange.hasRetimed(); retimed && dependsOnTime(pl.input.queued) {
 		pl.env.NotePrimaryOnly(first)

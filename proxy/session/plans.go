@@ -35,8 +35,9 @@ func changesParseSettings(v *lb.Verdict) bool {
 	return v.Unread || v.Unknown || v.MovesMeaning || v.Effects&effects != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, lb.DecidesMeaning)
 }
 
-// unsettledParseKey takes the place of the key that identifies the settings that affect parsing, while the
-// connection's settings may differ from those recorded for the session.
+// unsettledParseKey is the placeholder for a parse key that is currently uncertain. A parse key identifies
+// the values of the settings that affect parsing, such as search_path. It is uncertain while the connection's
+// settings may differ from those recorded for the session.
 const unsettledParseKey = "\x02"
 
 // currentParseKey returns a key that identifies the settings, such as search_path, under which s currently
@@ -59,8 +60,9 @@ func (s *server) notePlans(now string) {
 }
 
 // discardForeignPlans sends DISCARD PLANS if the next messages, or the rest of their batch or transaction,
-// may use other sessions' plans under different settings. It is sent ahead of BEGIN, because inside a
-// transaction DISCARD would take the snapshot.
+// may use plans that other sessions cached under different settings. now identifies the current settings
+// (settings.currentParseKey). A BEGIN counts as a use of the plans, because a DISCARD sent later, inside the
+// transaction, would take the transaction's snapshot.
 func (s *server) discardForeignPlans(env Env, next []message, now string) {
 	if !s.plans.inherited || s.tx == pgwire.TxFailed {
 		return

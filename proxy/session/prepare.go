@@ -28,7 +28,7 @@ type preparer struct {
 	// they are uncertain.
 	parseKey  string
 	inBatch   bool // a client batch has started, so use Flush rather than Sync to get responses
-	replaying bool // batches are waiting for replay and may need several statements at once
+	replaying bool // interrupted batches are waiting to be sent again, and may need many statements at once
 }
 
 func (x *exchange) preparer(slot Slot) preparer {
@@ -59,8 +59,8 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 			s.reserveName(name, m.prev)
 		}
 		if m.st.shared == nil && m.prev == nil && bytes.IndexByte(m.st.sqlText(), '$') >= 0 {
-			// Record the parameter types, so that other servers use the same ones even after a column has
-			// changed.
+			// Ask for the statement's parameter types and record them. Other servers can then be given the
+			// same types, even after the type of a column has changed.
 			e.reason = describeLearn
 		}
 		s.markDirty(connResettable)
@@ -74,8 +74,8 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 	return text
 }
 
-// ensureForMessage prepares the message's statement on the server if it is missing there. It returns the
-// statement's name on the server.
+// ensureForMessage prepares the statement that m refers to on the server, if it is missing there. It returns
+// the statement's name on the server.
 func (p preparer) ensureForMessage(m *message) string {
 	if m.prepared {
 		return m.st.nameOn(m.name)
@@ -105,7 +105,8 @@ func (p preparer) ensureStatement(name string, st *statement) string {
 }
 
 // makeRoom closes the least recently used shared statements until the connection has room for one more. It
-// does nothing during a replay, because the waiting batches may need more statements than the limit allows.
+// does nothing while interrupted batches wait to be sent again, because together they may need more
+// statements than the limit allows.
 func (p preparer) makeRoom() {
 	s := p.s
 	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replaying {
@@ -118,12 +119,12 @@ func (p preparer) makeRoom() {
 func (p preparer) ensureNamed(m *message) {
 	v := m.verdict
 	if (m.typ == pgwire.Bind || m.typ == pgwire.Describe) && m.st != nil {
-		v = m.st.verdict // the server also needs the named statement to describe an EXECUTE
+		v = m.st.verdict // to describe an SQL EXECUTE, the server needs the statement that it names
 	}
 	if v == nil || v.Effects&namedStatementEffects == 0 {
 		return
 	}
-	m.prepared = false // the name may refer to another statement afterward
+	m.prepared = false // check the message's own statement again, because its name may be reassigned
 	runs := v.Effects&lb.EffectExecute != 0
 	if !runs && m.typ != pgwire.Execute {
 		return
@@ -153,13 +154,13 @@ func (p preparer) ensureQueried(m *message) {
 		return
 	}
 	s := p.s
-	// Preparing a statement takes the transaction's snapshot, which must not precede a LOCK TABLE or SET
-	// TRANSACTION in the query. In that case a missing statement is not prepared, and the server rejects the
-	// EXECUTE.
+	// Preparing a statement takes the transaction's snapshot, and that must not happen before a LOCK TABLE or
+	// SET TRANSACTION in this query. In that case (late) a missing statement is not prepared, and the server
+	// rejects the EXECUTE.
 	late := v.Effects&(lb.EffectIsolation|lb.EffectLockTable) != 0 && (s.tx != pgwire.TxIdle || s.clientPending > 0)
 	// After an error in the extended protocol, the server skips everything up to the next Sync, including
-	// this query. So if the client's earlier messages have no Sync yet, do not add one: the query would then
-	// run despite an error.
+	// this query. So if the client's earlier messages are not yet followed by a Sync, the core must not add
+	// one. It would make this query run despite an earlier error.
 	unsynced := s.pending() > 0 && slices.Contains([]byte{pgwire.Parse, pgwire.Bind, pgwire.Describe, pgwire.Execute, pgwire.Close}, s.responses[len(s.responses)-1].kind)
 	for _, name := range p.namedBy(v) {
 		pushed := len(s.responses)
@@ -198,8 +199,9 @@ func (p preparer) prepareAll() {
 	}
 }
 
-// settingsDiffer reports whether name is the statement's shared server-side name and stands for other parse
-// settings, such as search_path, than the connection currently has.
+// settingsDiffer reports whether the statement would be used under other settings than those it was shared
+// for. That is the case if name is its shared name on the server, and the connection's current settings that
+// affect parsing, such as search_path, differ from those that the name represents.
 func (p preparer) settingsDiffer(name string, st *statement) bool {
 	return st.shared != nil && name == st.shared.name && st.shared.parseKey != p.parseKey
 }
@@ -229,9 +231,10 @@ func (p preparer) hasStatement(name string, st *statement) bool {
 	return true
 }
 
-// statementReady reports whether the server is ready for the prepared statement that the message uses. If the
-// server lacks the statement, statementReady prepares and describes it, and returns false. The message then
-// waits until the result columns have been compared with those that the client knows.
+// statementReady reports whether the message can be sent now, as far as its prepared statement is concerned.
+// If the server lacks a statement whose result columns the client knows, statementReady normally prepares and
+// describes it, and returns false. The message then waits until the new result columns have been compared
+// with the known ones.
 func (p preparer) statementReady(m *message) bool {
 	st := m.st
 	name := m.name
@@ -304,8 +307,8 @@ func (p preparer) describe(name string, st *statement, why describeReason) {
 	s := p.s
 	waits := why == describeFirst && p.inBatch
 	s.inject(pgwire.AppendDescribe(nil, 'S', name), pendingResponse{kind: pgwire.Describe, st: st, name: name, reason: why, awaited: waits})
-	// Inside a client batch, Flush requests the response. Before a batch, Sync is used, so that an error does
-	// not make the server skip the batch.
+	// Make the server send the description. Inside a client batch, use Flush. Before a batch, use Sync, so
+	// that an error does not make the server skip the client's batch.
 	switch {
 	case why == describeLearn: // no message waits for the description
 	case p.inBatch:
@@ -315,8 +318,9 @@ func (p preparer) describe(name string, st *statement, why describeReason) {
 	}
 }
 
-// readyToReplay prepares the statements that the replayed messages use and the primary lacks. It returns
-// false if the replay must wait for their descriptions.
+// readyToReplay prepares the primary for messages that are about to be sent again. It prepares and describes
+// the statements that the primary lacks and whose result columns the client already knows. It returns false
+// if the messages must wait for those descriptions.
 func (p preparer) readyToReplay(messages []message) bool {
 	s := p.s
 	if s.describing > 0 {
@@ -352,14 +356,16 @@ func (p preparer) rejectStatement(typ byte, st *statement) bool {
 	if !p.isRejected(st) {
 		return false
 	}
-	const portal = "cached plan must not change result type" // nonexistent portal; the name appears in the server log
+	// name of a portal that does not exist, chosen to explain the error in the server log
+	const portal = "cached plan must not change result type"
 	body := append([]byte(portal), 0, 0, 0, 0, 0)
 	p.s.inject(pgwire.AppendMessage(nil, pgwire.Execute, body), pendingResponse{kind: typ, st: st, rejects: true})
 	return true
 }
 
 // describePrepared sends a Describe for a statement created by PREPARE. The result columns are recorded, so
-// that a change can be detected when the statement is prepared on another connection.
+// that a change can be detected when the statement is prepared on another connection. It acts only in
+// transaction mode, and only if no client batch is in progress on the connection.
 func (p preparer) describePrepared(st *statement) {
 	if s := p.s; p.store != nil && s.clientPending == 0 && !p.inBatch && s.version(st.name) == st.version {
 		p.describe(st.name, st, describeLearn)

@@ -23,8 +23,8 @@ type readPosition struct {
 	primaryReads, maxPrimaryReads int32
 	waiting                       bool // the queued messages are waiting for a WAL position sample
 
-	// notified is true if the primary has sent a notification since a standby was last known to have caught
-	// up.
+	// notified is true if the client has received a notification (NOTIFY) from the primary since a standby
+	// was last known to have caught up.
 	notified bool
 	// firstRead is true until the session's first read, if Start.FirstReadWaits is set. If no standby is
 	// known to have caught up, that read waits for a new WAL position sample instead of going to the primary,
@@ -32,18 +32,21 @@ type readPosition struct {
 	firstRead bool
 
 	set   bool
-	round uint64 // a standby must have replayed the WAL position of a later round than this
+	round uint64 // a standby must have replayed a WAL position that was sampled after this round
 }
 
-// noteResponse advances the read position after the server in slot has responded. Any other standby may serve
-// the session's next read only after it has replayed a WAL position sampled after this moment.
+// noteResponse advances the read position after the server in slot has responded. From now on, any other
+// standby must replay a WAL position sampled after this moment before it serves the session, unless
+// Env.ReadsOwnWrites is false.
 func (pl *router) noteResponse(slot Slot) {
 	position := &pl.readPosition
 	position.answeredBy = pl.exchange.conn(slot).run
 	if slot == Standby {
 		position.standby, position.standbyRun = pl.exchange.conn(slot).backend, position.answeredBy
 	}
-	if position.notified { // the standby's response may be older than the notification
+	// The client has received a notification from the primary, and a standby's response may predate the
+	// change that it announced. So treat the primary as the server that responded last.
+	if position.notified {
 		position.answeredBy = pl.exchange.conn(Primary).run
 	}
 	position.set, position.round = true, pl.env.Mark()
@@ -65,10 +68,12 @@ func (pl *router) noteNotification() {
 	pl.noteResponse(Primary)
 }
 
-// minPrimaryReads and primaryReadsCap bound the number of reads that go to the primary before one waits for
-// the standby to catch up. Reads do not always wait, because sampling the WAL positions is slower than a read
-// on the primary. But some must wait: each response from the primary advances the position that the standby
-// must reach, so a session that reads continuously would never return to it.
+// minPrimaryReads and primaryReadsCap are the lower and upper bounds of maxPrimaryReads, the number of reads
+// that go to the primary before one waits for the standby to catch up.
+//
+// Most reads do not wait, because sampling the WAL positions is slower than a read on the primary. But some
+// must. Each response from the primary advances the position that the standby must reach, so a session that
+// reads continuously would otherwise never return to the standby.
 const (
 	minPrimaryReads = 4
 	primaryReadsCap = 4096
@@ -102,8 +107,8 @@ func (pl *router) stopWaiting() (again bool) {
 		position.waiting = false
 		return true
 	case position.waiting:
-		// Wait less often from now on, but only if the read waited because the session had used up its reads
-		// on the primary. It may also have waited for another reason, such as a busy pool.
+		// Make later reads wait less often, but only if this read waited because the session had reached
+		// maxPrimaryReads. It may also have waited for another reason, such as a busy pool.
 		if position.primaryReads >= position.maxPrimaryReads {
 			position.maxPrimaryReads = min(4*position.maxPrimaryReads, primaryReadsCap)
 		}
@@ -119,8 +124,8 @@ func (pl *router) readQueued() bool {
 }
 
 // caughtUp reports whether the standby is known to have replayed everything that the session has seen or
-// written. If not, it requests a new sample of the WAL positions. run is the ID of the standby's current run,
-// which changes on restart, or 0 if unknown.
+// written. If not, it requests a new sample of the WAL positions. It always returns true if
+// Env.ReadsOwnWrites is false. run is an ID that changes when the standby restarts, or 0 if unknown.
 func (pl *router) caughtUp(backend string, run uint64) bool {
 	position := &pl.readPosition
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
@@ -145,12 +150,12 @@ func (pl *router) hasOthersWrites(backend string) bool {
 		for i := range pl.input.queued {
 			m := &pl.input.queued[i]
 			if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
-				continue // the Bind that follows has stricter requirements
+				continue // skip the Parse, because the Bind that follows depends on at least the same writes
 			}
 			snapshot = snapshot || m.beginsReadOnlyTx() && m.verdict.Effects&lb.EffectIsolation != 0
 			if tables, ok := m.reads(); ok {
 				if snapshot {
-					tables = lb.Tables{} // any table, because the whole transaction uses this snapshot
+					tables = lb.Tables{} // the zero value means all tables: later statements will use this snapshot too
 				}
 				b.writesRound = max(b.writesRound, pl.env.LastWrite(tables))
 			}
@@ -228,8 +233,8 @@ func replayed(env Env, backend string, round uint64) bool {
 // stop, so the read normally does not wait.
 //
 // crowded means that the primary would not respond soon, because it accepts no new work or its pool has a
-// long queue. The read then waits. A sample arrives sooner, and a response from the primary would send the
-// next reads there too.
+// long queue. The read then waits, for two reasons. The sample is likely to arrive sooner. And a response
+// from the primary would advance the read position, so that the next reads would go to the primary too.
 func (position *readPosition) mustWait(written, crowded bool) bool {
 	position.maxPrimaryReads, position.waiting = max(position.maxPrimaryReads, minPrimaryReads), false
 	switch {

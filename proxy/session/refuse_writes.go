@@ -73,24 +73,25 @@ type readOnlySession struct {
 	on      bool
 	set     bool // the session may have changed a setting at some point
 	changed bool // default_transaction_read_only may have been turned off again
-	ended   bool // the batch may have ended a transaction, and the next one may default to read-write
+	ended   bool // the batch may have ended a transaction, and the next transaction may start read-write
 	// unproven is true if the open transaction ran a statement on a standby that was not proven to stay in
 	// read-only mode. If the standby is promoted, the transaction may only end or run statements that change
-	// nothing (rule 5).
+	// nothing (rule 5 at the top of this file).
 	unproven bool
 }
 
-// SetWritable sets whether the server of a read-only session is the primary, or may be promoted at any
-// moment.
+// SetWritable tells a read-only session whether its server can accept writes. on is true if the server is the
+// primary or may be promoted at any moment.
 func (c *Core) SetWritable(on bool) {
 	if s := c.exchange.conn(Primary); s.attached() {
 		s.writable = on
 	}
 }
 
-// beginReadOnly turns default_transaction_read_only on before a batch of a read-only session (rule 1). It is
-// safe to call again while the batch waits. No new SET is needed while other batches are in flight, because
-// batches are pipelined only behind batches that change no setting (see pipeline.go).
+// beginReadOnly turns default_transaction_read_only on before a batch of a read-only session (rule 1 at the
+// top of this file). It is safe to call again while the batch waits. It sends nothing inside a transaction or
+// while other batches are in flight. Those batches cannot have changed a setting, because this batch would
+// then have waited for them (see pipeline.go).
 func (x *exchange) beginReadOnly() {
 	s, r := x.server[Primary], &x.readOnlySession
 	if !r.on || s.input != inputMessages {
@@ -116,8 +117,8 @@ func (x *exchange) defaultToReadOnly(s *server) {
 }
 
 // checkReadOnly decides whether to refuse the next message of a read-only session because it could lead to a
-// write (rules 2 to 5). It stores the result in m.refused. b is the message, or the start of a large message.
-// It returns false if the message must wait until the catalog has been read.
+// write (rules 2 to 5 at the top of this file). It stores the result in m.refused. b is the message, or the
+// start of a large message. It returns false if the message must wait until the catalog has been read.
 func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	runs := m.typ == pgwire.Query || m.typ == pgwire.Execute
@@ -142,8 +143,8 @@ func (x *exchange) checkReadOnly(m *message, b []byte) bool {
 		sql, _, _ := pgwire.CString(b[pgwire.HeaderLen:])
 		return x.checkText(m, v, sql, false)
 	case m.st == nil:
-		// The message names either a cursor, whose query was checked at DECLARE, or something that does not
-		// exist.
+		// The core knows no prepared statement for this message. It refers either to a cursor, whose query
+		// was checked at DECLARE, or to something that does not exist. Both are harmless.
 	case m.st.userTypes && x.sharing.TypesEscape:
 		m.refused = refusedUnproven
 	default:
@@ -164,9 +165,9 @@ func (x *exchange) mayHaveEffects(m *message) bool {
 		v.Effects&lb.EffectEnd != 0 && !v.Rollback && x.settings.pinned(pinCursor)
 }
 
-// checkText refuses m unless its query string, and the prepared statements that it runs with EXECUTE, are
-// proven to stay in read-only mode (rule 3). executed is true if sql is one of those statements. It returns
-// false if the message must wait for the catalog.
+// checkText refuses m unless the query string sql is proven to stay in read-only mode (rule 3 at the top of
+// this file). It calls itself, with executed set to true, for each prepared statement that sql runs with
+// EXECUTE. It returns false if the message must wait for the catalog.
 func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed bool) bool {
 	switch {
 	case m.received < m.n && (m.typ == pgwire.Query || m.typ == pgwire.Parse), sql == nil:
@@ -218,13 +219,13 @@ func lexingDependsOnSettings(sql []byte) bool {
 }
 
 // noteReadOnly records whether a message being sent may take a read-only session out of read-only mode (rules
-// 1, 4 and 5).
+// 1, 4 and 5 at the top of this file).
 func (x *exchange) noteReadOnly(m *message) {
 	s, r, v := x.server[Primary], &x.readOnlySession, m.verdict
 	s.defaultsReadOnly = false
 	if m.typ == pgwire.Bind && m.st != nil {
-		// Record the statement's effects at Bind, because a later Execute may reach the portal under another
-		// name.
+		// Record the statement's effects already at Bind, because the core may not recognize the Execute that
+		// runs it: that Execute may refer to the portal by another name.
 		v = m.st.verdict
 	}
 	switch {
@@ -235,8 +236,9 @@ func (x *exchange) noteReadOnly(m *message) {
 	case v != nil:
 		unknown := mayChangeDefault(v)
 		r.set, r.unproven = r.set || unknown, r.unproven || !s.writable && !v.SurelyReadOnly()
-		// On the primary, only an explicit SET can turn the default off, because statements that might do so
-		// indirectly are refused there. On a standby, those statements count too.
+		// On the primary, only an explicit SET can turn default_transaction_read_only off, because statements
+		// that might do so indirectly are refused there. A standby runs such statements, so there they count
+		// too.
 		r.changed = r.changed || v.ReadWriteDefault || unknown && !s.writable
 	}
 	r.ended = r.ended || r.changed && m.typ == pgwire.Execute
@@ -264,7 +266,8 @@ func (x *exchange) sendRefused(m *message, inject bool) {
 	case m.endsBatch():
 		e.kind, e.outcome, s.openOutcome = pgwire.Query, s.openOutcome, txOutcome{}
 		s.out.write(pgwire.AppendQuery(nil, failingSQL))
-	case m.typ == pgwire.Parse && m.name == "": // the server drops the unnamed statement, as m would have done
+	case m.typ == pgwire.Parse && m.name == "":
+		// parse as the unnamed statement, so that the server drops the old one as it would for m
 		e.named, e.prevVersion = true, s.version("")
 		s.setVersion("", 0)
 		s.out.write(pgwire.AppendParse(nil, "", failingSQL, nil))

@@ -11,8 +11,8 @@ func (c *Core) Leave(slot Slot) Detachment {
 func (x *exchange) releaseState(slot Slot, clientLeft bool) ReleaseState {
 	s := x.server[slot]
 	return ReleaseState{
-		// A connection with custom settings or compiled functions cannot be reused, because DISCARD ALL
-		// removes neither. It only sets custom settings to the empty string.
+		// Do not reuse a connection on which custom settings were defined or PL/pgSQL functions were compiled
+		// (s.path), because DISCARD ALL removes neither. It only sets custom settings to the empty string.
 		Disposal: disposal(x.reusable(slot) && len(s.custom) == 0 && s.path == "", clientLeft),
 		Clean:    s.cleanliness == connClean && s.tx == pgwire.TxIdle && !x.pooled(),
 		Tx:       s.tx,
@@ -104,15 +104,17 @@ func (c *Core) releasable(slot Slot) bool {
 	case slot == Primary && (c.exchange.replayPending() || c.rare.listens.defersReady()):
 		return false
 	case slot == Standby:
-		// A session that is waiting for the primary releases its standby connection, because other sessions
-		// may be waiting for it.
+		// Keep the standby connection during a read-only transaction, unless the transaction is waiting to
+		// move to the primary. Other sessions may need the connection in the meantime.
 		return !c.exchange.inStandbyTx() || c.exchange.replayPending()
 	}
 	return c.statements.allRetained(false) && c.settings.mayRelease()
 }
 
-// cleanUp removes state that the next session must not see from the connection, and queries the server for
-// the remaining pins. It returns true if the connection cannot be released yet.
+// cleanUp prepares the connection in slot for its release. If the session is pinned, it asks the server
+// whether the pins still apply. Otherwise it removes state that the next session must not see, but leaves a
+// full reset to a session that is already waiting for the connection. It returns true if the connection
+// cannot be released yet.
 func (c *Core) cleanUp(slot Slot) bool {
 	s := c.exchange.conn(slot)
 	if slot == Primary && c.settings.pinned(pinBound) {

@@ -10,8 +10,9 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// replayBuffer holds the batches in flight that may have to run again on another connection: all batches sent
-// to a standby, and repeatable batches sent to the primary.
+// replayBuffer holds the batches in flight that may have to run again on another connection. These are the
+// batches sent to a standby, and those sent to the primary that are safe to repeat. A write is kept too while
+// the primary cannot have started it (see setupDone).
 type replayBuffer struct {
 	messageBuffer
 	done int // messages[:done] have been answered
@@ -31,13 +32,14 @@ type replayBuffer struct {
 // the batch runs again. Rows and errors are not counted.
 type responseCount struct {
 	responses, notices int32
-	columns            uint32 // sum of the checksums of the RowDescription messages
+	columns            uint32 // sum of the checksums of the RowDescription messages, to detect changed columns
 	refused            bool   // the core sent an error, so skip all responses until ReadyForQuery
 }
 
 func (a *responseCount) any() bool { return a.responses > 0 || a.refused }
 
-// reset empties the buffer but keeps its storage. All other fields take their values from next.
+// reset empties the buffer but keeps its storage. The fields other than the message storage take their values
+// from next.
 func (l *replayBuffer) reset(next replayBuffer) {
 	next.messageBuffer = l.messageBuffer
 	next.clear()
@@ -74,7 +76,7 @@ func (l *replayBuffer) batchAnswered() {
 
 // trim discards the batches that have been answered.
 func (l *replayBuffer) trim() {
-	l.from = l.done // answered batches are not replayed, even if later ones are
+	l.from = l.done // never send an answered batch again, even if later batches must be sent again
 	if l.done == len(l.messages) {
 		next := *l
 		next.from, next.done, next.incomplete = 0, 0, false
@@ -82,8 +84,9 @@ func (l *replayBuffer) trim() {
 	}
 }
 
-// forgetReads removes answered reads from the buffer. It keeps the messages that built the transaction's
-// state, such as BEGIN and SET LOCAL.
+// forgetReads removes answered reads from the buffer, because they need not run again if the read-only
+// transaction moves to the primary. It keeps the messages that built the transaction's state, such as BEGIN
+// and SET LOCAL.
 func (l *replayBuffer) forgetReads() {
 	kept, size, done, full := 0, 0, l.done, false
 	for i := range l.messages {
@@ -108,8 +111,8 @@ func (m *message) isRead() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute:
 		v := m.verdict
-		// An EXECUTE counts as a read, because the prepared statement that it runs was checked before the
-		// message was sent to the standby.
+		// An SQL EXECUTE counts as a read, because the core verified that its prepared statement is one
+		// before it sent the message to the standby.
 		return v != nil && (v.Read || v.Quiet || v.Effects == lb.EffectExecute && v.Inner)
 	case pgwire.Parse, pgwire.Bind:
 		return m.st != nil && m.st.verdict.Read
@@ -169,8 +172,8 @@ func (c *Core) sendReplay() {
 	if c.exchange.conn(Primary).status != serverReady { // the connection is closing; replay on the next one
 		return
 	}
-	// Wait until the commits that the session saw on the standby are visible on the primary. If that check
-	// has finally failed, fail the batches instead.
+	// Wait until the commits that the session saw on the standby are visible on the primary. If the core has
+	// given up on that check, fail the batches instead.
 	if c.exchange.replayNeedsData() && (c.router.awaitsVisibility() || c.exchange.failReplayIfRejected()) {
 		return
 	}
@@ -227,7 +230,9 @@ func (x *exchange) sendReplayBuffer() {
 			x.applySettings(Primary)
 		}
 		fresh = m.endsBatch()
-		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(replay.buf)) { // a replay cannot wait for the catalog
+		// The check needs the catalog, but messages that are sent again cannot wait for it. Refuse the
+		// message.
+		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(replay.buf)) {
 			m.refused = refusedNoCatalog
 		}
 		x.send(Primary, &m, m.bytes(replay.buf), -1, i < replay.done)
@@ -272,11 +277,11 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // sent again.
 //
 // The result columns may have changed in between, because a schema change is one reason why a standby cancels
-// a read. The new rows would then not match the client's RowDescription, so the client receives an error
-// instead.
+// a read. The new rows would then not match the RowDescription that the client has, so the client receives an
+// error instead.
 //
-// No error is sent inside a transaction, or for a batch that is still open or may write. The server does not
-// know about the error and would keep running statements that the client considers aborted.
+// That error is not sent inside a transaction, or for a batch that is still open or may write. The server
+// would not know about the error, and would keep running statements that the client considers aborted.
 func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay, p := &x.replay, x.server[Primary]
 	if replay.toSkip.refused {
@@ -320,8 +325,9 @@ func (x *exchange) recordOnStandby(m *message, b []byte) {
 }
 
 // recordOnPrimary adds a message sent to the primary to the replay buffer, so that it can run again if the
-// connection is lost (lost_statements.go, rule 2). A message that cannot be repeated marks the buffer as
-// incomplete.
+// connection is lost (lost_statements.go, rule 2). It empties the buffer and marks it as incomplete instead
+// if a transaction is open, the message does not fit, or the message is not safe to repeat. Any message is
+// safe to repeat while the queries that set up the connection are unanswered (see setupDone).
 func (x *exchange) recordOnPrimary(m *message, b []byte) {
 	replay := &x.replay
 	switch {
@@ -383,10 +389,10 @@ func (x *exchange) replayComplete() bool { return !x.replay.incomplete }
 // tooLarge reports whether size more bytes would overflow the replay buffer.
 func (x *exchange) tooLarge(size int) bool { return len(x.replay.buf)+size > maxQueued }
 
-// setupDone is called once the primary may have started to run the client's messages, normally when it has
-// answered the queries that reset the connection and apply settings. Until then, even writes are safe to send
-// again. From now on they are not, so setupDone empties the replay buffer if it holds a message that must not
-// run twice.
+// setupDone is called once the primary may have started to run the client's messages. That is normally when
+// it has answered the queries that reset the connection and apply settings. Before that point even writes are
+// safe to send again, but afterward they are not. setupDone therefore empties the replay buffer if it holds a
+// message that must not run twice.
 func (x *exchange) setupDone() {
 	l := &x.replay
 	if l.slot != Primary || l.incomplete || l.pending {

@@ -101,9 +101,9 @@ func wholeMessageLimit(typ byte) int {
 	return maxWholeMessage
 }
 
-// sameTypeRun returns the total size of the complete messages of type typ at the start of b. It may omit a
-// final message if fewer than 8 bytes remain from its start. It loads the type and the length in one read,
-// because this loop dominates the cost of large results.
+// sameTypeRun returns the total size of the consecutive complete messages of type typ at the start of b. It
+// loads each message's type and length as one 8-byte word, because this loop dominates the cost of large
+// results. It therefore stops early if fewer than 8 bytes remain.
 func sameTypeRun(b []byte, typ byte) (size int) {
 	for size+8 <= len(b) {
 		header := binary.BigEndian.Uint64(b[size : size+8])
@@ -153,13 +153,13 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 		return true
 	}
 	if e == nil {
-		return slot == Primary // unsolicited, but the client may understand the message
+		return slot == Primary // the core expects no response, but the client may understand the message
 	}
 	forward := !e.hidden
 	if typ == pgwire.CommandComplete && c.exchange.reportUnconfirmed(slot, e) {
 		forward = false
 	}
-	ends, again := c.exchange.trackResponse(slot, e, typ, body) // may invalidate the pointer e
+	ends, again := c.exchange.trackResponse(slot, e, typ, body) // this call may invalidate the pointer e
 	if again {
 		c.replayOnPrimary()
 	}
@@ -181,7 +181,7 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 	}
 	s.tx, s.input, s.unsynced = body[0], inputMessages, false
 	s.txState = txStateOf(s.tx)
-	if e == nil { // response to a Sync that the server was expected to ignore
+	if e == nil { // the server has answered a Sync that the core expected it to ignore during COPY
 		return slot == Primary
 	}
 	done := s.pop()
@@ -251,8 +251,8 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
-	// The internal SET LOCAL failed and aborted the client's transaction. Close the connection, because the
-	// client's COMMIT would otherwise roll back without an error.
+	// The core's own SET LOCAL of client_min_messages failed and aborted the client's transaction. Close the
+	// connection, because the client's COMMIT would otherwise roll back without an error.
 	if e.purpose == purposeLocalWarnings {
 		c.closeConn(slot, "")
 		return false
@@ -274,8 +274,8 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.exchange.skipToSync(slot)
 		next := s.next()
 		c.statements.statementFailed(s, &failed, next != nil && next.hidden, body)
-		// If the next Sync is the client's, an internal message failed inside the client's batch, and the
-		// client must see the error.
+		// The server now skips to the next Sync. If that Sync is the client's, the client's batch has failed.
+		// The client must then see the error, even if it was caused by a message that the core sent.
 		internal = next != nil && next.hidden
 	}
 	return !internal && c.exchange.handleClientError(slot, &failed, body)

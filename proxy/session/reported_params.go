@@ -13,16 +13,17 @@ import (
 // Env.ParameterStatus).
 type reportedParams struct {
 	params []pgwire.Parameter
-	// name, if not nil, overrides the application_name in params, which belongs to the client that opened the
-	// server connection.
+	// name, if not nil, is this client's application_name. It overrides the entry in params, which belongs to
+	// the client that opened the server connection.
 	name *pgwire.Parameter
-	// defaults points, for each slot, to the first element of the list of server defaults that was last
-	// compared with the client's values. It lets the core skip a list that it has already seen.
+	// defaults identifies, for each slot, the list of server defaults (Attachment.Defaults) that was last
+	// compared with the client's values, by the address of its first element. It lets the core skip a list
+	// that it has already seen.
 	defaults [numSlots]*pgwire.Parameter
 }
 
-// settingKeyword returns a lowercase word that appears in any SQL that sets the named parameter. It covers
-// the parameters that clients use to decode rows and to quote SQL, and returns "" for all others.
+// settingKeyword returns a lowercase word that appears in any SET statement for the named parameter. It
+// covers four parameters that clients use to decode rows and to quote SQL, and returns "" for all others.
 func settingKeyword(name string) string {
 	switch name {
 	case "DateStyle":
@@ -46,17 +47,18 @@ func (state *ConnState) HasDefault(name string) bool {
 		!strings.Contains(strings.ToLower(state.settings), word)
 }
 
-// hasNewDefault reports whether a value reported during connection setup is a changed server default. That is
-// the case if it differs from the value that the client knows and the client has not set the parameter.
+// hasNewDefault reports whether a value that the server reported during connection setup is a changed server
+// default. That is the case if it differs from the value that the client knows and the client has not set the
+// parameter. It applies only in transaction mode, and only to the parameters that settingKeyword covers.
 func (own *settings) hasNewDefault(name string, value []byte) bool {
 	known := own.reported.get(name)
 	return settingKeyword(name) != "" && known != nil && known.Value != string(value) && own.pooled && !own.has(strings.ToLower(name))
 }
 
 // reportDefaults returns ParameterStatus messages for server defaults that have changed since they were
-// reported to the client. It is called when a connection is attached in transaction mode, so that the client
-// learns the new values before it receives rows that use them. Parameters that the client has set are
-// skipped.
+// reported to the client. It is called when a connection is attached, so that the client learns the new
+// values before it receives rows that use them. It acts only in transaction mode, and only on the parameters
+// that settingKeyword covers and that the client has not set.
 func (own *settings) reportDefaults(slot Slot, defaults []pgwire.Parameter) (messages []byte) {
 	r := &own.reported
 	if len(defaults) == 0 || r.defaults[slot] == &defaults[0] || !own.pooled || len(own.reportedBefore) > 0 || len(own.uncommitted) > 0 {

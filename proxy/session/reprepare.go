@@ -35,7 +35,7 @@ type describeReason uint8
 const (
 	describeNone  describeReason = iota
 	describeLearn                // record the description as the reference for later comparisons
-	describeFirst                // compare the result columns; messages that use the statement wait
+	describeFirst                // compare the result columns with the known ones before the statement is used
 )
 
 // rejection records that the next use of a statement must fail with a given error.
@@ -78,8 +78,9 @@ func (x *exchange) handleDescription(slot Slot, e *pendingResponse, body []byte)
 }
 
 // resultChanged handles a statement whose result columns differ after it was prepared again. A standby may
-// not have replayed the latest schema change, so the batch moves to the primary if that is still possible. In
-// that case resultChanged returns true.
+// not have replayed the latest schema change, so the batch moves to the primary if that is still possible,
+// and resultChanged returns true. Otherwise the waiting batch will fail with PostgreSQL's error for a changed
+// result type.
 func (x *exchange) resultChanged(slot Slot, e *pendingResponse) (again bool) {
 	s, st := x.server[slot], e.st
 	s.invalidate(e.name, st.version)

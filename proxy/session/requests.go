@@ -19,9 +19,9 @@ type Requests struct {
 	// Shown asks the caller to check that every commit visible on a standby is also visible on the primary.
 	// The caller responds with ShownChecked.
 	Shown ShownQuestion
-	// Ended, if not nil, identifies a server that terminated the primary connection with SQLSTATE 57P01. The
-	// caller finds out whether that server is shutting down and responds with ShutdownChecked. Until then the
-	// core sends nothing on the connection.
+	// Ended, if not nil, identifies a server that terminated the primary connection with SQLSTATE 57P01
+	// (admin_shutdown). The caller finds out whether the whole server is shutting down and responds with
+	// ShutdownChecked. Until then the core sends nothing on the connection.
 	Ended *ServerRun
 	// Linger is true while the session keeps its connection in case the client queries currval or lastval
 	// next. The caller must call StopLingering after LingerTime.

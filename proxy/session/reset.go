@@ -64,7 +64,8 @@ func (x *exchange) noteResidue(s *server, v *lb.Verdict) {
 		s.usedSequences = true
 		x.sequences.invalidateLastval()
 	}
-	if x.sharing.FoldsSettings && mayCallFunctions(v) { // a cached plan may embed one of this session's settings
+	// a cached plan may contain the value of one of this session's settings as a constant
+	if x.sharing.FoldsSettings && mayCallFunctions(v) {
 		s.residue |= residueAny
 		s.markDirty(connResettable)
 	}
@@ -89,8 +90,9 @@ func mayCallFunctions(v *lb.Verdict) bool {
 }
 
 // canReplayQueued reports whether all queued messages can be kept and sent again on another connection. If
-// so, they need not wait for the primary to answer the queries that reset the connection and apply settings.
-// If one of those queries fails, the connection ends before the messages run.
+// so, they need not wait for the primary to answer the queries that reset the connection and apply settings,
+// because a failure of those queries ends the connection before the messages run. It always returns false in
+// session mode.
 func (x *exchange) canReplayQueued() bool {
 	replay := &x.replay
 	if !x.pooled() || replay.incomplete || len(replay.buf)+x.input.queuedLen > maxQueued {
@@ -102,9 +104,9 @@ func (x *exchange) canReplayQueued() bool {
 // setupFailed handles an error in a query that resets the connection or applies a setting. It returns false
 // if e is not such a query or the server is shutting down.
 //
-// After a failed reset, the session continues on another connection. It also continues if a setting was
-// canceled, ran out of resources, or is a custom setting that can be dropped. Any other failed setting ends
-// the session.
+// After a failed reset, the session continues on another connection. It also continues if the query for a
+// setting was canceled or ran out of resources, or if the setting is a custom one that can be dropped
+// (dropSetting). Any other failed setting ends the session.
 func (c *Core) setupFailed(e *pendingResponse, code string) bool {
 	s := c.exchange.conn(Primary)
 	switch {
@@ -153,9 +155,10 @@ func (s *server) checkProof(now uint64) {
 	}
 }
 
-// reset sends the query that removes session state from the connection. No client message may be in flight.
-// login identifies the settings that the connection had right after login, to which it now returns. If folds
-// is true, cached plans may contain the values of settings, so they are discarded too.
+// reset sends the query that removes session state from the connection, except for sequence values. No client
+// message may be in flight. login identifies the settings that the connection had right after login, to which
+// it now returns. If folds is true, cached plans may contain the values of settings, so they are discarded
+// too.
 func (s *server) reset(login string, folds bool) {
 	sql := resetSession
 	if folds {

@@ -113,7 +113,8 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
 		x.readOnlyTx.suspended = x.readOnlyTx.suspended || slot == Standby && x.readOnlyTx.open
-		// The portal has returned its row, so set_config has run even though no CommandComplete has arrived.
+		// Record the settings changed by set_config now. The portal has returned its row, so the call has run
+		// even though no CommandComplete has arrived.
 		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 {
 			x.settings.setByConfig(s, e.st, e.st.sqlText())
 		}
@@ -188,8 +189,9 @@ func (x *exchange) handleInternalRow(slot Slot, why purpose, body []byte) {
 			x.sequences.handleLastval(x.server[slot], columns[0])
 		}
 	case purposeWarnings:
-		// The core has lowered client_min_messages, so hide the extra warnings from the client. sendsWarnings
-		// is false if a later batch has changed the setting again.
+		// A row means that the core has lowered client_min_messages, so hide the extra warnings from the
+		// client. Do not hide them if a later batch has changed the setting again, which clears
+		// sendsWarnings.
 		x.server[slot].hidesWarnings = x.server[slot].sendsWarnings
 		x.server[slot].markDirty(connResettable)
 	default:
@@ -235,7 +237,8 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 	}
 	tx := x.server[slot].tx
 	if tx == pgwire.TxIdle {
-		// If an earlier query for the session's state returned no result, schedule it again.
+		// If the core still has to ask the server for the session's state, schedule that query. An earlier
+		// attempt may have returned no result.
 		x.settings.recheck(pinNeedsQuery)
 		if x.busy() == None && !x.input.batch.open { // an open batch may still use the portals
 			x.statements.forgetPortals()

@@ -20,8 +20,9 @@ type router struct {
 	attaching          Slot   // slot for which a connection is requested, or None
 	wantsLastWriteConn bool   // request the connection that ran the session's last write
 	wantsUncompiled    bool   // request a connection without compiled functions; see search_path.go
-	// movesPath is true if a transaction of this session has had its connection closed because it changed
-	// search_path. Later transactions then start on connections without compiled functions.
+	// movesPath is true if the core once had to close this session's connection in the middle of a
+	// transaction or batch, because search_path had changed (see search_path.go). Later transactions then
+	// start on connections without compiled PL/pgSQL functions.
 	movesPath bool
 	// draining is true while no new work may start on the primary, because it is paused or about to become a
 	// standby.
@@ -52,8 +53,8 @@ func (pl *router) addToBatch(m *message) {
 		b.hint = v.Hint
 	}
 	if m.typ == pgwire.Flush && b.execute {
-		// Use the primary, because the client may continue the batch with a write and then fetch more rows
-		// from its portals.
+		// A Flush after a Bind or Execute leaves portals open. Use the primary, because the client may
+		// continue the batch with a write and then fetch more rows from those portals.
 		b.kind = batchWrites
 	}
 	if m.typ == pgwire.Flush && b.kind == batchWrites {
@@ -79,8 +80,8 @@ func (pl *router) clearRequest() {
 	pl.attaching, pl.wantedStandby, pl.wantsLastWriteConn = None, "", false
 }
 
-// chosenStandby returns the name of the standby that was chosen last. wantLastWrite sets whether to request
-// the connection that ran the session's last write.
+// chosenStandby returns the name of the standby that chooseRead selected for the next connection request.
+// wantLastWrite sets whether to request the connection that ran the session's last write.
 func (pl *router) chosenStandby() string   { return pl.wantedStandby }
 func (pl *router) wantLastWrite(must bool) { pl.wantsLastWriteConn = must }
 
@@ -113,8 +114,8 @@ func beginsReadOnly(v *lb.Verdict) bool {
 	return v.Statements == 1 && v.Effects&^lb.EffectIsolation == lb.EffectBegin|lb.EffectReadOnly
 }
 
-// standbyCanContinue reports whether the busy standby can also run the queued messages, and has replayed the
-// WAL that they must see.
+// standbyCanContinue reports whether the standby that is still answering earlier batches can also run the
+// queued messages, and has replayed the WAL that they must see.
 func (pl *router) standbyCanContinue() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	fits := b.kind != batchWrites && !pl.settings.pinned(pinReads) && b.hint != lb.ToPrimary
@@ -122,7 +123,8 @@ func (pl *router) standbyCanContinue() bool {
 		fits = b.fitsStandbyTx
 	}
 	return fits && !pl.tooLarge() && pl.exchange.replayComplete() && !pl.clockSkewed(s.backend) && pl.hasOthersWrites(s.backend) && !pl.primaryOnlyTx() &&
-		// After a notification from the primary, even the busy standby may be too far behind.
+		// Check even the standby in use, because it may not have replayed a change that a notification from
+		// the primary has announced since.
 		(pl.exchange.inStandbyTx() || pl.caughtUp(s.backend, s.run))
 }
 

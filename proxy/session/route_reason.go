@@ -18,8 +18,8 @@ func (c *Core) LastRoute() Route { return c.router.last() }
 
 func (pl *router) last() Route { return pl.lastRoute }
 
-// primaryReason returns the verdict's explanation of why the message's statement needs the primary, or "" if
-// there is none.
+// primaryReason returns the classifier's explanation of why the message's statement needs the primary, or ""
+// if there is none.
 func (m *message) primaryReason() string {
 	switch {
 	case m.st != nil && m.st.verdict != nil:
