@@ -20,11 +20,11 @@ import (
 // connection. Inside a transaction, the connection is closed and the client receives SQLSTATE 40001. The
 // session's later transactions then start on connections without compiled functions.
 
-// loginPath is the key that represents the search_path in effect at login.
+// loginPath is the value of pathKey for a session that still has the search_path from its login.
 const loginPath = "\x02"
 
-// noPath is a search_path key that matches no connection with compiled functions. A session uses it to
-// request a connection without any.
+// noPath is a placeholder for a session's search_path key (see pathKey). It matches no connection on which
+// PL/pgSQL functions were compiled, so a session uses it to request a connection without any.
 const noPath = "\x03"
 
 // pathKey returns a key that identifies the session's search_path between transactions.
@@ -53,9 +53,10 @@ func obscuresPath(v *lb.Verdict) bool {
 	return v.Effects&(lb.EffectMayChangeState|lb.EffectUnknownInSession) != 0 || v.Asks && slices.ContainsFunc(v.AskedSettings, affectsPath)
 }
 
-// hasStaleTypes reports whether the queued messages must avoid the connection in slot, because functions were
-// compiled there for another search_path. It also updates wantsUncompiled for the next connection request.
-// base is the buffer of client input that holds the messages' bytes.
+// hasStaleTypes reports whether the queued messages must avoid the connection in slot, because earlier
+// sessions may have compiled PL/pgSQL functions there for another search_path. It also updates
+// wantsUncompiled for the next connection request. base is the buffer of client input that holds the
+// messages' bytes.
 func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 	s := pl.exchange.conn(slot)
 	moved := s.movedPath || pl.settings.pathUnknown()
@@ -84,13 +85,15 @@ func (pl *router) hasStaleTypes(slot Slot, base []byte) bool {
 		}
 	}
 	pl.wantsUncompiled = apart || begins && pl.movesPath || pl.wantsUncompiled && pl.exchange.busy() != None
-	// A statement that changes search_path to an unknown value pins the session to its connection. Leave a
-	// connection with other sessions' compiled functions now, while that is still possible.
+	// Also avoid a connection with other sessions' compiled functions if the messages may switch to a
+	// search_path that the core cannot track (apart). That may pin the session to its connection, so the
+	// session must leave now, while it still can.
 	return stale || apart && s.inheritsTypes && s.tx == pgwire.TxIdle && !pl.input.batch.begun() && !pl.settings.pinned(pinBound)
 }
 
-// needsUncompiled reports whether the session needs a connection without compiled functions. noteMovedPath
-// records that a transaction lost its connection because of its search_path.
+// needsUncompiled reports whether the session needs a connection without compiled PL/pgSQL functions.
+// noteMovedPath records that the core closed the connection in the middle of a transaction or batch because
+// search_path had changed.
 func (pl *router) needsUncompiled() bool { return pl.wantsUncompiled }
 func (pl *router) noteMovedPath()        { pl.movesPath = true }
 
@@ -132,9 +135,9 @@ func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
 	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
 }
 
-// noteCompiled records that a statement may compile functions under the search_path with key path. moved is
-// true if the statement may use a different search_path. A connection that may have used two paths becomes
-// unusable for other sessions.
+// noteCompiled records that a statement may compile PL/pgSQL functions on the connection. path identifies the
+// session's search_path (see pathKey), and moved is true if the statement may use a different one. If
+// functions may have been compiled under two search paths, no other session may use the connection.
 func (s *server) noteCompiled(path string, moved bool) {
 	if s.path == "" {
 		s.path = path

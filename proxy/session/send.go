@@ -17,8 +17,9 @@ func (x *exchange) queuedCopy() bool {
 }
 
 // send sends one client message to the server in slot, after preparing any statements that the message needs
-// and the server lacks. at is the message's offset in the input, or -1 if b is not part of the input. If
-// inject is true, the response is hidden because the client has already received it from another server.
+// and the server lacks. b holds the message's bytes. at is their offset in the client input, or -1 if b is
+// not part of the input. If inject is true, the response is hidden because the client has already received it
+// from another server.
 func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	s := x.server[slot]
 	if x.readOnlySession.on {
@@ -34,7 +35,7 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	if !inject {
 		e.changeSeq = m.changeSeq
 	}
-	cut := 0 // length of the message prefix that was replaced
+	cut := 0 // number of leading bytes of b for which a replacement was sent
 	if s.input == inputSkipped {
 		if m.typ != pgwire.Sync {
 			x.statements.cancel(m.changeSeq)
@@ -73,8 +74,8 @@ func (x *exchange) send(slot Slot, m *message, b []byte, at int, inject bool) {
 	case pgwire.Bind:
 		e.st = m.st
 		p := x.preparer(slot)
-		// The rows of pgproxy's SHOW commands are embedded in the query, so regenerate it unless it was just
-		// parsed.
+		// pgproxy implements its SHOW commands as a SELECT that contains the result rows. Regenerate that
+		// query, unless it was just parsed, so that the rows are current.
 		if m.st != nil && m.st.show != "" && !x.statements.pendingParse(m.st) {
 			x.statements.renewShow(m.st)
 		}
@@ -187,7 +188,7 @@ func needsText(v *lb.Verdict) bool {
 	case v.Unknown:
 		return true
 	case v.Statements == 1 && v.Effects&lb.EffectEnd != 0:
-		// ending a transaction can only drop state, such as temporary tables
+		// Ending a transaction creates no session state. It can only drop some, such as temporary tables.
 		return false
 	}
 	return v.Effects&effects != 0 && v.Effects&lb.EffectUnknownInSession == 0

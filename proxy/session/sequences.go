@@ -35,17 +35,19 @@ type sequences struct {
 	lastWrite    connUse // connection that ran the session's last write
 
 	// lingers is true while the session keeps its connection for a moment after a write, in case the client
-	// asks for currval or lastval (rule 4). The session stops doing so after maxMisses waits in vain.
-	// needsConn is true once the client has queried a value that only the connection holds, and then the
-	// session always waits.
+	// asks for currval or lastval (rule 4 at the top of this file). The session stops doing so after
+	// maxMisses waits without such a query.
+	//
+	// needsConn is true once the client has queried a sequence value that only a server connection holds.
+	// From then on maxMisses does not apply.
 	lingers        bool
 	needsConn      bool
 	queriedLastval bool  // the session has run a plain SELECT lastval()
 	misses         uint8 // times the session kept its connection but no sequence query followed
 }
 
-// discardForeign sends DISCARD SEQUENCES if other sessions left sequence values in the connection and the
-// next messages may use sequences (rule 1).
+// discardForeign sends DISCARD SEQUENCES if other sessions left sequence values in a primary connection and
+// the next messages may use sequences (rule 1 at the top of this file).
 func (q *sequences) discardForeign(s *server, next []message) {
 	if s.slot != Primary || s.inherited&residueSequences == 0 || s.tx == pgwire.TxFailed || !q.mayUse(next) {
 		return
@@ -70,8 +72,9 @@ func (q *sequences) mayUse(next []message) bool {
 	return !next[len(next)-1].endsBatch()
 }
 
-// needsUncachedValues reports whether the queued messages will certainly read a sequence value that only a
-// server connection holds, such as currval, before any of them may call nextval.
+// needsUncachedValues reports whether the queued messages read a sequence value that only a server connection
+// holds, such as currval. It returns false if an earlier message may call nextval, because that can supply
+// the value on any connection.
 func (q *sequences) needsUncachedValues(queued []message) bool {
 	for i := range queued {
 		m := &queued[i]
@@ -123,15 +126,16 @@ var constantVerdict = &lb.Verdict{
 	Reads: lb.Tables{Known: true}, Writes: lb.Tables{Known: true},
 }
 
-// queryLastval fetches lastval before a connection is released (rule 2).
+// queryLastval fetches lastval before a connection is released, so that the core can answer SELECT lastval()
+// on any other connection.
 const queryLastval = "SELECT pg_catalog.lastval()"
 
 // noteUse records a successful statement if it probably used a sequence, so that lastval is fetched before
-// the connection is released. If the statement could not be analyzed, as after a schema change, an INSERT is
-// assumed to have used one. Other such statements count only if the session has queried sequence values
-// before.
+// the connection is released. Sometimes the classifier cannot analyze a statement, for example just after a
+// schema change. An INSERT is then assumed to have used a sequence. Any other statement counts only if the
+// session has queried sequence values before.
 func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
-	// a tag ending in 0 means that no rows were affected
+	// A command tag whose row count is 0 means that no rows were affected.
 	if v == nil || v.NoNextval || bytes.HasSuffix(tag, []byte(" 0")) {
 		return
 	}
@@ -141,8 +145,9 @@ func (q *sequences) noteUse(s *server, v *lb.Verdict, tag []byte) {
 }
 
 // fetchLastval queries lastval before the connection is released, if the session has probably used a sequence
-// (rule 2). A failed query clutters the server log. After a failure, the query is therefore skipped for a
-// while for the same statement, unless the client is known to ask for lastval.
+// (rule 2 at the top of this file). The query fails if it has not, which clutters the server log. After a
+// failure, the core therefore skips the query for a while when it follows the same statement, unless the
+// client is known to ask for lastval.
 func (q *sequences) fetchLastval(env Env, s *server) {
 	switch {
 	case s.sequenceUser == nil:
@@ -156,7 +161,7 @@ func (q *sequences) fetchLastval(env Env, s *server) {
 // handleLastval caches the result of queryLastval.
 func (q *sequences) handleLastval(s *server, value []byte) {
 	s.sequenceUser = nil
-	if !s.usedSequences { // otherwise a statement sent after the query may have changed lastval
+	if !s.usedSequences { // Cache the value only if no statement that may change lastval was sent after the query.
 		q.last = string(value)
 	}
 }
@@ -181,9 +186,9 @@ func (q *sequences) handleLastvalError(env Env, s *server, code string) {
 func (q *sequences) invalidateLastval() { q.last, q.before = "", q.last }
 
 // discarded is called after the client has run DISCARD SEQUENCES or DISCARD ALL on connection s. The
-// session's sequence values on other connections must become unreachable too. It therefore stops requesting
-// the connection of its last write. If s is the standby, it also discards the values on any primary
-// connection that it holds.
+// session's sequence values on other connections must become unreachable too, so the session stops requesting
+// the connection of its last write. If s is the standby connection, discarded also runs DISCARD SEQUENCES on
+// the session's primary connection, if there is one.
 func (q *sequences) discarded(s, primary *server) {
 	s.sequenceUser = nil
 	q.last, q.before, q.lastWrite = "", "", connUse{}
@@ -193,7 +198,8 @@ func (q *sequences) discarded(s, primary *server) {
 	}
 }
 
-// connUse identifies one session's use of a server connection.
+// connUse identifies one session's use of a server connection, by the connection's ID and the number of times
+// that it has been acquired.
 type connUse struct{ id, uses uint64 }
 
 // isNextUse reports whether use is the connection of the session's last write, and no other session has used
@@ -206,8 +212,9 @@ func (q *sequences) isNextUse(use connUse) bool {
 // values next.
 const LingerTime = 20 * time.Millisecond
 
-// maxMisses is the number of times that a session keeps its connection after a write without a sequence query
-// following. After that, it releases the connection immediately.
+// maxMisses limits how often a session keeps its connection after a write in vain, that is, without a query
+// for a sequence value following. After that, it releases the connection immediately, unless it has ever
+// needed such a value (sequences.needsConn).
 const maxMisses = 2
 
 // needsLastWriteConn reports whether the queued messages read sequence values that only the connection of the
@@ -223,7 +230,8 @@ func needsLastWriteConn(queued []message) bool {
 }
 
 // lingersOn reports whether the session keeps connection s for a moment instead of releasing it. It starts
-// this wait if the session may have used a sequence on s and is likely to query its value next (rule 4).
+// this wait if the session may have used a sequence on s and is likely to query its value next (rule 4 at the
+// top of this file).
 func (q *sequences) lingersOn(s *server) bool {
 	q.lingers = q.lingers || s.residue&residueSequences != 0 && s.usedSequences && (q.needsConn || q.misses < maxMisses)
 	s.usedSequences = false

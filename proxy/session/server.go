@@ -38,11 +38,12 @@ type server struct {
 	// this connection and the session has not recorded the change yet.
 	parseSettingsDiffer bool
 	uses                uint64 // counts uses of named statements, for LRU eviction
-	unnamed             uint64 // version of the unnamed statement; 0 if there is none
+	unnamed             uint64 // version of the unnamed prepared statement (statement.version); 0 if there is none
 
-	residue, inherited residue // state left by this session and by earlier sessions
+	residue, inherited residue // kinds of state left by this session (residue) and by earlier ones (inherited)
 	// proof is the schema version (Sharing.Proof) for which the first statement since the last reset was
-	// classified.
+	// classified. If the version has changed since, the connection may hold unexpected state and must be
+	// reset.
 	proof  uint64
 	proven bool // the proof field is valid
 	// path identifies the search_path under which PL/pgSQL functions may have been compiled on this
@@ -61,15 +62,15 @@ type server struct {
 	custom       map[string]bool // custom settings that any session has named on this connection
 	// These fields track client_min_messages (see cancelled_wait.go). sendsWarnings is true if the setting is
 	// known to let warnings through. hidesWarnings is true if the core lowered the setting, so the client
-	// must not see the warnings. raisedToError is true if the last batch raised the setting to error or
-	// higher.
+	// must not see the warnings. raisedToError is true if the SQL of the last batch appears to raise the
+	// setting to error or higher.
 	sendsWarnings, hidesWarnings, raisedToError bool
 
 	// setupPending counts the unanswered internal queries that reset the connection or apply settings to it.
 	// It is maintained only for the primary.
 	setupPending int
-	// describing counts the responses that must arrive before the core can compare a statement's result
-	// columns. Client messages that use prepared statements wait for them.
+	// describing counts the pending responses that the core needs in order to check a statement that it has
+	// prepared again for changed result columns. Client messages that use prepared statements wait for them.
 	describing int
 	types      []byte // parameter types of the statement being described
 
@@ -77,11 +78,11 @@ type server struct {
 	dropping  bool // the message being streamed is discarded, not forwarded
 	full      bool // too many responses are pending, so client messages must wait
 	input     inputMode
-	unsynced  bool // the server ignored a Sync during COPY, so its transaction is open
+	unsynced  bool // the server ignored a Sync during COPY and still waits for the end of the batch
 
 	cleanliness cleanliness // whether the connection needs DISCARD ALL or must be closed
 	writing     bool        // a statement that may write is in flight
-	committed   bool        // a transaction has committed since the writes were last reported
+	committed   bool        // a transaction has committed since the last call to Env.NoteWrites
 	writes      []lb.Tables // tables written by the open transaction and the statements in flight
 	// commitUnconfirmed is true if a commit's wait for a synchronous standby was canceled and the client has
 	// not been told yet.
@@ -101,7 +102,7 @@ type serverStatus uint8
 const (
 	serverGone    serverStatus = iota // the slot is empty, or the session has released the connection
 	serverReady                       // the connection is usable
-	serverEnding                      // the server sent FATAL or PANIC and will close the connection
+	serverEnding                      // the server sent FATAL or PANIC, or a setup query failed; the connection is closing
 	serverRefused                     // the server failed to reset or apply settings, and ran nothing afterward
 )
 
@@ -154,8 +155,8 @@ type pendingResponse struct {
 	// prevVersion is the version of the statement that the server had under this name before the message. It
 	// is restored if the message fails.
 	prevVersion uint64
-	// settingsDiffer is true if a Parse prepares a shared statement under other settings than its name stands
-	// for.
+	// settingsDiffer is true if a Parse prepares a shared statement while the settings that affect parsing,
+	// such as search_path, differ from those that its shared name represents.
 	settingsDiffer bool
 	reason         describeReason // why the core describes the statement of a Parse or Describe
 	portal         bool           // the Describe refers to a portal, and st is the portal's statement
@@ -184,7 +185,7 @@ const (
 	purposeLastValue                       // fetch the session's lastval
 	purposeState                           // fetch the session's pins and settings
 	purposeFailTx                          // abort the open transaction
-	purposeIsolation                       // fail if the transaction is REPEATABLE READ or SERIALIZABLE
+	purposeIsolation                       // check that a transaction that moved from a standby is READ COMMITTED
 	purposeRollback                        // roll back a transaction that is leaving the standby
 	purposeWarnings                        // lower client_min_messages for the session
 	purposeLocalWarnings                   // lower client_min_messages for the open transaction

@@ -12,8 +12,9 @@ type serverStatement struct {
 	version uint64
 	used    uint64 // value of the connection's use counter at the last use, for LRU eviction
 	// settingsDiffer is true if the statement has a name that sessions share, but was prepared or used under
-	// other settings, such as search_path, than that name stands for. Its meaning may differ, so it is closed
-	// before another session gets the connection.
+	// different settings. A shared name represents a query string together with the settings that affect
+	// parsing, such as search_path. This copy may mean something else, so it is closed before another session
+	// gets the connection.
 	settingsDiffer bool
 	// undescribed is the client statement whose Parse created this entry. It is set until the server's
 	// description arrives. Until then, other client statements with the same server-side name must not use
@@ -67,8 +68,9 @@ func (s *server) setVersion(name string, v uint64) {
 	s.countUnshared(name, st, 1)
 }
 
-// invalidate marks the server's statement as stale if it has the given version. It also updates the pending
-// responses, so that a failed message in flight does not restore that version.
+// invalidate marks the server's prepared statement called name as out of date if it has the given version, so
+// that it is prepared again on its next use. It also updates the pending responses, so that the failure of a
+// message in flight does not restore that version.
 func (s *server) invalidate(name string, version uint64) {
 	if version == 0 {
 		return
@@ -93,8 +95,9 @@ func (s *server) countUnshared(name string, st *serverStatement, by int) {
 
 func (st *serverStatement) unshared(name string) bool { return st.settingsDiffer || !isShared(name) }
 
-// markSettingsDiffer records that a shared statement was prepared or used under other settings than its name
-// stands for, so that it is closed before another session gets the connection.
+// markSettingsDiffer records that a shared statement was prepared or used under other settings, such as
+// search_path, than those its name represents. The statement is then closed before another session gets the
+// connection.
 func (s *server) markSettingsDiffer(name string) {
 	if st := s.names[name]; st != nil && !st.settingsDiffer {
 		s.countUnshared(name, st, -1)
@@ -142,8 +145,8 @@ func (s *server) deallocated(name string) {
 	s.redoVersions()
 }
 
-// undoVersions reverts the statement versions to the state that the server has confirmed. redoVersions
-// reapplies the changes of the messages in flight.
+// undoVersions reverts the record of the server's prepared statements to the state that the server has
+// confirmed, by undoing the changes of the messages in flight. redoVersions applies those changes again.
 func (s *server) undoVersions() {
 	for i := len(s.responses) - 1; i >= s.head; i-- {
 		if e := &s.responses[i]; e.named && s.version(e.name) != e.prevVersion {
@@ -187,9 +190,9 @@ func (s *server) awaitDescription(e *pendingResponse) {
 }
 
 // reserveName makes the server agree with the session on whether a prepared statement called name exists. The
-// server then raises the correct error itself, for example for a duplicate name. If st is nil, the server's
-// statement is closed. Otherwise a missing name is filled with an empty statement, because the real one may
-// no longer be valid.
+// server then raises the correct error itself, for example for a duplicate name. st is the session's
+// statement of that name. If st is nil, the server's statement is closed. Otherwise, if the server lacks the
+// name, an empty statement is prepared under it. The real one is not used, because it may no longer be valid.
 func (s *server) reserveName(name string, st *statement) {
 	switch {
 	case st == nil:

@@ -37,8 +37,8 @@ type settings struct {
 	sharesListens     bool            // the shared LISTEN connection serves the session; see listen.go
 	sharesParams      bool            // reported.params is shared with other sessions; copy it before writing
 	unknownSavepoints bool            // the transaction has a savepoint whose name is unknown
-	// resetsName is true if the open transaction reset application_name. The connection then has the name
-	// that it logged in with, which may be another client's.
+	// resetsName is true if the open transaction reset application_name. The connection then reverts to the
+	// name with which it logged in, which may be another client's.
 	resetsName bool
 	// resetsLogin is true if the open transaction reset one of the settings in the login field. The
 	// connection may then have a different value than the session had at login.
@@ -74,12 +74,13 @@ type rareSettings struct {
 	// unclassified holds the statements that called unknown functions. They are classified again after the
 	// catalog has been reloaded.
 	unclassified []unclassified
-	// unclassifiedUntil is the count of catalog reads (Env.CatalogReads) at which the statements in
-	// unclassified stop waiting for the catalog. At that count, at least one read has started after the last
-	// of those statements ran.
+	// unclassifiedUntil is the count of catalog reads (Env.CatalogReads) at which the core stops waiting for
+	// the catalog to classify the statements in unclassified. By then, at least one read has started after
+	// the last of those statements ran.
 	unclassifiedUntil uint64
-	// reportedBefore holds the previous values of the reported parameters that the open transaction has
-	// changed.
+	// reportedBefore holds the previous values of the parameters that the open transaction has changed and
+	// that were reported to the client in ParameterStatus messages. They are restored if the transaction is
+	// lost.
 	reportedBefore []pgwire.Parameter
 }
 
@@ -138,7 +139,8 @@ const maxSettings = 64 << 10
 // compared with all earlier ones. A session that exceeds the limit is pinned to its connection.
 const maxSettingNames = 256
 
-// unknownSettings is the key of a connection whose settings are unknown. It never equals a session's key.
+// unknownSettings is the value of server.settings, or of a parse key, when the settings are unknown. It never
+// equals the key of a session's settings.
 const unknownSettings = "\x01"
 
 // keySeparator separates the SQL statements that make up a settings key. SQL text cannot contain a zero byte.
@@ -161,9 +163,9 @@ func (own *settings) add(e setting) bool {
 	if e.kind == lb.EffectSet {
 		own.entries = append(own.entries, e)
 	}
-	// Settings such as client_encoding change how the server reads the SQL of later entries. Remove such a
-	// setting only if a later entry replaces it and the entries in between contain no backslash or non-ASCII
-	// character.
+	// Settings such as client_encoding change how the server reads the SQL of later entries. Remove the entry
+	// for such a setting only if a later entry replaces it and the entries in between cannot be affected,
+	// because they contain no backslash or non-ASCII character.
 	for i := len(own.entries) - 2; i >= 0; i-- {
 		if e := &own.entries[i]; e.affectsLexing() {
 			behind := own.entries[i+1:]
@@ -384,7 +386,8 @@ func (own *settings) commit(s *server) (messages []byte) {
 		}
 		own.rekey()
 		switch {
-		case own.resetsName && own.hasStartupAppName(): // RESET gave the connection the name that it logged in with
+		case own.resetsName && own.hasStartupAppName():
+			// RESET gave the connection its own login name instead of this client's application_name
 			s.settings = unknownSettings
 			messages = own.reportAppName()
 		case own.resetsLogin:
@@ -401,8 +404,8 @@ func (own *settings) commit(s *server) (messages []byte) {
 func (own *settings) applySteps(s *server, sql []byte) {
 	// decided becomes true after a statement that may change how SQL text is read, such as SET
 	// client_encoding. The server had already parsed this whole query, so the change did not affect it. But
-	// the core repeats the statements one by one on other connections, where the later ones could be read
-	// differently.
+	// the core repeats the statements one by one on other connections, where a later one could be read
+	// differently. The session is pinned in that case.
 	decided := false
 	for _, step := range lb.Steps(sql) {
 		e := setting{names: step.Settings, sql: string(step.SQL)}
@@ -439,12 +442,12 @@ func (own *settings) noteResetAll(s *server) {
 }
 
 // setByConfig records the session-level settings that a SELECT of set_config changed. It takes the new values
-// from the result row. If the row does not give them, the server is queried for the values after the
+// from the result row. If the row does not give them, the core asks the server for the values after the
 // transaction.
 func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 	row := own.config
 	if row == nil {
-		return // an earlier Execute of the portal returned the row
+		return // no new row: an earlier Execute of the portal has already returned and recorded it
 	}
 	own.config = nil
 	changes, ok := st.setConfig(own.env, sql)
@@ -470,7 +473,8 @@ func (own *settings) setByConfig(s *server, st *statement, sql []byte) {
 }
 
 // loginText returns the SQL that restores the value that a setting had at the session's login. It returns ""
-// if RESET gives that value on every connection.
+// if RESET gives that value on every connection. Otherwise it also records that the open transaction has
+// reset such a setting.
 func (own *settings) loginText(name string) string {
 	if name == applicationName && own.appNameSQL != "" {
 		own.resetsName = true
@@ -499,10 +503,12 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 			if mayNameTemp([]byte(sql)) {
 				own.pins |= pinUnknown
 			}
-		case "idle_session_timeout": // the timeout would close the connection while it is idle in the pool
+		case "idle_session_timeout":
+			// pin the session: the timeout would close the connection while it is idle in the pool
 			own.pins |= pinUnknown
 		case "temp_buffers":
-			if own.pooled { // a connection that has used temporary tables would reject the setting
+			// pin the session: another connection would reject the setting if it has used temporary tables
+			if own.pooled {
 				own.pins |= pinUnknown
 			}
 		}

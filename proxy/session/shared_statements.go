@@ -127,7 +127,8 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	same := ss.mu.byDescription[key]
-	// If this is the statement's first description, the statement keeps its name.
+	// A statement that is described for the first time keeps its name. A later, different description gets a
+	// new name.
 	first := s.result == 0 && ss.mu.byText[s.textKey] == s
 	if same == nil {
 		same = &sharedStatement{parseKey: s.parseKey, textKey: s.textKey, descriptionKey: key, description: d, version: s.version}
@@ -144,8 +145,8 @@ func (ss *Statements) learn(s *sharedStatement, d description, latest bool) *sha
 }
 
 // forget removes a statement that a server rejected after a schema change, so that the next Parse of the
-// query string creates a new one. Comparing descriptions is not enough, because they do not reveal every
-// change.
+// query string creates a new one. It is not enough to rely on learn, because a statement's description does
+// not reveal every change.
 func (ss *Statements) forget(s *sharedStatement) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()

@@ -7,8 +7,9 @@ import (
 )
 
 // shutdownCheck is a pending request to the proxy to find out why the primary terminated the connection with
-// SQLSTATE 57P01. If an administrator terminated it (pg_terminate_backend), the client receives the error, as
-// it would from PostgreSQL. If the server is shutting down, the connection is treated as lost.
+// SQLSTATE 57P01 (admin_shutdown). If an administrator terminated it (pg_terminate_backend), the client
+// normally receives the error, as it would from PostgreSQL (see idleTimeout for the exception). If the server
+// is shutting down, the connection is treated as lost.
 type shutdownCheck struct {
 	open   bool
 	raw    []byte // the server's ErrorResponse with SQLSTATE 57P01
@@ -69,10 +70,10 @@ func isShutdownNotice(body []byte) bool {
 }
 
 // idleTimeout is the SQLSTATE with which idle_session_timeout terminates a connection. The timeout is meant
-// for idle clients, but a client that reads from a standby leaves its primary connection idle, and vice
-// versa. The client therefore receives the error only if the same server sent the session's last response.
-// Otherwise the connection is treated as lost and is reopened when needed. The same applies if an
-// administrator's job terminates an idle connection with pg_terminate_backend.
+// for idle clients. But a client that reads from a standby leaves its primary connection idle, and vice
+// versa. If the session has been working on its other server and can do without the connection, the core
+// therefore hides the error. It treats the connection as lost and reopens it when needed. The same applies if
+// an administrator terminates such an idle primary connection with pg_terminate_backend.
 const idleTimeout = pgerrcode.IdleSessionTimeout
 
 // activeOnStandby reports whether the session is working on a standby and can do without its primary

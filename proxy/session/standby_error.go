@@ -26,7 +26,8 @@ const (
 // standbyError decides how to handle an error from the standby.
 func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) errorAction {
 	s := x.server[Standby]
-	// A prepared statement whose result columns have changed would fail on any server, not only on a standby.
+	// planChanged is true for the error that a prepared statement's result columns have changed. Any server
+	// could raise it, so it does not show that the statement is unsuitable for standbys.
 	planChanged := string(pgwire.ErrorField(body, 'R')) == "RevalidateCachedQuery"
 	bound := x.boundToStandby()
 	if e.hidden {
@@ -36,8 +37,8 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		if s.clientPending == 0 && e.reason != describeFirst {
 			return errorForwarded
 		}
-		// The internal Describe failed, but the batch that needed it has already moved to the primary, so the
-		// error no longer matters.
+		// The core's own Describe failed, but the batch that needed it has already moved to the primary, so
+		// the error no longer matters.
 		if s.clientPending == 0 && x.input.batch.slot != Standby {
 			s.dropToSync()
 			return errorHidden
@@ -69,15 +70,15 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	}
 	// An error with a position field ('P') comes from the parser, so it is not specific to a standby.
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
-		return errorForwarded // too late to replay, and the primary would raise the same error
+		return errorForwarded // too late to run the batch on the primary, which would raise the same error anyway
 	}
 	if x.readOnlyTx.open && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
-		// The statement may fail on a standby every time, so make sure that the client's retry runs on the
-		// primary. A retried read-only transaction moves there when it reaches the statement. If it could not
-		// move, make it start on the primary.
+		// Unlike a recovery conflict, this error may recur on a standby every time, so make sure that the
+		// client's retry runs on the primary. A retried read-only transaction normally moves there when it
+		// reaches the statement. If it would be unable to move, make it start on the primary.
 		x.replay.denyOnStandby(x.env)
 		if x.readOnlyTx.open && (x.readOnlyTx.usesTime || !x.movable()) {
 			x.env.NotePrimaryOnly(x.readOnlyTx.first)

@@ -116,15 +116,15 @@ func (x *exchange) movable() bool {
 }
 
 // retimedTx describes a transaction that moved from a standby to the primary after a query had used now().
-// The transaction started later on the primary, so further statements that depend on the time must fail (rule
-// 3).
+// The transaction started later on the primary, so now() has changed and further statements that depend on
+// the time must fail (rule 3 above).
 type retimedTx struct {
 	open  bool
 	first *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 }
 
-// hasRetimed reports whether the open transaction moved to the primary after using its start time. If so, it
-// also returns the verdict for its first query.
+// hasRetimed reports whether the open transaction moved from a standby to the primary after using its start
+// time, as now() does. If so, it also returns the classification of the transaction's first query.
 func (x *exchange) hasRetimed() (first *lb.Verdict, ok bool) {
 	return x.cold.retimed.first, x.cold.retimed.open
 }

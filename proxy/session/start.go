@@ -16,14 +16,17 @@ type Start struct {
 	// writes; see refuse_writes.go.
 	ReadOnly bool
 	// FirstReadWaits makes the session's first read wait for a standby to catch up, instead of going to the
-	// primary. Written is true if an earlier session of the same user wrote. Mark is then the round of WAL
-	// position sampling at that write, and a standby must have replayed a later round to serve this session.
+	// primary.
+	//
+	// Written is true if an earlier session of the same user wrote. Mark is then the round of WAL position
+	// sampling in which it did. To serve this session, a standby must have replayed the position of a later
+	// round.
 	FirstReadWaits, Written bool
 	Mark                    uint64
 
-	// Statements, if not nil, puts the session in transaction mode. The session then holds a server
+	// Statements, if not nil, puts the session in transaction mode. The session then normally holds a server
 	// connection for only one transaction, and its settings and prepared statements are restored on the next
-	// connection. If Statements is nil, the session keeps its connections until it ends.
+	// connection. If Statements is nil, the session does not release its connections between transactions.
 	Statements *Statements
 	// MaxStatements limits the number of shared prepared statements that a connection keeps.
 	MaxStatements int

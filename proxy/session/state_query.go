@@ -43,7 +43,7 @@ const queryChanged = ", (SELECT pg_catalog.concat_ws(' '" +
 	", CASE WHEN pg_catalog.current_setting('role') OPERATOR(pg_catalog.<>) 'none' THEN 'role' END" +
 	", (SELECT pg_catalog.string_agg(pg_catalog.concat(pg_catalog.lower(name), CASE WHEN context OPERATOR(pg_catalog.=) 'superuser'" +
 	" AND pg_catalog.current_setting('is_superuser') OPERATOR(pg_catalog.=) 'off' THEN '" + deniedMark + "' END), ' ') FROM pg_catalog.pg_settings" +
-	// The test of source is needed because some settings never equal their reset_val.
+	// The source column is tested too, because some settings differ from reset_val even when unchanged.
 	" WHERE source OPERATOR(pg_catalog.=) 'session' AND setting OPERATOR(pg_catalog.<>) reset_val" +
 	" AND name OPERATOR(pg_catalog.<>) 'exit_on_error'))" + // the core sets exit_on_error itself; see failClosed
 	" FROM pg_catalog.pg_stat_get_activity(pg_catalog.pg_backend_pid()))"
@@ -101,7 +101,8 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 	own.pins &^= pinNeedsQuery
 	// If the connection is listening but no channel is known, a function must have run LISTEN.
 	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0
-	// The query ran before any transaction that is open now, so the pins that it found survive a ROLLBACK.
+	// Update the pins that would remain after a ROLLBACK. The query ran before any transaction that is open
+	// now, so the pins that it found are among them.
 	if own.pinsBeforeTx&pinUnknown == 0 {
 		own.pinsBeforeTx = own.pinsBeforeTx&^(pinNeedsQuery|pinTemporary|pinListen|pinLock|pinCursor) | own.pins&pinBound
 	}
@@ -139,8 +140,9 @@ func (own *settings) queryChangedValues(changed []string) {
 }
 
 // mayBeUnchanged reports whether a setting may still have its login value. Such a value must not be recorded,
-// because every connection already has it and often only a superuser may set it. The result is always false
-// for role, because ALTER ROLE can set a role at login, which queryChanged cannot tell from a change.
+// because every connection already has it and often only a superuser may set it. The result is false for
+// custom settings and for settings that the session already tracks. It is also false for role, because
+// queryChanged cannot tell a role that ALTER ROLE sets at login from one that the session has set.
 func (own *settings) mayBeUnchanged(name string) bool {
 	return !strings.Contains(name, ".") && name != "role" && !own.has(name)
 }
@@ -176,7 +178,9 @@ func (own *settings) recordValues(s *server, names []string, values [][]byte, ch
 			own.pins |= pinUnknown // the session may not set this value on another connection
 			continue
 		case compared:
-			// Do not cache session_authorization, because it is always queried together with role.
+			// The setting still has its login value. Cache that value, so that later queries can omit the
+			// slow comparison. Do not cache session_authorization, which is always queried together with
+			// role.
 			if name != sessionAuthorization {
 				if own.ensureRare(); own.unchanged == nil {
 					own.unchanged = make(map[string]string)
@@ -213,8 +217,8 @@ func (own *settings) addValue(s *server, name, value string) {
 	if name != dateStyle && name != sessionAuthorization && !e.affectsLexing() {
 		for i := range own.entries {
 			if was := &own.entries[i]; was.sets(name) && len(was.names) == 1 {
-				// Replace the entry in place. After a later SET ROLE entry, the session may lack the
-				// privilege to set it.
+				// Replace the entry in place instead of appending it. Otherwise it could follow a SET ROLE
+				// entry, after which the session may lack the privilege to change the setting.
 				*was = e
 				return
 			}

@@ -7,9 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// statement is one of the session's prepared statements. It is not immutable: it is updated when it is
-// classified again, when a server describes it, and when the query behind one of pgproxy's SHOW commands is
-// regenerated.
+// statement is one of the session's prepared statements. It is updated when it is classified again, when a
+// server describes it, and when the query behind one of pgproxy's SHOW commands is regenerated.
 type statement struct {
 	name string
 	// version identifies the statement's definition. A server that has the same version under the statement's
@@ -30,8 +29,8 @@ type statement struct {
 	// result is the hash of the statement's result columns, or 0 if they are unknown. See resultOf.
 	result uint64
 	config *configCalls // cached list of the settings that the statement's set_config calls change
-	// retainedBytes and unretained record what this statement has added to the session's totals,
-	// statements.retainedBytes and statements.unretained, so that it can be subtracted later.
+	// retainedBytes and unretained record what this statement has added to the session's totals of the same
+	// names (in type statements), so that the same amounts can be subtracted when it is removed.
 	retainedBytes int
 	unretained    bool
 	// show is the name of the pgproxy SHOW command that the statement implements, or "".
@@ -43,8 +42,8 @@ type statement struct {
 	userTypes bool
 }
 
-// staleVersion marks a statement on a server that matches no statement of the session, such as one left by an
-// earlier session.
+// staleVersion is a statement version that matches none of the session's statements. It marks a statement on
+// a server that must not be reused, such as one left by an earlier session.
 const staleVersion = ^uint64(0)
 
 // nameOn returns the server-side name of the statement that the client calls name.
@@ -96,8 +95,8 @@ type configCalls struct {
 	ok      bool
 }
 
-// executed returns the verdict for executing the statement. For a statement created by PREPARE, that is the
-// verdict for the query after AS.
+// executed returns the classification that applies when the statement is executed. For a statement created by
+// PREPARE, that is the classification of the query after AS.
 func (st *statement) executed() *lb.Verdict {
 	if st.sql == nil {
 		return st.verdict
@@ -115,8 +114,9 @@ type statements struct {
 	parseKey string      // identifies the session's current settings that affect parsing
 	store    *Statements // statements shared in transaction mode; nil in session mode
 	perConn  int32       // maximum number of shared statements per server connection
-	// versionsLeft is the number of statement versions that the session has reserved from store and not used
-	// yet. In session mode there is no store, and versions only need to be unique within the session.
+	// versionsLeft is the number of statement versions (see statement.version) that the session has reserved
+	// from store and not used yet. In session mode there is no store, and versions only need to be unique
+	// within the session.
 	versionsLeft int32
 
 	rejections []rejection
@@ -198,7 +198,8 @@ func (n *statements) confirm(seq uint64) {
 	}
 }
 
-// confirmDropped resolves a change that failed but still dropped the previous statement of that name.
+// confirmDropped resolves a change whose Parse failed but still dropped the previous statement of that name,
+// as a failed Parse of the unnamed statement does.
 func (n *statements) confirmDropped(seq uint64) {
 	if o, ok := n.cancel(seq); ok {
 		n.set(o.name, nil)
@@ -302,7 +303,8 @@ func (n *statements) forgetPortals() {
 }
 
 // namedBy returns the names of the prepared statements that a query's PREPARE, EXECUTE or DEALLOCATE commands
-// refer to.
+// refer to. Unless v.Name gives a single name, only the names of statements that the session has are
+// included.
 func (n *statements) namedBy(v *lb.Verdict) (names []string) {
 	if v.Name != "" {
 		return []string{v.Name}
@@ -338,8 +340,9 @@ func (n *statements) isRejected(st *statement) bool {
 	return len(n.rejections) > 0 && slices.ContainsFunc(n.rejections, func(r rejection) bool { return r.st == st })
 }
 
-// takeRejection returns the error saved for a prepared statement that failed its check on this server, and
-// forgets that error. The statement is checked again on its next use.
+// takeRejection returns the error with which the next use of st must fail, and forgets that error. The error
+// was saved when the statement could not be prepared again on this server, or its result columns had changed.
+// The statement is checked again on its next use.
 func (n *statements) takeRejection(st *statement) []byte {
 	for i, r := range n.rejections {
 		if r.st == st {
@@ -370,15 +373,15 @@ func (n *statements) adoptDescription(s *server, e *pendingResponse, d descripti
 	}
 	now := n.store.learn(st.shared, d, m != nil && !m.settingsDiffer)
 	if now.version != st.version && m != nil && m.version == st.version {
-		// Other sessions use the old name for different parameter types or columns, so they must not reuse
-		// this copy.
+		// The description differs from the one that other sessions associate with this shared name, so they
+		// must not reuse the server's copy of the statement.
 		s.invalidate(e.name, st.version)
 	}
 	st.shared, st.parse, st.version, st.result = now, now.parse, now.version, d.result
 }
 
 // statementFailed handles an error for a message that uses or prepares a statement. before is true if the
-// client batch that needs the statement has not started.
+// core sent the message on its own, ahead of the client batch that needs the statement.
 func (n *statements) statementFailed(s *server, e *pendingResponse, before bool, body []byte) {
 	switch st := e.st; {
 	case st == nil:
@@ -417,9 +420,9 @@ func (n *statements) beginBatch() uint64 {
 // lastChange returns the sequence number of the last change to the session's prepared statements.
 func (n *statements) lastChange() uint64 { return n.seq }
 
-// allRetained reports whether every prepared statement can be prepared again on another connection. If the
-// argument is true, the unnamed statement is ignored, on the assumption that the client parses it again
-// before each use.
+// allRetained reports whether every prepared statement can be prepared again on another connection. If parsed
+// is true, the unnamed statement is ignored, on the assumption that the client parses it again before each
+// use.
 func (n *statements) allRetained(parsed bool) bool {
 	return n.unretained == 0 || parsed && n.unretained == 1 && n.unnamed != nil && n.unnamed.unretained
 }
@@ -443,6 +446,6 @@ func (n *statements) sharedAs(parse []byte, v *lb.Verdict) *statement {
 // verdictOn classifies sql using the current catalog.
 func (n *statements) verdictOn(sql []byte) *lb.Verdict { return n.env.Classify(sql) }
 
-// forgetRejections discards the errors saved for prepared statements that failed their check, so that each
-// statement is checked against the server again on its next use.
+// forgetRejections discards the errors saved for prepared statements that could not be prepared again or
+// whose result columns had changed. Each statement is then checked against the server again on its next use.
 func (n *statements) forgetRejections() { n.rejections = nil }

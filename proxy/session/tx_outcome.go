@@ -66,7 +66,7 @@ type txOutcome struct {
 	statements int       // number of statements that the batch executes
 	last       txCommand // effect of the batch's last statement
 	next       [txStates]txState
-	commits    [txStates]bool // the batch may commit changes after it has been sent in full
+	commits    [txStates]bool // whether the batch may commit changes, once all of it has been sent
 }
 
 // stateAfter returns the transaction state after the batch succeeds, given the state before it.

@@ -62,8 +62,8 @@ func (s *server) reportWrites(env Env) {
 		return
 	}
 	if s.writing = s.clientPending > 0; !s.writing {
-		// Clear the writes in flight only after they have been reported as completed, so that readers never
-		// miss them.
+		// Clear the writes in flight only after NoteWrites has reported them as completed. Otherwise another
+		// session could read from a standby in between without waiting for them.
 		defer env.SetWritesInFlight(nil)
 	}
 	if s.txState != txOutside && !s.committed {
