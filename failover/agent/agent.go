@@ -318,10 +318,11 @@ func (a *Agent) awaitConfirmation(ctx context.Context, t *task) error {
 // the server's paths and settings, and detects problems. slotsOnly limits it to the slots, and is set while a
 // step is running.
 //
-// walRemoved is true if the primary has removed WAL that this standby needs. That is checked once the standby
-// has gone walCheckDelay without streaming, counted from notStreaming. The check is skipped while the standby
-// has local WAL left to replay. Such a standby may request no WAL for hours, because of
-// recovery_min_apply_delay, a conflicting query, or a pause by an operator.
+// walRemoved is true if the primary has removed WAL that this standby needs. For a rewound server that is
+// still starting, waitsForRemovedWAL decides that. A standby that accepts connections is checked once it has
+// gone walCheckDelay without streaming, counted from notStreaming. The check is skipped while the standby has
+// local WAL left to replay. Such a standby may request no WAL for hours, because of recovery_min_apply_delay,
+// a conflicting query, or a pause by an operator.
 func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming time.Time, slotsOnly bool) (walRemoved bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
 	defer cancel()

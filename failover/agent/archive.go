@@ -49,7 +49,9 @@ type archiveReport struct {
 type archiveKeeper struct {
 	a *Agent
 
-	position atomic.Pointer[archivePosition] // nil while archive_mode is off or unknown
+	// position records how far the WAL has been archived. It is nil if archive_mode is off or not known yet,
+	// or if failover.mode is not managed.
+	position atomic.Pointer[archivePosition]
 	// formerPosition records the timeline on which this server was last the primary, and where its archiving
 	// began. It is set once the WAL that the server left unarchived has been copied out of pg_wal.
 	formerPosition atomic.Pointer[archivePosition]

@@ -17,8 +17,9 @@ const suspendTimeout = 500 * time.Millisecond
 type suspension map[string]savedSetting
 
 // stopReplaced stops a primary that has been or may have been replaced. PostgreSQL archives its last segment
-// during shutdown, and that segment may contain WAL past the fork. So stopReplaced first suspends archiving,
-// if the server still responds. keepUnarchived later saves the files that remain unarchived.
+// during shutdown, and that segment may contain WAL past the timeline fork. So stopReplaced first suspends
+// archiving, if the server still responds and is not on a DRBD disk. keepUnarchived later saves the files
+// that remain unarchived.
 func (a *Agent) stopReplaced(ctx context.Context) error {
 	if a.archive.position.Load() == nil || a.deps.Disk != nil || a.local.Load().Server != cluster.ServerPrimary {
 		return a.stopHard(ctx)

@@ -28,9 +28,9 @@ func isOwnOption(option string) bool {
 	return isLimitOption(option) || strings.HasPrefix(option, portOption)
 }
 
-// portOptions returns the option that makes the server listen on the port of agent.connect, or nil if it
-// would do so anyway. The configuration files can lack that port if it was set only through PGPORT, or if
-// they were copied from a host with another port.
+// portOptions returns the option that makes the server listen on the port of agent.connect. It returns nil if
+// the server would do so anyway, or if either port cannot be determined. The configuration files can lack
+// that port if it was set only through PGPORT, or if they were copied from a host with another port.
 func (a *Agent) portOptions(ctx context.Context, options []string) []string {
 	cfg, err := a.localConfig()
 	if err != nil {

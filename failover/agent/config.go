@@ -127,7 +127,8 @@ type Deps struct {
 	Changed func() <-chan struct{}
 	// QuorumUntil returns the time until which a majority of the members guarantees that this member's
 	// cluster state is current. The time may be in the past, and is zero if there never was such a guarantee.
-	// Once it is FenceAfter in the past, the agent fences its primary so that it accepts no more writes.
+	// Once it is FenceAfter in the past, the agent normally fences its primary so that it accepts no more
+	// writes. View.fenceDue has the exact conditions.
 	QuorumUntil func() time.Time
 	// Confirm contacts the leader and returns nil if the leader has the same cluster state that this member
 	// has applied. The parameter what describes the step for log messages.

@@ -13,7 +13,9 @@ import (
 )
 
 const (
-	// guaranteeInterval is how often the agent checks the synchronous replication of a running primary.
+	// guaranteeInterval is how often the agent checks synchronous replication while that is in use, or while
+	// a replication connection is suspected of falsely claiming to be a standby. Otherwise the check runs
+	// every housekeepingInterval.
 	guaranteeInterval = 250 * time.Millisecond
 	// testWriteTimeout limits the test commit that verifies that commits wait for a synchronous standby.
 	testWriteTimeout = 3 * time.Second
@@ -178,8 +180,9 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 }
 
 // confirmGuarantee asks the leader whether this member's cluster state is current. It then checks that the
-// state still has the same primary and synchronous standbys as seen. Acting on a stale state, such as one
-// from before a restart, could disable a synchronous standby that other members rely on.
+// current state has the same primary and synchronous standbys as seen, the state that the caller is acting
+// on. Acting on a stale state, such as one from before a restart, could disable a synchronous standby that
+// other members rely on.
 func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, leaseLength)
 	defer cancel()

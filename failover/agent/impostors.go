@@ -46,9 +46,9 @@ func (s *Sender) impostor() bool {
 	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
 }
 
-// claimedBackend returns the backend that the replication connection s claims to come from, or "". Using a
-// backend's slot is always a claim. Using its application_name is a claim only if s is a candidate for
-// synchronous standby.
+// claimedBackend returns the backend that the replication connection s claims to come from, or "". Using the
+// slot of another backend that has an agent is a claim, unless s is the base backup of a rebuild. Using a
+// backend's application_name is a claim only if s is a candidate for synchronous standby.
 func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 	// The base backup that rebuilds a backend legitimately uses that backend's slot.
 	if s.Name == backupApplicationName {

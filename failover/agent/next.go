@@ -114,7 +114,9 @@ type View struct {
 
 	PrimaryOf uint32 // timeline on which this server was last known to be the primary; 0 if it was not the primary
 
-	NotStreamingSince time.Time // since when a standby has not streamed; zero while it streams
+	// NotStreamingSince is since when a standby has neither streamed nor obtained WAL in another way. It is
+	// zero while the standby streams.
+	NotStreamingSince time.Time
 	// QuorumUntil is the time until which this member is known to have a majority (Deps.QuorumUntil). It is
 	// moved up to the current time when the agent starts or resumes after a pause.
 	QuorumUntil time.Time
@@ -247,8 +249,8 @@ func (s *Server) controlUnreadable() bool {
 	return s.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0
 }
 
-// controlUnreadable is like Server.controlUnreadable, but returns false after an unfinished rewind or
-// in-place rebuild, because that data is replaced anyway.
+// controlUnreadable is like Server.controlUnreadable, but returns false once a rewind or an in-place rebuild
+// has begun (Files.Marker), because that replaces the data anyway.
 func (v View) controlUnreadable() bool { return v.Server.controlUnreadable() && !v.Files.Marker }
 
 // fenceDue reports whether the local primary has to be fenced, that is, restarted as a standby. That is
@@ -261,8 +263,8 @@ func (v View) fenceDue() bool {
 	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.isPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
 }
 
-// fenceAfter returns how long a primary may run without a majority. The time is longer if pgproxy has not
-// reached a leader since it started, because the other hosts may also be starting.
+// fenceAfter returns how long a primary may run without a majority. The time is at least StartWait if pgproxy
+// has not reached a leader since it started, because the other hosts may also be starting.
 func (v View) fenceAfter() time.Duration {
 	if v.State.SystemID == 0 {
 		return max(v.FenceAfter, v.StartWait)
@@ -346,8 +348,8 @@ func nextAsPrimary(v View, b *cluster.Backend) Step {
 	return wait("the server is starting")
 }
 
-// nextStoppedPrimary returns the step for a primary that is not running. After a crash, if another server
-// could be promoted, the agent gives the leader RestartWait to begin a failover.
+// nextStoppedPrimary returns the step for a primary that is not running. After a crash, if failover is on and
+// another server could be promoted, the agent gives the leader RestartWait to begin a failover.
 func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	start := Step{Action: ActionStartPrimary}
 	switch {
