@@ -28,7 +28,8 @@
 //   - It starts a server as a primary only if the cluster state names it as the primary and the leader has
 //     confirmed that.
 //   - It never starts a server on an incomplete data directory (S9).
-//   - It removes old data only after the rebuilt server is streaming, except in an in-place rebuild.
+//   - It removes old data only after the rebuilt server is streaming or has become the primary, except in an
+//     in-place rebuild.
 //
 // The agent cannot control how other programs start the server. If systemd restarts the server after a crash,
 // the server takes the role that its files specify until the agent has inspected it. To make that role

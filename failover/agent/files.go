@@ -156,8 +156,8 @@ func (f files) setRebuilt(id uint64) error {
 }
 
 // mirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
-// outside the cluster. Each is a copy of a slot on the primary, or dates from when this server was the
-// primary.
+// outside the cluster. Each was created as a copy of a slot on the primary, or dates from when this server
+// was the primary.
 func (f files) mirroredSlots() (mirroredSlots, error) {
 	all, err := readJSON[mirroredSlots](f.path("copied_slots.json"))
 	if all == nil || err != nil {

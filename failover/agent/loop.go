@@ -262,8 +262,8 @@ func (l *loop) trackChanges(s inspection) {
 	}
 }
 
-// setStopped records why the server is not running. It also saves the cause on disk, so that it survives a
-// restart of pgproxy but not a reboot.
+// setStopped records why the server is not running. It also calls saveStopCause, so that a cause such as a
+// manual shutdown survives a restart of pgproxy but not a reboot.
 func (l *loop) setStopped(cause StopCause) {
 	if l.view.Stopped == cause {
 		return

@@ -603,7 +603,8 @@ func rebuildStep(v View, why string) Step {
 }
 
 // nextWithoutPrimary returns the step for the time when there is no primary and no promotion is in progress.
-// A running server is left alone. A stopped standby is started, so that its WAL position can be queried.
+// A running server is left alone. A stopped standby is normally started, so that its WAL position can be
+// queried.
 func nextWithoutPrimary(v View, b *cluster.Backend) Step {
 	switch {
 	case v.Server.State != cluster.ServerStopped:

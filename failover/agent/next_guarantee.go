@@ -61,9 +61,10 @@ type GuaranteeStep struct {
 //  3. Enough standbys have flushed the WAL up to that commit. They then also have all earlier commits, which
 //     did not wait for them.
 //
-// On a standby the setting is never left empty, so that the checkpointer's flag is already set at a
-// promotion. The agent also overwrites a value that a standby got with a base backup. That marks the value as
-// pgproxy's own, to be reset when pgproxy stops managing the setting.
+// While the cluster has a Guarantee and a primary, the agent fills in an empty setting on a standby, so that
+// the checkpointer's flag is already set at a promotion. The agent also overwrites a value that a standby got
+// with a base backup. That marks the value as pgproxy's own, to be reset when pgproxy stops managing the
+// setting.
 func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	g := v.State.Guarantee
 	switch {

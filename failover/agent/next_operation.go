@@ -110,7 +110,8 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 }
 
 // nextFailoverOldPrimary returns the step for the failed primary of a failover. Its remaining processes are
-// killed, so that they cannot serve clients that connect directly. Only SIGKILL stops a frozen server.
+// killed, so that they cannot serve clients that connect directly. Only SIGKILL stops a frozen server. The
+// server is not killed if it is starting as a standby, or runs as a primary on a newer timeline.
 func nextFailoverOldPrimary(v View, b *cluster.Backend) Step {
 	switch v.Server.State {
 	case cluster.ServerStarting:

@@ -69,17 +69,19 @@ type slotView struct {
 // 0 if this server is a standby and the receiver streams directly from it.
 type mirroredSlots map[string]uint32
 
-// nextSlots returns the changes that keep one replication slot for every other backend. Standbys keep these
-// slots too, so that the slots exist when a standby is promoted. The rules are:
+// nextSlots returns the changes that keep one replication slot for every other backend, except for a DRBD
+// host that is passive or shares this server's disk. Standbys keep these slots too, so that the slots exist
+// when a standby is promoted. The rules are:
 //  1. On the primary, PostgreSQL advances each slot. On a standby, the agent advances a slot to the replay
 //     position of its backend, but not beyond this server's last checkpoint or beyond the WAL that the
 //     primary has archived.
-//  2. If a slot retains more than failover.slot_keep, it is recreated on a primary, and advanced to the last
-//     checkpoint on a standby. The agent of the slot's backend detects whether WAL that it needs is missing,
-//     and then rebuilds its server.
+//  2. If an inactive slot retains more than failover.slot_keep, a standby advances it to the last checkpoint,
+//     and a primary recreates it once it has been unused for slotGracePeriod. The agent of the slot's backend
+//     detects whether WAL that it needs is missing, and then rebuilds its server.
 //  3. The slot of a removed backend is dropped. If the cluster state does not list this server either, the
 //     state is not yet known and nothing is changed.
-//  4. A primary keeps a slot under its own name, so that it can be rewound later (see advanceOwn).
+//  4. A primary keeps a slot under its own name, so that it can be rewound later (see keepsOwn and
+//     advanceOwn).
 //
 // The changes of nextExternalSlots come last.
 func nextSlots(v slotView) []slotChange {

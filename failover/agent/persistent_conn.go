@@ -26,10 +26,10 @@ type persistentConn struct {
 
 	mu struct {
 		sync.Mutex
-		conn    *pgprobe.Conn   // nil if no connection has been opened
+		conn    *pgprobe.Conn   // nil before the first login and after close
 		opening *connectAttempt // connection attempt in progress, or nil
-		// connectingSince is when the first connection attempt since the server's last response began. It is
-		// zero if no attempt is waiting or has gone unanswered.
+		// connectingSince is when the oldest connection attempt that the server has not answered began. It is
+		// reset to zero when a login succeeds or the server rejects one.
 		connectingSince time.Time
 		lastResponse    time.Time // when the server last responded to a login with an error
 

@@ -72,7 +72,8 @@ func (c Config) Lacks() []Lack {
 }
 
 // Lacks queries the servers and returns the missing prerequisites that would prevent this server from
-// becoming the primary or from rejoining as a standby. It returns nil if the local server cannot be queried.
+// becoming the primary or from rejoining as a standby. It returns nil if pgproxy does not manage the local
+// server, or cannot query it.
 func (a *Agent) Lacks(ctx context.Context) []string {
 	state := a.deps.State()
 	if !a.deps.Managed || state.Backend(a.deps.Backend) == nil {

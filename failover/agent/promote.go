@@ -125,8 +125,9 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 }
 
 // replaceOwnSyncName replaces this server's name in synchronous_standby_names with the name of the old
-// primary. The list can contain this server if all servers share one list, or if it came with a base backup.
-// Commits would then wait forever for the primary itself. The rest of the list is unchanged.
+// primary, unless the list may already contain that server. The list can contain this server if all servers
+// share one list, or if it came with a base backup. Commits would then wait forever for the primary itself.
+// The rest of the list is unchanged.
 func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
 	if err != nil {

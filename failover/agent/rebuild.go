@@ -108,9 +108,9 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	return a.startStandby(ctx, source)
 }
 
-// withLeftovers returns dirs, preceded by those directories in former, the list of an earlier rebuild, whose
-// replaced data still has to be removed. dirs may lack such a directory if its tablespace has been dropped
-// since.
+// withLeftovers adds the leftovers of an earlier rebuild to the front of dirs, the directories of a new
+// rebuild. former lists the directories of the earlier rebuild, and a leftover is one whose replaced data
+// still has to be removed. dirs may lack such a directory if its tablespace has been dropped since.
 func withLeftovers(dirs, former []string) []string {
 	var all []string
 	for _, d := range former {
@@ -465,8 +465,8 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	return setSignal(dir, true)
 }
 
-// saveCurrentConfiguration saves the server's current configuration files. It does nothing after an
-// unfinished rewind or in-place rebuild, because the files may then be those of the source server.
+// saveCurrentConfiguration saves the server's current configuration files. It does nothing while the marker
+// file of a rewind or an in-place rebuild exists, because the files may then be those of the source server.
 func (a *Agent) saveCurrentConfiguration() error {
 	dir := a.dataDir()
 	if a.files.marked(dir) || !exists(filepath.Join(dir, "PG_VERSION")) {

@@ -71,8 +71,8 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	return nil
 }
 
-// awaitStreaming waits until a WAL receiver with a process ID other than before is streaming and has caught
-// up with the source.
+// awaitStreaming waits until a WAL receiver with a process ID other than before is streaming. If slot is not
+// "", it also waits until that receiver has caught up with the source.
 func (a *Agent) awaitStreaming(ctx context.Context, sourceConn execer, slot, before string) error {
 	is := func(conn execer, sql string) func() (bool, error) {
 		return func() (bool, error) {

@@ -34,8 +34,8 @@ type savedSetting struct {
 
 func (f files) restoreCommandFile() string { return f.path("restore_command.json") }
 
-// startWithArchive starts the server as a standby. If that fails, it tries once more without restore_command
-// and without the history files of newer timelines.
+// startWithArchive starts the server as a standby. If that fails, it empties restore_command and removes the
+// history files of newer timelines. If that changed anything, it tries once more.
 func (a *Agent) startWithArchive(ctx context.Context) error {
 	err := a.start(ctx)
 	if err == nil || ctx.Err() != nil {
@@ -52,7 +52,7 @@ func (a *Agent) startWithArchive(ctx context.Context) error {
 
 // removeNewerHistories removes the history files of timelines that are newer than the cluster's timeline.
 // Such files come from an archive that is shared with another cluster, and PostgreSQL follows the newest
-// timeline that it finds.
+// timeline that it finds. It does nothing while there is no primary, or during a failover or switchover.
 func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	state := a.deps.State()
 	if state.Primary == "" || state.Operation != nil {

@@ -33,8 +33,9 @@ const (
 	killTimeout = 300 * time.Millisecond
 )
 
-// configurationError means that the server failed to start because of its configuration: it exited before
-// replaying any WAL, or its settings are too low for a standby. A rebuild would not help.
+// configurationError means that the server failed to start because of its configuration, so a rebuild would
+// not help. Either the server exited before replaying any WAL, or its settings are too low for a standby and
+// agent.start_command keeps the agent from raising them.
 type configurationError struct{ err error }
 
 func (e *configurationError) Error() string { return e.err.Error() }

@@ -39,7 +39,8 @@ func (f files) setStopCause(cause StopCause) error {
 	return writeFile(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
 }
 
-// saveStopCause writes the current StopCause to disk.
+// saveStopCause writes the current StopCause to disk if it is StoppedByOperator or StoppedFilled. For any
+// other cause, it removes the saved one.
 func (a *Agent) saveStopCause() {
 	a.stopCauseMu.Lock()
 	defer a.stopCauseMu.Unlock()
