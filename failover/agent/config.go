@@ -34,8 +34,9 @@ type Config struct {
 	// the same.
 	Tablespaces map[string]string `yaml:"tablespaces"`
 	Timeout     time.Duration     `yaml:"timeout"` // timeout of one inspection, including its test write to the disk
-	// StopTimeout limits a fast shutdown. After it the step fails, or escalates to an immediate shutdown if
-	// the step allows that.
+	// StopTimeout limits a fast shutdown, and each run of StartCommand or StopCommand. After it the step
+	// fails, or escalates to an immediate shutdown if the step allows that. Without a StopCommand, stopHard
+	// escalates after fastShutdownTimeout instead.
 	StopTimeout time.Duration `yaml:"stop_timeout"`
 	Storage     *drbd.Config  `yaml:"storage"` // DRBD disk that holds the data directory; nil for a local disk
 }
@@ -127,7 +128,8 @@ type Deps struct {
 	Changed func() <-chan struct{}
 	// QuorumUntil returns the time until which a majority of the members guarantees that this member's
 	// cluster state is current. The time may be in the past, and is zero if there never was such a guarantee.
-	// Once it is FenceAfter in the past, the agent fences its primary so that it accepts no more writes.
+	// Once it is FenceAfter in the past, the agent normally fences its primary so that it accepts no more
+	// writes. View.fenceDue has the exact conditions.
 	QuorumUntil func() time.Time
 	// Confirm contacts the leader and returns nil if the leader has the same cluster state that this member
 	// has applied. The parameter what describes the step for log messages.
