@@ -41,7 +41,7 @@ const (
 type Config struct {
 	Mode Mode `yaml:"mode"`
 	// FenceAfter is how long a member may be without a majority before its agent fences the local primary,
-	// that is, restarts it as a standby.
+	// that is, restarts it as a standby. A primary on a DRBD disk is not fenced.
 	FenceAfter  time.Duration `yaml:"fence_after"`
 	RestartWait time.Duration `yaml:"restart_wait"` // time to wait for a primary that was shut down cleanly to restart
 	// StartWait is how long to wait for a server that is starting. It also limits how long a failover waits
@@ -49,7 +49,7 @@ type Config struct {
 	StartWait   time.Duration `yaml:"start_wait"`
 	PromoteWait time.Duration `yaml:"promote_wait"` // time to wait for a promotion before trying another candidate
 	// StopWait is how long a switchover waits for the old primary to stop. After that time the switchover
-	// fails, and the old primary is restarted.
+	// fails and the old primary is restarted, or a failover follows if that server cannot write its files.
 	StopWait time.Duration `yaml:"stop_wait"`
 	DiskWait time.Duration `yaml:"disk_wait"` // how long the primary may be unable to write before it is replaced
 	// HungAfter is how long a server may fail to respond, while its processes are doing no work, before it

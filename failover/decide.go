@@ -55,13 +55,13 @@ type Decision struct {
 	Troubled []cluster.Problem
 	// Idle maps each standby that is up but not streaming from the primary to the end of its WAL.
 	Idle map[string]cluster.LSN
-	// Gone lists the synchronous standbys that are not streaming, according to the primary's agent. Unreached
-	// lists the synchronous standbys that a majority cannot reach.
+	// Gone lists the synchronous standbys that pgproxy has chosen and that are not streaming, according to
+	// the primary's agent. Unreached lists the chosen standbys that a majority cannot reach.
 	Gone, Unreached []string
 	// Stalled lists the standbys that are connected to the primary but confirm no WAL.
 	Stalled []string
-	// Waiting explains why there is no working primary, or what the current operation is waiting for. It is
-	// empty if there is a working primary and no operation.
+	// Waiting explains why there is no primary, why the primary is down, or what the current operation is
+	// waiting for. It is empty if there is no operation and the State has a primary whose status is not down.
 	Waiting string
 }
 
@@ -158,7 +158,7 @@ type pass struct {
 }
 
 // propose adds a command to the decision and applies it to p.state, so that later steps see its effect. It
-// drops a command that changes nothing.
+// drops a command that changes nothing or that cluster.Apply rejects.
 func (p *pass) propose(c cluster.Command) {
 	c.At, c.Expect = p.in.Now, p.state.Epoch
 	next, err := cluster.Apply(p.state, c)
@@ -194,8 +194,8 @@ func (p *pass) adopt(o cluster.Observation, reason string) {
 	})
 }
 
-// activeBackends returns the backends that are neither detached nor being rebuilt. Probe results change the
-// status of these backends only. The result is a snapshot that later calls of propose do not update.
+// activeBackends returns the backends that are neither detached nor being rebuilt. The result is a snapshot
+// that later calls of propose do not update.
 func (p *pass) activeBackends() []*cluster.Backend {
 	var all []*cluster.Backend
 	for i := range p.state.Backends {
@@ -235,10 +235,10 @@ func (p *pass) managed() bool {
 	return slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent != "" })
 }
 
-// adoptConfiguration copies the backends and virtual IPs from the configuration into the State when all
-// reachable members have the same configuration. A change that is rolled out member by member thus takes
-// effect with the last member, and a single outdated file does no harm. A new cluster starts with the
-// leader's configuration.
+// adoptConfiguration copies the backends and virtual IPs from the configuration into the State when the
+// reachable voters form a majority and all have the same configuration. A change that is rolled out member by
+// member thus takes effect with the last member, and a single outdated file does no harm. A change waits for
+// the end of a failover or switchover. A new cluster starts with the leader's configuration.
 func (p *pass) adoptConfiguration() {
 	if p.in.Backends == nil || p.state.Operation != nil {
 		return
@@ -325,7 +325,8 @@ func (p *pass) sameCluster(o cluster.Observation) bool {
 }
 
 // observedPrimaries returns the observations of the servers that run as a primary with this cluster's system
-// identifier. It skips servers that are detached or need a rebuild, and the backend named by except.
+// identifier. It skips servers that are detached, need a rebuild or are being rebuilt, and the backend named
+// by except.
 func (p *pass) observedPrimaries(except string) []cluster.Observation {
 	var all []cluster.Observation
 	for _, b := range p.activeBackends() {

@@ -7,8 +7,10 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes moves only if its
-// holder is unreachable or unfit and another member is fit. A change of the leader or the loss of the primary does not move it.
+// assignAddresses assigns each virtual IP to a member that is fit to hold it (S8). A virtual IP for writes
+// moves only if its holder is unreachable or unfit and another member is fit. If no member is fit and the
+// holder is no longer a voter, the virtual IP is unassigned. A change of the leader or the loss of the
+// primary does not move it.
 func assignAddresses(p *pass) {
 	for _, a := range p.state.Addresses {
 		if p.isReadAddress(a.Address) {
@@ -93,7 +95,8 @@ func (p *pass) whyCannotHold(member, address string) string {
 }
 
 // missesPrimary reports whether a member's last probe of the primary has failed although other members reach
-// it. That is enough not to give the member a virtual IP, but not enough to take one away.
+// the primary. Such a member is passed over when a virtual IP is assigned, but does not lose one that it
+// holds.
 func (p *pass) missesPrimary(member string) bool {
 	b := p.state.Backend(p.state.Primary)
 	return b != nil && b.Status == cluster.StatusUp && p.views[b.Name].reached > 0 && slices.Contains(p.views[b.Name].failed, member)

@@ -26,15 +26,16 @@ type candidate struct {
 
 // choose returns the standby to promote, or the reason why there is none. It applies the rules of S5:
 //  1. The standby's WAL must be part of the recorded timeline's history.
-//  2. With synchronous replication, enough standbys must have reported that the most advanced one has every
-//     acknowledged commit (see unreported). No lost standby may have had more WAL (see lostStandbyAhead),
-//     because PostgreSQL may have made it synchronous before that was recorded.
-//  3. The standby with the most WAL wins. Ties go to the standby that an operator has named, then to one that
-//     is reachable and can write, then to the one with less WAL to replay, and then to the first in the list
-//     of backends.
+//  2. With synchronous replication, so many standbys must have reported that the most advanced of them is
+//     certain to have every acknowledged commit (see unreported). No lost standby may have had more WAL (see
+//     lostStandbyAhead), because PostgreSQL may have made it synchronous before that was recorded.
+//  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
+//     reachable and can write, then to the one with less WAL to replay, and then to the first in the list of
+//     backends.
 //
-// If the old primary runs as a standby, it has all commits that it acknowledged. A standby with a pending
-// rebuild is chosen only if no other standby qualifies.
+// Rules 2 and 3 do not apply if an operator has named a standby in promote --accept-loss. If the old primary
+// runs as a standby, it has all commits that it acknowledged. A standby with a pending rebuild is chosen only
+// if no other standby qualifies.
 func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	sound := slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return c.rebuilding })
 	best, why := p.mostAdvanced(sound, old)
@@ -134,7 +135,7 @@ func (p *pass) knownWALEnd(backend string) cluster.LSN {
 // knownWALEnds returns the servers' WAL positions to store in the State, so that a later leader can tell how
 // far a standby is behind. With asynchronous replication, a standby may lack maxLagSeconds of a busy
 // primary's WAL. A later leader does not know the primary's WAL rate, so that amount is subtracted from the
-// primary's position here.
+// primary's position here if it exceeds maxLag.
 func (p *pass) knownWALEnds() []cluster.KnownLog {
 	if p.state.Format < cluster.SecondRelease {
 		return nil
@@ -163,8 +164,8 @@ const maxLagSeconds = 3
 
 // excessiveLag checks whether best is far behind the lost primary or a standby that has not reported. If so,
 // it returns a description and the number of missing bytes. A lag of up to maxLag or maxLagSeconds is
-// tolerated. No lag is tolerated if old was shut down cleanly and can be restarted, because a restart loses
-// nothing.
+// tolerated. No lag behind the lost primary old is tolerated if it was shut down cleanly and can be restarted
+// (canStart), because a restart loses nothing.
 func (p *pass) excessiveLag(best candidate, reported []candidate, old *cluster.Backend, canStart bool) (why string, most uint64) {
 	if p.state.Sync.Method != cluster.SyncNone || p.acceptedStandby() != "" {
 		// The lag does not matter. With synchronous replication, choose has verified that best has all

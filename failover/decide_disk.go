@@ -155,7 +155,8 @@ func (p *pass) whyNoDiskSwitchover(o *cluster.Operation, agents time.Duration) s
 }
 
 // finishDiskStopPhase gives the DRBD disk to the target of a switchover when the old server has stopped. If
-// that fails, it has the old server restarted.
+// that fails, it has the old server restarted. If the old server is down and its agent does not report, it
+// ends the switchover.
 func (p *pass) finishDiskStopPhase(o *cluster.Operation) {
 	l := p.agentReport(p.state.Backend(o.Old))
 	mine := l != nil && l.Operation == o.ID
@@ -195,8 +196,8 @@ func (p *pass) abandonDiskCandidate(o *cluster.Operation) {
 // promoted. Giving up on the standby discards its data. That may be the only good copy, because even a
 // reachable DRBD host may be unable to start the server. The standby is therefore given up only in two cases:
 //   - An operator has chosen another standby.
-//   - A DRBD host can take over. Even then, wait while the standby is replaying WAL or has been down for less
-//     than start_wait.
+//   - A DRBD host can take over. Even then, the failover waits while the standby is replaying WAL (slow is
+//     true) or has been down for less than start_wait.
 func (p *pass) abandonFallbackStandby(b *cluster.Backend, why string, slow bool) {
 	kind := p.state.Operation.Kind
 	switch next := p.fallbackStandby(); {
@@ -234,8 +235,8 @@ func markPassiveHosts(p *pass) {
 	}
 }
 
-// splitBrain describes a split brain of the primary's DRBD disk and how to resolve it. It returns "" if DRBD
-// can resynchronize the disks.
+// splitBrain describes a split brain of the primary's DRBD disk and how to resolve it. It returns "" if b is
+// not a primary on a DRBD disk, or if no split brain is known.
 func (p *pass) splitBrain(b *cluster.Backend) string {
 	other := p.otherHost(b)
 	if other == nil || b.Name != p.state.Primary {

@@ -90,8 +90,8 @@ type memberView struct {
 	err      string
 
 	sinceResponse  time.Duration // time since the last response; forever if there has been none
-	unanswered     time.Duration // age of the pending probe; 0 if none is pending
-	unacknowledged time.Duration // age of the data that the host has not acknowledged over TCP; 0 if there is none
+	unanswered     time.Duration // time for which probes have had no response (see cluster.Evidence.Unanswered)
+	unacknowledged time.Duration // time for which the host has not acknowledged TCP packets; 0 if it has
 	noLogin        time.Duration // age of the login to which no server process has responded; 0 if there is none
 }
 
@@ -153,10 +153,12 @@ func (e *evidence) postmasterGone() bool {
 }
 
 // refusedByTwo returns verdictDead for a server if a majority gets no response and its host refuses
-// connections, either from two members or repeatedly from one.
+// connections. At least two members must have been refused, unless some member's probes have failed more than
+// health.retries times in a row.
 //
-// It gives no verdict if the agent has seen the server running since the first refusal. It also waits for the
-// agent to report how the server stopped, because a server that was shut down cleanly gets time to restart.
+// It gives no verdict while the server is shutting down, or if the agent has seen it running since the first
+// refusal. It also waits for the agent to report how the server stopped, because a server that was shut down
+// cleanly gets time to restart.
 func refusedByTwo(e *evidence) finding {
 	if e.agentNotSeenYet {
 		return finding{}
@@ -181,7 +183,8 @@ func refusedByTwo(e *evidence) finding {
 }
 
 // hostLost returns verdictLost for a server if its host acknowledges no TCP packets from a majority of the
-// voters. If a member runs on that host, it must have stopped reporting too.
+// voters, and no member or standby has heard from the server meanwhile. If a member runs on that host, it
+// must have stopped reporting too, and the cluster must have at least three voters.
 func hostLost(e *evidence) finding {
 	wait := hostWait
 	if e.agent == "" {
@@ -295,7 +298,8 @@ func unansweredLogin(e *evidence) finding {
 }
 
 // silence returns how long the server has not responded to any member or to its agent. The time counts only
-// from the oldest pending query, because a server that is not queried has no reason to respond.
+// from the oldest unanswered query or connection attempt, because a server that is not queried has no reason
+// to respond.
 func (e *evidence) silence() time.Duration {
 	asked, answered := time.Duration(0), forever
 	for i := range e.views {

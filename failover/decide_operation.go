@@ -10,7 +10,8 @@ import (
 )
 
 // detachWait is how long a failover waits for the reachable standbys to disconnect from the old primary and
-// report their final WAL positions. It then chooses among the standbys that have reported.
+// report their final WAL positions. It then chooses among the standbys that have reported. The same delay
+// applies before a blocked failover, or a rebuild whose agent is unreachable, is recorded as a problem.
 const detachWait = 3 * time.Second
 
 // stopOldWait is how long a failover waits for the agent of the lost primary to stop the server's remaining
@@ -224,9 +225,9 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It
 	// cannot return once the failover has begun, because its agent then keeps it stopped.
 	//
-	// Two cases do not wait for a standby's lag. If the primary is running but unreachable, one failover
-	// begins immediately, which stops the server and has it restarted. A primary that is not down, or that an
-	// operator has detached, is not expected to return.
+	// A standby's lag does not postpone the failover in two cases. If the primary is running but unreachable,
+	// a first failover begins immediately, which stops the server and has it restarted. A primary that is not
+	// down, or that an operator has detached, is not expected to return.
 	l := p.agentReport(old)
 	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
 	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
@@ -328,7 +329,8 @@ func (p *pass) standbyRestores() bool {
 }
 
 // finishDrainPhase ends a switchover's wait for running statements when none is left on the primary, or when
-// hold.drain has expired. The members then stop using the primary (PhaseBarrier).
+// hold.drain has expired. The members then stop using the primary (PhaseBarrier). It aborts the switchover
+// instead if whyNoSwitchover gives a reason.
 func finishDrainPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDrain {
@@ -348,8 +350,8 @@ func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
 }
 
 // whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
-// can continue. An agent that is not reporting becomes such a reason once the current phase has lasted for
-// the duration agents.
+// can continue. The parameter agents is how long the current phase may last before an agent that is not
+// reporting becomes such a reason.
 func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
 	if p.state.Shares(o.Old, o.Target) {
 		return p.whyNoDiskSwitchover(o, agents)
@@ -474,8 +476,10 @@ func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
 	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary
 }
 
-// finishDetachPhase waits for the standbys to report their final WAL positions, and then promotes the most
-// advanced one (S5).
+// finishDetachPhase waits for the standbys to report their final WAL positions, and then orders the promotion
+// of the most advanced one (S5). If none qualifies or the best is too far behind, it keeps waiting, or aborts
+// the failover so that the old primary can return. For a primary on a DRBD disk, chooseDiskOwner decides
+// instead.
 func finishDetachPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseDetach {
@@ -557,7 +561,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 }
 
 // eligible reports whether a server's status allows its promotion: it is not detached, does not need a
-// rebuild, and has no unfinished rewind.
+// rebuild, is not being rebuilt, and has no unfinished rewind.
 func eligible(b *cluster.Backend, l *cluster.Local) bool {
 	return !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering && !l.Marker
 }

@@ -27,9 +27,10 @@ type writeGap struct {
 	sqlState string
 }
 
-// recordOutageStart records in the State that clients cannot write. It relies on the results of the members'
-// write probes, even if the cause is unknown. It runs early in Decide, because a step that ends the outage
-// also removes the evidence of its cause.
+// recordOutageStart records in the State that clients have been unable to write for cluster.OutageAfter. It
+// relies on the members' write probes and on the availability of the virtual IPs, even if the cause is
+// unknown. It runs early in Decide, because a step that ends the outage also removes the evidence of its
+// cause.
 func recordOutageStart(p *pass) {
 	if p.state.Format < cluster.FourthRelease || p.state.LastPrimary() == "" || p.state.Outage != nil {
 		return
@@ -41,7 +42,8 @@ func recordOutageStart(p *pass) {
 	}
 }
 
-// updateOutage keeps the cause of an outage up to date, and ends the outage at the first successful commit.
+// updateOutage keeps the cause of an outage up to date, and ends the outage when writeStatus shows that
+// writes work again.
 func updateOutage(p *pass) {
 	open := p.state.Outage
 	if open == nil {
@@ -61,8 +63,8 @@ func (p *pass) proposeOutage(g writeGap) {
 
 // writeStatus checks every path through which clients write. The paths are the virtual IPs for writes, or the
 // members if there is no such virtual IP. failing is true if no path works, and g then describes the path
-// that failed last. proven is true if a commit has just succeeded on a working path, or if that path cannot
-// be tested because the primary is paused.
+// that failed last. proven is true if a commit has just succeeded on a working path, or if a path shows no
+// failure but cannot be tested because the primary is paused.
 func (p *pass) writeStatus() (g writeGap, failing, proven bool) {
 	var gaps []writeGap
 	paths := p.writeAddresses()
@@ -126,12 +128,12 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	return g, true
 }
 
-// gapWithoutLeader looks for an outage that ended when this leader was elected, because until then no member
-// had the lease that it needs to use the primary. Such an outage could not be recorded while it lasted. found
-// is false if State.Changes already has it.
+// gapWithoutLeader looks for an outage that lasted until this leader was elected. Without a leader, no member
+// has the lease that it needs to use the primary, and the outage cannot be recorded. found is false if
+// State.Changes already has the outage.
 //
-// The function needs reports from a majority, because any majority includes a member of the previous one.
-// Witnesses do not count, because they do not observe writes.
+// The function needs reports from a majority, because any majority includes a member of the previous leader's
+// majority. Witnesses do not count, because they do not observe writes.
 func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 	n := len(p.state.Changes)
 	recorded := n > 0 && p.state.Changes[n-1].Outage && !p.state.Changes[n-1].At.Before(p.in.Since) && !p.state.Changes[n-1].At.After(p.in.Now)

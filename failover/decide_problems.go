@@ -21,8 +21,8 @@ const (
 )
 
 // updateProblems records the new problems of servers that remain in use, and ends those that are resolved. It
-// skips a lost primary that has no successor yet. The problem that explains why it is not replaced must stay
-// even if the server responds.
+// skips a lost primary that has no successor yet, because the problem that explains why it is not replaced
+// must stay even if the server responds.
 func updateProblems(p *pass) {
 	if p.state.Format < cluster.SecondRelease {
 		return
@@ -92,8 +92,8 @@ func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
 	p.propose(c)
 }
 
-// problems returns the problems that are currently observed on a server and that do not justify a failover.
-// Those that tend to last longest come first.
+// problems returns the problems that are currently observed on a server. Those that tend to last longest come
+// first.
 func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.Problem{Kind: kind, Backend: b.Name, Detail: detail})
@@ -133,7 +133,8 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 	return all
 }
 
-// noReaders returns the reason why no member sends reads to a standby, or "" if at least one member does.
+// noReaders returns a member's reason for sending all reads to the primary, if every reachable member other
+// than a witness reports such a reason. Otherwise it returns "".
 func (p *pass) noReaders() (why string) {
 	for _, member := range p.members() {
 		r := p.in.Reports[member]
@@ -178,8 +179,9 @@ func (p *pass) stalledFor(b *cluster.Backend) time.Duration {
 	return 0
 }
 
-// notStreaming reports whether a standby has received no WAL for streamWait. If the problem is already
-// recorded, it reports whether the standby still receives none.
+// notStreaming reports whether a standby has been idle (see idleStandby) and its WAL has not grown for
+// streamWait. If the problem is already recorded, it reports whether that is still so, regardless of the
+// duration.
 func (p *pass) notStreaming(b *cluster.Backend) bool {
 	known := p.in.Known.Idle[b.Name]
 	end, idle := p.idleStandby(b)

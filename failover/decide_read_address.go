@@ -84,9 +84,10 @@ func (p *pass) isReadAddress(address string) bool {
 }
 
 // holdReadAddress assigns a virtual IP for reads to the host of a standby. The virtual IP stays there until
-// the standby is lost, or has lagged for laggingWait while another standby has not. If there is no standby,
-// the virtual IP goes to the host of the primary or stays unassigned. If the holder's standby is promoted,
-// the virtual IP stays until the sessions from before the promotion have ended.
+// the holder becomes unfit, the standby is lost, or the standby has lagged for laggingWait and there is a
+// better host. If there is no standby, the virtual IP goes to the host of the primary or stays unassigned. If
+// the holder's standby is promoted, the virtual IP normally stays until the sessions from before the
+// promotion have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
 	why := p.whyUnfit(a.Holder, a.Address)
 	all := p.readHolders(a.Address)

@@ -49,7 +49,7 @@ func finishRebuilds(p *pass) {
 }
 
 // raiseFormat raises the State's format level, which is the version of its encoding, to the highest level
-// that every voter can read.
+// that every voter can read. It does nothing while a voter is unreachable or has not reported.
 func raiseFormat(p *pass) {
 	level := cluster.Format
 	for _, v := range p.in.Voters {

@@ -18,8 +18,9 @@ func (p *pass) isReplicationAddress(address string) bool {
 }
 
 // holdReplicationAddress assigns a virtual IP for replication to the host of the primary, or unassigns it if
-// that host cannot hold it. The virtual IP does not move during a switchover, so that the old primary can
-// send its remaining WAL.
+// that host cannot take it. Once that host has the virtual IP, it keeps it unless its member is stopping. The
+// virtual IP does not move while there is no primary, so that the old primary of a switchover can send its
+// remaining WAL.
 func (p *pass) holdReplicationAddress(a cluster.Address) {
 	b := p.state.Backend(p.state.Primary)
 	if b == nil || a.Holder == b.Agent && !p.in.Reports[b.Agent].Leaving {

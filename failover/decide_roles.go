@@ -7,7 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// markBackendsDown sets the status of each backend to down if the evidence shows that it is lost. A server
+// markBackendsDown sets the status of a backend to down if the evidence shows that it is lost. It skips a
+// primary whose failover is about to begin, and a DRBD host that is not expected to run a server. A server
 // that responds with an error is not down (S4).
 func markBackendsDown(p *pass) {
 	for _, b := range p.activeBackends() {
@@ -52,7 +53,8 @@ func (p *pass) failoverImminent(b *cluster.Backend) bool {
 }
 
 // clearDemotedPrimary records that the cluster has no primary if the primary has been restarted as a standby.
-// Standbys continue to serve reads.
+// Standbys continue to serve reads. A fenced primary that is about to resume (see resumesFromFence) stays
+// recorded.
 func clearDemotedPrimary(p *pass) {
 	if p.state.Operation != nil {
 		return
@@ -153,10 +155,13 @@ func adoptExternalPromotion(p *pass) {
 }
 
 // adoptFirstPrimary records a server as the primary if the cluster has never had one, or if its primary was
-// removed from the configuration. These conditions must hold:
-//   - All backends have been probed, and exactly one of them is a primary.
-//   - All backends that respond have the same system identifier.
-//   - No backend is on a newer timeline. Otherwise the server may be a primary that was replaced long ago.
+// removed from the configuration. These conditions must hold for the backends that are neither detached nor
+// being rebuilt:
+//   - All have been probed, and exactly one of them is a primary.
+//   - Each either responds or is known to be down.
+//   - All that respond have the same system identifier.
+//   - No backend is on a newer timeline, and neither is the State. Otherwise the server may be a primary that
+//     was replaced long ago.
 //   - No server is still starting, because it may turn out to be a primary. This wait is limited to
 //     start_wait.
 func adoptFirstPrimary(p *pass) {
@@ -203,9 +208,10 @@ func quarantineForeignSystems(p *pass) {
 	}
 }
 
-// quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary. If
-// another server was the primary of its timeline, the server is also marked to be rebuilt, because pg_rewind
-// cannot detect that divergence (S6). A server on a newer timeline is left to the operator.
+// quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary,
+// unless the current failover or switchover expects that. It skips a DRBD host that does not own the disk. If
+// another server was the primary of the server's timeline, the server is also marked to be rebuilt, because
+// pg_rewind cannot detect that divergence (S6). A server on a newer timeline is left to the operator.
 func quarantineFalsePrimaries(p *pass) {
 	if p.state.Primary == "" && p.state.Former == "" {
 		return
@@ -278,8 +284,9 @@ func markPrimaryUp(p *pass) {
 	}
 }
 
-// markStandbysUp sets the status of each standby to up if it responds and belongs to this cluster. Until the
-// first primary is recorded, all responding servers must have the same system identifier.
+// markStandbysUp sets the status of a standby to up if it responds, belongs to this cluster, needs no rebuild
+// and follows the primary (see followsPrimary). Until the first primary is recorded, all responding servers
+// must have the same system identifier.
 func markStandbysUp(p *pass) {
 	if p.state.SystemID == 0 && !p.sameSystem() {
 		return
@@ -297,7 +304,8 @@ func markStandbysUp(p *pass) {
 }
 
 // followsPrimary reports whether a returning standby streams on the recorded timeline. It also returns true
-// if that cannot be required, because no agent manages the standby or there is no primary.
+// if that cannot be required, because pgproxy does not manage failover, the standby has no agent, or there is
+// no primary.
 func (p *pass) followsPrimary(b *cluster.Backend, o cluster.Observation) bool {
 	return !p.managed() || b.Agent == "" || p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// silentFor returns how long the oldest probe of a backend has been waiting for a response. The history of
-// failovers counts that time as time without writes. The result is 0 while the State's format level is below
-// SecondRelease, because older members cannot decode Command.Silent.
+// silentFor returns the longest time for which any voter's probes of a backend have had no response. The
+// history of failovers counts that time as time without writes. The result is 0 while the State's format
+// level is below SecondRelease, because older members cannot decode Command.Silent.
 func (p *pass) silentFor(b *cluster.Backend) time.Duration {
 	if p.state.Format < cluster.SecondRelease {
 		return 0

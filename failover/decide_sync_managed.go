@@ -192,9 +192,9 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 	return p.selectStandbys(g.Rule, candidate, available)
 }
 
-// commitsAtRisk describes the unreplicated commits that a failover would lose, or returns "" if there are
-// none. No commits are at risk if the old primary is itself a candidate, or if it was shut down cleanly and a
-// standby has all of its WAL.
+// commitsAtRisk describes the commits that may exist only on the old primary, or returns "" if there are
+// none. It applies only if pgproxy manages the synchronous standbys. No commits are at risk if the old
+// primary is itself a candidate, or if it was shut down cleanly and a standby has all of its WAL.
 func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	why := p.state.Guarantee.AtStake(old)
 	if why == "" || slices.ContainsFunc(reported, func(c candidate) bool { return c.name == old }) || p.standbyHasAllWAL(p.state.Backend(old)) {
@@ -204,7 +204,7 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 }
 
 // acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is
-// none.
+// none. For a primary on a DRBD disk, that choice is in State.Disk instead.
 func (p *pass) acceptedStandby() string {
 	if p.state.Guarantee == nil {
 		return ""

@@ -10,8 +10,9 @@ import (
 // synchronous_standby_names (S5). It uses the standbys that the members observe and not the names in the
 // setting, because operators often use one list for all servers and keep the names of removed servers.
 //  1. A standby that can confirm commits is added as soon as one member observes that.
-//  2. A standby is removed only when all members observe the same standbys, and each member has seen that
-//     enough of those standbys have all earlier commits.
+//  2. A standby is removed only when all members that reach the primary observe the same standbys, and each
+//     of those members has seen that enough of these standbys have all earlier commits. If they all observe
+//     asynchronous replication, that is recorded immediately.
 //  3. For a new primary, no standby is recorded until the conditions of rule 2 are met. Until then, it is
 //     unknown which standbys have the new primary's commits.
 func recordObservedSync(p *pass) {
@@ -41,9 +42,10 @@ func recordObservedSync(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindSync, Sync: next})
 }
 
-// withKnownBackends returns v without the standbys that are not backends in the State. That happens when one
-// member's configuration lists a new server before the others do. The removed standbys may have confirmed
-// commits, so Num, the number of remaining standbys that have each commit, is reduced accordingly.
+// withKnownBackends returns v without the standbys that are not backends in the State. There are such
+// standbys when one member's configuration lists a new server before the others do. They may have confirmed
+// commits, so Num, the number of remaining standbys that have each commit, is reduced accordingly, but not
+// below 1.
 func (p *pass) withKnownBackends(v cluster.SyncView) cluster.SyncView {
 	known := slices.DeleteFunc(slices.Clone(v.Standbys), func(name string) bool { return p.state.Backend(name) == nil })
 	if others := len(v.Standbys) - len(known); others > 0 {

@@ -91,8 +91,9 @@ func (p *pass) awaitsStandbyWithoutAgent(old *cluster.Backend) bool {
 }
 
 // showsFailingStorage reports whether a failed write probe and the agent's report indicate a failure of the
-// primary's storage. Locks, load and synchronous standbys are not mistaken for one. A probe that waits for a
-// lock ends with an error, and in the other two cases the server keeps flushing WAL.
+// primary's storage. A probe that is held up by a lock, by load or by a synchronous standby is not mistaken
+// for such a failure. A wait for a lock ends with an error, and in the other two cases the server keeps
+// flushing WAL.
 func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 	switch {
 	case !f.Step.Probed():
@@ -114,7 +115,7 @@ func (p *pass) showsFailingStorage(l *cluster.Local, f *cluster.Failure) bool {
 	return l.Storage != "" && f.SQLState == pgerrcode.CannotConnectNow
 }
 
-// clientsWrite reports whether a client of any member has completed a write within disk_wait.
+// clientsWrite reports whether a client of any reachable voter has completed a write within disk_wait.
 func (p *pass) clientsWrite() bool {
 	return slices.ContainsFunc(p.members(), func(m string) bool {
 		o := p.in.Reports[m].Outcome

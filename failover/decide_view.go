@@ -236,8 +236,8 @@ func newer(a, b *memberProbe) *memberProbe {
 }
 
 // memberProbes returns the recent probes of b's current address by reachable members. If b is the primary, it
-// skips reports that were sent before the member learned of that, because their probes may show b in its
-// earlier role. A member omits such probes from its later reports.
+// skips reports that a member sent before it learned that b is the primary, because their probes may show b
+// in its earlier role. A member omits such probes from its later reports.
 func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	var all []*memberProbe
 	for _, member := range p.members() {

@@ -13,18 +13,21 @@ type Known struct {
 	// PrimaryEpoch is an epoch at which the State had its current primary and timeline. A report with a lower
 	// epoch may contain a probe from before that server became the primary.
 	PrimaryEpoch uint64
-	Promoted     time.Time            // when another server last became the primary; zero if not since this member started
-	Began        time.Time            // when the current operation began
-	Phase        time.Time            // when the phase or candidate of the operation last changed
-	OldStarts    time.Time            // when a failover was aborted to let the lost primary restart; zero if none was
-	Status       map[string]time.Time // when each backend got its current status
+	Promoted     time.Time // when another server last became the primary; zero if not since this member started
+	Began        time.Time // when the current operation began
+	Phase        time.Time // when the phase or candidate of the operation last changed
+	// OldStarts is when a failover was aborted to let the lost primary restart. It is zero if none was
+	// aborted since the cluster last had a primary.
+	OldStarts time.Time
+	Status    map[string]time.Time // when each backend got its current status
 
 	// Logs holds the highest WAL position that each backend is known to have had on the cluster's timeline
 	// history.
 	Logs map[string]Log
 	Pace Pace // WAL rate of the primary when it last ran
 
-	// Since is the start of this member's leadership. The fields below describe only that leadership.
+	// Since is the start of this member's leadership. The fields below, except Resumed, are reset when it
+	// changes.
 	Since time.Time
 	Runs  map[string]time.Time // since when each backend's agent has been reporting a running postmaster
 	Heard time.Time            // when a standby last received a message from the primary; zero if unknown

@@ -41,7 +41,8 @@ type Watchdog interface {
 	// BarrierPassed reports whether no member can use the old primary of o anymore (S2). If a member still
 	// can, wait is the maximum remaining time.
 	BarrierPassed(o *cluster.Operation) (done bool, wait time.Duration)
-	// ProbeAll makes every member probe a backend immediately. It returns when they have reported.
+	// ProbeAll makes every voter probe a backend immediately. It returns when each request has succeeded or
+	// failed.
 	ProbeAll(ctx context.Context, backend string)
 	// ProbeLogin makes one member test a new login to a backend.
 	ProbeLogin(ctx context.Context, member, backend string)

@@ -132,7 +132,7 @@ func (e *edit) setStatusAndRole(b *Backend, status Status, role Role) {
 
 // configure replaces the backends and virtual IPs with those of the configuration file. An existing backend
 // keeps its status and role unless its address has changed. A new address may belong to another server, which
-// has to be probed first.
+// has to be probed first. A backend that is detached or being rebuilt keeps its status even then.
 func (e *edit) configure(c Command) error {
 	seen := make(map[string]bool, len(c.Backends))
 	for i, s := range c.Backends {
@@ -440,7 +440,7 @@ func (e *edit) historyTimeline() uint32 {
 
 // checkAdoption returns an error if the current failover or switchover does not allow b to become the primary
 // (S3). It allows the server that is being promoted. It also allows the old primary on the recorded timeline,
-// if no other server was promoted.
+// if a failed switchover is restarting it or it is itself the server to promote.
 func (e *edit) checkAdoption(b *Backend, c Command) error {
 	o := e.Operation
 	switch {

@@ -34,11 +34,13 @@ type Status uint8
 
 // The statuses. They have pgpool-II's names if pgpool-II has an equivalent.
 const (
-	StatusUnknown  Status = iota
-	StatusUp              // the server responds and is in use
-	StatusWaiting         // the server is configured, but has not been seen running yet
-	StatusDown            // the server does not respond
-	StatusDetached        // an operator has taken the server out of service
+	StatusUnknown Status = iota
+	StatusUp             // the server responds and is in use
+	// StatusWaiting means that the server has not been seen running since it was configured, attached or
+	// rebuilt. A DRBD host that does not own the disk also has this status.
+	StatusWaiting
+	StatusDown     // the server does not respond
+	StatusDetached // an operator has taken the server out of service
 	// StatusQuarantined means that the server is not used because of its data or role, for example because it
 	// runs as a second primary or needs a rebuild. The status output also shows this status for a server that
 	// is up but does not respond to the member that was asked.
@@ -112,7 +114,8 @@ type Observation struct {
 	SyncNames    string    // synchronous_standby_names, if the server is a primary
 	KeepsLog     []Slot    // physical replication slots that retain WAL
 	// Unslotted has the name and address of each client that streams WAL from this server without a
-	// replication slot and is not one of the cluster's backends.
+	// replication slot and is not one of the cluster's backends. It omits base backups and clients without an
+	// IP address.
 	Unslotted   []string
 	Sync        SyncView // synchronous standbys, if the server is the recorded primary
 	CommitWaits bool     // a commit on this primary has waited for a synchronous standby since the previous probe

@@ -23,7 +23,7 @@ var ErrUnknown = errors.New("unknown kind or format")
 // Kind identifies what a Command does.
 type Kind uint8
 
-// The kinds of commands. Each comment names the fields of Command that the kind uses in addition to At,
+// The kinds of commands. Each comment names the main fields of Command that the kind uses in addition to At,
 // Expect and Reason.
 const (
 	KindUnknown      Kind = iota
@@ -41,8 +41,8 @@ const (
 	// KindAdvance moves the current failover or switchover to Phase. For PhasePromote, Backend is the server
 	// to promote. The command uses Logs and requires Expect.
 	KindAdvance
-	// KindAbandon gives up the promotion of Backend, marks that server to be rebuilt, and returns the
-	// operation to PhaseDetach. It requires Expect.
+	// KindAbandon gives up the promotion of Backend, marks that server to be rebuilt unless it is a DRBD
+	// host, and returns the operation to PhaseDetach. It requires Expect.
 	KindAbandon
 	KindEnd           // aborts the current operation; requires Expect
 	KindHold          // assigns the virtual IP Address to Member, or unassigns it if Member is empty

@@ -238,9 +238,9 @@ func (s *State) lossAccepted(next string) bool {
 	return false
 }
 
-// markStandbysAhead marks all streaming standbys to be rebuilt if an operator has let the DRBD host next take
-// over although its disk lacks commits. The standbys may have those commits on the same timeline, so neither
-// PostgreSQL nor pg_rewind would notice that the WAL has diverged.
+// markStandbysAhead marks all streaming standbys to be rebuilt if next, the new primary, is a DRBD host that
+// an operator has let take over although its disk lacks commits. The standbys may have those commits on the
+// same timeline, so neither PostgreSQL nor pg_rewind would notice that the WAL has diverged.
 func (e *edit) markStandbysAhead(next *Backend) {
 	if !e.Shares(e.LastPrimary(), next.Name) || !e.lossAccepted(next.Name) {
 		return

@@ -69,7 +69,7 @@ type Operation struct {
 	Phase     Phase         `json:"phase"`
 	Old       string        `json:"old"`                 // primary that is being replaced
 	Target    string        `json:"target,omitempty"`    // the standby that the operator named for a switchover
-	Candidate string        `json:"candidate,omitempty"` // the standby that is being promoted, in PhasePromote
+	Candidate string        `json:"candidate,omitempty"` // the server that is being promoted, in PhasePromote
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
 	Reason    string        `json:"reason,omitempty"`

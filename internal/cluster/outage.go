@@ -8,7 +8,7 @@ import (
 )
 
 // Outage is a period in which clients cannot write, for any reason. The leader derives it from the results of
-// the members' write probes (Report.Outcome). It is immutable.
+// the members' write probes (Report.Outcome) and from the availability of the virtual IPs. It is immutable.
 type Outage struct {
 	Since    time.Time `json:"since"`           // last time at which writes are known to have worked
 	Cause    string    `json:"cause,omitempty"` // empty if unknown; never contains an error message

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgerrcode"
 )
 
-// OutageAfter is how long a failure must last before pgproxy reports it or acts on it. A leader election, a
-// move of a virtual IP and an ordinary failover take less time.
+// OutageAfter is how long writes or a virtual IP must fail before pgproxy reports that or acts on it. A
+// leader election, a move of a virtual IP and an ordinary failover take less time.
 const OutageAfter = 3 * time.Second
 
 // ErrNoVerdict is returned by a write probe whose login was rejected for a reason that does not affect
@@ -22,9 +22,9 @@ var ErrNoVerdict = errors.New("the write probe could not be made")
 type Outcome struct {
 	// Committed is the age of the last successful write probe, or 0 if there was none.
 	Committed time.Duration `json:"committed,omitempty"`
-	// Assumed is true if the write probe that Committed refers to was only assumed to succeed, because the
-	// server rejected its login but kept serving the member's clients. Such a probe does not prove that
-	// commits succeed.
+	// Assumed is true if the write probe that Committed refers to was only assumed to succeed. Its login was
+	// rejected for a reason that does not affect clients, or the server was too busy for another session but
+	// kept serving the member's clients. Such a probe does not prove that commits succeed.
 	Assumed bool `json:"assumed,omitempty"`
 	// Probing is the age of the running write probe, or 0 if there is none.
 	Probing time.Duration `json:"probing,omitempty"`
@@ -102,8 +102,9 @@ const (
 	staleReport = 3 * time.Second
 )
 
-// CannotServe returns the reason why a member cannot serve clients because of a local error. It returns "" if
-// the member can serve clients, or if the other members fail as well.
+// CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
+// member's own Report.Fault, a lasting rejection of its monitor role, or a lasting failure of its write
+// probes while another member can write.
 func (all Reports) CannotServe(member string, now time.Time) string {
 	r, ok := all[member]
 	if !ok || now.Sub(r.At) >= staleReport {

@@ -295,7 +295,7 @@ func (p Problem) Key() Problem { return Problem{Kind: p.Kind, Backend: p.Backend
 // Same reports whether p and q are the same problem. Their details may differ.
 func (p Problem) Same(q Problem) bool { return p.Key() == q.Key() }
 
-// Problem returns the most severe problem of a backend, or nil if it has none.
+// Problem returns a backend's most severe problem in State.Problems, or nil if it has none there.
 func (s *State) Problem(backend string) *Problem {
 	var worst *Problem
 	for i := range s.Problems {
@@ -333,7 +333,8 @@ func (p Problem) event(over bool) Event {
 	return Event{Kind: EventTrouble, Backend: cmp.Or(p.Backend, p.Member), Problem: p.Kind, Detail: p.Detail}
 }
 
-// setProblem adds a problem or updates its detail. It records an event in both cases.
+// setProblem adds a problem or updates its detail, and records an event. It does nothing if the problem
+// exists with the same detail.
 func (e *edit) setProblem(p Problem) {
 	i := slices.IndexFunc(e.Problems, p.Same)
 	p.Since = e.at

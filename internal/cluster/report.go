@@ -103,9 +103,12 @@ type ProbeResult struct {
 type Evidence struct {
 	// time since the backend last responded to this member; 0 if it never has
 	Answered time.Duration `json:"answered,omitempty"`
-	// age of the pending query or connection attempt; 0 if none is pending
+	// Unanswered is the age of the query that is pending on the probe's connection. Without an open
+	// connection, it is how long the probes have been failing. It is 0 if neither applies.
 	Unanswered time.Duration `json:"unanswered,omitempty"`
-	// age of the data that the backend's host has not acknowledged over TCP; 0 if there is none
+	// Unacknowledged is the age of the data that the backend's host has not acknowledged over TCP. Without an
+	// open connection, it is how long attempts to connect have not reached the host. It is 0 if neither
+	// applies.
 	Unacknowledged time.Duration `json:"unacknowledged,omitempty"`
 	// age of the login to which no server process has responded; 0 if there is none
 	NoLogin time.Duration `json:"no_login,omitempty"`
@@ -138,7 +141,8 @@ type Reads struct {
 	// Late is how long the standby's lag has exceeded balance.max_lag. It is 0 if the lag is within the
 	// limit.
 	Late time.Duration `json:"late,omitempty"`
-	Near bool          `json:"near,omitempty"` // the standby's lag is less than half of balance.max_lag, if set
+	// Near is true if the standby's lag is less than half of balance.max_lag, or if there is no such limit.
+	Near bool `json:"near,omitempty"`
 	// Promoted is set while the virtual IP still has sessions that began before the standby was promoted.
 	Promoted bool `json:"promoted,omitempty"`
 }
@@ -221,8 +225,8 @@ type Local struct {
 	// positions. For a server that was shut down it is a position after the shutdown checkpoint.
 	End     LSN    `json:"end,omitempty"`
 	History []Fork `json:"history,omitempty"` // timeline history of Timeline, oldest first
-	// Marker is true if a rewind has begun and not finished, according to the agent's marker file. The
-	// server's data cannot be trusted then.
+	// Marker is true if a rewind or a rebuild in place has begun and not finished, according to the agent's
+	// marker file. The server's data cannot be trusted then.
 	Marker   bool `json:"marker,omitempty"`
 	DiskSlow bool `json:"disk_slow,omitempty"` // the agent's test write with fsync has exceeded the probe timeout
 	// DiskHangs is how long neither the agent's test write nor the server's pending WAL has reached the disk.
@@ -320,8 +324,9 @@ type ProcessEvidence struct {
 	// time since the server last responded to its agent; 0 if it never has
 	Answered   time.Duration `json:"answered,omitempty"`
 	Unanswered time.Duration `json:"unanswered,omitempty"` // age of the agent's pending query; 0 if none is pending
-	// Idle is how long the process that received the agent's trivial query has been stopped or asleep. It is
-	// 0 if the process is running, or is waiting for disk I/O or a CPU.
+	// Idle is how long the process that received the agent's trivial query has been stopped, or asleep
+	// without having begun to respond. It is 0 if the process is running, or is waiting for disk I/O or a
+	// CPU. If the agent has no connection, Idle equals Frozen.
 	Idle time.Duration `json:"idle,omitempty"`
 	// Frozen is how long the postmaster has been stopped by a signal, or 0 if it is not stopped.
 	Frozen time.Duration `json:"frozen,omitempty"`

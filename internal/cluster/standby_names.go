@@ -19,8 +19,8 @@ import (
 type Impostor struct {
 	Backend string `json:"backend"`
 	Name    string `json:"name"` // application_name of the connection
-	// Certain is true if the connection is proven not to come from the backend. If it is false, the backend
-	// could not be queried.
+	// Certain is true if the connection is proven not to come from the backend. If it is false, the
+	// connection is merely unverified, for example because the backend could not be queried.
 	Certain bool `json:"certain,omitempty"`
 	// Confirmed is true if the connection has confirmed commits that no real synchronous standby has received
 	// yet.

@@ -86,7 +86,7 @@ type State struct {
 	// MaxChanges entries.
 	Changes      []Change      `json:"changes,omitempty"`
 	Interruption *Interruption `json:"interruption,omitempty"` // non-nil while no primary accepts writes; immutable
-	Outage       *Outage       `json:"outage,omitempty"`       // nil while clients can write
+	Outage       *Outage       `json:"outage,omitempty"`       // the current outage, or nil if none is recorded
 	// Logs holds the servers' WAL positions that leaders have recorded since the cluster last had a primary.
 	// They are replicated because a new leader gets no report from a lost server, and must still know if that
 	// server may be the only one with an acknowledged commit.

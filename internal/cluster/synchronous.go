@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// SyncRule holds the failover.synchronous settings on which the configuration files of all members agree.
+// SyncRule holds the failover.synchronous settings on which the configuration files of the reachable voters
+// agree.
 type SyncRule struct {
 	Strict   bool       `json:"strict,omitempty"` // commits wait even if too few standbys are available
 	Method   SyncMethod `json:"method"`
 	Standbys int        `json:"standbys"` // number of standbys that must confirm a commit
 }
 
-// Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. A
-// failover decides by State.Sync instead, because that also covers the commits that were made before this
-// choice took effect.
+// Guarantee holds the synchronous standbys that pgproxy has chosen for the primary. It is immutable. To find
+// out which standbys have the commits, a failover uses State.Sync instead, because that also covers the
+// commits that were made before this choice took effect.
 type Guarantee struct {
 	Rule SyncRule `json:"rule"`
 	// ID is the epoch at which Standbys were chosen. The primary's agent reports this ID when the choice is
@@ -347,7 +348,8 @@ func (e *edit) resetGuarantee(again bool) {
 }
 
 // Join merges two records of which standbys have the commits. The result is true for every commit that either
-// s or o describes. It lists the standbys of both, with the lower Num.
+// s or o describes. It lists the standbys of both, with the lower Num. If one record describes asynchronous
+// replication, the result is the other record.
 func (s Sync) Join(o Sync) Sync {
 	switch {
 	case o.Method == SyncNone:
