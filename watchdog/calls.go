@@ -53,8 +53,8 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 }
 
 // callHandler returns the handler for all calls between members. Requests that change the cluster state or
-// affect its safety are decoded strictly. The others, such as reports, may contain unknown fields from a
-// newer version.
+// the membership, confirm the leader, or carry an operator's command are decoded strictly. The others, such
+// as lease requests with their reports, may contain unknown fields from a newer version.
 func (w *Watchdog) callHandler() http.Handler {
 	mux := http.NewServeMux()
 	handleCall(mux, "hello", lenient, func(_ context.Context, member string, q helloRequest) (memberInfo, error) {

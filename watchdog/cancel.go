@@ -22,7 +22,8 @@ type cancelResponse struct {
 }
 
 // CancelElsewhere forwards a client's cancel request to all other members except witnesses. It returns true
-// as soon as one member has handled the key. It returns false if no member knows the key or if ctx ends.
+// as soon as one member has handled the key. It returns false if no reachable member knows the key or if ctx
+// ends.
 func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byte) bool {
 	n := w.node.Load()
 	if n == nil {

@@ -100,8 +100,8 @@ func (w *Watchdog) DiskFault() string {
 	return ""
 }
 
-// LastMajority returns when the previous process of this member was last connected to a leader, to within a few seconds. It
-// returns the zero time if data_dir was empty.
+// LastMajority estimates when the previous process of this member was last connected to a leader, from the
+// time at which that process last wrote raft.db. It returns the zero time if data_dir was empty.
 func (w *Watchdog) LastMajority() time.Time { return w.disk.lastWrite }
 
 // checkEligible returns an error if a recent write failure means that this member should not become the

@@ -26,8 +26,8 @@ type reachableResponse struct {
 }
 
 // seekLeader contacts the other members while this member has no leader or cannot get a lease. If only the
-// link between this member and the leader is broken, a third member then reports this member to the leader,
-// which may hand over its leadership.
+// link between this member and the leader is broken, a third member passes that on to the leader, which may
+// then hand its leadership to the third member.
 func (w *Watchdog) seekLeader(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
@@ -53,9 +53,9 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 }
 
 // confirmPrimaryWithPeers tells the other members that this member has lost contact with the leader, and
-// checks whether they still have the same primary and timeline. Only a member of this cluster that has a
-// leader and an equal or newer cluster state counts. A match is recorded in confirmedByPeer, which postpones
-// fencing the primary.
+// checks whether they agree with it on the primary and its timeline. A response counts only if it comes from
+// a member of this cluster that has a leader and whose cluster state is at least as new as this member's. One
+// match is enough: it is recorded in confirmedByPeer, which postpones fencing the primary.
 func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
 	asked := time.Now()
 	state := w.State()

@@ -17,8 +17,8 @@ const (
 	// writeTimeout is how long a write to the leader's Raft log may take. Heartbeats do not touch the disk,
 	// so without this limit a leader with a hung disk would stay the leader forever.
 	writeTimeout = 2 * time.Second
-	// writeGrace is the part of writeTimeout that is reserved for a second attempt at the leader's test
-	// write, in case the first one timed out only because the process was paused.
+	// writeGrace is the part of writeTimeout that is reserved for a second attempt at the leader's test write
+	// to the Raft log, in case the first attempt timed out only because the process was paused.
 	writeGrace = 500 * time.Millisecond
 	// standaloneWriteTimeout is how long the only member of a cluster waits for a hung write before it logs
 	// another warning and retries.
@@ -142,7 +142,8 @@ func (l *leadership) run(ctx context.Context) {
 		return
 	}
 	w := l.w
-	// Members are judged silent from l.since, so set it only now that this leader can accept their reports.
+	// A member that has not reported yet counts as silent since l.since, so set that time only now that this
+	// leader can accept reports.
 	l.since = time.Now()
 	w.leader.Store(l)
 	if ctx.Err() != nil { // the leadership ended in the meantime

@@ -41,7 +41,7 @@ type leaseResponse struct {
 }
 
 // requestLeases requests a lease from the leader four times per lease period, until ctx ends. It sends a
-// request at once after Nudge, and retries quickly after a failure.
+// request at once after Nudge, and retries quickly after a failure, unless there is no leader.
 func (w *Watchdog) requestLeases(ctx context.Context) {
 	interval := w.cfg.Lease / 4
 	t := time.NewTimer(0)
@@ -164,8 +164,9 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 		w.mu.pending = nil
 	} else {
 		w.mu.pending = &pendingGrant{g, asked.Time}
-		// The grant cannot be used yet, but it confirms that the primary is unchanged. A member that cannot
-		// store the Raft log never catches up, and this keeps it from fencing a valid primary (S7).
+		// The grant cannot be used yet, but it may confirm that the primary is unchanged. A member that
+		// cannot store the Raft log never catches up, and this confirmation keeps it from fencing a valid
+		// primary (S7).
 		if g.Primary != "" && g.Primary == s.Primary && g.Timeline == s.Timeline {
 			w.confirmedByPeer.Store(&asked.Time)
 		}
@@ -180,7 +181,8 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
 }
 
 // Left returns how much longer this member may use the backend as the primary. A result of zero or less means
-// that it must not. The caller must check this before each send to the primary and after each receive (S1).
+// that it must not. The caller must check this before each send to the primary and after each receive (rule
+// S1 in docs/failover.md).
 func (w *Watchdog) Left(backend string) time.Duration {
 	// Load the request time before the lease. In the other order, a grant that arrives in between could pair
 	// an old lease with a newer request time and hide a suspend of the machine.

@@ -36,7 +36,8 @@ type listener struct {
 	port net.Listener
 	tls  *tls.Config
 	log  *slog.Logger
-	// authFailures counts TLS handshakes that failed because the peer does not have the shared secret.
+	// authFailures counts TLS handshakes that failed although the peer speaks TLS, normally because it does
+	// not have the shared secret.
 	authFailures prometheus.Counter
 	warnThrottle logthrottle.Throttle
 

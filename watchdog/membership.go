@@ -15,7 +15,7 @@ import (
 const (
 	membershipInterval = 5 * time.Second // time between periodic checks of the membership
 	discoverTimeout    = time.Second
-	discoverInterval   = 250 * time.Millisecond // time between attempts to join or find the leader
+	discoverInterval   = 250 * time.Millisecond // time between attempts to join a cluster or to find the leader
 	warnDelay          = 3 * time.Second        // how long a membership problem lasts before it is logged
 	warnInterval       = 30 * time.Second       // time between warnings while waiting to join
 )
@@ -135,9 +135,9 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 }
 
 // joinCluster makes one attempt to bring this member, which has no Raft data yet, into a cluster. If another
-// member knows a leader, it sends that leader a join request. If no configured member has ever been in a
-// cluster, the one whose name sorts first creates a new cluster. The result is the reason why this member is
-// still waiting, or "" if there is nothing to report.
+// member knows a leader, it sends that leader a join request. If all configured members respond, list the
+// same members and have never been in a cluster, the one whose name sorts first creates a new cluster. The
+// result is the reason why this member is still waiting, or "" if there is nothing to report.
 func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	others := w.discoverMembers(ctx, helloRequest{})
 	var absent []string // members that did not respond; nil if a cluster exists
@@ -193,9 +193,9 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	return ""
 }
 
-// compareMembers describes how the configured members differ from the Raft configuration. It returns "" if
-// they agree. It may stop this member if a configured member belongs to another cluster (see
-// refuseForeignClusters).
+// compareMembers returns a warning if the configured members differ from the Raft configuration, or if
+// another member of this cluster has a leader while this member has none. Otherwise it returns "". It may
+// stop this member if a configured member belongs to another cluster (see refuseForeignClusters).
 func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if w.leaderAddress() == "" {
 		for name, h := range w.discoverMembers(ctx, helloRequest{}) {

@@ -160,7 +160,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 }
 
 // raftConfig returns the settings for Raft. Log entries are few and small, and enough of them are kept after
-// a snapshot for a member that was offline for an hour to catch up.
+// a snapshot for a member that was offline for most of an hour to catch up from the log.
 func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.id)

@@ -146,11 +146,13 @@ type Check struct {
 	Operation uint64 `json:"operation,omitempty"`
 	// Phase is the phase that Operation must be in.
 	Phase cluster.Phase `json:"phase,omitempty"`
-	// Candidate is the standby that the operation must be promoting. It applies in PhasePromote.
+	// Candidate is the standby that Operation must have chosen for promotion, or "" if it must have chosen
+	// none. It is checked in every phase, but only if Operation is set.
 	Candidate string `json:"candidate,omitempty"`
 	// Idle requires that no operation is in progress.
 	Idle bool `json:"idle,omitempty"`
-	// Primary, if not empty, is the backend that must be the primary.
+	// Primary, if not empty, is the backend that must be the primary. The check also fails once a failover or
+	// switchover has begun to revoke the leases on that backend.
 	Primary string `json:"primary,omitempty"`
 	// Vacant requires that there is no primary, and that Former and Timeline describe the last one.
 	Vacant bool `json:"vacant,omitempty"`
@@ -165,10 +167,10 @@ type Check struct {
 	Recovery uint64 `json:"recovery,omitempty"`
 }
 
-// Confirm asks the leader to verify the conditions in c against its cluster state, after a majority has
-// confirmed that it is still the leader. A nil result means that c held at some instant during the call, and
-// that the call took less than one lease period. The caller must then take the step that depends on c
-// immediately.
+// Confirm asks the leader to verify the conditions in c against its cluster state. The leader first has a
+// majority confirm that it is still the leader. A nil result means that c held at some instant during the
+// call, and that the call took less than one lease period. The caller must then take the step that depends on
+// c immediately.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	asked := w.suspendClock.now()
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)

@@ -37,7 +37,7 @@ func (l *leadership) reports() map[string]cluster.Reported {
 
 // ReportsChanged returns a channel that is closed when the leader receives a report with a significant
 // change, or one that a member sent because of Nudge or a probe call. Changes in ages, counters and WAL
-// positions are not significant.
+// positions are not significant. The channel is also closed when the leader adds or removes a member.
 func (w *Watchdog) ReportsChanged() <-chan struct{} { return w.reportsChanged.Next() }
 
 // reportsResponse carries the leader's reports to another member. It contains ages instead of timestamps,
@@ -128,7 +128,7 @@ func (w *Watchdog) ProbeLogin(ctx context.Context, member, backend string) error
 
 // ProbeAll makes all voters probe the backend and inspect their local servers. When it returns, Reports
 // includes the results. If some voters fail or do not respond before ctx ends, it returns an error that names
-// them.
+// them. It returns ErrNotLeader if this member is not the leader.
 func (w *Watchdog) ProbeAll(ctx context.Context, backend string) error {
 	l := w.leader.Load()
 	if l == nil {
@@ -213,7 +213,8 @@ func (l *leadership) storeReport(member string, q leaseRequest) {
 	}
 }
 
-// reportChanged reports whether two reports differ in more than ages, durations, counters and WAL positions.
+// reportChanged reports whether two reports differ in more than continuously changing fields, such as ages,
+// durations, counters and WAL positions.
 func reportChanged(a, b cluster.Report) bool {
 	return !reflect.DeepEqual(withoutCounters(a), withoutCounters(b))
 }

@@ -11,7 +11,7 @@ import (
 const minSuspend = 10 * time.Millisecond
 
 // suspendClock detects that the machine was suspended. Leases are measured with the monotonic clock, which
-// stops during a suspend. Tests replace both functions.
+// stops during a suspend, so a lease would otherwise outlast its real end. Tests replace both functions.
 type suspendClock struct {
 	// wallClockJump returns how much further the wall clock has advanced between t and now than the monotonic
 	// clock. The result is negative if the wall clock was set back. It makes no system call.

@@ -88,7 +88,8 @@ type Watchdog struct {
 	// removed is true while the leader rejects this member's lease requests with ErrNotMember.
 	removed atomic.Bool
 	// confirmedByPeer is when the leader, or a member that has a leader, last confirmed that this member's
-	// primary is still current. It is nil if that has never happened.
+	// primary is still current, without this member getting a usable lease. It is nil if that has never
+	// happened.
 	confirmedByPeer atomic.Pointer[time.Time]
 	// strandedAt maps a member's name to the time.Time at which it last told this member that it has lost
 	// contact with the leader.
@@ -107,8 +108,9 @@ type Watchdog struct {
 
 	changed, leaseChanged, leaderChanged, reportsChanged notify.Notifier
 
-	// mu serializes applying a cluster state and accepting a lease grant. Once this member has applied a
-	// state that revokes the leases on the primary, a concurrent grant therefore cannot restore its lease.
+	// mu serializes applying a cluster state and accepting a lease grant. This ensures that a concurrent
+	// grant cannot restore this member's lease on the primary after the member has applied a state that
+	// revokes it.
 	mu struct {
 		sync.Mutex
 		pending *pendingGrant // grant based on a cluster state that is not applied yet, or nil
