@@ -36,8 +36,8 @@ func refused(err error) bool {
 	return errors.Is(err, syscall.ECONNREFUSED) || ok && op.Op == "dial" && op.Net == "unix" && errors.Is(err, syscall.ENOENT)
 }
 
-// unreached reports whether err is a dial error other than a refusal, which means that not even the host's
-// kernel responded.
+// unreached reports whether err is a dial error other than a refusal, such as a timeout or a missing route.
+// It is taken to mean that not even the host's kernel responded.
 func unreached(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	return ok && op.Op == "dial" && !refused(err)

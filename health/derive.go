@@ -131,8 +131,9 @@ func receiversWithoutSlot(replicas []replica, probes []lastProbe) []string {
 	return all
 }
 
-// syncStandbys returns the standbys that a commit on the primary may wait for. It sets Backend for a
-// configured standby even while this member cannot reach that standby.
+// syncStandbys returns the standbys that a commit on the primary may wait for. It sets Backend for each one
+// that it can match to a configured standby, which is possible even while this member cannot reach that
+// standby.
 func syncStandbys(primary string, replicas []replica, probes []lastProbe) []cluster.SyncStandby {
 	backends := make(map[*replica]string)
 	for i, s := range probes {
@@ -150,7 +151,8 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 }
 
 // incompatibility returns the reason why a query could give different results on the standby than on the
-// primary, or "" if there is none.
+// primary, or "" if it finds none. It compares the timeline, the major version, the collation versions and
+// outputSettings.
 func incompatibility(standby, primary *serverInfo) string {
 	if standby.timeline != primary.timeline {
 		return fmt.Sprintf("timeline is %d, but the primary's is %d", standby.timeline, primary.timeline)

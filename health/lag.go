@@ -47,7 +47,8 @@ func (w *primaryWAL) add(o cluster.Observation) {
 }
 
 // update records the primary's WAL position from own, this member's last probe of the current primary. If
-// that probe failed or is overdue, it uses another member's probe from c. c may be nil.
+// that probe failed or is overdue, and the cluster state shows the primary as up, it uses another member's
+// probe from c. c may be nil.
 func (w *primaryWAL) update(own cluster.Observation, c Cluster, interval time.Duration) {
 	// Let a position stay valid long enough for another member's probe to replace it. Such a probe can be one
 	// interval old, is read here only once per interval, and travels through the leader in two messages.
@@ -82,8 +83,8 @@ func (w *primaryWAL) lastSeen() time.Time {
 }
 
 // positionsBefore returns the primary's positions up to the time of a standby's probe. Later positions are
-// omitted, because WAL written after the probe is not lag. The oldest position is always included. The result
-// is nil if the standby is on another timeline.
+// omitted, because WAL written after the probe is not lag, but the oldest position is kept even if it is
+// later. The result is nil if the standby is on another timeline.
 func (w *primaryWAL) positionsBefore(s lastProbe) []walPosition {
 	if s.info.timeline != w.timeline {
 		return nil
@@ -96,7 +97,7 @@ func (w *primaryWAL) positionsBefore(s lastProbe) []walPosition {
 }
 
 // lagBytes returns how many bytes of WAL the primary had written, and the standby had not replayed, at the
-// time of the standby's probe.
+// time of the standby's probe. It returns 0 if no position of the primary on the standby's timeline is known.
 func (w *primaryWAL) lagBytes(s lastProbe) uint64 {
 	track := w.positionsBefore(s)
 	if len(track) == 0 {

@@ -16,9 +16,9 @@ const (
 	// loginTimeout is how long a login may wait for the server. It is independent of the probe timeout, so
 	// that a slow server can still complete the login.
 	loginTimeout = 10 * time.Second
-	// loginRequestTimeout is how long a prober goes without a request to test a new login, which normally
-	// comes from the leader. After that, it assumes that there is no leader or that the leader runs an older
-	// version. It then tests a login on its own every unrequestedLoginEvery.
+	// loginRequestTimeout is how long a prober waits for a request to test a new login. Such requests
+	// normally come from the leader. After that time, the prober assumes that there is no leader or that the
+	// leader runs an older version, and tests a login on its own every unrequestedLoginEvery.
 	loginRequestTimeout   = time.Minute
 	unrequestedLoginEvery = 10 * time.Second
 )
@@ -110,7 +110,9 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	}
 }
 
-// loginDue reports whether the next probe should log in even if no caller has requested that.
+// loginDue reports whether the next probe should log in even if no caller has requested that. This is the
+// case while a login is overdue. It is also the case every unrequestedLoginEvery if the server rejects the
+// monitor role or if no caller has requested a login for loginRequestTimeout.
 func (p *prober) loginDue() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -137,8 +139,8 @@ func loginRefused(err error) string {
 }
 
 // serverFull reports whether err shows that the server has no free connection slot. Existing sessions still
-// work then. The connection limits of roles and databases have the same SQLSTATE, and are excluded by the
-// routine that raises them.
+// work then. Exceeding the connection limit of a role or database has the same SQLSTATE but does not count.
+// It is recognized by the name of the server routine that raised the error.
 func serverFull(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && e.Code == pgerrcode.TooManyConnections && e.Routine != "InitializeSessionUserId" && e.Routine != "CheckMyDatabase"

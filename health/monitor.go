@@ -172,8 +172,9 @@ func (m *Monitor) Observations() map[string]cluster.Observation { return *m.obse
 // Changed before Observations.
 func (m *Monitor) Changed() <-chan struct{} { return m.changed.Next() }
 
-// RequestProbe triggers an immediate probe of a backend, for example after a connection to it broke. It never
-// blocks. If a probe is already in progress, another one is sent, because the first may predate the failure.
+// RequestProbe triggers a probe of a backend as soon as possible, for example after a connection to it broke.
+// It never blocks. If a probe is already in progress, another one is sent, because the first may predate the
+// failure.
 func (m *Monitor) RequestProbe(backend string) {
 	if p := (*m.probers.Load())[backend]; p != nil {
 		p.request()
@@ -187,7 +188,8 @@ func (m *Monitor) Probe(ctx context.Context, backend string) (cluster.Observatio
 	return m.probe(ctx, backend, false)
 }
 
-// ProbeLogin is like Probe, but opens a new session to check that clients can log in.
+// ProbeLogin is like Probe, but uses a new login to check that clients can log in. If a login is already in
+// progress, it may wait for that one instead.
 func (m *Monitor) ProbeLogin(ctx context.Context, backend string) (cluster.Observation, error) {
 	return m.probe(ctx, backend, true)
 }

@@ -78,14 +78,14 @@ func (a *positionReader) run(ctx context.Context) {
 	}
 }
 
-// readOnce takes one sample. It returns true if the backend is a standby that has not caught up and should be
-// sampled again.
+// readOnce takes one sample, unless none was requested recently. It returns true if the sample succeeded and
+// the backend is a standby that has not caught up, so that it should be sampled again.
 func (a *positionReader) readOnce(ctx context.Context) bool {
 	if a.connGeneration != a.s.generationOf(a) {
 		a.close()
 	}
 	if !a.s.recentlyRequested() {
-		return false // the reader was woken only to close its connection
+		return false // nobody needs a sample, as when the reader was woken only to close its connection
 	}
 	a.started = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(a.s.timeout.Load()))

@@ -59,12 +59,13 @@ type prober struct {
 
 		// The following four times are reported to the leader, which decides whether the backend has failed.
 		// A zero time means that the event has not occurred.
-		answered  time.Time // when the server last responded to a probe or login
-		failed    time.Time // start of the first failed probe since the last response
-		unreached time.Time // start of the first attempt to connect since the host last responded
+		answered time.Time // when the server last responded to a probe or login
+		failed   time.Time // start of the first failed probe since the last response
+		// start of the first in the current series of attempts to connect that did not reach the host
+		unreached time.Time
 		noLogin   time.Time // start of the first unanswered login since the last answered one
 
-		loginRefused string // server's error if it rejected the monitor role, otherwise empty
+		loginRefused string // server's error if it rejected the monitor role's last login, otherwise empty
 	}
 
 	outcomes chan outcome // receives the results of probes in progress
@@ -93,7 +94,7 @@ func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog
 	return p
 }
 
-// request triggers an immediate probe. It never blocks.
+// request triggers a probe as soon as minProbeGap allows. It never blocks.
 func (p *prober) request() {
 	select {
 	case p.requested <- struct{}{}:
@@ -149,7 +150,7 @@ func (p *prober) wait(ctx context.Context, d time.Duration) {
 }
 
 // check runs one health check: a probe, plus retries if the backend has just stopped responding. Retries are
-// a fifth of an interval apart, because clients are waiting for the result.
+// only a fifth of an interval apart, because clients are waiting for the result.
 func (p *prober) check(ctx context.Context) {
 	start := time.Now()
 	retries := 0

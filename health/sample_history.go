@@ -7,8 +7,8 @@ import (
 )
 
 // maxRounds limits the number of sampling rounds in the history. At one round per minSampleGap, that covers a
-// standby that is up to 10 s behind. A standby that is further behind counts as having replayed none of these
-// rounds.
+// standby that is up to 10 s behind. A standby that is further behind than the history reaches counts as
+// having replayed none of these rounds.
 const maxRounds = 1000
 
 // sampleHistory holds the latest WAL position samples of one primary on one timeline, oldest first. Positions

@@ -61,16 +61,16 @@ type replica struct {
 	addr             netip.Addr
 	state, syncState string
 	flush            cluster.LSN
-	// receiver is true for a client that cannot be promoted: pg_receivewal, a base backup in progress, or a
-	// logical subscriber.
+	// receiver is true for a client that receives WAL but cannot be promoted, such as pg_receivewal, the WAL
+	// stream of a base backup, or a logical subscriber.
 	receiver bool
 }
 
 // synchronous reports whether this replica's acknowledgments count toward synchronous commits.
 func (r *replica) synchronous() bool { return r.syncState == "sync" || r.syncState == "quorum" }
 
-// outputSettings are the settings that affect query results. A standby serves reads only if it has the same
-// values as the primary.
+// outputSettings are the settings that are compared between servers because they affect query results. A
+// standby serves reads only if it has the same values as the primary.
 var outputSettings = []string{
 	"server_encoding", "DateStyle", "IntervalStyle", "TimeZone", "timezone_abbreviations",
 	"extra_float_digits", "bytea_output", "xmlbinary", "xmloption",
