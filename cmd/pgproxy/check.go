@@ -120,7 +120,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 const requestTimeout = 5 * time.Second
 
 // queryRunning fetches the active configuration from the pgproxy that listens on the operator API address in
-// cfg. It returns nil, nil if no pgproxy listens there.
+// cfg. It returns nil, nil if cfg has no usable address or no pgproxy listens there.
 func queryRunning(ctx context.Context, cfg *configs.Config) (*pcp.Running, error) {
 	target := pcp.Target{Socket: cfg.PCP.UnixSocket}
 	if target.Socket == "" {
@@ -202,7 +202,8 @@ func readConfigText(path string) ([]byte, error) {
 	return data, err
 }
 
-// checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f.
+// checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f. It
+// also fills in the default of monitor.require_auth, which depends on the release that created data_dir.
 func checkFiles(f *configs.File) {
 	c := f.Config
 	secret := func(path, file string) {
@@ -315,7 +316,7 @@ func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*
 
 func checkKeyPair(f *configs.File, section, cert, key string) {
 	if cert == "" || key == "" {
-		return // validation has already reported a certificate without a key, or the reverse
+		return // TLS is not configured, or validation has reported the missing one of the two files
 	}
 	file, err := secretfile.Open(key)
 	if err != nil {

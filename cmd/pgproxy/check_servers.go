@@ -19,9 +19,9 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// checkServers checks that the servers accept the monitor role and that this host's server meets the
-// prerequisites for a failover. It returns the warnings. It is used only if pgproxy is not running, because a
-// running pgproxy reports the same.
+// checkServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
+// host's server meets the prerequisites for a failover. It returns the warnings. It is used only if pgproxy
+// is not running, because a running pgproxy reports the same.
 func checkServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	var asking sync.WaitGroup

@@ -60,8 +60,8 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// Check only the configuration files. Unsafe options in the kernel must not prevent the start, because
-	// only a running Service can report them to the cluster.
+	// Check only DRBD's configuration files, not the options that are active in the kernel. Unsafe options
+	// there must not prevent the start, because only a running Service can report them to the cluster.
 	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the DRBD configuration is not safe:\n  %s", strings.Join(lacks, "\n  "))
 	}

@@ -179,6 +179,7 @@ func (m *member) checks(backend string) pcp.Checks {
 }
 
 // reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
+// It does nothing while a member may run a release that does not know that command.
 func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
 	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
 	if !c.Known(m.watchdog.State()) {
@@ -190,7 +191,7 @@ func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
 }
 
 // reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
-// be promoted.
+// be promoted. It does nothing while a member may run a release that does not know that command.
 func (m *member) reportEndedSessions(sessions string) {
 	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
 	if c.Known(m.watchdog.State()) {

@@ -73,8 +73,9 @@ type missingAddresses struct {
 	}
 }
 
-// complete sets Missing and Failed in each link. An address counts as missing only until the time that wanted
-// returns, because a member without a lease must not hold any address.
+// complete sets Missing and Failed in each link. wanted returns the time until which this member may hold an
+// address. After that time the address does not count as missing, because a member without a lease must not
+// hold any address.
 func (a *missingAddresses) complete(links []cluster.Link, wanted func(address string) time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -46,9 +46,10 @@ func (l *lagTracker) reads(o cluster.Observation, maxLag time.Duration) cluster.
 	return cluster.Reads{Late: max(time.Since(l.mu.since), 1)}
 }
 
-// standbyUntil returns when the backend was last a standby, if it is the primary or may become the primary.
-// Otherwise it returns the zero time. Any running operation counts, because the leader reassigns the virtual
-// IP in the same pass that records the new primary.
+// standbyUntil returns when the backend was last seen as a standby, if it is now the primary or a failover or
+// switchover is running. Otherwise it returns the zero time. Any running operation counts, whichever server
+// it promotes, because the leader reassigns the virtual IP for reads at the same moment as it records the new
+// primary.
 func (l *lagTracker) standbyUntil(s *cluster.State, backend string) time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -58,8 +58,8 @@ type noReadersTracker struct {
 	since time.Time // zero while some standby serves reads
 }
 
-// reason takes the current reason why no standby serves reads, or "" if one does. It returns why only after
-// the condition has lasted for noReadersDelay.
+// reason returns why once no standby has served reads for noReadersDelay, and "" until then. The argument why
+// is the current reason that no standby serves reads, or "" if one does.
 func (r *noReadersTracker) reason(why string) string {
 	r.Lock()
 	defer r.Unlock()
@@ -139,7 +139,8 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 		changed := m.fileStatusChanged.Next()
 		for kind, now := range m.fileProblems() {
 			c := cluster.Command{Kind: cluster.KindFault, Member: m.cfg.Name, Reason: now}
-			// Up to SecondRelease this is the only kind, and the command does not name it.
+			// Leave Problem empty for ProblemFileFaulty. Up to cluster.SecondRelease that was the only kind
+			// of problem in this command, so the command did not name it.
 			if kind != cluster.ProblemFileFaulty {
 				c.Problem = kind
 			}
@@ -212,7 +213,7 @@ func (m *member) probe(ctx context.Context, backend string, login bool) {
 }
 
 // nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that
-// could affect its decisions.
+// the leader may have to act on (see decisionKey).
 func (m *member) nudgeOnProbeChange(ctx context.Context) error {
 	var before string
 	for {
@@ -229,7 +230,8 @@ func (m *member) nudgeOnProbeChange(ctx context.Context) error {
 	}
 }
 
-// decisionKey summarizes the parts of the probe results that can affect the leader's decisions.
+// decisionKey summarizes the parts of the probe results whose changes the leader should learn of at once. It
+// leaves out values that change continuously, such as WAL positions.
 func decisionKey(results []cluster.ProbeResult) string {
 	var b strings.Builder
 	for _, s := range results {
@@ -261,7 +263,8 @@ func (m *member) holdUntil(address string) time.Time {
 	return m.watchdog.LeaseEnd()
 }
 
-// assignedBeforeStart reports whether the virtual IP was assigned to any member before this process started.
+// assignedBeforeStart reports whether the virtual IP's current assignment, to whichever member, was made
+// before this process started.
 func (m *member) assignedBeforeStart(address string) bool {
 	a := m.watchdog.State().Address(address)
 	return a != nil && a.Holder != "" && a.Since.Before(m.began)
@@ -320,8 +323,8 @@ func (l leader) Propose(ctx context.Context, c cluster.Command) (cluster.State, 
 	return s, err
 }
 
-// ProbeAll requests a probe of backend from all members and waits at most until ctx ends. It ignores errors:
-// a member that does not respond simply contributes no new report.
+// ProbeAll requests a probe of backend from all voting members and waits at most until ctx ends. It ignores
+// errors: a member that does not respond simply contributes no new report.
 func (l leader) ProbeAll(ctx context.Context, backend string) { _ = l.Watchdog.ProbeAll(ctx, backend) }
 
 // ProbeLogin requests a login probe of backend from one member and waits at most until ctx ends. Any result

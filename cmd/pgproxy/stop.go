@@ -9,12 +9,13 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
-// moveWait is how long a shutdown waits for the virtual IPs to move, and then for the leadership transfer.
+// moveWait limits each of two waits during a shutdown: for the virtual IPs to move, and for the leadership
+// transfer.
 const moveWait = 3 * time.Second
 
 // releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first waits up to
-// hold.drain for work in the sessions on those IPs to finish. It reports whether the member no longer holds
-// any. If no other member is available, the IPs stay.
+// hold.drain for work in the sessions on those IPs to finish. If no other member is available, the IPs stay.
+// It returns true if no virtual IP is assigned to this member any more.
 func (m *member) releaseAddresses(ctx context.Context) bool {
 	held := m.heldAddresses()
 	moves := len(held) > 0 && m.anotherMemberAvailable(ctx)

@@ -32,7 +32,8 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 		return
 	}
 	self, s := m.ownBackend(), m.caughtUpState()
-	// A running operation may still make this host the disk owner.
+	// There is nothing to move unless this host owns the disk or a running operation may still make it the
+	// owner.
 	if !s.OnDisk(self) || s.Disk.Holder != self && s.Operation == nil {
 		return
 	}

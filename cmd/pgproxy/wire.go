@@ -45,13 +45,13 @@ type member struct {
 	reconciler  *failover.Reconciler
 	proxyServer *proxy.Server    // exists even on a witness, whose health checks need its login settings
 	server      *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
-	agent       *agent.Agent     // nil if this host has no PostgreSQL server
+	agent       *agent.Agent     // nil if the configuration has no agent section
 	keeper      *drbd.Keeper     // nil unless the server uses a DRBD disk
 	writes      *outcome.Watcher // nil on a witness
 	reach       *outcome.Reach
 	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
 	operator    *pcp.Server        // nil if the operator API is disabled
-	public      pcp.Deps           // public data; the only source for /readyz and systemctl status
+	public      pcp.Deps           // cluster data that /readyz and systemctl status may show without authentication
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
 	page        *page.Page         // status page; nil if status is nil
@@ -176,7 +176,8 @@ func (m *member) newReconciler(registry prometheus.Registerer) (*failover.Reconc
 	return failover.New(m.cfg.Failover, m.running.Load().failover(), leader{m.watchdog}, m.log, registry)
 }
 
-// newAgent creates the agent if this host has a PostgreSQL server.
+// newAgent creates the agent, which manages this host's PostgreSQL server, if the configuration has an agent
+// section.
 func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	if m.cfg.Agent == nil {
 		return nil
@@ -278,8 +279,8 @@ func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return m.server != nil && m.server.CancelHere(ctx, pid, secret)
 }
 
-// serverStillRunning reports whether a server accepts logins and has not restarted. began is the postmaster
-// start time to compare with, in Unix microseconds, or 0 for the last observed one.
+// serverStillRunning reports whether a server passes a login probe and has not restarted. began is the
+// postmaster start time to compare with, in Unix microseconds, or 0 for the last observed one.
 func (m *member) serverStillRunning(ctx context.Context, backend string, began uint64) bool {
 	ctx, done := context.WithTimeout(ctx, 2*m.running.Load().Health.Timeout)
 	defer done()
@@ -329,9 +330,10 @@ func (m *member) checkReady() error {
 	return errors.New("no backend is up")
 }
 
-// run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves the
-// virtual IPs, then stops serving clients, then transfers leadership, and finally stops the remaining
-// components. If one component fails, all others are stopped.
+// run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves a
+// server on a DRBD disk to the other host, if the whole host is shutting down. It then moves the virtual IPs,
+// stops serving clients, transfers leadership, and finally stops the remaining components. If one component
+// fails, all others are stopped.
 func (m *member) run(ctx context.Context) error {
 	ctx, m.stop = context.WithCancel(ctx)
 	defer m.stop()
