@@ -29,9 +29,9 @@ const (
 // authenticated.
 const operatorHeader = "Pgproxy-Operator"
 
-// withSudoUser returns the operator name to record for a request. If the request names the user who ran sudo,
-// that user is combined with the authenticated name by, as in "anna as postgres". If by is "root", the result
-// is the sudo user alone.
+// withSudoUser returns the operator name to record for a request. The argument by is the authenticated name.
+// If the request also names the user who ran sudo, the result combines both, as in "anna as postgres", or is
+// the sudo user alone if by is "root".
 func withSudoUser(by string, h http.Header) string {
 	name := h.Get(operatorHeader)
 	switch {

@@ -26,7 +26,8 @@ const (
 var ErrInterrupted = errors.New("the connection to pgproxy was lost")
 
 // Client calls the operator API of one member. It is safe for concurrent use. If the member has lost its
-// majority, a query returns the member's possibly stale data together with a *CutOff error.
+// majority, a query that does not stream returns the member's possibly stale data together with a *CutOff
+// error.
 type Client struct {
 	http   *http.Client
 	base   string
@@ -40,7 +41,7 @@ func (c *Client) Nodes(ctx context.Context) (nodes []Node, err error) {
 }
 
 // WatchNodes calls fn with the current backends, and again whenever they change. It returns when ctx is
-// canceled, fn fails or the server stops.
+// canceled, fn fails, the server stops or the connection is lost.
 func (c *Client) WatchNodes(ctx context.Context, fn func([]Node) error) error {
 	_, err := stream(ctx, c, http.MethodGet, "nodes?watch=1", nil, fn)
 	return err
@@ -79,10 +80,10 @@ func (c *Client) Recover(ctx context.Context, node string, inPlace bool, fn func
 	return stream(ctx, c, http.MethodPost, "recover", nodeRequest{Node: node, InPlace: inPlace}, fn)
 }
 
-// Promote performs a switchover to node, passes its events to fn, and waits until the other servers stream
-// from the new primary. If wait is positive, it first waits for transactions that have run for a second or
-// more, and fails if some remain after that time. A switchover that has started continues even if ctx is
-// canceled or the connection is lost.
+// Promote performs a switchover to node and passes its events to fn. Afterward it waits up to a minute for
+// the other servers to stream from the new primary. If wait is positive, it first waits for transactions that
+// have run for a second or more, and fails if some remain after that time. A switchover that has started
+// continues even if ctx is canceled or the connection is lost.
 func (c *Client) Promote(ctx context.Context, node string, wait time.Duration, fn func(Event) error) (string, error) {
 	done, err := stream(ctx, c, http.MethodPost, "promote", nodeRequest{Node: node, Wait: wait.Seconds()}, fn)
 	if isUnknownField(err) {

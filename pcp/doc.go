@@ -40,7 +40,7 @@
 //	POST /v1/attach           {"node"}
 //	POST /v1/detach           {"node", "for_seconds"}
 //	POST /v1/recover          {"node", "in_place"}             streams Progress
-//	POST /v1/promote          {"node"}                         streams Event
+//	POST /v1/promote          {"node", "wait_seconds", "accept_loss"}  streams Event
 //	POST /v1/failover         {"on"}
 //	POST /v1/pause            {"wait_seconds", "for_seconds"}  streams {"running"}
 //	POST /v1/resume           {}
@@ -53,7 +53,7 @@
 //	POST /v1/stop             {}
 //
 // The response to a successful command is {"done": "description of the result"}. A stream is a sequence of
-// {"item": ...} lines, with a {} keepalive line at least every five seconds. Its last line is {"done": ...}
+// {"item": ...} lines, with a {} keepalive line about every five seconds. Its last line is {"done": ...}
 // or {"error": ...}. A stream that ends without such a line was interrupted, and the operation continues in
 // the cluster. Unknown numbers are null.
 //

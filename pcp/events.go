@@ -168,7 +168,7 @@ func (c *Client) Events(ctx context.Context) (all []Event, err error) {
 }
 
 // FollowEvents calls fn with the most recent events and then with each new one. It returns when ctx is
-// canceled, fn fails or the server stops.
+// canceled, fn fails, the server stops or the connection is lost.
 func (c *Client) FollowEvents(ctx context.Context, fn func(Event) error) error {
 	_, err := stream(ctx, c, http.MethodGet, "events?follow=1", nil, func(e Event) error { return fn(e.completed()) })
 	return err

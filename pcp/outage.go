@@ -21,9 +21,10 @@ type Outage struct {
 // CommitsWait reports whether the cause is that commits wait for a synchronous standby.
 func (o *Outage) CommitsWait() bool { return o.Cause == cluster.CauseCommitsWait }
 
-// withOutage returns a copy of s in which Outage describes this member's own failing writes. It returns s
-// itself if this member's writes work, or if the format of the cluster state can record an outage. Older
-// formats cannot, and they stay in use until all members have been upgraded.
+// withOutage makes an outage visible while the cluster state has an older format that cannot record one. Such
+// a format stays in use until all members have been upgraded. If this member's own writes are failing, it
+// returns a copy of s in which Outage describes that failure. Otherwise, or if the format is new enough, it
+// returns s itself.
 func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
 	f := d.failure()
 	if s.Format >= cluster.FourthRelease || f == nil {

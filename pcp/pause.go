@@ -27,7 +27,8 @@ const (
 )
 
 // pause stops new transactions from starting on the primary. It responds when the pause is in effect on all
-// members.
+// members that are connected to the leader, and after waiting for running transactions if the request asks
+// for that.
 func (s *Server) pause(ctx context.Context, r *request) error {
 	var o pauseRequest
 	if err := r.decode(&o); err != nil {
@@ -83,7 +84,8 @@ func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	return r.out.item(pauseProgress{all})
 }
 
-// stillRunning maps each member to the number of its transactions on the primary.
+// stillRunning maps a member's name to the number of its transactions on the primary, or to unknownRunning.
+// Members without such transactions are left out.
 type stillRunning map[string]int
 
 // unknownRunning stands in for the transaction count of a member that runs an earlier release. Such a member
@@ -118,9 +120,9 @@ func (r stillRunning) String() string {
 	return what + " on the primary: " + strings.Join(through, ", ")
 }
 
-// awaitPause waits until the pause is in effect on all members. epoch is the version of the cluster state
-// that recorded the pause. It then waits until no transaction runs on the primary or wait has elapsed, and
-// returns the remaining transactions.
+// awaitPause waits until the pause is in effect on all members that are connected to the leader. It then
+// waits until no transaction runs on the primary or wait has elapsed, and returns the remaining transactions.
+// epoch is the version of the cluster state that recorded the pause.
 func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait time.Duration) (stillRunning, error) {
 	tick := time.NewTicker(pauseInterval)
 	defer tick.Stop()

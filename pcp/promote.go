@@ -12,8 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// promote performs a switchover. It waits until the operation has finished and the other servers stream from
-// the new primary. If the request sets AcceptLoss, promote replaces a lost primary instead.
+// promote performs a switchover. It waits until the operation has finished, and then up to followWait for the
+// other servers to stream from the new primary. If the request sets AcceptLoss, promote replaces a lost
+// primary instead.
 func (s *Server) promote(ctx context.Context, r *request) error {
 	o, err := s.decodeNodeRequest(r)
 	if err != nil {
@@ -72,7 +73,8 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 }
 
 // acceptLoss promotes a standby after the primary was lost, even though the standby may be missing
-// acknowledged commits. It waits until the standby is the primary.
+// acknowledged commits. It waits up to promoteWait for the standby to become the primary, and fails if
+// another primary is up first.
 func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")

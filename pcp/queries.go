@@ -15,7 +15,8 @@ func (s *Server) nodes(ctx context.Context, r *request) error {
 }
 
 // currentNodes returns the backends as this member sees them. For a host that keeps the passive copy of a
-// DRBD disk, it adds the state of that copy, which is only available from the agents' reports.
+// DRBD disk, it adds the state of that copy. That state comes from the agents' reports, so it is missing if
+// this member has lost its majority (cut is not nil).
 func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 	rows, state := s.deps.nodes(cut), s.deps.Cluster.State()
 	if state.Disk == nil || cut != nil {

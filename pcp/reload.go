@@ -19,7 +19,7 @@ type Reloaded struct {
 	// Differs describes how the backends in the file differ from those in the cluster state, or is empty if
 	// they are the same. Such a change takes effect when the files of all members agree.
 	Differs string
-	Config  string // fingerprint of the file's backends, as in cluster.Report.Config
+	Config  string // fingerprint of the file's backends and synchronous settings, as in cluster.Report.Config
 	// Before lists the changes of the last automatic reload, and At is the time of that reload.
 	Before []string
 	At     time.Time

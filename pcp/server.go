@@ -69,15 +69,15 @@ type Deps struct {
 	Managed bool
 
 	Cluster Cluster
-	// Ready is closed when Cluster has caught up with the leader. Commands wait for it because they are
-	// validated against the cluster state.
+	// Ready is closed when Cluster has caught up with the leader. Commands that change the cluster wait for
+	// it, because they are validated against the cluster state.
 	Ready <-chan struct{}
 	// Reports returns the latest report of each member, as collected by the leader, with At converted to this
 	// member's clock. The server may modify the map. After an error, queries show the affected data as
 	// unknown.
 	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
 
-	// Watchdog returns the leader's view of the membership, or this member's view if there is no leader. It
+	// Watchdog returns the leader's view of the membership, or this member's view if no leader responds. It
 	// also works for a standalone pgproxy.
 	Watchdog func() WatchdogStatus
 	// LeaseEnd returns when this member's lease expires or expired. The lease is renewed only while the
@@ -270,7 +270,8 @@ func (s *Server) serve(ctx context.Context, l net.Listener) error {
 		ConnContext:       withPeer,
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
 	}
-	// At shutdown, streams end immediately, and other requests get one second to finish.
+	// At shutdown, cancel the contexts of all requests, which ends streams immediately. The handlers then get
+	// one second to send their responses.
 	ended := make(chan struct{})
 	defer context.AfterFunc(ctx, func() {
 		defer close(ended)

@@ -276,13 +276,13 @@ func (d *Deps) kill(id uint64) (string, error) {
 }
 
 // Sessions returns the sessions of all members. If some members are missing from the result, it also returns
-// a *Partial error.
+// a *Partial error, or a *CutOff error if the responding member has lost its majority.
 func (c *Client) Sessions(ctx context.Context) (all []Session, err error) {
 	return all, c.getAll(ctx, "sessions", &all)
 }
 
 // Pools returns the pools of all members. If some members are missing from the result, it also returns a
-// *Partial error.
+// *Partial error, or a *CutOff error if the responding member has lost its majority.
 func (c *Client) Pools(ctx context.Context) (all []Pool, err error) {
 	return all, c.getAll(ctx, "pools", &all)
 }
@@ -306,7 +306,8 @@ func (c *Client) Kill(ctx context.Context, member string, session uint64) (strin
 	return c.command(ctx, "kill", killRequest{Session: session})
 }
 
-// getAll runs a query with ?all=1. It returns a *Partial error if members are missing from the result.
+// getAll runs a query with ?all=1. It returns a *Partial error if members are missing from the result. A
+// *CutOff error takes precedence.
 func (c *Client) getAll(ctx context.Context, what string, into any) error {
 	header, err := c.fetch(ctx, http.MethodGet, what+"?all=1", nil, into)
 	if err != nil {
