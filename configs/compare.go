@@ -31,8 +31,8 @@ func covers(key, path string) bool {
 }
 
 // Keys maps each key path of a configuration to a digest of its value. It also has a digest for the length of
-// each list and for the presence of each optional section. Two configurations can be compared by their Keys
-// alone.
+// each list of sections, such as backends, and for the presence of each optional section. Two configurations
+// can be compared by their Keys alone.
 type Keys map[string]string
 
 // KeysOf returns the Keys of a configuration.

@@ -31,7 +31,7 @@ type Config struct {
 	Failover   failover.Config       `yaml:"failover"`
 	Hold       pool.HoldConfig       `yaml:"hold"`
 	Limits     []proxy.LimitConfig   `yaml:"limits"`
-	Agent      *agent.Config         `yaml:"agent"`    // nil if this host has no PostgreSQL server
+	Agent      *agent.Config         `yaml:"agent"`    // nil if pgproxy manages no PostgreSQL server on this host
 	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil for a standalone pgproxy
 	VIP        []vip.Config          `yaml:"vip"`
 	PCP        pcp.Config            `yaml:"pcp"`
@@ -123,7 +123,8 @@ func hostName() string {
 	return name
 }
 
-// files returns pointers to all fields that hold the path of a local file or directory.
+// files returns pointers to the fields that hold the path of a local file or directory and may be relative to
+// the directory of the configuration file.
 func (c *Config) files() []*string {
 	fields := []*string{
 		&c.DataDir,

@@ -12,13 +12,14 @@ import (
 // Fault is an error or warning at one position in a configuration file.
 type Fault struct {
 	File    string
-	Line    int    // starts at 1; 0 if the error concerns the whole file
+	Line    int    // starts at 1; 0 if the error has no position, as when the file is too long
 	Column  int    // starts at 1; counted in characters
 	Path    string // key path such as "backends[1].weight"; empty for the whole document
 	Message string
 }
 
-// Error returns "FILE:LINE:COLUMN: path: message".
+// Error returns "FILE:LINE:COLUMN: path: message". It leaves out the position and the path if they are not
+// set.
 func (f Fault) Error() string {
 	var b strings.Builder
 	b.WriteString(f.File)

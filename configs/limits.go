@@ -47,8 +47,9 @@ func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 	return tokens, nil
 }
 
-// countMarks counts the characters that can begin a token. A comment line counts once, up to its first quote: the line may
-// really be part of a quoted value, which that quote would end. gap is the longest run of empty lines.
+// countMarks returns the number of characters that can begin a token (marks) and the longest run of empty
+// lines (gap). On a line that looks like a comment, punctuation is counted only from the first quote on. Such
+// a line may really be part of a quoted value, which that quote would end.
 func countMarks(data []byte) (marks, gap int) {
 	empty, blank, comment := 0, true, false
 	for i, c := range data {

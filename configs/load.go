@@ -23,8 +23,8 @@ import (
 // File is a parsed configuration file, with its errors and the positions of its keys.
 type File struct {
 	Name string
-	// Config is nil if the text could not be parsed as YAML. If Faults is not empty, use it only to find
-	// further errors.
+	// Config is nil if the text exceeds a limit or could not be parsed as YAML. If Faults is not empty, use
+	// it only to find further errors.
 	Config   *Config
 	Faults   Faults
 	Warnings Faults

@@ -82,7 +82,8 @@ func (s secrets) record(path string, p position, value string) {
 var secretFileKey = regexp.MustCompile(`\.(password|secret|token)_file$`)
 
 // sprintf formats an error message for path. It hides all arguments if the value at path may be secret.
-// Otherwise it hides only arguments that equal such a value.
+// Otherwise it hides only arguments that equal such a value. If a secret file is missing and its name may be
+// the secret itself, sprintf returns a fixed message instead.
 func (s secrets) sprintf(path, format string, args ...any) string {
 	_, all := s.values[path]
 	shown := make([]any, len(args))

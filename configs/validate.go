@@ -220,7 +220,8 @@ func (v validator) monitor() {
 	if v.Monitor.Database == "" {
 		v.fault("monitor.database", "must not be empty")
 	}
-	if v.Monitor.RequireAuth != "" { // the default is chosen later, by the release that set up the member
+	// cmd/pgproxy fills in the default, which depends on the release that created data_dir
+	if v.Monitor.RequireAuth != "" {
 		oneOf(v, "monitor.require_auth", v.Monitor.RequireAuth, backend.RequireSCRAM, backend.RequireMD5, backend.RequirePassword)
 	}
 }

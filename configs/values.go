@@ -47,8 +47,8 @@ func eachValue(path string, v reflect.Value, visit func(path string, value any))
 const longestValue = 60
 
 // Explain appends the old and new value to each changed path, as in "pool.size 50 -> 3". It returns only the
-// path for a whole list or section, and for the settings of the agent and the virtual IPs, whose commands and
-// options may contain secrets.
+// path for a whole section or list of sections, and for a value that is long or has several lines. It does
+// the same for the settings of the agent and the virtual IPs, whose commands and options may contain secrets.
 func Explain(old, next *Config, changed []string) []string {
 	before, after := valueStrings(old), valueStrings(next)
 	all := make([]string, len(changed))
