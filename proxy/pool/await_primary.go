@@ -205,8 +205,8 @@ func (p *Pool) countAwaitingPrimary() int {
 	return n
 }
 
-// Refuse counts a statement whose wait for a primary has timed out, and returns the error to send to its
-// client.
+// Refuse counts a login or statement whose wait for a primary has timed out, and returns the error to send to
+// its client.
 func (p *Pool) Refuse(timeout time.Duration) *pgwire.Error {
 	p.refused.Add(1)
 	return NoPrimary(p.deps.Cluster.State(), timeout)

@@ -8,14 +8,15 @@ type Mode string
 // The values of pool.mode.
 const (
 	Session     Mode = "session"
-	Transaction Mode = "transaction" // a session releases its connection at the end of each transaction
+	Transaction Mode = "transaction" // a session normally releases its connection after each transaction
 )
 
 // Config is the `pool` section of the configuration.
 type Config struct {
 	Mode Mode `yaml:"mode"`
-	// Size applies to each combination of backend, database and user. In transaction mode it limits the
-	// number of server connections. In session mode it limits the number of idle ones.
+	// Size applies to each combination of backend, database and user. In session mode it limits the number of
+	// idle server connections. In transaction mode it limits all of them except replication connections, and
+	// up to Size more are allowed for sessions that keep their connection between transactions.
 	Size     int           `yaml:"size"`
 	Min      int           `yaml:"min"`      // idle connections to keep open for each active user and database
 	Wait     time.Duration `yaml:"wait"`     // maximum wait for a server connection before SQLSTATE 53300

@@ -13,9 +13,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// ErrRetryable is wrapped by every error that a change of the cluster state or the lease can resolve. On its
-// own, it means that the backend was removed, went down or changed its role while a connection to it was
-// being acquired.
+// ErrRetryable is wrapped by the pool's own errors that a change of the cluster state or the lease can
+// resolve. On its own, it means that the backend was removed, went down or changed its role while a
+// connection to it was being acquired, or that the pool has shut down or the lease has ended.
 var ErrRetryable = errors.New("backend is currently unavailable")
 
 var (

@@ -22,8 +22,9 @@ type InitialParams struct {
 // cleared when it is full.
 const maxInitialParams = 10_000
 
-// ParamsOf returns the parameters that the server reports at login for the key of lc. It also renews their
-// cache entry, so that KnownParams returns them for another Settings.Trust.
+// ParamsOf returns the parameters that the server reports at login for the key of lc. It also marks their
+// cache entry as confirmed now, so that KnownParams returns them until the duration Settings.Trust has passed
+// again.
 func (p *Pool) ParamsOf(lc *LeasedConn) *InitialParams {
 	p.mu.Lock()
 	defer p.mu.Unlock()

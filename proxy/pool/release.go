@@ -17,8 +17,8 @@ const (
 )
 
 // Release returns a connection to the pool. The server must be ready for a query. leftClean is true if
-// lc.State describes all the state that the session has left in the connection. Otherwise the connection is
-// reset in the background before it is reused.
+// lc.State describes all the state that the session has left in the connection. If it is false, or if a
+// transaction is still open, the connection is reset in the background before it is reused.
 func (p *Pool) Release(lc *LeasedConn, leftClean bool) {
 	cancelsDone, ok := lc.end()
 	if !ok {

@@ -97,8 +97,11 @@ const (
 )
 
 // handleRefusal processes the error of a failed server login and reports whether the request should go back
-// to waiting. starting is true if the client itself is still logging in. Such a client has just supplied its
-// password, so there is no point in waiting for a newer one.
+// to waiting. It should not if it is for a replication connection, or if up has no established connection and
+// waiting is unlikely to help.
+//
+// starting is true if the client itself is still logging in. Such a client has just supplied its password, so
+// there is no point in waiting for a newer one.
 func (bp *backendPool) handleRefusal(up *userPool, err error, starting bool) (again bool) {
 	refused, _ := errors.AsType[*pgwire.ServerError](err)
 	scope := limitNone

@@ -54,8 +54,8 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 	})
 }
 
-// unused returns the connection to close first among those that have been idle for at least age, or nil if
-// there is none.
+// unused returns the connection to close first among those that have been idle for at least age and are not
+// required by pool.min. It returns nil if there is none.
 func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {
 	var first *BackendConn
 	for _, up := range bp.users {

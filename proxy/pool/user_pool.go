@@ -82,6 +82,8 @@ func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
 //  2. has leftover state that best fits the session,
 //  3. is served by the client's own worker, which avoids contention between workers,
 //  4. was used most recently.
+//
+// Criteria 2 and 3 rank only the connections that meet criterion 1.
 func (up *userPool) best(r *Request) int {
 	best, most := -1, 0
 	for i := len(up.idle) - 1; i >= 0; i-- {

@@ -45,7 +45,8 @@ func (p *Pool) mayWarm(bp *backendPool) bool {
 	return err == nil && !p.mu.state.PrimaryBlocked()
 }
 
-// belowMinIdle reports whether up has fewer than pool.min idle connections and its limits allow another one.
+// belowMinIdle reports whether up has fewer than pool.min idle connections, counting those being opened for
+// pool.min, and its limits allow another one. It returns false for replication connections.
 func (bp *backendPool) belowMinIdle(up *userPool) bool {
 	return len(up.idle)+up.warming < bp.parent.mu.cfg.Min && !up.key.Replication && bp.exceededBound(up, 1) == boundNone
 }
