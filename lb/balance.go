@@ -30,7 +30,7 @@ func UsableStandbys(state *cluster.State, observations map[string]cluster.Observ
 // CurrentStandbys returns the standbys that may serve reads, in the order of state.Backends. A standby
 // qualifies if:
 //
-//   - the cluster state records it as a standby that is up,
+//   - the cluster state records it as a standby that is up and is not marked for a rebuild,
 //   - this member sees it as a ready standby,
 //   - it is compatible with the primary,
 //   - it has not diverged from the cluster, for example onto a newer timeline than the recorded one, and
@@ -64,7 +64,8 @@ func whyUnusable(state *cluster.State, b *cluster.Backend, o *cluster.Observatio
 }
 
 // WhyNoReaders explains why all reads go to the primary although the configuration assigns some to standbys.
-// It returns "" if a standby can serve reads, or if no standby is expected to.
+// It returns "" if a standby can serve reads, or if no standby is expected to. It also returns "" while there
+// is no primary or an operation such as a failover is in progress.
 func WhyNoReaders(state *cluster.State, observations map[string]cluster.Observation, cfg *Config) string {
 	if cfg.Mode == ModeOff || cfg.Consistency == ConsistencyPrimary || state.Primary == "" || state.Operation != nil {
 		return ""

@@ -91,9 +91,10 @@ FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid =
     ARRAY[relkind::text, relpersistence::text, relrowsecurity::text]
 FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
 
-	// Refs holds the array type, the base type, the element type and the I/O functions. The element type of a
-	// range is its subtype, and that of a multirange is its range type. Texts holds typtype and the default
-	// expression. The query avoids naming rngmultitypid as a column because PostgreSQL 13 has no multiranges.
+	// For a type, Refs holds the array type, the base type, the element type and the I/O functions. The
+	// element type of a range is its subtype, and that of a multirange is its range type. Texts holds typtype
+	// and the default expression. The query avoids naming rngmultitypid as a column because PostgreSQL 13 has
+	// no multiranges.
 	't': `SELECT oid, typnamespace, typname::text,
     ARRAY[typarray, typbasetype, CASE typtype
               WHEN 'r' THEN (SELECT r.rngsubtype FROM pg_range r WHERE r.rngtypid = t.oid)
@@ -112,8 +113,8 @@ FROM pg_type t WHERE typtype <> 'c' AND (typcategory <> 'A' OR typtype = 'd') AN
 	'd': `SELECT d.oid, d.adrelid, '', ARRAY[]::oid[], ARRAY[a.attgenerated::text, d.adbin::text]
 FROM pg_attrdef d JOIN pg_attribute a ON a.attrelid = d.adrelid AND a.attnum = d.adnum WHERE d.oid`,
 
-	// Refs holds the domain, the referenced table and the operators of an exclusion constraint. Texts holds
-	// contype, the ON UPDATE and ON DELETE actions and the check expression.
+	// For a constraint, Refs holds the domain, the referenced table and the operators of an exclusion
+	// constraint. Texts holds contype, the ON UPDATE and ON DELETE actions and the check expression.
 	'k': `SELECT oid, conrelid, '', ARRAY[contypid, confrelid] || coalesce(conexclop, '{}'),
     ARRAY[contype::text, confupdtype::text, confdeltype::text, coalesce(conbin::text, '')]
 FROM pg_constraint WHERE contype IN ('c', 'f', 'x') AND oid`,
@@ -130,13 +131,14 @@ FROM pg_rewrite WHERE ev_class >= 16384 AND oid`,
 	'y': `SELECT oid, polrelid, '', ARRAY[]::oid[], ARRAY[polcmd::text, coalesce(polqual::text, ''), coalesce(polwithcheck::text, '')]
 FROM pg_policy WHERE oid`,
 
-	// Refs holds the trigger function. Texts holds tgtype, tgenabled, the WHEN condition and the names of the
-	// transition tables.
+	// For a trigger, Refs holds the trigger function. Texts holds tgtype, tgenabled, the WHEN condition and
+	// the names of the transition tables.
 	'g': `SELECT oid, tgrelid, '', ARRAY[tgfoid], ARRAY[tgtype::text, tgenabled::text, coalesce(tgqual::text, ''),
     coalesce(tgoldtable::text, ''), coalesce(tgnewtable::text, '')]
 FROM pg_trigger WHERE (tgfoid >= 16384 OR NOT tgisinternal) AND oid`,
 
-	// Refs holds the owning table if the sequence belongs to an identity column. Texts holds seqcache.
+	// For a sequence, Refs holds the owning table if the sequence belongs to an identity column. Texts holds
+	// seqcache.
 	's': `SELECT s.seqrelid, s.seqrelid, '', ARRAY(SELECT d.refobjid FROM pg_depend d WHERE d.classid = 'pg_class'::regclass
     AND d.objid = s.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.deptype = 'i'), ARRAY[s.seqcache::text]
 FROM pg_sequence s WHERE s.seqrelid`,

@@ -243,9 +243,9 @@ type classification struct {
 // markNotRead records that the statement must run on the primary, for the given reason.
 func (p *classification) markNotRead(why string) { p.read, p.reason = false, why }
 
-// scan searches st for reasons to run it on the primary, and adds its session effects to p. A call of a
-// function that is not in the catalog is assumed to change the session, unless the query has the
-// pgproxy:standby hint.
+// scan searches st for reasons to run it on the primary, and adds its session effects to p. queries is true
+// if st evaluates expressions. In that case, a call of a function that is not in the catalog is assumed to
+// change the session, unless the query has the pgproxy:standby hint.
 func (p *classification) scan(st statement, queries bool) scan {
 	s := scan{c: p.c, cat: p.cat, queries: queries}
 	s.run(st)

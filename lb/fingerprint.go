@@ -5,7 +5,7 @@ import "bytes"
 // A fingerprint is the token sequence of a query string under PostgreSQL's lexical rules (scan.l). It omits
 // everything that must not affect the verdict: white space, comments, the values of literals and the length
 // of lists of literals. Verdicts are computed from the fingerprint alone, so query strings with the same
-// fingerprint always have the same verdict.
+// fingerprint have the same verdict under one catalog, unless balance.primary_patterns matches only one.
 //
 // The string constants of a DO statement are kept, because the verdict depends on the code in them.
 //
@@ -30,7 +30,7 @@ const (
 	flagHintPrimary byte = 1 << iota
 	flagHintStandby
 	flagBroken // PostgreSQL's lexer would reject the query string
-	// flagAmbiguousString means that the end of a string constant depends on standard_conforming_strings.
+	// flagAmbiguousString means that the end of a string constant may depend on standard_conforming_strings.
 	flagAmbiguousString
 	// flagUnsafeBytes means that the query string contains non-ASCII bytes in a client_encoding that allows
 	// ASCII bytes inside multibyte characters.
@@ -279,8 +279,8 @@ func (l *lexer) self(i int) int {
 	return i + 1
 }
 
-// literal appends a constant to the fingerprint. A comma-separated list of constants, including their signs,
-// collapses into a single one.
+// literal appends a constant to the fingerprint. Unless l.verbatim is true, a comma-separated list of
+// constants, including their signs, collapses into a single one.
 func (l *lexer) literal() {
 	b := l.out
 	n := len(b)

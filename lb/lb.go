@@ -9,13 +9,14 @@ type Verdict struct {
 	// returns the same result on every server. All other queries go to the primary.
 	Read bool
 	// Quiet is true if the query writes nothing, locks nothing and leaves no state, so that it is safe to run
-	// twice. Its result may still depend on the server, in which case Read is false.
+	// twice. Its result may still depend on the server, so Quiet does not imply Read.
 	Quiet bool
 	// Unknown is true if the query calls a function that is not in the cached catalog, or needs the catalog
 	// while none is loaded. Read is then false and Effects may be incomplete. The caller should reload the
 	// catalog in the background.
 	Unknown bool
-	// Missing is true if the query string itself names a function or table that is not in the catalog.
+	// Missing is true if the query string itself names a function or table that is not in the catalog, or
+	// needs the catalog while none is loaded.
 	Missing bool
 	// Unread is true if the query string was not classified, because it is too long or too complex. The query
 	// may then do anything.
@@ -24,7 +25,8 @@ type Verdict struct {
 	Evaluates bool
 	// Why is a human-readable reason why Read is false. It is "" if Read is true.
 	Why string
-	// Statements is the number of statements (0 for an empty query).
+	// Statements is the number of statements (0 for an empty query). If Unread is true, the statements were
+	// not counted and the value is 2.
 	Statements int
 	Effects    Effect
 	// Hint is the target requested by a comment such as /* pgproxy:primary */, or ToAny if there is none.
@@ -177,8 +179,8 @@ const (
 	// EffectSet marks a plain SET or RESET of a session setting, which can be replayed verbatim on another
 	// server.
 	EffectSet
-	// EffectSetLocal marks SET LOCAL, SET TRANSACTION and SET CONSTRAINTS, whose effect ends with the
-	// transaction.
+	// EffectSetLocal marks a change that ends with the transaction: SET LOCAL, SET TRANSACTION, SET
+	// CONSTRAINTS, and SET or RESET of a setting of the current transaction, such as transaction_isolation.
 	EffectSetLocal
 	// EffectResetAll marks RESET ALL.
 	EffectResetAll
@@ -231,8 +233,9 @@ const (
 	// EffectLastValue marks a statement that calls currval or lastval, whose result depends on the server
 	// connection.
 	EffectLastValue
-	// EffectUnpin marks a statement that may remove the state that pins a session to its server connection:
-	// UNLISTEN, CLOSE, advisory unlock functions, DROP, DISCARD, ROLLBACK TO and the end of a transaction.
+	// EffectUnpin marks a statement that may remove the state that pins a session to its server connection.
+	// Examples are UNLISTEN, CLOSE, advisory unlock functions, DROP, DISCARD TEMP, ROLLBACK TO and the end of
+	// a transaction.
 	EffectUnpin
 	// EffectToDefault accompanies EffectSet for RESET and SET ... TO DEFAULT, which restore the value that
 	// the server connection had at login.

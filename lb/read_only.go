@@ -58,9 +58,10 @@ func decidesReadOnly(name string) bool {
 	return name == "transaction_read_only" || name == "default_transaction_read_only"
 }
 
-// keepsReadOnly reports whether the call of set_config at i is unable to turn read-only mode off. That is the
-// case if its first argument is a constant that names a different setting, or if its second argument is a
-// string that cannot mean false. pg_dump needs the second case.
+// keepsReadOnly reports whether the call of set_config at i is unable to turn read-only mode off. If the
+// value of its first argument is known, it must name a setting that does not control read-only mode. If the
+// first argument is a variable or parameter, the second must be a string that cannot mean false. pg_dump
+// needs the second case.
 func (s statement) keepsReadOnly(i int) bool {
 	name, comma := s.at(i+2), i+3
 	if s.at(comma).self(':') && s.at(comma+1).self(':') && s.at(comma+2).is("text") {

@@ -82,8 +82,8 @@ func channel(st statement) string {
 
 // effectsPreventingSteps are the effects with which a multi-statement query string cannot be described as a
 // list of session changes (see Steps). Without them, the statements succeed or fail together, either in an
-// implicit transaction or in the client's.
-// with these, a rollback may undo just some of the statements
+// implicit transaction or in the client's. With transaction control or savepoints, a rollback may undo only
+// some of the statements.
 const effectsPreventingSteps = EffectBegin | EffectEnd | EffectSavepoint |
 	EffectPrepare | EffectDeallocate | EffectExecute | // prepared statements are not affected by a rollback
 	EffectDiscardAll | EffectSetConfig | EffectUnknownInSession

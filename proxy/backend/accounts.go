@@ -76,8 +76,11 @@ func newAccountQueries(m *monitor) *accountQueries {
 }
 
 // get returns the current state of a role and database. If the primary is unreachable, it returns the last
-// known state, or nil if there is none. For a short time after a query to the primary has timed out, get
-// returns a cached result without waiting, although it still queues a new query.
+// known state or, failing that, a standby's result if that permits the login. It returns nil if the state is
+// unknown or ctx ends first.
+//
+// For a short time after a query to the primary has timed out, get returns a cached result without waiting,
+// although it still queues a new query.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
 	known, silent := a.mu.last[name], time.Since(a.mu.primaryTimedOut) < a.monitor.connector.Patience
@@ -195,7 +198,7 @@ func (a *accountQueries) resolve(q *accountQuery) {
 }
 
 // deliver stores a server's results in q. Results from the primary are also cached. Results from a standby
-// only fill in missing entries.
+// only fill in missing entries, and only if they permit the login.
 func (a *accountQueries) deliver(q *accountQuery, found []*auth.Access, primary bool, asked time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -73,7 +73,8 @@ type Config struct {
 	AuthQuery       string // value of auth.query; "" means auth.DefaultAuthQuery
 }
 
-// Rules is a Config together with the contents of the files that it names. It is immutable.
+// Rules is a Config together with the contents of the files that it names. It is immutable, except that the
+// TLS certificate files are read again when they change.
 type Rules struct {
 	tls        *serverTLS
 	passfile   *auth.Passfile // nil if no password file is configured

@@ -79,13 +79,14 @@ func (c *Connector) Use(r *Rules) (sameAnswers bool) {
 }
 
 // Access returns the current state of a role and database. If the primary is unreachable, it returns the last
-// known state, or nil if there is none.
+// known state or, failing that, a standby's result if that permits the login. It returns nil if the state is
+// unknown or ctx ends first.
 func (c *Connector) Access(ctx context.Context, name auth.AccountName) *auth.Access {
 	return c.accounts.get(ctx, name)
 }
 
-// RecentAccess returns a cached result of Access if it is younger than age and permits the login. Otherwise
-// it returns nil. It does not block.
+// RecentAccess returns a cached result of Access if it is younger than age, was requested after the last call
+// of AccountsChanged, and permits the login. Otherwise it returns nil. It does not block.
 func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth.Access {
 	return c.accounts.recent(name, age)
 }

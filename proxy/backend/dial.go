@@ -23,8 +23,8 @@ type dialed struct {
 	encrypted bool
 }
 
-// login starts the authentication of user on d. If the server's identity has not been verified, it may
-// request only the authentication methods that the level unproven allows.
+// login starts the authentication of user on d. The argument unproven limits the authentication methods that
+// the server may request if its identity has not been verified.
 func (d *dialed) login(c *auth.Credential, user string, unproven auth.Trust) *auth.Login {
 	if d.verified {
 		unproven = auth.TrustAll

@@ -20,8 +20,8 @@ type groupQueries struct {
 	last map[string][]string // memberships by role name; at most maxAccounts entries
 }
 
-// Groups returns user and the names of all roles of which it is a direct or indirect member. If no server
-// responds, it returns the last known result.
+// Groups returns user and the names of all roles of which it is a direct or indirect member. If the query
+// fails on every server, it returns the last known result, or an error if there is none.
 func (c *Connector) Groups(ctx context.Context, user string) ([]string, error) {
 	var groups []string
 	err := c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {

@@ -24,7 +24,8 @@ import (
 
 const (
 	// MaxAuthQueries limits how many auth queries, which fetch a role's password verifier, may run at once.
-	// It therefore also limits the connections that they use.
+	// Other lookups that use monitor.onAny share the limit. It therefore also limits the connections that
+	// these queries use.
 	MaxAuthQueries = 4
 	// maxIdleTime is how long an idle monitor connection is kept while queries go to other servers.
 	maxIdleTime = time.Minute
@@ -40,8 +41,10 @@ type monitor struct {
 	slots          chan struct{}
 	defaults       func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
 	fallbackLogins sync.Map                        // maps a database name to its *fallbackLogin
-	refusal        atomic.Pointer[string]          // server's message if the last monitor login was refused, or nil
-	major          atomic.Int64                    // major version of the server at the last login
+	// refusal is the server's message if the last monitor login failed authentication or authorization
+	// (SQLSTATE class 28). Otherwise it is nil.
+	refusal atomic.Pointer[string]
+	major   atomic.Int64 // major version of the server at the last login
 
 	mu struct {
 		sync.Mutex
@@ -275,7 +278,8 @@ func (m *monitor) noteRefusal(err error) {
 	}
 }
 
-// MonitorRefusal returns the server's message if the last login of the monitor role was refused, or "".
+// MonitorRefusal returns the server's message if the last login of the monitor role failed authentication or
+// authorization (SQLSTATE class 28). Otherwise it returns "".
 func (c *Connector) MonitorRefusal() string {
 	if message := c.monitor.refusal.Load(); message != nil {
 		return *message

@@ -19,8 +19,10 @@ var ErrOtherAccount = errors.New("has a different role or database with that nam
 
 // LogIn opens a connection to b for a client. t is the primary's term, or nil for a standby. It logs in to
 // the role and database that the client originally connected to, using their new names if they have been
-// renamed. If the server refuses, the error is a *pgwire.ServerError. Other errors meant for the client are
-// of type *pgwire.Error.
+// renamed. It does not follow renames for replication connections, or if who.Account is unknown.
+//
+// If the server refuses, the error is a *pgwire.ServerError. Other errors meant for the client are of type
+// *pgwire.Error.
 func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *Identity) (*Conn, error) {
 	as := auth.AccountName{User: who.User, Database: who.Database}
 	conn, err := c.logInAs(ctx, b, t, who, as)
