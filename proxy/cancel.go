@@ -153,9 +153,9 @@ func (r *cancelRegistry) find(pid uint32, secret []byte) *cancelEntry {
 	return found
 }
 
-// cancel handles a client's CancelRequest and returns when the server has received it. If this member does
-// not know the key, the request is forwarded to the other members. An unknown key or an idle session is not
-// an error.
+// cancel handles a client's CancelRequest and returns when it has been delivered or dropped. If this member
+// does not know the key, the request is forwarded to the other members, subject to a rate limit. An unknown
+// key or an idle session is not an error.
 func (r *cancelRegistry) cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 	if known, err := r.cancelLocal(ctx, pid, secret); known {
 		return err

@@ -63,8 +63,8 @@ func (l *cancelLimiter) allow(from netip.Addr) bool {
 	return true
 }
 
-// refund returns the token that allow spent. It is called when the key turns out to be valid on another
-// member.
+// refund returns the token that allow spent, unless it came from the shared overflow bucket. It is called
+// when the key turns out to be valid on another member.
 func (l *cancelLimiter) refund(from netip.Addr) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -168,8 +168,9 @@ func (c *catalogs) forDatabase(database string) *databaseCatalog {
 	return d
 }
 
-// awaitFirstLoad waits until the first attempt to load the catalog has ended, for at most catalogWait. It
-// starts listening for DDL before the load, so that no schema change can fall between the two.
+// awaitFirstLoad waits until the first attempt to load the catalog has ended, for at most catalogWait. If the
+// database can be watched for DDL, it starts listening before the load, so that no schema change can fall
+// between the two.
 func (d *databaseCatalog) awaitFirstLoad(ctx context.Context) {
 	if d.current.Load().catalog != nil {
 		return
@@ -232,8 +233,8 @@ func (d *databaseCatalog) invalidate(newSettings bool) {
 	d.mu.Lock()
 	d.mu.changes++
 	s := *d.current.Load()
-	// The catalog may lack session settings that new code changes, either because of this DDL or because of
-	// earlier DDL that has not been loaded yet or was never reported.
+	// The cached catalog may not know about new code that changes session settings. That code can come from
+	// this DDL, or from earlier DDL that has not been loaded yet or was never reported.
 	if newSettings || s.trust.mayMissSettings() {
 		d.mu.newSettings = d.mu.changes
 		s.trust = trustNewSettings
@@ -364,8 +365,8 @@ func (d *databaseCatalog) loadInterval() time.Duration {
 }
 
 // awaitLoadInterval delays a catalog load until loadInterval has passed since the last attempt. If a session
-// is waiting for the load, the interval is based on the duration of the last attempt instead, which is
-// shorter. It returns false if ctx is canceled.
+// is waiting for the load, a usually shorter interval applies, which is based on the duration of the last
+// attempt. It returns false if ctx is canceled.
 func (d *databaseCatalog) awaitLoadInterval(ctx context.Context) bool {
 	tried := d.lastAttempt.Load()
 	if tried == 0 {

@@ -39,8 +39,8 @@ func (c *catalogs) limitMemory(ctx context.Context) {
 }
 
 // sweep evicts the catalogs of unused databases. It then evicts the least recently used catalogs while the
-// total size exceeds balance.catalog_memory. It returns the total size before that second step, and the
-// limit.
+// total size exceeds balance.catalog_memory, but spares those that were used within catalogInUse. It returns
+// the total size before that second step, and the limit.
 func (c *catalogs) sweep() (size, limit int64) {
 	c.mu.Lock()
 	all := slices.Collect(maps.Values(c.mu.byDatabase))

@@ -17,8 +17,8 @@ func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
 	e.updateRedirect()
 	switch {
 	case e.session.client.readOnly:
-		// A read-only session has a single server connection. It is kept in the slot for the primary, even if
-		// the server is a standby (see read_only.go).
+		// A read-only session has a single server connection. The session's state machine holds it as its
+		// connection to the primary, even if the server is a standby (see read_only.go).
 		return ""
 	case r == nil || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary:
 		return ""

@@ -66,7 +66,9 @@ func (l *clientLogin) keys(a *auth.Account) (key, basis pool.Key) {
 	b = append(append(append(b, l.Database...), 0), l.User...)
 	b = a.AppendIdentity(b)
 	if l.overridesAppName {
-		b = append(b, 0, 1) // do not share with clients that do not set their own application_name
+		// keep these connections apart from those of sessions that do not set application_name on each
+		// connection
+		b = append(b, 0, 1)
 	}
 	if l.loop != nil {
 		b = append(b, 0, 2) // do not share with clients that use blocking I/O

@@ -25,8 +25,8 @@ func (s *Server) entersConsole(name auth.AccountName) bool {
 }
 
 // access looks up a client's role and database, and returns nil if nothing is known about them. If no server
-// responds, a console client gets the last cached result, however old it is. That result grants access only
-// to the console.
+// responds, a console client gets the last cached result, however old it is, provided that this result found
+// no real database with the console's name. That result grants access only to the console.
 func (s *Server) access(ctx context.Context, name auth.AccountName) *auth.Access {
 	if !s.entersConsole(name) {
 		return s.accounts(ctx, name)

@@ -120,8 +120,8 @@ func (w *ddlWatch) run(ctx context.Context) {
 // errWatchSuspended is the reason for closing a connection in ddlWatch.suspend.
 var errWatchSuspended = errors.New("connection closed so that it does not block DROP DATABASE or a similar command")
 
-// suspend closes all connections that listen for DDL. They are reopened after watchSuspendTime. It does not
-// block.
+// suspend closes all connections that listen for DDL. They are reopened after watchSuspendTime, or sooner if
+// the cluster state changes. It does not block.
 func (w *ddlWatch) suspend() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -180,7 +180,7 @@ func (w *ddlWatch) watchDatabase(ctx context.Context, d *databaseCatalog) {
 }
 
 // listen opens one connection and handles its DDL notifications until the connection ends. listened is true
-// if at least one query on the connection succeeded.
+// if the query that checks the event triggers ran without error at least once.
 func (w *ddlWatch) listen(ctx context.Context, d *databaseCatalog) (listened bool, err error) {
 	ctx, end := context.WithCancelCause(ctx)
 	w.mu.Lock()

@@ -12,8 +12,9 @@ import (
 // limits holds the active entries of the configuration section `limits`.
 type limits struct {
 	entries []LimitConfig
-	// shortest is the shortest timeout in the entries, and determines how often sessions are checked. It is 0
-	// if there are no timeouts, and sessions are then not checked.
+	// shortest is the shortest timeout in the entries, where a `stalled` timeout counts as divided by
+	// stallChecks. It determines how often sessions are checked. It is 0 if there are no timeouts, and
+	// sessions are then not checked.
 	shortest time.Duration
 }
 

@@ -73,8 +73,8 @@ func (w *stallWatch) run(ctx context.Context, loops []*eventLoop, stalls prometh
 }
 
 // LoopStall reports whether an event loop is stalled now. A loop is stalled if its current iteration has used
-// a second of CPU time, during which its clients get no responses. last is when a loop was last seen stalled,
-// or the zero time if none ever was.
+// about a second of CPU time, during which its clients get no responses. last is when a loop was last seen
+// stalled, or the zero time if none ever was.
 func (s *Server) LoopStall() (now bool, last time.Time) {
 	now = s.stalls.stalled.Load()
 	if t := s.stalls.last.Load(); t != nil {

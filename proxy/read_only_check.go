@@ -25,8 +25,9 @@ type readOnlyWait struct {
 	retry *time.Timer
 }
 
-// CheckReadOnly decides whether the primary may run a query string for a read-only session. If the catalog is
-// outdated, or may be missing a new object that the query names, the query waits for the next catalog load.
+// CheckReadOnly decides whether the primary may run a query string for a read-only session. A query whose
+// check depends on the catalog waits for a reload if the catalog is outdated, or may be missing a new object
+// that the query names.
 func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	// Read the number of completed loads before the catalog, so that the catalog is at least as new as that
 	// count.
