@@ -138,7 +138,8 @@ func (s *Server) Ready() <-chan struct{} { return s.ready }
 func (s *Server) Addr() net.Addr { return s.addr }
 
 // Run serves clients until ctx is canceled. It then stops accepting connections, gives busy sessions
-// listen.drain to become idle, closes the remaining sessions, and returns nil.
+// listen.drain to become idle, closes the remaining sessions, and returns nil. It returns an error if it
+// cannot start, or if an event loop fails.
 func (s *Server) Run(ctx context.Context) error {
 	err := s.admitter.Listen(ctx)
 	if err != nil {

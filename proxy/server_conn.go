@@ -92,6 +92,7 @@ func (c *client) adoptAccount(l *pool.BackendConn, p *pool.Pool) {
 // connection's. The session must apply them again after a RESET.
 //
 // A setting that only the connection has is set back to its default, or skipped if that default is unknown.
+// Settings that the client's startup packet sets, or that a session may not change, are skipped too.
 func (c *client) settingsToRestore(l *pool.BackendConn) []session.Setting {
 	if l.Key == c.request().Key {
 		return nil
@@ -152,9 +153,8 @@ func (c *client) defaultIsolation() string {
 	return level
 }
 
-// isolationIn returns the isolation level to which a list of settings last sets
-// default_transaction_isolation, or "" if the list does not set it. Any value other than repeatable read or
-// serializable is reported as "read committed".
+// isolationIn returns the last value that the text settings assigns to default_transaction_isolation, or ""
+// if it assigns none. Any value other than repeatable read or serializable is reported as "read committed".
 func isolationIn(settings string) string {
 	const name = "default_transaction_isolation="
 	settings = strings.ReplaceAll(strings.ToLower(settings), "-", "_")

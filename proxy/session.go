@@ -51,8 +51,8 @@ type clientSession struct {
 		visibilityRequest uint32
 		checkingShutdown  bool // true while checkShutdown asks whether the primary is shutting down
 		draining          bool // true while the session core must not start new work on the primary
-		// pauseTimer fails the statements that wait for a paused primary when hold.timeout expires. It is nil
-		// if none are waiting.
+		// pauseTimer fails the statements that have waited hold.timeout inside the session for a paused or
+		// draining primary. It is nil if none are waiting there.
 		pauseTimer *time.Timer
 		sampling   bool // true while a goroutine (awaitSamples) waits for a standby to catch up
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
@@ -146,8 +146,8 @@ func (s *clientSession) spawn(f func()) {
 }
 
 // recheck makes the session react to the current cluster state and to a shutdown. An idle session ends if
-// pgproxy is stopping, and releases its connection to a primary that is paused or being drained. A busy
-// session repeats these checks after each response.
+// pgproxy is stopping. If the primary is paused or being drained, an idle session releases its connection to
+// it where possible. A busy session repeats these checks after each response.
 func (s *clientSession) recheck() {
 	// The update also retries statements that were waiting for the primary.
 	s.update(func() {})

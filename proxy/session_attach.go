@@ -190,8 +190,8 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 }
 
 // attachRequested attaches an idle pooled connection if the session's state machine has requested one, and
-// reports whether it did. It does nothing while the slot still holds a previous connection, which emit must
-// release first.
+// reports whether it did. It does nothing while the requested slot (primary or standby) still holds a
+// previous connection, which the method emit must release first.
 func (s *clientSession) attachRequested() bool {
 	want := s.mu.core.Requests().Conn
 	return want.Slot != session.None && s.mu.servers[want.Slot] == nil && s.mu.attaching == session.None && !s.over() && s.attachIdle(want)
@@ -199,8 +199,8 @@ func (s *clientSession) attachRequested() bool {
 
 // backendFor returns the server from which the requested connection can be acquired on the event loop,
 // without blocking. It returns nil if a goroutine must handle the request instead. That is the case in
-// session mode, if one specific connection is wanted, or if the server is unavailable or paused. s.mu must be
-// held.
+// session mode, if one specific connection is wanted, or if the cluster state has no suitable server that
+// accepts new work. s.mu must be held.
 func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 	state := s.shared.cluster.State()
 	if want.Exact || s.shared.statements == nil {

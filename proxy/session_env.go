@@ -149,7 +149,7 @@ func (e *sessionEnv) RequestSample() { e.shared.sampler.Request() }
 // already seen.
 func (e *sessionEnv) ReadsOwnWrites() bool {
 	if e.session.client.readOnly {
-		return false // a read-only session never writes, and stays on one standby
+		return false // a read-only session never writes, and uses one server at a time
 	}
 	switch e.shared.cfg.Load().Balance.Consistency {
 	case lb.ConsistencyUser, lb.ConsistencySession:
@@ -193,23 +193,24 @@ func (e *sessionEnv) IsPrimaryOnly(first *lb.Verdict) bool {
 }
 
 // NoteNoLastValue records that pgproxy's own query for lastval() failed after the statement with verdict v,
-// so that the failing query is not repeated.
+// so that the failing query is not repeated for denyTime.
 func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.shared.noLastVal.add(v, e.time()) }
 
 // HasNoLastValue reports whether pgproxy's own query for lastval() recently failed after the statement with
 // verdict v.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.shared.noLastVal.has(v, e.time) }
 
-// ClockOff reports whether the standby's clock differs from the primary's. It returns false while the primary
-// is unavailable or paused, so that reads can continue on the standby.
+// ClockOff reports whether the standby's clock may differ from the primary's, that is, is not known to agree
+// with it. It returns false while the primary is unavailable or paused, so that reads can continue on the
+// standby.
 func (e *sessionEnv) ClockOff(standby string) bool {
 	r := e.shared.routing.Load()
 	return r != nil && r.primary == primaryOpen && slices.ContainsFunc(r.standbys, func(c lb.Candidate) bool { return c.Name == standby && c.ClockOff })
 }
 
 // CloseIdle closes the idle connections to the server in slot and all connections that listen for DDL. It is
-// called before statements such as DROP DATABASE. It need not block, because PostgreSQL waits a few seconds
-// for other sessions to exit.
+// called before statements such as DROP DATABASE. It does not wait for the connections to close, because
+// PostgreSQL itself waits a few seconds for other sessions to exit.
 func (e *sessionEnv) CloseIdle(slot session.Slot) {
 	e.shared.ddlWatch.suspend()
 	if sv := e.session.mu.servers[slot]; sv != nil {
@@ -218,7 +219,8 @@ func (e *sessionEnv) CloseIdle(slot session.Slot) {
 	}
 }
 
-// NoteWrites records a completed write, both as the user's last write and for the given tables.
+// NoteWrites records a completed write, both as the user's last write and for the given tables. It does
+// nothing for a read-only session.
 func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
 	if e.session.client.readOnly {
 		return
@@ -231,7 +233,7 @@ func (e *sessionEnv) NoteWrites(tables []lb.Tables) {
 }
 
 // startAfterLastWrite fills in start so that the new session's first read sees the earlier writes of the same
-// user.
+// user. It does nothing for a read-only session.
 func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 	if e.session.client.readOnly {
 		return
@@ -246,10 +248,10 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 
 // LastWrite returns how far a standby must have caught up to serve a read of these tables. The result is the
 // number of a round of WAL position sampling, or session.InFlight while a commit to the tables is in
-// progress.
+// progress. A round number is returned only if balance.consistency is "user".
 //
-// It returns 0 if any standby will do. That includes the time without a primary, because the WAL position of
-// a write cannot be sampled then and reads must continue.
+// It returns 0 if the writes to the tables impose no wait. That includes the time without a primary, because
+// the WAL position of a write cannot be sampled then and reads must continue.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 	if r := e.shared.routing.Load(); r == nil || r.primary == primaryAbsent || !e.ReadsOwnWrites() {
 		return 0

@@ -74,7 +74,8 @@ func (s *clientSession) serversAndPins() (names []string, pids []uint32, pinned 
 // ErrNoSession is returned by Kill if no session has the given ID.
 var ErrNoSession = errors.New("no such session")
 
-// Kill ends a session with SQLSTATE 57P01 and cancels its running statement.
+// Kill ends a session with SQLSTATE 57P01 and cancels its running statement, unless that is a commit that may
+// be waiting for a synchronous standby.
 func (s *Server) Kill(id uint64) error {
 	if s.sessions.consoles.kill(id) {
 		return nil

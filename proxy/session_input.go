@@ -16,7 +16,8 @@ import (
 // leave unconsumed.
 const _ uint = netpoll.BufferLen - session.MinBuffer
 
-// ioState is the event loop state of a session. The session's lock guards it.
+// ioState is the event loop state of a session. The session's lock guards it, except for the atomic field
+// waitsSince.
 type ioState struct {
 	// serving is the event loop that is running this session now, or nil. That loop retries any unblocked
 	// client input before it moves on, so the session need not be posted to it.
@@ -193,8 +194,8 @@ func (s *clientSession) feed(l *eventLoop, b []byte) {
 	s.io.inputBlocked = s.mu.core.Paused()
 	s.emit(&l.outputs, b)
 	s.client.sock.keepUnread(b[done:])
-	// The session's state machine had paused, but emit has already provided what it was waiting for, such as
-	// a connection. Retry the blocked input.
+	// The session's state machine had stopped consuming client input, but emit has already provided what it
+	// was waiting for, such as a connection. Retry the blocked input.
 	if s.io.inputBlocked && !s.mu.core.Paused() {
 		s.mu.progress = true
 	}

@@ -75,8 +75,8 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 		s.mu.core.Shutdown(*raw)
 	}
 	s.applyPrimaryBlock()
-	// Settle must run before the output is collected, because it may produce a query that has to be sent
-	// before a connection is released.
+	// Call the state machine's Settle method before collecting the output, because it may produce a query
+	// that has to be sent before a connection is released.
 	s.mu.core.Settle()
 	o[0].collect(&s.mu.client, s.mu.core.ToClient(), input)
 	for slot := session.Primary; slot <= session.Standby; slot++ {

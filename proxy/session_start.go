@@ -134,8 +134,8 @@ func isHotStandby(p pgwire.Parameter) bool { return p.Name == "in_hot_standby" }
 func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<30-1) }
 
 // firstServer obtains the session's start state from the primary, or from a standby if the primary is
-// unreachable. During a pause it tries a standby first, because the maintenance on the primary may block
-// logins.
+// unavailable. During a pause it tries a standby first if a login is needed, because the maintenance on the
+// primary may block logins. A read-only session uses firstReadOnlyServer instead.
 func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	sh := s.shared
 	if err := sh.awaitAddrDrain(ctx, s.client); err != nil {

@@ -49,8 +49,8 @@ func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool
 	c.answered, c.committed, c.answeredLocally = false, false, false
 }
 
-// sessionTimeouts is the state that the timeout sweep keeps for a session. Only the sweep uses it, except for
-// the field ending.
+// sessionTimeouts is the state that the periodic timeout check (sessions.sweep) keeps for a session. Only
+// that check uses it, except for the flag sessionTimeouts.ending.
 type sessionTimeouts struct {
 	limits *limits      // the configuration from which entry was taken, to detect a reload
 	entry  *LimitConfig // nil if no limits apply to the session

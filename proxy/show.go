@@ -87,7 +87,8 @@ func lastRouteOf(s *clientSession) [][]string {
 	return [][]string{{map[session.Slot]string{session.Primary: "primary", session.Standby: "standby"}[s.effectiveSlot(last.Slot)], last.Why}}
 }
 
-// selectOf returns a SELECT that yields the given rows as text columns on any server.
+// selectOf returns a SELECT that yields the given rows as text columns on any server. Characters other than
+// printable ASCII become question marks.
 func selectOf(columns []string, rows [][]string) string {
 	var b strings.Builder
 	b.WriteString("SELECT * FROM (VALUES ")

@@ -44,15 +44,16 @@ func newWriteTracker(s Sampler) *writeTracker {
 	}}
 }
 
-// storeMax atomically sets at to round, unless it already holds a larger value. Two sessions may report their
-// writes out of order.
+// storeMax atomically stores round in *at, unless *at already holds a larger value. That can happen because
+// two sessions may report their writes out of order.
 func storeMax(at *atomic.Uint64, round uint64) {
 	for old := at.Load(); old < round && !at.CompareAndSwap(old, round); old = at.Load() {
 	}
 }
 
-// note records writes to tables and returns the entry for the session to cache. To save a map lookup, the
-// session passes that entry as at in its next call, or nil on the first call.
+// note records writes to tables and returns the database's entry for the session to cache. To save a map
+// lookup, the session passes that entry as at in its next call, or nil on the first call. A write to
+// cluster-wide objects is recorded in w.shared instead, and at is returned unchanged.
 func (w *writeTracker) note(at *tableWrites, database string, tables []lb.Tables, mark uint64) *tableWrites {
 	if changesShared(tables) {
 		w.shared.note(tables, mark+1)

@@ -133,12 +133,14 @@ func (r *visibilityChecker) run(standby string) {
 	}
 }
 
-// allVisible stands in for the start time of the oldest commit that is not yet visible on the primary, if
-// there is no such commit. It is later than any real time.
+// allVisible is the result of a visibility check that found no commit to be visible only on the standby. It
+// takes the place of such a commit's start time, and is later than any real time.
 const allVisible = math.MaxInt64
 
 // round queries the standby and the primary. It returns the monotonic start time of the oldest commit that is
-// visible on the standby but not on the primary, or allVisible if there is none.
+// visible on the standby but not on the primary. Commits by the processes that r.committingPIDs lists are
+// ignored. It returns allVisible if there is no such commit, if the standby is down or unreachable, or if
+// more than maxCheckedXIDs transactions would have to be examined.
 func (r *visibilityChecker) round(standby string) (invisibleSince int64, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), visibilityRoundTimeout)
 	defer cancel()
@@ -192,8 +194,8 @@ func (r *visibilityChecker) round(standby string) (invisibleSince int64, err err
 	return invisibleSince, nil
 }
 
-// isUnreachable reports whether err means that the server cannot be queried at all. Timeouts and resource
-// errors do not count, because a busy server can be tried again.
+// isUnreachable reports whether err counts as meaning that the server cannot be queried at all. Every error
+// does, except timeouts and resource errors, because a busy server can be tried again.
 func isUnreachable(err error) bool {
 	var refused *pgconn.PgError
 	busy := errors.Is(err, context.DeadlineExceeded) || errors.As(err, &refused) && pgerrcode.IsInsufficientResources(refused.Code)

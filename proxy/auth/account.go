@@ -12,8 +12,7 @@ import (
 type AccountName struct{ User, Database string }
 
 // Account is the server-side state that a login depends on: the OIDs of the role and the database, and the
-// settings with which a session starts. Sessions may share server connections only if their Accounts are
-// equal.
+// settings with which a session starts. It determines which server connections a session may use.
 type Account struct {
 	Role, Database uint32 // OIDs; 0 if unknown
 	// Super is true for a superuser. Its value at login governs is_superuser and SET SESSION AUTHORIZATION
@@ -89,7 +88,7 @@ var consoleHints = map[string]string{
 }
 
 // LoginError returns the error that PostgreSQL would send if the role may not connect to the named database.
-// It returns nil if the role may connect.
+// It returns nil if a.Entry is EntryAllowed, and does not check a.CanLogin.
 func (a *Access) LoginError(database string) error {
 	switch a.Entry {
 	case EntryNoDatabase:

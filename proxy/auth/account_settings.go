@@ -23,8 +23,8 @@ func (a *Account) SettingList() []Setting {
 	var all []Setting
 	for _, e := range elements {
 		name, value, _ := strings.Cut(e, "=")
-		// For the setting "role", the server's result has the form "name=OID". The OID is missing if the user
-		// may not set that role, and the setting then counts as "none".
+		// The element for the setting "role" has the form "role=name=OID". The OID is missing if the user may
+		// not set that role, and the setting then counts as "none".
 		if name == "role" {
 			at := strings.LastIndexByte(value, '=')
 			if value = value[:max(at, 0)]; strings.HasSuffix(e, "=") {

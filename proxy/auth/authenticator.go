@@ -75,8 +75,8 @@ func (a *Authenticator) Prepare(c ConnInfo) *Exchange {
 	return &Exchange{auth: a, rules: a.rules.Load(), conn: c}
 }
 
-// Prompt reports whether the next call to Start or Next returns quickly, without querying a server or doing
-// an expensive computation.
+// Prompt reports whether the next call to Start or Next is certain to return quickly, without querying a
+// server or doing an expensive computation.
 func (x *Exchange) Prompt() bool {
 	switch x.expect {
 	case expectSASLInitial, expectSASLFirst:

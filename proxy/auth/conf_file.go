@@ -155,7 +155,8 @@ func (r *confReader) line(l confLine, fields [][]token) {
 	for i := range fields {
 		was := fields[i][0].text
 		fields[i] = r.expand(l, fields[i])
-		// Fields 1 and 2, the database and user lists, may be empty. The rule then matches no client.
+		// The database and user lists (indexes 1 and 2) may be empty after their @files are expanded. The
+		// rule then matches no client.
 		if len(fields[i]) == 0 && r.errorCount() == before && i != 1 && i != 2 {
 			r.errorf(l, "list %s is empty", was)
 		}
@@ -291,7 +292,8 @@ func splitLines(text string) iter.Seq2[int, string] {
 	}
 }
 
-// token is one word of a line. A quoted token is never treated as a keyword.
+// token is one word of a line. quoted is true if it begins with a double quote. In the database, user and
+// address fields, a quoted token is not treated as a keyword.
 type token struct {
 	text   string
 	quoted bool

@@ -259,8 +259,8 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 }
 
 // refresh looks up the role again and reports whether its password verifier has changed. It skips the lookup
-// if the role was fetched less than minRefreshAge ago or no server is available. Because of that age limit,
-// an exchange normally repeats the lookup at most once.
+// if the role was fetched less than minRefreshAge ago, or if the login uses remembered role data because no
+// server responded. Because of that age limit, an exchange normally repeats the lookup at most once.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
 	if x.current.Remembered {
 		return false, nil
@@ -315,8 +315,9 @@ func (x *Exchange) saslFirst(message []byte) Step {
 	return Step{Send: mustEncode(&pgproto3.AuthenticationSASLContinue{Data: answer}), Wait: true, MaxBody: maxSASLBody}
 }
 
-// saslFinal checks the client's SCRAM proof. After a wrong proof it invalidates the cached role, because the
-// password may have changed. The client's next attempt then gets the current salt.
+// saslFinal checks the client's SCRAM proof. After a wrong proof it invalidates the cached role, unless that
+// was fetched less than minRefreshAge ago, because the password may have changed. The client's next attempt
+// then gets the current salt.
 func (x *Exchange) saslFinal(ctx context.Context, message []byte) Step {
 	answer, keys, err := x.scram.Final(message)
 	if errors.Is(err, errInvalidProof) {

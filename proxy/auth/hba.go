@@ -99,7 +99,7 @@ type HBA struct {
 	entries []entry
 
 	// interfaces returns this host's addresses and their networks, for samehost and samenet. As in
-	// PostgreSQL, it is called for each connection, because the addresses can change.
+	// PostgreSQL, it is called each time such a rule is checked, because the addresses can change.
 	interfaces func() ([]netip.Prefix, error)
 }
 

@@ -186,7 +186,8 @@ func (h *HBA) LackPasswords(p *Passfile, backends []string) []error {
 }
 
 // covered reports whether the password file has an entry for the user in every database that this pg_hba.conf
-// line lists.
+// line lists. Where the line does not name a specific user or database, an entry for any user or database is
+// enough.
 func (e *entry) covered(p *Passfile, host, port string, user nameMatch) bool {
 	var name *string
 	if user.kind == nameExact {

@@ -27,8 +27,9 @@ func newHasher(atOnce int) *hasher {
 }
 
 // check verifies a plaintext password against the user's verifier, like PostgreSQL's plain_crypt_verify. It
-// returns a credential for backend logins, or nil if the password is wrong. It returns an error if ctx ends
-// or the keys cannot be derived.
+// returns a credential for backend logins, or nil if the password is wrong. It returns an error if the
+// verifier has more than maxCheckIterations iterations, if ctx ends while it waits for its turn, or if the
+// keys cannot be derived.
 func (h *hasher) check(ctx context.Context, v Verifier, user, password string) (cred *Credential, err error) {
 	switch v.Kind {
 	case VerifierMD5:

@@ -92,7 +92,8 @@ type roleID struct {
 }
 
 // recordProof records that a client has authenticated as a role with cred, so that the role's other sessions
-// can use the credential. It calls KeyChanged if cred replaces a different credential.
+// can use the credential. It calls KeyChanged if cred replaces a different credential. It ignores credentials
+// that prove no PostgreSQL password (CredentialNone and CredentialLDAP).
 func (s *Store) recordProof(c cachedRole, cred *Credential) {
 	if cred.Kind == CredentialNone || cred.Kind == CredentialLDAP {
 		return
