@@ -122,7 +122,7 @@ func (s *shape) add(tk *token.Token) string {
 	case len(s.open) > maxNesting:
 		return fmt.Sprintf("sections and lists are nested more than %d deep", maxNesting)
 	case path > maxPath:
-		return fmt.Sprintf("the path of keys to this value is longer than %d bytes", maxPath)
+		return fmt.Sprintf("the full name of this key, including its sections, is longer than %d bytes", maxPath)
 	case s.empty > maxEmpty:
 		return fmt.Sprintf("more than %d keys without a value", maxEmpty)
 	case s.unsupported > maxUnsupported:

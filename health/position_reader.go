@@ -24,7 +24,7 @@ const (
 
 // errReconnectBackoff means that a sample was skipped because an attempt to connect failed less than
 // reconnectDelay ago.
-var errReconnectBackoff = errors.New("sample: too soon after a failed connection")
+var errReconnectBackoff = errors.New("the WAL position was not read, because the last connection attempt failed a moment ago")
 
 // positionReader keeps a connection to one backend and reads its WAL position: the insert position if the
 // backend is currently the cluster's primary, and the replay position otherwise. The fields from conn onward
@@ -161,7 +161,7 @@ func (a *positionReader) query(ctx context.Context, sql string) (*row, error) {
 		return nil, fmt.Errorf("sample: %w", result.Err)
 	}
 	if len(result.Rows) != 1 {
-		return nil, fmt.Errorf("sample: got %d rows, want 1", len(result.Rows))
+		return nil, fmt.Errorf("a query that samples the WAL position returned %d rows instead of 1", len(result.Rows))
 	}
 	return &row{values: result.Rows[0]}, nil
 }

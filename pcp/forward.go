@@ -63,7 +63,7 @@ func (s *Server) otherMembers(ctx context.Context) map[string]error {
 		case reportsErr != nil:
 			all[m.Name] = errors.New("the leader does not respond")
 		case !reported:
-			all[m.Name] = errors.New("no recent report to the leader")
+			all[m.Name] = errors.New("the member has not reported to the leader recently")
 		case r.Format < cluster.SecondRelease:
 			all[m.Name] = errOldRelease
 		default:

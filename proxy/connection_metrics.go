@@ -37,7 +37,7 @@ var (
 		"Server connections, by backend and state (used: held by a session; idle: in the pool; cleaning: being reset for the next session; opening: logging in).",
 		[]string{"backend", "state"}, nil)
 	serverLogins = prometheus.NewDesc("pgproxy_server_logins_total",
-		"Server connections opened for clients, by reason (demand: the pool grew; otherwise why the connection that it replaces was closed).", []string{"reason"}, nil)
+		"Server connections opened for clients, by reason. The reason is demand if the pool needed an additional connection. For a replacement connection, the reason tells why the old one was closed.", []string{"reason"}, nil)
 	pinnedSessions = prometheus.NewDesc("pgproxy_pinned_sessions",
 		"Sessions in transaction mode that keep their connection to the primary between transactions, by reason. A session can have several reasons.",
 		[]string{"reason"}, nil)

@@ -33,7 +33,7 @@ const listenComment = "-- LISTEN for the clients of pgproxy"
 var (
 	errNoSubscribers   = errors.New("no client is listening any more")
 	errListenerTimeout = errors.New("the server does not respond")
-	errNotResumed      = errors.New("LISTEN for the previous channels failed after reconnecting")
+	errNotResumed      = errors.New("pgproxy reconnected to the server, but could not run LISTEN again for its clients' channels")
 )
 
 // openListener opens a connection to the primary that listens for the clients of a database.

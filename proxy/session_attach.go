@@ -159,7 +159,7 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 		return
 	case rerouted, err == nil:
 	default:
-		s.shared.log.Debug("no server connection for a session", "slot", slot.String(), "session", s.id, "error", err)
+		s.shared.log.Debug("could not get a server connection for a client session", "slot", slot.String(), "session", s.id, "error", err)
 		if slot == session.Standby && !canceled {
 			s.env.avoid(backend)
 		}

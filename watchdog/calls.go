@@ -48,7 +48,7 @@ func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	}
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	if err := server.Serve(in); !errors.Is(err, http.ErrServerClosed) && ctx.Err() == nil {
-		w.fail(fmt.Errorf("serve the members' calls: %w", err))
+		w.fail(fmt.Errorf("serve requests from the other members: %w", err))
 	}
 }
 

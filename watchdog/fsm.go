@@ -52,7 +52,7 @@ func (f *fsm) Apply(entry *raft.Log) any {
 
 func (f *fsm) halt(err error) applyResult {
 	f.halted.Store(true)
-	f.fail(fmt.Errorf("written by a newer pgproxy or damaged: %w", err))
+	f.fail(fmt.Errorf("the stored cluster state is damaged or was written by a newer version of pgproxy: %w", err))
 	return applyResult{err: err}
 }
 
@@ -68,7 +68,7 @@ func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
 func (f *fsm) Restore(from io.ReadCloser) error {
 	data, err := io.ReadAll(io.LimitReader(from, maxSnapshot+1))
 	if err == nil && len(data) > maxSnapshot {
-		err = fmt.Errorf("it is longer than %d bytes", maxSnapshot)
+		err = fmt.Errorf("the Raft snapshot is longer than %d bytes", maxSnapshot)
 	}
 	if err != nil {
 		return fmt.Errorf("read snapshot: %w", err)

@@ -149,7 +149,7 @@ func (l *leadership) handOver(ctx context.Context, member string) error {
 	defer cancel()
 	var answer reachableResponse
 	if err := l.w.caller.call(asking, to.Address, "hears", struct{}{}, &answer); err != nil {
-		return fmt.Errorf("get the members that it can reach: %w", err)
+		return fmt.Errorf("ask the proposed new leader which members it can reach: %w", err)
 	}
 	others := slices.DeleteFunc(answer.Members, func(name string) bool { return name == member || !slices.Contains(voters, name) })
 	if 1+len(others) <= len(own) {

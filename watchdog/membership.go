@@ -399,7 +399,7 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	case nameOf(h.ID) != m.Name:
 		return fmt.Errorf("add %s: the member at %s is named %s", m.Name, m.Address, nameOf(h.ID))
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
-		return fmt.Errorf("add %s: it is a member already", m.Name)
+		return fmt.Errorf("cannot add %s: that member already belongs to the cluster", m.Name)
 	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
 		return fmt.Errorf("add %s: its data_dir is not empty; stop it, delete its data_dir, start it and add it again", m.Name)
 	}

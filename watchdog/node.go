@@ -191,7 +191,7 @@ func (w *Watchdog) loadOrCreateID(n *node, snapshots raft.SnapshotStore) error {
 	switch {
 	case errors.Is(err, raftboltdb.ErrKeyNotFound):
 		if len(list) > 0 || first > 0 {
-			return dataDirError(w.deps.DataDir, errors.New("it contains snapshots or a Raft log, but raft.db has no member ID"))
+			return dataDirError(w.deps.DataDir, errors.New("the directory contains snapshots or a Raft log, but raft.db has no member ID"))
 		}
 		n.id = newID(w.deps.Name)
 		if err := n.store.Set(keyID, []byte(n.id)); err != nil {

@@ -181,7 +181,7 @@ func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	switch took := time.Since(asked.Time); {
 	case err != nil:
 	case took >= w.cfg.Lease:
-		err = fmt.Errorf("the response took %v, which is longer than one lease", took)
+		err = fmt.Errorf("the leader's response took %v, which is longer than the lease period, so it is no longer valid", took)
 	case w.suspendClock.suspendedSince(asked, time.Now()):
 		err = errors.New("the machine was suspended during the request")
 	}

@@ -133,7 +133,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		return nil, fmt.Errorf("watchdog: %w", err)
 	}
 	if cfg.standalone() != (deps.Identity == nil) {
-		return nil, errors.New("watchdog: a TLS identity must be given if and only if members are configured")
+		return nil, errors.New("watchdog: a cluster with members needs a TLS identity, and a standalone member must not have one")
 	}
 	w := &Watchdog{
 		cfg: cfg, deps: deps, log: deps.Logger, bootID: newNonce(),

@@ -39,7 +39,7 @@ func demoActions() []*cobra.Command {
 			"froze pgproxy; the other members will take over; to undo, run: pgproxy demo thaw HOST")},
 		{"thaw", "Resume the frozen pgproxy and PostgreSQL of a host with SIGCONT", true, demoThaw},
 		{"cut", "Disconnect a host from the network by blocking its switch port", true, demoCut},
-		{"heal", "Reconnect a host to the network after cut", true, demoHeal},
+		{"heal", "Reconnect a host that pgproxy demo cut has disconnected", true, demoHeal},
 		{"wipe", "Kill PostgreSQL on a host and delete its data directory", true, demoWipe},
 		{"promote", "Make the server on a host the primary (pgproxy promote)", true, demoPromote},
 		{"recover", "Rebuild the server on a host from a new base backup (pgproxy recover)", true, demoRecover},

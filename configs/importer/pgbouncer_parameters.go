@@ -50,7 +50,7 @@ var pgbouncerRules = []rule{
 	{NotNeeded, `"pgproxy pools" shows how many clients are waiting`, nil, []string{"query_wait_notify=5"}},
 	{Taken, "pool.idle", nil, []string{"server_idle_timeout=600s"}},
 	{Taken, "pool.lifetime", nil, []string{"server_lifetime=3600s"}},
-	{NotNeeded, "an unused pool has no significant cost", nil, []string{"pool_idle_timeout=0s", "autodb_idle_timeout=3600s"}},
+	{NotNeeded, "pgproxy needs no timeout for unused pools, because they use almost no resources", nil, []string{"pool_idle_timeout=0s", "autodb_idle_timeout=3600s"}},
 	{Taken, "pool.statements", nil, []string{"max_prepared_statements=200"}},
 	{NotNeeded, "pgproxy resets the session state itself before another client uses a server connection", nil, []string{"server_reset_query=DISCARD ALL", "server_reset_query_always=0"}},
 	{NotNeeded, "pgproxy restores all of a session's settings on each server connection", nil, []string{"track_extra_parameters=IntervalStyle"}},

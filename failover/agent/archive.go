@@ -207,7 +207,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 			kept = append(kept, name)
 			continue
 		}
-		k.a.log.Info("removing a kept WAL file that another server has archived", "file", name)
+		k.a.log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
 		err = errors.Join(err, remove(filepath.Join(k.a.keptWALDir(), name)))
 	}
 	return kept, err

@@ -151,7 +151,7 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 		case f.onHistory(v.history, v.segmentSize), primary && f.timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
-			k.a.log.Info("discarding a WAL file that lies past the timeline fork instead of archiving it", "file", e.Name())
+			k.a.log.Info("discarding a saved WAL file instead of archiving it, because it is not part of the timeline history of the cluster", "file", e.Name())
 			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
 		}
 	}

@@ -251,7 +251,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	restores := r.text() == "t" && s.layout.Version >= reloadsRestoreCommand
 
 	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.dataDir() {
-		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect reaches a server whose data directory is %s", s.layout.DataDirectory)
+		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
 		return
 	}
 

@@ -169,7 +169,7 @@ func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) 
 		err = errors.New("the directory is not empty")
 	}
 	if err != nil {
-		a.log.Warn("cannot use the target of the source's pg_wal link on this host; pg_wal will be inside the data directory", "source", source.Name, "target", l.WALDirectory, "err", err)
+		a.log.Warn("pg_wal is a symbolic link on the source server, but its target cannot be used on this host; pg_wal will be inside the data directory", "source", source.Name, "target", l.WALDirectory, "err", err)
 		return ""
 	}
 	return resolve(l.WALDirectory)

@@ -346,7 +346,7 @@ func device(path string) (uint64, error) {
 	}
 	st, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
-		return 0, fmt.Errorf("examine directory %s: no device number", path)
+		return 0, fmt.Errorf("cannot determine which file system holds the directory %s", path)
 	}
 	return uint64(st.Dev), nil
 }

@@ -16,7 +16,7 @@ import (
 //  2. On the primary, the slot is in use from this host with the standby's application_name.
 //  3. The slot becomes inactive once the standby streams through its new slot.
 
-var errNotProven = errors.New("the slot could not be proven to belong only to this standby")
+var errNotProven = errors.New("pgproxy cannot rule out that another client uses the replication slot")
 
 // findReplacedSlot returns the replication slot that this standby used before pgproxy adopted it, so that the
 // slot can be dropped. conn is a connection to the server that has the slot. It returns "" if the standby

@@ -122,7 +122,7 @@ func (a *Agent) confirm(ctx context.Context, t *task) error {
 		return &unconfirmedError{err}
 	}
 	if time.Since(asked) >= leaseLength {
-		return &unconfirmedError{errors.New("the confirmation took longer than one lease")}
+		return &unconfirmedError{errors.New("the leader's confirmation arrived too late to be valid")}
 	}
 	// Check that the task is still wanted. The leader confirmed this member's current cluster state, which
 	// may be newer than the state that the task was derived from.

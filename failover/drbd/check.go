@@ -158,7 +158,7 @@ func requirements(isV9 bool) []requirement {
 		all[0].section = "net"
 		all = append(all,
 			requirement{"options", "auto-promote", "no", false, "any host that mounts the disk would become the DRBD primary"},
-			requirement{"options", "quorum", "off", true, "fencing and quorum exclude each other"})
+			requirement{"options", "quorum", "off", true, "DRBD's quorum cannot be combined with the fencing that pgproxy uses"})
 	}
 	return all
 }

@@ -11,7 +11,7 @@ import (
 
 // ErrLater means that DRBD refused a step because of the current state of the two hosts. The step may succeed
 // later.
-var ErrLater = errors.New("not possible at the moment")
+var ErrLater = errors.New("DRBD refuses this step in the current state of the two hosts")
 
 // Client sends requests to the Service on this host.
 type Client struct{ Socket string }

@@ -215,7 +215,7 @@ func (d *Device) abandon(ctx context.Context) error {
 		case now.Disk == Diskless:
 			return d.drbdadm(ctx, "resume-io")
 		case time.Since(began) >= busyTimeout:
-			return fmt.Errorf("the disk is %s after detach: writes stay frozen", now.Disk)
+			return fmt.Errorf("the DRBD disk is still in state %s after it was detached, so writes remain suspended", now.Disk)
 		}
 		if err := pause(ctx); err != nil {
 			return err

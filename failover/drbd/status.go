@@ -95,7 +95,7 @@ func parseStatus(text string) (Status, error) {
 		case "done":
 			done, err := strconv.ParseFloat(value, 64)
 			if err != nil {
-				return Status{}, fmt.Errorf("read status of DRBD: done:%s is not a number", value)
+				return Status{}, fmt.Errorf("read status of DRBD: the resynchronization progress (done:%s) is not a number", value)
 			}
 			s.Synced = done
 		}

@@ -339,7 +339,7 @@ func DecodeCommand(data []byte) (Command, error) {
 		return Command{}, fmt.Errorf("decode command: %w", err)
 	}
 	if c.Kind == KindUnknown {
-		return Command{}, fmt.Errorf("decode command: no kind: %w", ErrUnknown)
+		return Command{}, fmt.Errorf("decode command: the command does not say what kind it is: %w", ErrUnknown)
 	}
 	return c, nil
 }

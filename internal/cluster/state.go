@@ -225,17 +225,17 @@ func (s *State) check() error {
 			return fmt.Errorf("backend %s has role %s, but the primary is %q", b.Name, b.Role, s.Primary)
 		}
 		if b.Role == RolePrimary && (b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering) {
-			return fmt.Errorf("primary %s has status %s, rebuild %t", b.Name, b.Status, b.Rebuild)
+			return fmt.Errorf("invalid cluster state: the primary %s must not be detached, recovering or marked for a rebuild (status: %s, marked: %t)", b.Name, b.Status, b.Rebuild)
 		}
 		if (b.Status == StatusRecovering) != (b.Recovery != nil) {
-			return fmt.Errorf("backend %s has status %s, but its recovery is %+v", b.Name, b.Status, b.Recovery)
+			return fmt.Errorf("invalid cluster state: backend %s has status %s, which contradicts its rebuild record %+v", b.Name, b.Status, b.Recovery)
 		}
 	}
 	if s.Primary != "" && !names[s.Primary] {
 		return fmt.Errorf("primary %s is not a backend", s.Primary)
 	}
 	if s.Former != "" && (s.Primary != "" || !names[s.Former]) {
-		return fmt.Errorf("former primary %s is not a backend, or is set although the primary is %q", s.Former, s.Primary)
+		return fmt.Errorf("invalid cluster state: the former primary %s must be a backend, and may be recorded only while there is no primary (primary: %q)", s.Former, s.Primary)
 	}
 	if s.Primary != "" && (s.Timeline == 0 || s.SystemID == 0) {
 		return fmt.Errorf("primary %s has timeline %d and system identifier %d, but neither may be 0", s.Primary, s.Timeline, s.SystemID)
@@ -251,7 +251,7 @@ func (s *State) check() error {
 		addresses[a.Address] = true
 	}
 	if len(s.Events) > MaxEvents {
-		return fmt.Errorf("%d events are more than the limit", len(s.Events))
+		return fmt.Errorf("invalid cluster state: it holds %d events, which exceeds the limit", len(s.Events))
 	}
 	var last uint64
 	for _, e := range s.Events {
@@ -272,13 +272,13 @@ func (s *State) checkOperation() error {
 	case o.ID == 0 || o.ID > s.Epoch:
 		return fmt.Errorf("operation ID %d is invalid for a state of epoch %d", o.ID, s.Epoch)
 	case o.Kind == OperationUnknown || o.Phase == PhaseUnknown:
-		return fmt.Errorf("operation %d is a %s in phase %s", o.ID, o.Kind, o.Phase)
+		return fmt.Errorf("invalid cluster state: the kind or the phase of operation %d is unknown (kind: %s, phase: %s)", o.ID, o.Kind, o.Phase)
 	case s.Backend(o.Old) == nil:
 		return fmt.Errorf("operation %d: old primary %q is not a backend", o.ID, o.Old)
 	case o.BarrierBegun() != (s.Primary == ""):
 		return fmt.Errorf("operation %d is in phase %s, but the primary is %q", o.ID, o.Phase, s.Primary)
 	case o.Old != s.LastPrimary():
-		return fmt.Errorf("operation %d replaces %s, but the last primary is %q", o.ID, o.Old, s.LastPrimary())
+		return fmt.Errorf("invalid cluster state: operation %d replaces the primary %s, but the most recent primary is %q", o.ID, o.Old, s.LastPrimary())
 	case (o.Phase == PhasePromote) != (o.Candidate != ""):
 		return fmt.Errorf("operation %d is in phase %s, but the candidate is %q", o.ID, o.Phase, o.Candidate)
 	case o.Candidate != "":

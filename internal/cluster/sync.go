@@ -82,7 +82,7 @@ func syncConfig(tokens []syncToken) (SyncNames, error) {
 		return n, n.list(tokens, syncEnd)
 	}
 	if tokens[0].kind != syncNumber {
-		return SyncNames{}, fmt.Errorf("%q where a number is expected", tokens[0].text)
+		return SyncNames{}, fmt.Errorf("expected the number of standbys, but found %q", tokens[0].text)
 	}
 	num, err := strconv.ParseInt(tokens[0].text, 10, 32)
 	if err != nil || num < 1 {
@@ -90,7 +90,7 @@ func syncConfig(tokens []syncToken) (SyncNames, error) {
 	}
 	n.Num = int(num)
 	if tokens[1].kind != '(' {
-		return SyncNames{}, fmt.Errorf("%q where a parenthesis is expected", tokens[1].text)
+		return SyncNames{}, fmt.Errorf("expected an opening parenthesis, but found %q", tokens[1].text)
 	}
 	return n, n.list(tokens[2:], ')')
 }
@@ -99,7 +99,7 @@ func syncConfig(tokens []syncToken) (SyncNames, error) {
 func (n *SyncNames) list(tokens []syncToken, end syncKind) error {
 	for {
 		if k := tokens[0].kind; k != syncName && k != syncNumber {
-			return fmt.Errorf("%q where a name is expected", tokens[0].text)
+			return fmt.Errorf("expected a standby name, but found %q", tokens[0].text)
 		}
 		n.Names = append(n.Names, tokens[0].text)
 		next := tokens[1].kind

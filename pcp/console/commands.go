@@ -334,7 +334,7 @@ failover. To change the primary, use "pgproxy promote".`,
 
 // addForFlag adds the --for flag, which sets the planned duration of a detach or pause.
 func addForFlag(cmd *cobra.Command, expected *time.Duration) {
-	cmd.Flags().DurationVar(expected, "for", 0, "planned duration, after which status reports a problem; nothing is undone automatically (default 1h)")
+	cmd.Flags().DurationVar(expected, "for", 0, "how long the detach or pause should last; after that, pgproxy status reports a problem, but nothing is undone automatically (default 1h)")
 }
 
 func (c *console) detachCommand() *cobra.Command {

@@ -127,7 +127,7 @@ func (a *Admitter) Wait() { a.starting.Wait() }
 // logFailure logs why a connection was closed before its session began.
 func (a *Admitter) logFailure(c *Client, err error) {
 	if errors.Is(err, errSilent) {
-		a.deps.Log.Debug("connection closed before its session", "client", c.Addr(), "error", err)
+		a.deps.Log.Debug("client connection closed before the login was complete", "client", c.Addr(), "error", err)
 		return
 	}
 	a.deps.Log.Info("client refused", "client", c.Addr(), "user", c.User, "database", c.Database, "error", err)

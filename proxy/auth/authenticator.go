@@ -48,7 +48,7 @@ type clientRules struct {
 // NewAuthenticator returns an Authenticator for cfg. cfg.Store is required.
 func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if cfg.Store == nil {
-		return nil, errors.New("new authenticator: no role store")
+		return nil, errors.New("set up authentication: no source of roles and passwords was provided")
 	}
 	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, mockSecret: cfg.MockSecret, hasher: newHasher(0), rand: cfg.Rand}
 	if a.rand == nil {
@@ -57,7 +57,7 @@ func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if len(a.mockSecret) == 0 {
 		a.mockSecret = make([]byte, keyLen)
 		if _, err := io.ReadFull(a.rand, a.mockSecret); err != nil {
-			return nil, fmt.Errorf("new authenticator: make mock secret: %w", err)
+			return nil, fmt.Errorf("set up authentication: generate the random secret that hides which roles exist: %w", err)
 		}
 	}
 	if cfg.HBA == nil {

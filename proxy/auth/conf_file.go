@@ -25,7 +25,7 @@ const (
 
 var (
 	errTooManyRules = fmt.Errorf("more than %d entries", maxConfRules)
-	errTooManyWords = fmt.Errorf("more than %d words, counting each @file every time it is used", maxConfWords)
+	errTooManyWords = fmt.Errorf("the file has more than %d words; the words of a file included with @ count each time it is included", maxConfWords)
 )
 
 // confFiles provides access to the files and directories that a pg_hba.conf or pg_ident.conf includes.

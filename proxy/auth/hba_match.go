@@ -59,7 +59,7 @@ type hbaLookup struct {
 }
 
 // errWouldBlock ends a nonblocking hbaLookup that reaches a rule that needs an external lookup.
-var errWouldBlock = errors.New("a rule needs a lookup that could block")
+var errWouldBlock = errors.New("an HBA rule cannot be checked without waiting for an external lookup")
 
 // errRoleUnknown means that a rule depends on the role's attributes or memberships, and no server could
 // supply them.

@@ -169,7 +169,7 @@ func (l *Login) sasl(rest []byte) ([]byte, error) {
 		return nil, err
 	}
 	if !slices.Contains(offered, l.scram.Mechanism()) {
-		return nil, fmt.Errorf("%w: SCRAM-SHA-256-PLUS without a certificate to bind to", ErrNoCredential)
+		return nil, fmt.Errorf("%w: the server offers only SCRAM-SHA-256-PLUS, which needs a TLS server certificate for channel binding", ErrNoCredential)
 	}
 	l.state = loginContinue
 	return encode(&pgproto3.SASLInitialResponse{AuthMechanism: l.scram.Mechanism(), Data: l.scram.First()})

@@ -116,7 +116,7 @@ func (c *SCRAMClient) readServerFirst(text string) (nonce string, salt []byte, i
 		return "", nil, 0, fmt.Errorf("invalid iteration count %q", sanitizeString(i))
 	}
 	if r.peek() != 0 {
-		return "", nil, 0, errors.New("garbage at the end")
+		return "", nil, 0, errors.New("unexpected data after the last SCRAM attribute")
 	}
 	return nonce, salt, int(n), nil
 }

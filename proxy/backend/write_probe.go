@@ -91,7 +91,7 @@ func lastRow(ctx context.Context, conn *pgconn.PgConn, sql string) ([][]byte, er
 		return nil, err
 	}
 	if len(results) == 0 || len(results[len(results)-1].Rows) != 1 {
-		return nil, errors.New("the server returned no row")
+		return nil, errors.New("the query that tests writes on the server did not return exactly one row")
 	}
 	return results[len(results)-1].Rows[0], nil
 }

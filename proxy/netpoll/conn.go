@@ -63,7 +63,7 @@ func (c *Conn) join(l *Loop) error {
 	}
 	_ = unix.Close(c.mu.fd)
 	c.mu.fd = -1
-	return fmt.Errorf("add a connection to a loop: %w", err)
+	return fmt.Errorf("register a connection with an event loop: %w", err)
 }
 
 // On reports whether the connection is registered with l.

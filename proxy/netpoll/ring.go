@@ -202,7 +202,7 @@ func (r *ring) run(op uint8, calls []call) {
 	for r.completeTail.Load()-head < taken {
 		_, _, e := syscall.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), 0, uintptr(taken), enterGetEvents, 0, 0)
 		if e != 0 && e != unix.EINTR {
-			panic("BUG: wait for calls that the kernel has taken: " + e.Error())
+			panic("BUG: waiting for submitted io_uring requests failed: " + e.Error())
 		}
 	}
 	for i := range taken {

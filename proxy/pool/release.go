@@ -162,7 +162,7 @@ func reset(c *BackendConn, tx byte) error {
 	case failed != "":
 		return fmt.Errorf("reset: server reported an error: %s", failed)
 	case len(c.changedParams) > 0:
-		return errors.New("reset: a server parameter still differs from its value at login")
+		return errors.New("a server parameter did not return to its login value when the connection was reset")
 	}
 	return nil
 }

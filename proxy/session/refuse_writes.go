@@ -60,9 +60,9 @@ func (r refusal) error() []byte {
 	detail := [...]string{
 		refusedReadWrite: "The statement asks for a read-write transaction.",
 		refusedUnproven:  "The primary serves this session, and the statement is not proven to stay in read-only mode.",
-		refusedDefault:   "The primary serves this session, and default_transaction_read_only may have been turned off.",
-		refusedLong:      "The primary serves this session, and the statement or its name is too long to be checked.",
-		refusedNoCatalog: "The primary serves this session, and pgproxy could not read the system catalogs to check the statement.",
+		refusedDefault:   "This read-only session runs on the primary, and an earlier statement may have turned default_transaction_read_only off, which would allow writes.",
+		refusedLong:      "This read-only session runs on the primary, and the statement or its name is too long for pgproxy to verify that it is read-only.",
+		refusedNoCatalog: "This read-only session runs on the primary, and pgproxy could not read the system catalogs to verify that the statement is read-only.",
 	}[r]
 	return pgwire.AppendError(nil, pgwire.SeverityError, pgerrcode.ReadOnlySQLTransaction,
 		"pgproxy: the statement may need a read-write transaction, but the session is read-only", detail, "")

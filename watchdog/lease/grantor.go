@@ -11,7 +11,7 @@ import (
 
 // ErrRound is returned by Grant if a majority confirmed the leader so long ago that too little of the lease
 // would remain.
-var ErrRound = errors.New("the quorum round is too old")
+var ErrRound = errors.New("too much time has passed since a majority confirmed the leader")
 
 // Grantor grants leases during one leadership. Its records are never persisted: a new leader instead waits
 // one full lease period, which covers all leases that earlier leaders granted.
@@ -59,7 +59,7 @@ func NewGrantor(length time.Duration, term uint64, began time.Time) *Grantor {
 func (g *Grantor) Grant(member string, s *cluster.State, sent, now time.Time) (Grant, error) {
 	left := g.length - now.Sub(sent)
 	if left < g.length/4 || left > g.length {
-		return Grant{}, fmt.Errorf("grant a lease to %s: nonce sent %v ago: %w", member, now.Sub(sent), ErrRound)
+		return Grant{}, fmt.Errorf("grant a lease to %s: the leadership check began %v ago: %w", member, now.Sub(sent), ErrRound)
 	}
 	grant := Grant{Term: g.term, Epoch: s.Epoch, Length: left}
 	if !g.mayNamePrimary(s) {
