@@ -98,7 +98,7 @@ func TestPgpoolPrograms(t *testing.T) {
 	expect(h1+primary+"\n"+h2+standby, "pcp_node_info", "-a")
 	expect(`0 10\.77\.0\.11 5432 up primary STAMP \d+ \d+ 0 0 0 0\.000000 0 \d+ \d+ \d+\.\d+ STAMP STAMP`, "pcp_health_check_stats", "-n", "0")
 	expect(`3 3 (YES|NO) \w\w 10\.77\.0\.1\d\n\nh1 10\.77\.0\.11 9999 9000 [47] (LEADER|STANDBY) 0 MEMBER\nh2 .*\nw1 .*`, "pcp_watchdog_info")
-	expect(`ERROR:  pgproxy: no node "2"; there are 0 to 1`, "pcp_node_info", "-n", "2")
+	expect(`ERROR:  pgproxy: unknown node "2"; valid node IDs are 0 to 1`, "pcp_node_info", "-n", "2")
 
 	// Compare the responses with those of a real pgpool-II that uses the same servers.
 	stop := startReference(t, in, users)

@@ -109,7 +109,7 @@ var digits = regexp.MustCompile(`[0-9][0-9.]*`)
 func publicText(p pcp.Problem) string {
 	switch p.Kind {
 	case "commits_wait":
-		return "commits wait for a synchronous standby"
+		return "commits wait because too few of the synchronous standbys"
 	case "synchronous_changed":
 		return "synchronous_standby_names was set"
 	case "file_faulty", "login_refused", "agent_locked_out", "not_replaying", "receiver_lost", "recovery_waits", "unprepared":
@@ -148,7 +148,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		all, _ = currentProblems(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
 		return !slices.ContainsFunc(all, func(p pcp.Problem) bool {
-			text := html.EscapeString(strings.TrimPrefix(publicText(p), "its configuration file"))
+			text := html.EscapeString(strings.TrimPrefix(publicText(p), "the configuration file"))
 			return !strings.Contains(page, digits.ReplaceAllString(text, "0"))
 		})
 	})

@@ -205,7 +205,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 		must(err)
 		must(os.WriteFile(h.Config, []byte(strings.Replace(string(text), "synchronous: on", "synchronous: off", 1)), 0o644))
 	}
-	says(h2, "events", "synchronous_standby_names is its operator's")
+	says(h2, "events", "pgproxy no longer manages synchronous_standby_names")
 	until(t, "commits wait for nobody", func() bool {
 		names, err := h2.Query(ctx, "SHOW synchronous_standby_names")
 		return err == nil && names == ""
