@@ -31,7 +31,8 @@ func breakingChanges(released, current []*types.Package) []string {
 // needs an internal type in the released package:
 //
 //  1. a function or method with a parameter of such a type;
-//  2. a function type or a field of function type with such a parameter, which another module cannot implement;
+//  2. a function type with such a parameter, or a field of function type with such a parameter or result, which
+//     another module cannot implement;
 //  3. a method added to an interface that another module cannot implement.
 //
 // Other fields and results of an internal type do not count: another module can read them without naming the type.
@@ -50,6 +51,9 @@ func unusableOutside(old *types.Package, message string) bool {
 		}
 	}
 	f, ok := object.Type().Underlying().(*types.Signature)
+	if field, isVar := object.(*types.Var); ok && isVar && field.IsField() {
+		return needsInternal(f)
+	}
 	return ok && anyNeedsInternal(f.Params())
 }
 

@@ -17,7 +17,7 @@ func TakesConstant(in.Role) {}
 func Returns() *in.State { return nil }
 const Port = 1
 type Alias = in.State
-type T struct { Read in.State; Hook func(in.State) }
+type T struct { Read in.State; Hook func(in.State); Source func() in.State; Count func() int }
 func (*T) Plain(int) {}
 func (*T) Takes([]in.State) {}
 type Open interface { A() }
@@ -48,7 +48,7 @@ func Generic[T any](T) {}
 func TakesConstant(in.Role, int) {}
 const Port = 2
 type Alias = in.State
-type T struct { Hook func() }
+type T struct { Hook func(); Source func(); Count func() }
 func (*T) Takes() {}
 type Open interface { A(); B() }
 type Closed interface { A() in.State; B() }
@@ -61,7 +61,7 @@ type Closed interface { A() in.State; B() }
 	for _, line := range strings.Split(err.Error(), "\n")[1:] {
 		got = append(got, strings.Split(line, ": ")[1])
 	}
-	if got, want := strings.Join(got, " "), "(*T).Plain Open.B Plain Port Returns T.Read TakesConstant package removed"; got != want {
+	if got, want := strings.Join(got, " "), "(*T).Plain Open.B Plain Port Returns T.Count T.Read TakesConstant package removed"; got != want {
 		t.Errorf("reported %s, want %s\n%v", got, want, err)
 	}
 }
