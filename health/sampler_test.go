@@ -116,20 +116,20 @@ func (w *pair) asked() string {
 func TestRoundKeepsThePromiseOfMark(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		w := newPair(t)
-		arrived, goOn := make(chan struct{}), make(chan struct{})
-		w.before = func() { arrived <- struct{}{}; <-goOn }
+		arrived, resume := make(chan struct{}), make(chan struct{})
+		w.before = func() { arrived <- struct{}{}; <-resume }
 		w.set(100, 100)
 		w.Request()
 		<-arrived
 		mark := w.Mark() // a write completes while the round's query is in progress
 		w.set(200, 100)
 		w.Request()
-		goOn <- struct{}{}
+		resume <- struct{}{}
 		<-arrived
 		if n := w.Samples(); n.Round == 0 || n.Round > mark {
 			t.Errorf("mark %d, but the round under way then is %d", mark, n.Round)
 		}
-		goOn <- struct{}{}
+		resume <- struct{}{}
 		synctest.Wait()
 		if n := w.Samples(); n.Round <= mark || n.LSN != 200 || n.Timeline != 3 || n.Primary != "p" {
 			t.Errorf("mark %d, then %+v", mark, n)

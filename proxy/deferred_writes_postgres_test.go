@@ -77,11 +77,11 @@ func noneSpawned(sh *sessions) error {
 
 // betweenIterations calls f while the loop is blocked, so that everything f sends arrives in one iteration.
 func betweenIterations(l *eventLoop, f func()) {
-	stands, goOn := make(chan struct{}), make(chan struct{})
-	defer close(goOn)
+	stands, resume := make(chan struct{}), make(chan struct{})
+	defer close(resume)
 	l.Post(taskFunc(func() {
 		close(stands)
-		<-goOn
+		<-resume
 	}))
 	<-stands
 	f()
