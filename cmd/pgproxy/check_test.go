@@ -23,6 +23,9 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
+// clusterSecret has the format of a secret from pgproxy keygen.
+const clusterSecret = "b2xkIHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE=\n"
+
 // writeFiles creates files in a new directory. A name may end with a file mode, as in "secret 0644".
 func writeFiles(t *testing.T, files map[string]string) (dir string) {
 	t.Helper()

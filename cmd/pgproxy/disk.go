@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/unixsocket"
 )
@@ -65,7 +66,7 @@ func (c *diskCommand) Run(ctx context.Context) error {
 	if lacks := storage.LacksInFiles(ctx, drbd.Execute); len(lacks) > 0 {
 		return fmt.Errorf("the DRBD configuration is not safe:\n  %s", strings.Join(lacks, "\n  "))
 	}
-	log, _ := newLogger(f.Config.Log, os.Stderr)
+	log, _ := member.NewLogger(f.Config.Log, os.Stderr)
 	in, err := unixsocket.Listen(ctx, drbd.Socket, 0o600)
 	if err != nil {
 		return err

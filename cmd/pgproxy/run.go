@@ -9,6 +9,8 @@ import (
 	"syscall"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 )
 
 // runCommand implements pgproxy run, which runs one member until it is stopped.
@@ -39,7 +41,7 @@ error occurs.`,
 			err := c.Run(cmd.Context())
 			if err != nil { // systemctl status can miss the last log lines of a process that exits immediately
 				first, _, _ := strings.Cut(err.Error(), "\n")
-				notifySystemd("STATUS=" + first)
+				member.NotifySystemd("STATUS=" + first)
 			}
 			return err
 		},
@@ -59,14 +61,5 @@ func (c *runCommand) Run(ctx context.Context) error {
 		return f.Faults
 	}
 	checkHost(f.File)
-	log, level := newLogger(f.Config.Log, c.Stderr)
-	for _, w := range f.Warnings {
-		log.Warn(w.Error())
-	}
-	m, err := newMember(f.Config, log, level)
-	if err != nil {
-		return err
-	}
-	m.reloader = newReloader(m, f, c.Hangup)
-	return m.run(ctx)
+	return member.Run(ctx, f, member.Options{Version: version, Log: c.Stderr, Hangup: c.Hangup})
 }

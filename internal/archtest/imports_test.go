@@ -67,7 +67,7 @@ var imports = map[string]struct {
 	"cmd/pgproxy-pcp":              {[]string{"pcp/console"}, "the command line is an ordinary client of the operator API"},
 	"configs":                      {[]string{"internal/cluster", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "proxy", "proxy/admission", "proxy/auth", "proxy/backend", "proxy/pool"}, "the configuration is composed of the components' own Config types"},
 	"configs/importer":             {[]string{"configs", "proxy/auth"}, "it only has to produce files that configs and auth accept"},
-	"cmd/pgproxy":                  {[]string{"configs/...", "internal/cluster", "internal/outcome", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
+	"cmd/pgproxy":                  {[]string{"cmd/pgproxy/internal/member", "configs/...", "internal/cluster", "internal/outcome", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
 	"cmd/pgproxy-demo":             {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
 	"bench":                        {[]string{"internal/testing/pgtest", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
 	"test":                         {[]string{"..."}, "end-to-end tests may import any package"},

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	buildversion "github.com/pgproxy/pgproxy/internal/version"
+	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -21,7 +21,7 @@ import (
 func (m *member) report() cluster.Report {
 	r := cluster.Report{
 		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.configDifference(), Config: m.running.Load().fingerprint,
-		Version: buildversion.Short(version),
+		Version: version.Short(m.version),
 	}
 	r.Probes, r.Outcome, r.Unreached = m.probeResults(), m.outcome(), m.reach.Unreached()
 	if m.agent != nil {

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"os"
@@ -19,7 +19,7 @@ func TestFromFirstRelease(t *testing.T) {
 	raft(old)
 	for range 2 { // simulate two starts
 		for _, dir := range []string{old, fresh} {
-			if err := writeReleaseFile(dir); err != nil {
+			if err := writeReleaseFile(dir, "1.0.0"); err != nil {
 				t.Fatal(err)
 			}
 			if got := fromFirstRelease(dir); got != (dir == old) {

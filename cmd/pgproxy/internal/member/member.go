@@ -1,10 +1,14 @@
-package main
+// Package member runs one pgproxy. It reads the configuration, creates all components, connects them to each
+// other, and applies reloads.
+package member
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -24,6 +28,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
+	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -32,6 +37,31 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
+// requestTimeout is the timeout for short requests to the servers and to the Raft leader.
+const requestTimeout = 5 * time.Second
+
+// Options holds what a member needs in addition to its configuration.
+type Options struct {
+	Version string           // version that the linker has set, or ""
+	Log     io.Writer        // destination of the pgproxy log
+	Hangup  <-chan os.Signal // each signal triggers a reload
+}
+
+// Run runs a member with the configuration in f, which must have no errors, until ctx is canceled or an
+// operator stops it. It returns nil after a graceful shutdown.
+func Run(ctx context.Context, f *ConfigFile, o Options) error {
+	log, level := NewLogger(f.Config.Log, o.Log)
+	for _, w := range f.Warnings {
+		log.Warn(w.Error())
+	}
+	m, err := newMember(f.Config, log, level, o.Version)
+	if err != nil {
+		return err
+	}
+	m.reloader = newReloader(m, f, o.Hangup)
+	return m.run(ctx)
+}
+
 // member is one running pgproxy. It owns all components and connects them to each other.
 type member struct {
 	cfg     *configs.Config // configuration at startup; running has the current one
@@ -39,6 +69,7 @@ type member struct {
 	log     *slog.Logger
 	level   *slog.LevelVar // current level of log
 	began   time.Time
+	version string // see Options.Version
 
 	watchdog    *watchdog.Watchdog
 	monitor     *health.Monitor
@@ -82,14 +113,14 @@ type member struct {
 }
 
 // newMember constructs all components. It opens no connections and no ports.
-func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar) (*member, error) {
-	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), stop: func() {}, reloadSuccess: newReloadSuccess()}
+func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, linkedVersion string) (*member, error) {
+	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), version: linkedVersion, stop: func() {}, reloadSuccess: newReloadSuccess()}
 	m.running.Store(newActiveConfig(cfg))
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registry.MustRegister(m.reloadSuccess)
 
-	if err := writeReleaseFile(cfg.DataDir); err != nil {
+	if err := writeReleaseFile(cfg.DataDir, m.version); err != nil {
 		return nil, err
 	}
 	var err error
@@ -267,7 +298,7 @@ func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error
 		GoesOn:              m.serverStillRunning,
 		Sampler:             m.monitor.Sampler(),
 		HealthStats:         m.healthStats,
-		Version:             versionText(),
+		Version:             version.Text(m.version),
 		MonitorPassword:     password,
 		Logger:              m.log,
 		Registerer:          registry,
@@ -415,7 +446,7 @@ func (m *member) run(ctx context.Context) error {
 	parts.Go(func() error {
 		select {
 		case <-m.serving():
-			notifySystemd("READY=1")
+			NotifySystemd("READY=1")
 		case <-clients.Done():
 		}
 		return nil

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"context"
@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// notifySystemd sends a variable assignment to systemd, as sd_notify(3) does. It does nothing if systemd did
+// NotifySystemd sends a variable assignment to systemd, as sd_notify(3) does. It does nothing if systemd did
 // not start the process.
-func notifySystemd(variable string) {
+func NotifySystemd(variable string) {
 	conn, err := net.Dial("unixgram", os.Getenv("NOTIFY_SOCKET"))
 	if err != nil { // there is no notification socket outside of systemd
 		return
@@ -29,7 +29,7 @@ func (m *member) updateSystemdStatus(ctx context.Context) error {
 	for said := ""; ; {
 		if now := m.public.Summary(time.Now()); now != said {
 			said = now
-			notifySystemd("STATUS=" + now)
+			NotifySystemd("STATUS=" + now)
 		}
 		select {
 		case <-ctx.Done():

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"context"
@@ -45,7 +45,7 @@ func (m *member) moveServerAtShutdown(ctx context.Context) {
 		return
 	}
 	m.log.Info("the host is shutting down: moving the server to the other host")
-	notifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
+	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
 	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)
 	defer cancel()
 	if err := m.moveServer(ctx, self); err != nil {

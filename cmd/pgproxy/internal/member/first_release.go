@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"errors"
@@ -27,7 +27,7 @@ func fromFirstRelease(dataDir string) bool {
 
 // writeReleaseFile creates releaseFile if dataDir has no Raft log yet. It must be called before anything else
 // is written to dataDir.
-func writeReleaseFile(dataDir string) error {
+func writeReleaseFile(dataDir, version string) error {
 	if _, err := os.Stat(filepath.Join(dataDir, "raft.db")); !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

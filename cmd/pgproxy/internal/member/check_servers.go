@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"context"
@@ -19,10 +19,10 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
-// checkServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
+// CheckServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
 // host's server meets the prerequisites for a failover. It returns the warnings. It is used only if pgproxy
 // is not running, because a running pgproxy reports the same.
-func checkServers(ctx context.Context, cfg *configs.Config) []string {
+func CheckServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	var asking sync.WaitGroup
 	asking.Go(func() { refusals = monitorRefusals(ctx, cfg) })

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"crypto/sha256"
@@ -19,12 +19,17 @@ const clusterSecret = "b2xkIHRva2VuIG9mIHRoaXJ0eS10d28gYnl0ZXMhISE=\n"
 // newTestMember creates a member from files without running it, and returns a function that reloads them.
 func newTestMember(t *testing.T, files map[string]string) (m *member, dir string, reload func() (pcp.Reloaded, error)) {
 	t.Helper()
-	dir = writeFiles(t, files)
-	f, err := readConfig(filepath.Join(dir, "pgproxy.yaml"))
+	dir = t.TempDir()
+	for name, content := range files {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f, err := ReadConfig(filepath.Join(dir, "pgproxy.yaml"))
 	if err != nil || len(f.Faults) > 0 {
 		t.Fatal(err, f.Faults)
 	}
-	if m, err = newMember(f.Config, slog.New(slog.DiscardHandler), new(slog.LevelVar)); err != nil {
+	if m, err = newMember(f.Config, slog.New(slog.DiscardHandler), new(slog.LevelVar), ""); err != nil {
 		t.Fatal(err)
 	}
 	r := newReloader(m, f, nil)
@@ -52,7 +57,7 @@ monitor: {user: `
 		}
 	}
 	write("pgproxy.yaml", config+"after}\n")
-	f, err := readConfig(filepath.Join(dir, "pgproxy.yaml"))
+	f, err := ReadConfig(filepath.Join(dir, "pgproxy.yaml"))
 	if err != nil || len(f.Faults) > 0 {
 		t.Fatal(err, f.Faults)
 	}

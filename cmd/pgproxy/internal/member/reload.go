@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"context"
@@ -268,7 +268,7 @@ type fileStamp struct {
 }
 
 // newReloader returns a reloader for m, which was created from f.
-func newReloader(m *member, f *loadedConfig, hangup <-chan os.Signal) *reloader {
+func newReloader(m *member, f *ConfigFile, hangup <-chan os.Signal) *reloader {
 	return &reloader{
 		member: m, path: f.Name, hangup: hangup, requests: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
 		lastDigest: sha256.Sum256(f.data),
@@ -365,7 +365,7 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 
 // readAndConfigure reads the configuration file and activates it if it has no errors.
 func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
-	f, err := readConfig(r.path)
+	f, err := ReadConfig(r.path)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}

@@ -1,4 +1,4 @@
-package main
+package member
 
 import (
 	"io"
@@ -7,8 +7,8 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// newLogger returns the logger and the variable that controls its level. cfg must have been validated.
-func newLogger(cfg configs.LogConfig, w io.Writer) (*slog.Logger, *slog.LevelVar) {
+// NewLogger returns the logger and the variable that controls its level. cfg must have been validated.
+func NewLogger(cfg configs.LogConfig, w io.Writer) (*slog.Logger, *slog.LevelVar) {
 	level := new(slog.LevelVar)
 	level.Set(slogLevel(cfg.Level))
 	options := &slog.HandlerOptions{Level: level}

@@ -1,0 +1,199 @@
+package member
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/pcp/pgpool"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/backend"
+)
+
+// ConfigFile is a parsed configuration file together with its raw content.
+type ConfigFile struct {
+	*configs.File
+	data []byte
+}
+
+// ReadConfig reads and validates a configuration file and the files that it refers to. It returns an error
+// only if the file cannot be read. Validation errors are in the result's Faults.
+func ReadConfig(path string) (*ConfigFile, error) {
+	data, err := readConfigText(path)
+	if err != nil {
+		return nil, fmt.Errorf("read configuration: %w", err)
+	}
+	f := &ConfigFile{File: configs.Parse(path, data), data: data}
+	if f.Config != nil {
+		checkFiles(f.File)
+	}
+	return f, nil
+}
+
+// readConfigText reads a configuration file. If the file is too long, it returns the beginning without an
+// error, so that configs.Parse reports the limit.
+func readConfigText(path string) ([]byte, error) {
+	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	if errors.Is(err, inputlimit.ErrTooLong) {
+		err = nil
+	}
+	return data, err
+}
+
+// checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f. It
+// also fills in the default of monitor.require_auth, which depends on the release that created data_dir.
+func checkFiles(f *configs.File) {
+	c := f.Config
+	secret := func(path, file string) {
+		if file == "" {
+			return
+		}
+		password, err := readPassword(file)
+		if err != nil {
+			f.AddFault(path, "%v", err)
+		} else if strings.TrimSpace(password) != password {
+			f.AddWarning(path, "the password in %s begins or ends with white space; remove it unless it is part of the password", file)
+		}
+	}
+	older := fromFirstRelease(c.DataDir)
+	checkSecret := func(path string, err error) {
+		switch {
+		case err == nil:
+		case older && errors.Is(err, errWeakSecret):
+			f.AddWarning(path, "%v; accepted only because this member was set up by the first release", err)
+		default:
+			f.AddFault(path, "%v", err)
+		}
+	}
+	secret("monitor.password_file", c.Monitor.PasswordFile)
+	if c.Monitor.RequireAuth == "" {
+		c.Monitor.RequireAuth = backend.RequireSCRAM
+		if older {
+			c.Monitor.RequireAuth = backend.RequireMD5
+		}
+	}
+	_, err := readToken(c.PCP.TokenFile)
+	checkSecret("pcp.token_file", err)
+	if file := c.PCP.Pgpool.UsersFile; file != "" {
+		if _, err := pgpool.ReadUsers(file); err != nil {
+			f.AddFault("pcp.pgpool.users_file", "%v", err)
+		}
+	}
+	if c.Watchdog != nil && c.Watchdog.SecretFile != "" {
+		keys, err := readMemberKeys(c.Watchdog.SecretFile)
+		if checkSecret("watchdog.secret_file", err); len(keys) > 1 {
+			f.AddWarning("watchdog.secret_file", "contains two secrets, and both are accepted; remove the old one when all members use the new one")
+		}
+	}
+	if c.Agent != nil {
+		secret("agent.replication.password_file", c.Agent.Replication.PasswordFile)
+		for _, l := range c.Agent.Lacks() {
+			f.AddWarning(l.Key, "%s", l.Text)
+		}
+	}
+	checkKeyPair(f, "listen.tls", c.Listen.TLS.CertFile, c.Listen.TLS.KeyFile)
+	checkAuthorities(f, "listen.tls.client_ca_file", c.Listen.TLS.ClientCAFile)
+	checkKeyPair(f, "backend_tls", c.BackendTLS.CertFile, c.BackendTLS.KeyFile)
+	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
+
+	if older && c.Auth.HBAFile == "" {
+		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
+	}
+	hba, err := openRules(c.Auth.HBAFile, auth.ParseHBA)
+	if err != nil {
+		addEach(f, "auth.hba_file", err)
+	}
+	maps, err := openRules(c.Auth.IdentFile, auth.ParseIdentMap)
+	if err != nil {
+		addEach(f, "auth.ident_file", err)
+	}
+	var passwords *auth.Passfile
+	if c.Auth.PasswordFile != "" {
+		if passwords, err = auth.LoadPassfile(c.Auth.PasswordFile); err != nil {
+			addEach(f, "auth.password_file", err)
+			return
+		}
+		for _, blank := range passwords.Blanks() {
+			f.AddWarning("auth.password_file", "%v", blank)
+		}
+	}
+	if hba == nil {
+		return
+	}
+	checkOtherHosts(f, hba)
+	backends := make([]string, len(c.Backends))
+	for i, b := range c.Backends {
+		backends[i] = b.Address
+	}
+	for _, lack := range hba.LackMaps(maps) {
+		f.AddWarning("auth.hba_file", "%v", lack)
+	}
+	if c.Listen.TLS.ClientCAFile == "" {
+		for _, lack := range hba.WantCertificates() {
+			f.AddWarning("auth.hba_file", "%v", lack)
+		}
+	}
+	// A missing password is only a warning, because the servers may use trust authentication for this host.
+	for _, lack := range hba.LackPasswords(passwords, backends) {
+		f.AddWarning("auth.hba_file", "%v", lack)
+	}
+}
+
+// openRules parses an HBA or ident file. It returns nil, nil if path is empty.
+func openRules[T any](path string, parse func(io.Reader, string) (*T, error)) (*T, error) {
+	if path == "" {
+		return nil, nil
+	}
+	file, err := inputlimit.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	return parse(file, path)
+}
+
+func checkKeyPair(f *configs.File, section, cert, key string) {
+	if cert == "" || key == "" {
+		return // TLS is not configured, or validation has reported the missing one of the two files
+	}
+	file, err := secretfile.Open(key)
+	if err != nil {
+		f.AddFault(section+".key_file", "%v", err)
+		return
+	}
+	file.Close()
+	if _, err := certfile.LoadKeyPair(cert, key); err != nil {
+		f.AddFault(section+".cert_file", "%v", err)
+	}
+}
+
+func checkAuthorities(f *configs.File, path, file string) {
+	if file == "" {
+		return
+	}
+	pem, err := inputlimit.ReadFile(file, inputlimit.MaxFile)
+	if err != nil {
+		f.AddFault(path, "%v", err)
+		return
+	}
+	if !x509.NewCertPool().AppendCertsFromPEM(pem) {
+		f.AddFault(path, "%s contains no PEM certificate", file)
+	}
+}
+
+// addEach adds err to f.Faults. It adds each part of a joined error separately.
+func addEach(f *configs.File, path string, err error) {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, e := range joined.Unwrap() {
+			f.AddFault(path, "%v", e)
+		}
+		return
+	}
+	f.AddFault(path, "%v", err)
+}
