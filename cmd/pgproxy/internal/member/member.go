@@ -4,36 +4,28 @@ package member
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"os"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
-	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
-	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
 	"github.com/pgproxy/pgproxy/proxy"
-	"github.com/pgproxy/pgproxy/watchdog"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
@@ -62,27 +54,22 @@ func Run(ctx context.Context, f *ConfigFile, o Options) error {
 	return m.run(ctx)
 }
 
-// member is one running pgproxy. It owns all components and connects them to each other.
+// member is one running pgproxy. It owns the components that exist once per process.
 type member struct {
-	cfg     *configs.Config // configuration at startup; running has the current one
-	running atomic.Pointer[activeConfig]
+	cfg     *configs.Config // configuration at startup; running returns the current one
 	log     *slog.Logger
 	level   *slog.LevelVar // current level of log
 	began   time.Time
 	version string // see Options.Version
 
-	watchdog    *watchdog.Watchdog
-	monitor     *health.Monitor
-	reconciler  *failover.Reconciler
-	proxyServer *proxy.Server    // exists even on a witness, whose health checks need its login settings
-	server      *proxy.Server    // same as proxyServer, or nil on a witness, which has no clients
-	agent       *agent.Agent     // nil if the configuration has no agent section
-	keeper      *drbd.Keeper     // nil unless the server uses a DRBD disk
-	writes      *outcome.Watcher // nil on a witness
+	main        *stack        // the cluster of the top-level sections; the agent and the virtual IPs belong to it
+	proxyServer *proxy.Server // exists even on a witness
+	server      *proxy.Server // same as proxyServer, or nil on a witness, which has no clients
+	agent       *agent.Agent  // nil if the configuration has no agent section
+	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
 	reach       *outcome.Reach
 	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
 	operator    *pcp.Server        // nil if the operator API is disabled
-	public      pcp.Deps           // cluster data that /readyz and systemctl status may show without authentication
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
 	page        *page.Page         // status page; nil if status is nil
@@ -90,20 +77,10 @@ type member struct {
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
 
-	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
-	// saw them.
-	primary struct {
-		sync.Mutex
-		name     string
-		timeline uint32
-		since    time.Time
-	}
-	noReaders         noReadersTracker
 	leaving           atomic.Bool
 	lag               lagTracker
 	missing           missingAddresses
 	changes           notify.Notifier // notified when the cluster state or the lease changes
-	configured        notify.Notifier // notified when running changes
 	reloadSuccess     prometheus.Gauge
 	fileError         atomic.Pointer[string] // error of the last reload; nil if it succeeded
 	restartKeys       atomic.Pointer[string] // changed keys that need a restart, comma-separated
@@ -115,11 +92,6 @@ type member struct {
 // newMember constructs all components. It opens no connections and no ports.
 func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, linkedVersion string) (*member, error) {
 	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), version: linkedVersion, stop: func() {}, reloadSuccess: newReloadSuccess()}
-	m.running.Store(newActiveConfig(cfg))
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	registry.MustRegister(m.reloadSuccess)
-
 	if err := writeReleaseFile(cfg.DataDir, m.version); err != nil {
 		return nil, err
 	}
@@ -127,44 +99,60 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if m.secrets, err = readSecrets(cfg); err != nil {
 		return nil, err
 	}
-	if err := m.newWatchdog(registry); err != nil {
+	if err := m.newMain(); err != nil {
 		return nil, err
 	}
-	if m.monitor, err = m.newMonitor(cfg, registry); err != nil {
-		return nil, err
-	}
-	if m.reconciler, err = m.newReconciler(registry); err != nil {
-		return nil, err
-	}
-	if m.proxyServer, err = m.newServer(registry); err != nil {
-		return nil, err
-	}
-	if !cfg.Witness() {
-		m.server = m.proxyServer
-	}
+	registry := m.main.registry
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.reloadSuccess)
 	if err := m.newAgent(registry); err != nil {
 		return nil, err
 	}
 	if err := m.newAddresses(registry); err != nil {
 		return nil, err
 	}
-	m.newOutcome()
-	full := m.operatorDeps(nil, "", nil)
-	m.public = full.Public()
+	m.reach = &outcome.Reach{Member: cfg.Name, State: m.main.watchdog.State, Connect: m.connectTo}
 	if m.operator, err = m.newOperator(registry); err != nil {
 		return nil, err
 	}
 	m.pgpool = m.newPgpool()
 	if cfg.Metrics.Listen != "" {
-		if m.page, err = page.New(page.Deps{Operator: m.operatorDeps(nil, m.secrets.token, nil), Metrics: registry}); err != nil {
+		deps := m.main.operatorDeps()
+		deps.Token = m.secrets.token
+		if m.page, err = page.New(page.Deps{Operator: deps, Metrics: registry}); err != nil {
 			return nil, err
 		}
 		ofStatus := prometheus.NewRegistry()
 		ofStatus.MustRegister(m.page.Collector())
-		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.checkReady, m.problems, m.page.Handle, m.pageCertificate())
+		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.main.checkReady, m.main.problems, m.page.Handle, m.pageCertificate())
 	}
 	return m, nil
 }
+
+// newMain creates the stack of the top-level sections, and with it the proxy server. If the configuration has
+// a watchdog section, it derives the member's TLS identity from the secret.
+func (m *member) newMain() (err error) {
+	deps := stackDeps{host: m, newUpstream: func(cfg proxy.Config, deps proxy.Deps) (_ *proxy.Server, err error) {
+		m.proxyServer, err = proxy.New(cfg, deps)
+		return m.proxyServer, err
+	}}
+	if m.cfg.Watchdog != nil {
+		deps.secret = []byte(m.secrets.members[0])
+		if m.identity, err = identity.New(deps.secret, m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
+			return fmt.Errorf("load watchdog.secret_file: %w", err)
+		}
+		deps.identity = m.identity
+	}
+	if m.main, err = newStack(m, m.cfg, deps); err != nil {
+		return err
+	}
+	if !m.cfg.Witness() {
+		m.server = m.proxyServer
+	}
+	return nil
+}
+
+// running returns the configuration that is in effect.
+func (m *member) running() *activeConfig { return m.main.running.Load() }
 
 func newReloadSuccess() prometheus.Gauge {
 	g := prometheus.NewGauge(prometheus.GaugeOpts{
@@ -186,179 +174,9 @@ func readSecret(key, file string) (string, error) {
 	return password, nil
 }
 
-// newWatchdog creates the watchdog, which a standalone member also has. If the configuration has a watchdog
-// section, it derives the member's TLS identity from the secret.
-func (m *member) newWatchdog(registry prometheus.Registerer) (err error) {
-	cfg := watchdog.Default()
-	if m.cfg.Watchdog != nil {
-		cfg = *m.cfg.Watchdog
-		if m.identity, err = identity.New([]byte(m.secrets.members[0]), m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
-			return fmt.Errorf("load watchdog.secret_file: %w", err)
-		}
-	}
-	m.watchdog, err = watchdog.New(cfg, watchdog.Deps{
-		Name: m.cfg.Name, DataDir: m.cfg.DataDir, Identity: m.identity, Witness: m.cfg.Witness(),
-		Report: m.report, Probe: m.probe, Cancel: m.cancel, Operate: m.operate, Logger: m.log, Registerer: registry,
-	})
-	return err
-}
-
-func (m *member) newReconciler(registry prometheus.Registerer) (*failover.Reconciler, error) {
-	return failover.New(m.cfg.Failover, m.running.Load().failover(), leader{m.watchdog}, m.log, registry)
-}
-
-// newAgent creates the agent, which manages this host's PostgreSQL server, if the configuration has an agent
-// section.
-func (m *member) newAgent(registry prometheus.Registerer) (err error) {
-	if m.cfg.Agent == nil {
-		return nil
-	}
-	backend := m.ownBackend()
-	var disk func() bool
-	if m.keeper = m.newKeeper(); m.keeper != nil {
-		disk = m.keeper.Usable
-	}
-	m.agent, err = agent.New(*m.cfg.Agent, agent.Deps{
-		Disk:    disk,
-		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
-		State: m.caughtUpState, Changed: m.watchdog.Changed, QuorumUntil: m.watchdog.QuorumUntil,
-		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
-		Nudge:   m.watchdog.Nudge, Observations: m.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
-		Reports: m.watchdog.AllReports,
-		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
-		Bounds:  func() agent.Bounds { return m.running.Load().agent() },
-		Logger:  m.log, Registerer: registry,
-	})
-	return err
-}
-
-// caughtUpState returns the cluster state, or an empty state until this member has caught up with the leader.
-// This keeps the agent from acting on old Raft log entries while they are replayed.
-func (m *member) caughtUpState() *cluster.State {
-	select {
-	case <-m.watchdog.Ready():
-		return m.watchdog.State()
-	default:
-		return &cluster.State{}
-	}
-}
-
-func (m *member) newAddresses(registry prometheus.Registerer) error {
-	if len(m.cfg.VIP) == 0 || m.cfg.Witness() {
-		return nil
-	}
-	var err error
-	m.addresses, err = vip.New(m.cfg.VIP, vip.Deps{
-		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.watchdog.Hardware,
-		Given:  m.assignedBeforeStart,
-		Logger: m.log, Registerer: registry,
-	})
-	return err
-}
-
-func (m *member) newMonitor(cfg *configs.Config, registry prometheus.Registerer) (*health.Monitor, error) {
-	connect := func(backend string) (*pgconn.Config, error) {
-		address, err := m.addressOf(backend)
-		if err != nil {
-			return nil, err
-		}
-		return m.proxyServer.MonitorConfig(address)
-	}
-	primary := func() (string, uint32) {
-		s := m.watchdog.State()
-		return s.Primary, s.Timeline
-	}
-	monitor, err := health.New(cfg.Health, m.targets(m.running.Load()), connect, primary, m.log, registry)
-	if err != nil {
-		return nil, err
-	}
-	monitor.SetCluster(m.watchdog)
-	return monitor, nil
-}
-
-func (m *member) newServer(registry prometheus.Registerer) (*proxy.Server, error) {
-	cfg := m.cfg
-	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
-	if err != nil {
-		return nil, err
-	}
-	var secret []byte
-	if m.secrets.members != nil {
-		secret = []byte(m.secrets.members[0])
-	}
-	return proxy.New(m.running.Load().proxy(), proxy.Deps{
-		Cluster:             m.watchdog,
-		Lease:               lease{m.watchdog},
-		Nudge:               m.watchdog.Nudge,
-		CancelElsewhere:     m.watchdog.CancelElsewhere,
-		ClusterSecret:       secret,
-		Observations:        m.monitor.Observations,
-		ObservationsChanged: m.monitor.Changed,
-		RequestProbe:        m.monitor.RequestProbe,
-		GoesOn:              m.serverStillRunning,
-		Sampler:             m.monitor.Sampler(),
-		HealthStats:         m.healthStats,
-		Version:             version.Text(m.version),
-		MonitorPassword:     password,
-		Logger:              m.log,
-		Registerer:          registry,
-	})
-}
-
 // cancel handles a cancel request for one of this member's sessions that a client sent to another member.
 func (m *member) cancel(ctx context.Context, pid uint32, secret []byte) bool {
 	return m.server != nil && m.server.CancelHere(ctx, pid, secret)
-}
-
-// serverStillRunning reports whether a server passes a login probe and has not restarted. began is the
-// postmaster start time to compare with, in Unix microseconds, or 0 for the last observed one.
-func (m *member) serverStillRunning(ctx context.Context, backend string, began uint64) bool {
-	ctx, done := context.WithTimeout(ctx, 2*m.running.Load().Health.Timeout)
-	defer done()
-	before := m.monitor.Observations()[backend].PostmasterAt
-	if began != 0 {
-		before = time.UnixMicro(int64(began))
-	}
-	o, err := m.monitor.ProbeLogin(ctx, backend)
-	return err == nil && o.Ready && o.PostmasterAt.Equal(before)
-}
-
-func (m *member) healthStats(backend string) proxy.HealthStats {
-	s := m.monitor.Stats(backend)
-	return proxy.HealthStats{
-		Total: s.Total, Success: s.Success, Fail: s.Fail, Skip: s.Skip, Retry: s.Retry, MaxRetry: s.MaxRetry,
-		AverageRetry: s.AverageRetry(),
-		MaxDuration:  s.MaxDuration, MinDuration: s.MinDuration, AverageDuration: s.AverageDuration(),
-		Last: s.Last, LastSuccess: s.LastSuccess, LastSkip: s.LastSkip, LastFail: s.LastFail,
-	}
-}
-
-// checkReady returns an error if this member cannot serve clients. /readyz shows the error without
-// authentication.
-func (m *member) checkReady() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if err := m.public.OwnFault(ctx); err != nil {
-		return err
-	}
-	if m.server != nil {
-		if stalled, _ := m.server.LoopStall(); stalled {
-			return errors.New("an event loop is stalled")
-		}
-	}
-	if since := m.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
-		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
-	}
-	state := m.public.Cluster.State()
-	if state.Primary != "" {
-		return nil
-	}
-	for _, b := range state.Backends {
-		if b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
-			return nil
-		}
-	}
-	return errors.New("no backend is up")
 }
 
 // run runs all components until ctx is canceled or an operator stops the member. A shutdown first moves a
@@ -385,17 +203,10 @@ func (m *member) run(ctx context.Context) error {
 		defer close(released)
 		return m.holdAddresses(holding)
 	})
-	start("watchdog", m.watchdog.Run)
-	start("health", m.monitor.Run)
-	start("backends", m.watchTargets)
-	start("failover", m.reconciler.Run)
-	start("report", m.nudgeOnProbeChange)
+	m.main.start(start)
 	start("changes", m.forwardChanges)
 	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
-	if m.writes != nil {
-		start("writes", m.writes.Run)
-	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)
 		start("faults", m.reportFileProblems)
@@ -454,17 +265,6 @@ func (m *member) run(ctx context.Context) error {
 	return parts.Wait()
 }
 
-// holdAddresses manages the virtual IPs until ctx is canceled.
-func (m *member) holdAddresses(ctx context.Context) error {
-	if m.addresses == nil {
-		return nil
-	}
-	if err := m.addresses.Run(ctx); err != nil {
-		return fmt.Errorf("vip: %w", err)
-	}
-	return nil
-}
-
 // serve serves clients until ctx is canceled. On a witness it only waits.
 func (m *member) serve(ctx context.Context) error {
 	if m.server == nil {
@@ -474,7 +274,7 @@ func (m *member) serve(ctx context.Context) error {
 	known := time.NewTimer(firstStateWait)
 	defer known.Stop()
 	select {
-	case <-m.watchdog.Ready():
+	case <-m.main.watchdog.Ready():
 	case <-known.C: // there is no leader yet, so accept clients and queue their statements
 	case <-ctx.Done():
 		return nil
@@ -489,7 +289,7 @@ func (m *member) serve(ctx context.Context) error {
 // cluster state.
 func (m *member) serving() <-chan struct{} {
 	if m.server == nil {
-		return m.watchdog.Ready()
+		return m.main.watchdog.Ready()
 	}
 	return m.server.Ready()
 }

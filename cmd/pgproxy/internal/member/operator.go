@@ -3,10 +3,8 @@ package member
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"net"
-	"slices"
 	"strings"
 	"time"
 
@@ -25,11 +23,12 @@ func (m *member) newOperator(registry prometheus.Registerer) (*pcp.Server, error
 	if m.cfg.PCP.Listen == "" && m.cfg.PCP.UnixSocket == "" && m.cfg.PCP.Pgpool.Listen == "" {
 		return nil, nil
 	}
-	var members *tls.Config
+	deps := m.main.operatorDeps()
+	deps.Token, deps.Registerer = m.secrets.token, registry
 	if m.identity != nil {
-		members = m.identity.ServerTLS(pcp.Protocol)
+		deps.TLS = m.identity.ServerTLS(pcp.Protocol)
 	}
-	return pcp.New(m.cfg.PCP, m.operatorDeps(members, m.secrets.token, registry))
+	return pcp.New(m.cfg.PCP, deps)
 }
 
 // newPgpool returns the server for pgpool-II's pcp_* tools, or nil if pcp.pgpool.listen is not set.
@@ -41,25 +40,26 @@ func (m *member) newPgpool() *pgpool.Server {
 	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: m.operator.Local, Refused: m.operator.CountRefusedLogin, Logger: m.log})
 }
 
-func (m *member) operatorDeps(members *tls.Config, token string, registry prometheus.Registerer) pcp.Deps {
+// operatorDeps returns the data and the commands of the cluster for the operator API, without credentials.
+func (s *stack) operatorDeps() pcp.Deps {
 	return pcp.Deps{
-		Member: m.cfg.Name, Managed: m.cfg.Failover.Mode == failover.ModeManaged,
-		Cluster: m.watchdog, Ready: m.watchdog.Ready(), Reports: m.watchdog.AllReports,
-		Watchdog: m.watchdogStatus, LeaseEnd: m.leaseEnd, AddMember: m.watchdog.Add, RemoveMember: m.watchdog.Remove,
-		Outcome: m.outcome, Fault: m.watchdog.DiskFault, Synchronous: func() bool { return m.running.Load().Failover.Rule() != nil },
-		Observations: m.monitor.Observations, Checks: m.checks,
-		Pools: m.pools, Sessions: m.sessions, Kill: m.kill, Paused: m.paused, Operate: m.watchdog.Operate, Activity: m.activity, Blockers: m.blockers,
-		Stop: func() { m.stop() }, Reload: m.reload, Running: m.runningConfig,
-		TLS: members, Token: token, Logger: m.log, Registerer: registry,
+		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged,
+		Cluster: s.watchdog, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports,
+		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.watchdog.Remove,
+		Outcome: s.outcome, Fault: s.watchdog.DiskFault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
+		Observations: s.monitor.Observations, Checks: s.checks,
+		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
+		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
+		Logger: s.log,
 	}
 }
 
-func (m *member) pools() []pcp.Pool {
-	if m.server == nil {
+func (s *stack) pools() []pcp.Pool {
+	if s.cfg.Witness() {
 		return nil
 	}
 	var all []pcp.Pool
-	for _, p := range m.server.Pools() {
+	for _, p := range s.upstream.Pools() {
 		all = append(all, pcp.Pool{
 			Backend: p.Backend, Database: p.Database, User: p.User, Idle: p.Idle, Used: p.Used, Waiting: p.Waiting, Size: p.Size,
 		})
@@ -67,29 +67,29 @@ func (m *member) pools() []pcp.Pool {
 	return all
 }
 
-func (m *member) sessions() []pcp.Session {
-	if m.server == nil {
+func (s *stack) sessions() []pcp.Session {
+	if s.cfg.Witness() {
 		return nil
 	}
 	var all []pcp.Session
-	for _, s := range m.server.Sessions() {
-		pinned := make([]pcp.Pin, len(s.Pinned))
-		for i, p := range s.Pinned {
+	for _, c := range s.upstream.Sessions() {
+		pinned := make([]pcp.Pin, len(c.Pinned))
+		for i, p := range c.Pinned {
 			pinned[i] = pcp.Pin{Reason: p.Reason, End: p.End}
 		}
-		since := s.For.Seconds()
+		since := c.For.Seconds()
 		all = append(all, pcp.Session{
-			TransactionSeconds: s.Transaction.Seconds(),
-			ID:                 s.ID, User: s.User, Database: s.Database, Client: s.Client, Application: s.Application,
-			State: s.State, StateSeconds: &since, Began: s.Began, Pinned: pinned,
-			Backend: strings.Join(s.Backends, " "), ServerPIDs: s.PIDs,
+			TransactionSeconds: c.Transaction.Seconds(),
+			ID:                 c.ID, User: c.User, Database: c.Database, Client: c.Client, Application: c.Application,
+			State: c.State, StateSeconds: &since, Began: c.Began, Pinned: pinned,
+			Backend: strings.Join(c.Backends, " "), ServerPIDs: c.PIDs,
 		})
 	}
 	return all
 }
 
-func (m *member) activity(ctx context.Context, backend string, pids []uint32) (map[uint32]pcp.Activity, error) {
-	doing, err := m.proxyServer.Activity(ctx, backend, pids)
+func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (map[uint32]pcp.Activity, error) {
+	doing, err := s.upstream.Activity(ctx, backend, pids)
 	all := make(map[uint32]pcp.Activity, len(doing))
 	for pid, a := range doing {
 		all[pid] = pcp.Activity(a)
@@ -97,52 +97,44 @@ func (m *member) activity(ctx context.Context, backend string, pids []uint32) (m
 	return all, err
 }
 
-// blockers describes the sessions that block WAL replay on this host's server.
-func (m *member) blockers(ctx context.Context) string {
-	if m.agent == nil {
-		return ""
-	}
-	return m.agent.Blockers(ctx)
-}
-
 // operate handles a request that another member has forwarded, for an operator or for its status page.
-func (m *member) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
-	if verb == page.LoadVerb && m.page != nil {
-		return m.page.Answer()
+func (s *stack) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
+	if verb == page.LoadVerb && s.member.page != nil {
+		return s.member.page.Answer()
 	}
-	deps := m.operatorDeps(nil, "", nil)
+	deps := s.operatorDeps()
 	return pcp.Answer(&deps, verb, order)
 }
 
 // paused reports whether a pause is in effect on this member, and how many of its sessions still run on the
 // primary. A witness has no sessions.
-func (m *member) paused() (active bool, running int) {
-	if m.server == nil {
-		return m.watchdog.State().Paused != nil, 0
+func (s *stack) paused() (active bool, running int) {
+	if s.cfg.Witness() {
+		return s.watchdog.State().Paused != nil, 0
 	}
-	return m.server.Paused()
+	return s.upstream.Paused()
 }
 
-func (m *member) kill(id uint64) error {
-	if m.server == nil {
+func (s *stack) kill(id uint64) error {
+	if s.cfg.Witness() {
 		return proxy.ErrNoSession
 	}
-	return m.server.Kill(id)
+	return s.upstream.Kill(id)
 }
 
 // leaseEnd returns when this member's lease expires or expired. It returns the start time of the member if it
 // never had a lease.
-func (m *member) leaseEnd() time.Time {
-	if end := m.watchdog.LeaseEnd(); !end.IsZero() {
+func (s *stack) leaseEnd() time.Time {
+	if end := s.watchdog.LeaseEnd(); !end.IsZero() {
 		return end
 	}
-	return m.began
+	return s.member.began
 }
 
-func (m *member) watchdogStatus() pcp.WatchdogStatus {
-	s := m.watchdog.Status(context.Background())
-	out := pcp.WatchdogStatus{Leader: s.Leader, Term: s.Term, Quorum: s.Quorum}
-	for _, member := range s.Members {
+func (s *stack) watchdogStatus() pcp.WatchdogStatus {
+	status := s.watchdog.Status(context.Background())
+	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum}
+	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
 			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State),
 		})
@@ -151,7 +143,7 @@ func (m *member) watchdogStatus() pcp.WatchdogStatus {
 }
 
 // problems returns the lines that /readyz prints for problems that need an operator.
-func (m *member) problems() []string { return problemLines(m.public.Cluster.State()) }
+func (s *stack) problems() []string { return problemLines(s.public.Cluster.State()) }
 
 // problemLines returns a line for each problem that needs an operator.
 func problemLines(s *cluster.State) []string {
@@ -164,43 +156,16 @@ func problemLines(s *cluster.State) []string {
 	return all
 }
 
-func (m *member) checks(backend string) pcp.Checks {
-	s := m.monitor.Stats(backend)
+func (s *stack) checks(backend string) pcp.Checks {
+	stats := s.monitor.Stats(backend)
 	c := pcp.Checks{
-		Total: s.Total, Success: s.Success, Fail: s.Fail, Skip: s.Skip, Retry: s.Retry, MaxRetry: s.MaxRetry,
-		MaxDuration: s.MaxDuration.Seconds(), MinDuration: s.MinDuration.Seconds(), AverageDuration: s.AverageDuration().Seconds(),
+		Total: stats.Total, Success: stats.Success, Fail: stats.Fail, Skip: stats.Skip, Retry: stats.Retry, MaxRetry: stats.MaxRetry,
+		MaxDuration: stats.MaxDuration.Seconds(), MinDuration: stats.MinDuration.Seconds(), AverageDuration: stats.AverageDuration().Seconds(),
 	}
-	for at, to := range map[*time.Time]**time.Time{&s.LastSuccess: &c.LastSuccess, &s.LastFail: &c.LastFail, &s.LastSkip: &c.LastSkip} {
+	for at, to := range map[*time.Time]**time.Time{&stats.LastSuccess: &c.LastSuccess, &stats.LastFail: &c.LastFail, &stats.LastSkip: &c.LastSkip} {
 		if !at.IsZero() {
 			*to = at
 		}
 	}
 	return c
-}
-
-// reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
-// It does nothing while a member may run a release that does not know that command.
-func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
-	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
-	if !c.Known(m.watchdog.State()) {
-		return
-	}
-	if err := m.propose(context.Background(), c); err != nil {
-		m.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
-	}
-}
-
-// reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
-// be promoted. It does nothing while a member may run a release that does not know that command.
-func (m *member) reportEndedSessions(sessions string) {
-	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
-	if c.Known(m.watchdog.State()) {
-		_ = m.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
-	}
-}
-
-// ownBackend returns the name of the backend that this member's agent manages. The member must have an agent.
-func (m *member) ownBackend() string {
-	i := slices.IndexFunc(m.cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == m.cfg.Name })
-	return m.cfg.Backends[i].Name // validation guarantees that such a backend exists
 }

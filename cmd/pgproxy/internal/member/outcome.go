@@ -11,36 +11,35 @@ import (
 	"github.com/pgproxy/pgproxy/internal/outcome"
 )
 
-// newOutcome creates the components that observe whether clients can connect and write.
-func (m *member) newOutcome() {
-	m.reach = &outcome.Reach{Member: m.cfg.Name, State: m.watchdog.State, Connect: m.connectTo}
-	if m.server == nil {
-		return
+// newWriteWatcher returns the component that observes whether clients can write, or nil on a witness.
+func (s *stack) newWriteWatcher() *outcome.Watcher {
+	if s.cfg.Witness() {
+		return nil
 	}
-	m.writes = outcome.New(outcome.Deps{
-		State: m.watchdog.State, Traffic: m.server.Traffic, Suspect: m.suspectsWrites, Probe: m.server.ProbeWrite,
+	return outcome.New(outcome.Deps{
+		State: s.watchdog.State, Traffic: s.upstream.Traffic, Suspect: s.suspectsWrites, Probe: s.upstream.ProbeWrite,
 		Leased: func(primary string) (lease, usable bool) {
-			return time.Now().Before(m.watchdog.LeaseEnd()), m.watchdog.Left(primary) > 0
+			return time.Now().Before(s.watchdog.LeaseEnd()), s.watchdog.Left(primary) > 0
 		},
-		Responds: func(primary string) bool { return m.monitor.Observations()[primary].Alive },
-		Changed:  m.watchdog.Nudge, LastWorked: m.watchdog.LastMajority(), Logger: m.log,
+		Responds: func(primary string) bool { return s.monitor.Observations()[primary].Alive },
+		Changed:  s.watchdog.Nudge, LastWorked: s.watchdog.LastMajority(), Logger: s.log,
 	})
 }
 
 // outcome returns this member's observation of writes, or nil for a witness.
-func (m *member) outcome() *cluster.Outcome {
-	if m.writes == nil {
+func (s *stack) outcome() *cluster.Outcome {
+	if s.writes == nil {
 		return nil
 	}
-	return m.writes.Outcome()
+	return s.writes.Outcome()
 }
 
 // suspectsWrites reports whether the health checks, the primary's agent or another member give a reason for a write probe.
-func (m *member) suspectsWrites(primary string) bool {
-	if o, ok := m.monitor.Observations()[primary]; ok && (!o.Ready || o.LoginRefused != "" || o.CommitWaits) {
+func (s *stack) suspectsWrites(primary string) bool {
+	if o, ok := s.monitor.Observations()[primary]; ok && (!o.Ready || o.LoginRefused != "" || o.CommitWaits) {
 		return true
 	}
-	return m.watchdog.WritesFail() || m.agent != nil && m.ownBackend() == primary && m.agent.SuspectsWrites()
+	return s.watchdog.WritesFail() || s.host.suspectsWrites(primary)
 }
 
 // connectTo opens a connection to the client port of a virtual IP and closes it, as a load balancer's check does.

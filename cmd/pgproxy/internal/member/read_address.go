@@ -68,8 +68,8 @@ func (m *member) addReadStatus(links []cluster.Link) {
 	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
-	reads := m.lag.reads(m.monitor.Observations()[m.running.Load().managedBackend()], m.running.Load().Balance.MaxLag)
-	standbyUntil := m.lag.standbyUntil(m.watchdog.State(), m.running.Load().managedBackend())
+	reads := m.lag.reads(m.main.monitor.Observations()[m.running().managedBackend()], m.running().Balance.MaxLag)
+	standbyUntil := m.lag.standbyUntil(m.main.watchdog.State(), m.running().managedBackend())
 	for i := range links { // links and cfg.VIP have the same order
 		if m.cfg.VIP[i].Role == vip.RoleStandby {
 			own := reads

@@ -16,7 +16,6 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
-	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -156,20 +155,16 @@ func (f *activeConfig) agent() agent.Bounds {
 // configure activates a validated configuration. It applies either all of it or nothing, by running every
 // step that can fail first.
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
-	old := m.running.Load()
+	old := m.running()
 	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
 		return pcp.Reloaded{}, fmt.Errorf("backends: a reload cannot rename this host's server from %s to %s; change the files of all members and restart each pgproxy", was, is)
 	}
 	now := old.afterReload(next)
-	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
-	if err != nil {
-		return pcp.Reloaded{}, err
-	}
 	held, err := readSecrets(now.Config)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
-	useProxy, err := m.proxyServer.PrepareReload(now.proxy(), password)
+	useMain, err := m.main.prepareReload(now)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
@@ -178,66 +173,14 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 		return pcp.Reloaded{}, err
 	}
 
-	useProxy()
+	useMain()
 	useSecrets()
-	m.reconciler.Configure(now.Failover, now.failover())
 	m.level.Set(slogLevel(now.Log.Level))
-	m.running.Store(now)
-	m.configured.Notify()
-	m.watchdog.Nudge()
 	changed, restart := configs.Differ(old.keys, configs.KeysOf(next))
 	return pcp.Reloaded{
 		Changed: append(configs.Explain(old.Config, next, changed), now.rewritten(old)...), Restart: restart,
-		Differs: m.backendsDiffer(), Config: now.fingerprint,
+		Differs: m.main.backendsDiffer(), Config: now.fingerprint,
 	}, nil
-}
-
-// watchTargets updates the health monitor's targets whenever the configuration or the cluster state changes.
-func (m *member) watchTargets(ctx context.Context) error {
-	var last *activeConfig
-	var watched []health.Target
-	for {
-		changed, configured := m.watchdog.Changed(), m.configured.Next()
-		now := m.running.Load()
-		targets := m.targets(now)
-		if now != last && last != nil || !slices.Equal(targets, watched) {
-			if err := m.monitor.Configure(now.Health, targets); err != nil {
-				return fmt.Errorf("BUG: the health monitor rejected a validated configuration: %w", err)
-			}
-		}
-		last, watched = now, targets
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-changed:
-		case <-configured:
-		}
-	}
-}
-
-// targets returns the backends to probe: those in the configuration file, plus those that are only in the
-// cluster state.
-func (m *member) targets(now *activeConfig) []health.Target {
-	var all []health.Target
-	for _, s := range now.specs {
-		all = append(all, health.Target{Name: s.Name, Address: s.Address})
-	}
-	for _, b := range m.watchdog.State().Backends {
-		if !slices.ContainsFunc(now.specs, func(s cluster.Spec) bool { return s.Name == b.Name }) {
-			all = append(all, health.Target{Name: b.Name, Address: b.Address})
-		}
-	}
-	return all
-}
-
-// addressOf returns the address at which the health monitor probes a backend.
-func (m *member) addressOf(backend string) (string, error) {
-	for _, t := range m.targets(m.running.Load()) {
-		if t.Name == backend {
-			return t.Address, nil
-		}
-	}
-	return "", fmt.Errorf("unknown backend %q", backend)
 }
 
 // reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
@@ -345,7 +288,7 @@ func (r *reloader) reload() (pcp.Reloaded, error) {
 		fault = strings.ToValidUTF8(fault[:min(len(fault), maxErrorText)], "")
 		r.member.fileError.Store(&fault)
 		r.member.fileStatusChanged.Notify()
-		r.member.watchdog.Nudge()
+		r.member.main.watchdog.Nudge()
 		for _, line := range strings.Split(err.Error(), "\n") {
 			r.log.Error("configuration not reloaded, the old one stays in effect", "fault", line)
 		}
@@ -389,11 +332,11 @@ func (m *member) reload(ctx context.Context) (pcp.Reloaded, error) {
 
 // runningConfig returns the digests of the active configuration and the current warnings, for pgproxy check.
 func (m *member) runningConfig() pcp.Running {
-	r := pcp.Running{Member: m.cfg.Name, Keys: m.running.Load().keys}
+	r := pcp.Running{Member: m.cfg.Name, Keys: m.running().keys}
 	if m.reloader != nil {
 		r.File = m.reloader.path
 	}
-	r.Notices = problemLines(m.watchdog.State())
+	r.Notices = problemLines(m.main.watchdog.State())
 	if m.server != nil {
 		r.Notices = append(r.Notices, m.server.Notices()...)
 	}

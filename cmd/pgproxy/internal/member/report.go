@@ -18,31 +18,20 @@ import (
 )
 
 // report returns this member's periodic report for the leader.
-func (m *member) report() cluster.Report {
+func (s *stack) report() cluster.Report {
 	r := cluster.Report{
-		Up: time.Since(m.began), Leaving: m.leaving.Load(), Differs: m.configDifference(), Config: m.running.Load().fingerprint,
-		Version: version.Short(m.version),
+		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.running.Load().fingerprint,
+		Version: version.Short(s.member.version),
 	}
-	r.Probes, r.Outcome, r.Unreached = m.probeResults(), m.outcome(), m.reach.Unreached()
-	if m.agent != nil {
-		r.Local = m.agent.Local()
-		r.Local.Disk = m.localDisk()
-	}
-	if m.server != nil {
-		r.Drained, r.BarrierAcknowledged = m.server.Drained(), m.server.BarrierAcknowledged()
-		if _, last := m.server.LoopStall(); !last.IsZero() {
-			r.LoopStall = max(time.Since(last), 1)
-		}
-		r.NoReaders = m.noReaders.reason(lb.WhyNoReaders(m.watchdog.State(), m.monitor.Observations(), &m.running.Load().Balance))
-	} else if o := m.watchdog.State().Operation; o.BarrierBegun() {
+	r.Probes, r.Outcome = s.probeResults(), s.outcome()
+	if !s.cfg.Witness() {
+		r.Drained, r.BarrierAcknowledged = s.upstream.Drained(), s.upstream.BarrierAcknowledged()
+		r.NoReaders = s.noReaders.reason(lb.WhyNoReaders(s.watchdog.State(), s.monitor.Observations(), &s.running.Load().Balance))
+	} else if o := s.watchdog.State().Operation; o.BarrierBegun() {
 		r.Drained, r.BarrierAcknowledged = o.ID, o.ID // a witness has no server connections to drain or close
 	}
-	if m.addresses != nil {
-		r.Links = m.addresses.Links()
-		m.addReadStatus(r.Links)
-		m.missing.complete(r.Links, m.holdUntil)
-	}
-	if active, running := m.paused(); active {
+	s.host.completeReport(&r)
+	if active, running := s.paused(); active {
 		r.Pause = &cluster.PauseReport{Running: running}
 	}
 	return r
@@ -77,25 +66,16 @@ func (r *noReadersTracker) reason(why string) string {
 
 // probeResults returns the latest probe results. It omits the result for the primary if that probe began
 // before this member learned of the current primary and timeline.
-func (m *member) probeResults() []cluster.ProbeResult {
-	m.primary.Lock()
-	defer m.primary.Unlock()
-	if s := m.watchdog.State(); s.Primary != m.primary.name || s.Timeline != m.primary.timeline {
-		m.primary.name, m.primary.timeline, m.primary.since = s.Primary, s.Timeline, time.Now()
+func (s *stack) probeResults() []cluster.ProbeResult {
+	s.primary.Lock()
+	defer s.primary.Unlock()
+	if state := s.watchdog.State(); state.Primary != s.primary.name || state.Timeline != s.primary.timeline {
+		s.primary.name, s.primary.timeline, s.primary.since = state.Primary, state.Timeline, time.Now()
 	}
-	known := time.Since(m.primary.since)
-	return slices.DeleteFunc(m.monitor.ProbeResults(), func(s cluster.ProbeResult) bool {
-		return s.Backend == m.primary.name && s.Age+s.Took > known
+	known := time.Since(s.primary.since)
+	return slices.DeleteFunc(s.monitor.ProbeResults(), func(r cluster.ProbeResult) bool {
+		return r.Backend == s.primary.name && r.Age+r.Took > known
 	})
-}
-
-// configDifference returns the error in the configuration file, or else how its backends differ from the
-// cluster state. It returns "" if the file is valid and matches.
-func (m *member) configDifference() string {
-	if fault := m.fileError.Load(); fault != nil {
-		return cluster.DiffersByFault + *fault
-	}
-	return m.backendsDiffer()
 }
 
 // minDataDirSpace is the free space below which the disk of data_dir is reported as nearly full. The Raft log
@@ -116,7 +96,7 @@ func (m *member) fileProblems() map[cluster.ProblemKind]string {
 	if fault := m.fileError.Load(); fault != nil {
 		all[cluster.ProblemFileFaulty] = *fault
 	}
-	cfg := m.running.Load()
+	cfg := m.running()
 	for i, path := range []string{cfg.BackendTLS.CertFile, cfg.Listen.TLS.CertFile} {
 		if end, soon := m.certificates[i].Soon(path, time.Now()); soon {
 			all[cluster.ProblemCertificate] = path + " until " + end.UTC().Format(time.DateTime) + " UTC"
@@ -129,7 +109,7 @@ func (m *member) fileProblems() map[cluster.ProblemKind]string {
 // resolved. It runs until ctx is canceled.
 func (m *member) reportFileProblems(ctx context.Context) error {
 	select { // wait for the cluster state, which holds the problems reported before a restart
-	case <-m.watchdog.Ready():
+	case <-m.main.watchdog.Ready():
 	case <-ctx.Done():
 		return nil
 	}
@@ -144,8 +124,8 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 			if kind != cluster.ProblemFileFaulty {
 				c.Problem = kind
 			}
-			if s := m.watchdog.State(); c.Known(s) && s.Fault(m.cfg.Name, kind) != now {
-				_ = m.propose(ctx, c) // a failed proposal is retried in a later iteration
+			if s := m.main.watchdog.State(); c.Known(s) && s.Fault(m.cfg.Name, kind) != now {
+				_ = m.main.propose(ctx, c) // a failed proposal is retried in a later iteration
 			}
 		}
 		select {
@@ -158,25 +138,25 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 }
 
 // propose submits a command to the Raft log and waits up to requestTimeout for the result.
-func (m *member) propose(ctx context.Context, c cluster.Command) error {
+func (s *stack) propose(ctx context.Context, c cluster.Command) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	c.At = time.Now()
-	_, err := m.watchdog.Propose(ctx, c)
+	_, err := s.watchdog.Propose(ctx, c)
 	return err
 }
 
 // backendsDiffer describes how the backends in the active configuration differ from those in the cluster
 // state. It returns "" if they match.
-func (m *member) backendsDiffer() string {
-	s := m.watchdog.State()
-	if len(s.Backends) == 0 {
+func (s *stack) backendsDiffer() string {
+	state := s.watchdog.State()
+	if len(state.Backends) == 0 {
 		return ""
 	}
 	var all []string
-	specs := m.running.Load().specs
+	specs := s.running.Load().specs
 	for _, spec := range specs {
-		b := s.Backend(spec.Name)
+		b := state.Backend(spec.Name)
 		switch {
 		case b == nil:
 			all = append(all, fmt.Sprintf("backend %s is only in the file", spec.Name))
@@ -188,8 +168,8 @@ func (m *member) backendsDiffer() string {
 			}
 		}
 	}
-	for i := range s.Backends {
-		name := s.Backends[i].Name
+	for i := range state.Backends {
+		name := state.Backends[i].Name
 		if !slices.ContainsFunc(specs, func(c cluster.Spec) bool { return c.Name == name }) {
 			all = append(all, fmt.Sprintf("backend %s is not in the file", name))
 		}
@@ -199,14 +179,12 @@ func (m *member) backendsDiffer() string {
 
 // probe probes a backend and inspects the local server immediately. If login is true, the probe opens a new
 // connection.
-func (m *member) probe(ctx context.Context, backend string, login bool) {
+func (s *stack) probe(ctx context.Context, backend string, login bool) {
 	var both sync.WaitGroup
-	if m.agent != nil {
-		both.Go(func() { m.agent.Inspect(ctx) })
-	}
-	look := m.monitor.Probe
+	both.Go(func() { s.host.inspect(ctx) })
+	look := s.monitor.Probe
 	if login {
-		look = m.monitor.ProbeLogin
+		look = s.monitor.ProbeLogin
 	}
 	_, _ = look(ctx, backend) // the result reaches the leader in the next report
 	both.Wait()
@@ -214,13 +192,13 @@ func (m *member) probe(ctx context.Context, backend string, login bool) {
 
 // nudgeOnProbeChange sends a report to the leader immediately whenever the probe results change in a way that
 // the leader may have to act on (see decisionKey).
-func (m *member) nudgeOnProbeChange(ctx context.Context) error {
+func (s *stack) nudgeOnProbeChange(ctx context.Context) error {
 	var before string
 	for {
-		changed := m.monitor.Changed()
-		if now := decisionKey(m.monitor.ProbeResults()); now != before {
+		changed := s.monitor.Changed()
+		if now := decisionKey(s.monitor.ProbeResults()); now != before {
 			before = now
-			m.watchdog.Nudge()
+			s.watchdog.Nudge()
 		}
 		select {
 		case <-ctx.Done():
@@ -238,71 +216,6 @@ func decisionKey(results []cluster.ProbeResult) string {
 		fmt.Fprintln(&b, s.Backend, s.Address, s.Alive, s.Ready, s.Refused, min(s.Failures, 3), s.Role, s.Timeline, s.SystemID, s.Streaming, s.SyncState, s.Sync)
 	}
 	return b.String()
-}
-
-// nudgeOnLinkChange sends a report to the leader immediately whenever a network interface changes.
-func (m *member) nudgeOnLinkChange(ctx context.Context) error {
-	for {
-		changed := m.addresses.LinkChanged()
-		m.watchdog.Nudge()
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-changed:
-		}
-	}
-}
-
-// holdUntil returns the time until which this member may hold a virtual IP, or the zero time if the IP is not
-// assigned to it (rule S8 in docs/failover.md).
-func (m *member) holdUntil(address string) time.Time {
-	a := m.watchdog.State().Address(address)
-	if a == nil || a.Holder != m.cfg.Name {
-		return time.Time{}
-	}
-	return m.watchdog.LeaseEnd()
-}
-
-// assignedBeforeStart reports whether the virtual IP's current assignment, to whichever member, was made
-// before this process started.
-func (m *member) assignedBeforeStart(address string) bool {
-	a := m.watchdog.State().Address(address)
-	return a != nil && a.Holder != "" && a.Since.Before(m.began)
-}
-
-// holdChanged returns a channel that is closed when the result of holdUntil may have changed.
-func (m *member) holdChanged() <-chan struct{} { return m.changes.Next() }
-
-// forwardChanges notifies m.changes whenever the cluster state or the lease changes.
-func (m *member) forwardChanges(ctx context.Context) error {
-	for {
-		state, lease := m.watchdog.Changed(), m.watchdog.LeaseChanged()
-		m.changes.Notify()
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-state:
-		case <-lease:
-		}
-	}
-}
-
-// confirm verifies with the leader that the operation, primary and rebuild in this member's cluster state are
-// still current. The agent calls it before it acts on its server (rule S3 in docs/failover.md).
-func (m *member) confirm(ctx context.Context, backend string) error {
-	s := m.watchdog.State()
-	var c watchdog.Check
-	if o := s.Operation; o != nil {
-		c.Operation, c.Phase, c.Candidate = o.ID, o.Phase, o.Candidate
-	}
-	c.Idle = s.Operation == nil
-	if c.Primary = s.Primary; c.Primary == "" {
-		c.Vacant, c.Former, c.Timeline = true, s.Former, s.Timeline
-	}
-	if b := s.Backend(backend); b != nil && b.Recovery != nil {
-		c.Backend, c.Recovery = b.Name, b.Recovery.ID
-	}
-	return m.watchdog.Confirm(ctx, c)
 }
 
 // lease adapts the watchdog to the lease interface of package proxy.

@@ -24,10 +24,10 @@ func TestCertificateInForce(t *testing.T) {
 		cfg.Listen.TLS.CertFile = path
 		return cfg
 	}
-	m := &member{cfg: naming(first)}
+	m := &member{cfg: naming(first), main: &stack{}}
 	expect := func(when, path string) {
 		t.Helper()
-		m.running.Store(&activeConfig{Config: naming(path)})
+		m.main.running.Store(&activeConfig{Config: naming(path)})
 		if got, _, _ := strings.Cut(m.fileProblems()[cluster.ProblemCertificate], " until "); got != path {
 			t.Errorf("%s the warning is about %q, want %q", when, got, path)
 		}

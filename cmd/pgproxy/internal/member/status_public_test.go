@@ -135,11 +135,11 @@ func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	running.Go(func() { _ = p.Run(ctx) })
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(p.Collector())
-	m := &member{public: deps.Public()}
-	server := httptest.NewTLSServer(newStatusServer("", metrics, m.checkReady, m.problems, p.Handle, nil).http.Handler)
+	s := &stack{member: &member{}, public: deps.Public()}
+	server := httptest.NewTLSServer(newStatusServer("", metrics, s.checkReady, s.problems, p.Handle, nil).http.Handler)
 	defer server.Close()
 
-	outputs := map[string]string{"systemd": m.public.Summary(time.Now())}
+	outputs := map[string]string{"systemd": s.public.Summary(time.Now())}
 	for _, path := range []string{"/events", "/", "/readyz", "/healthz", "/metrics", "/clients"} {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, server.URL+path, nil)
 		if err != nil {

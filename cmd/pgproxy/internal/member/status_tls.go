@@ -118,7 +118,7 @@ func (m *member) pageCertificate() func() (*tls.Certificate, error) {
 	own := sync.OnceValues(func() (*tls.Certificate, error) { return selfSignedCertificate(m.cfg.Name) })
 	var current certfile.Current[*tls.Certificate]
 	return func() (*tls.Certificate, error) {
-		files := m.running.Load().Listen.TLS
+		files := m.running().Listen.TLS
 		if files.CertFile == "" {
 			return own()
 		}

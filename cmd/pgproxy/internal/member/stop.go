@@ -20,16 +20,16 @@ func (m *member) releaseAddresses(ctx context.Context) bool {
 	held := m.heldAddresses()
 	moves := len(held) > 0 && m.anotherMemberAvailable(ctx)
 	if moves && m.server != nil {
-		within, cancel := context.WithTimeout(ctx, m.running.Load().Hold.Drain)
+		within, cancel := context.WithTimeout(ctx, m.running().Hold.Drain)
 		m.server.DrainAddrs(within, held)
 		cancel()
 	}
 	m.leaving.Store(true)
-	m.watchdog.Nudge()
+	m.main.watchdog.Nudge()
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
 	for moves {
-		changed := m.watchdog.Changed()
+		changed := m.main.watchdog.Changed()
 		if len(m.heldAddresses()) == 0 {
 			return true
 		}
@@ -47,7 +47,7 @@ func (m *member) releaseAddresses(ctx context.Context) bool {
 
 // heldAddresses returns the virtual IPs that the cluster state assigns to this member.
 func (m *member) heldAddresses() (all []netip.Addr) {
-	for _, a := range m.watchdog.State().Addresses {
+	for _, a := range m.main.watchdog.State().Addresses {
 		if a.Holder == m.cfg.Name {
 			if p, err := netip.ParsePrefix(a.Address); err == nil { // the address was validated with the configuration
 				all = append(all, p.Addr().Unmap())
@@ -60,14 +60,14 @@ func (m *member) heldAddresses() (all []netip.Addr) {
 // anotherMemberAvailable reports whether another connected member, other than a witness, could take over a
 // virtual IP.
 func (m *member) anotherMemberAvailable(ctx context.Context) bool {
-	return slices.ContainsFunc(m.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
+	return slices.ContainsFunc(m.main.watchdog.Status(ctx).Members, func(o watchdog.MemberStatus) bool {
 		return o.Name != m.cfg.Name && !o.Witness && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
 	})
 }
 
 // onAddressMoved ends the sessions on a virtual IP that is no longer assigned to this member.
 func (m *member) onAddressMoved(address string) {
-	a := m.watchdog.State().Address(address)
+	a := m.main.watchdog.State().Address(address)
 	if p, err := netip.ParsePrefix(address); err == nil && m.server != nil && a != nil && a.Holder != m.cfg.Name {
 		m.server.Leave(p.Addr().Unmap())
 	}
@@ -76,12 +76,12 @@ func (m *member) onAddressMoved(address string) {
 // transferLeadership hands leadership to another member, if this member is the leader and another voter
 // exists.
 func (m *member) transferLeadership(ctx context.Context) {
-	if _, _, leads := m.watchdog.Leading(); !leads || len(m.watchdog.Voters()) < 2 {
+	if _, _, leads := m.main.watchdog.Leading(); !leads || len(m.main.watchdog.Voters()) < 2 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
-	if err := m.watchdog.Transfer(ctx); err != nil {
+	if err := m.main.watchdog.Transfer(ctx); err != nil {
 		m.log.Warn("leadership transfer failed", "err", err)
 	}
 }

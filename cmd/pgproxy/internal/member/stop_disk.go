@@ -28,7 +28,7 @@ const (
 // Otherwise DRBD's own units would disconnect the disk while it is primary, which marks the other disk
 // Outdated and prevents a failover. If only pgproxy is stopping, the server stays.
 func (m *member) moveServerAtShutdown(ctx context.Context) {
-	if m.keeper == nil || m.running.Load().Failover.Mode != failover.ModeManaged {
+	if m.keeper == nil || m.running().Failover.Mode != failover.ModeManaged {
 		return
 	}
 	self, s := m.ownBackend(), m.caughtUpState()
@@ -60,11 +60,11 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 	defer tick.Stop()
 	ordered := false
 	for lastQuorum := time.Now(); ; {
-		members := m.watchdog.Status(ctx)
+		members := m.main.watchdog.Status(ctx)
 		if members.Quorum {
 			lastQuorum = time.Now()
 		}
-		switch s := m.watchdog.State(); {
+		switch s := m.main.watchdog.State(); {
 		case time.Since(lastQuorum) >= shutdownQuorumWait:
 			return errors.New("there is no majority of the members")
 		case !s.OnDisk(self):
@@ -82,7 +82,7 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 				return err
 			}
 			proposing, cancel := context.WithTimeout(ctx, requestTimeout)
-			_, err = m.watchdog.Propose(proposing, c)
+			_, err = m.main.watchdog.Propose(proposing, c)
 			cancel()
 			ordered = err == nil // an error usually means a leader change, so retry
 		}

@@ -28,7 +28,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 	self, name := m.ownBackend(), m.cfg.Name
 	service := diskService()
 	change := func(ctx context.Context, reason string, c cluster.DiskChange) error {
-		return m.propose(ctx, cluster.Command{Kind: cluster.KindDisk, Backend: self, Disk: &c, Reason: reason})
+		return m.main.propose(ctx, cluster.Command{Kind: cluster.KindDisk, Backend: self, Disk: &c, Reason: reason})
 	}
 	return drbd.NewKeeper(drbd.Deps{
 		Self: self,
@@ -40,7 +40,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 			}
 			return *s.Disk, s.Epoch
 		},
-		Changed: m.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do,
+		Changed: m.main.watchdog.Changed, Look: service.Look, AwaitUnfence: service.AwaitUnfence, Do: service.Do,
 		Split: func() bool {
 			return slices.ContainsFunc(m.caughtUpState().Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemSplitBrain })
 		},

@@ -1,0 +1,213 @@
+package member
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/watchdog"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
+)
+
+// This file connects this host's agent and virtual IPs to the stack of the cluster main.
+
+// completeReport implements host.
+func (m *member) completeReport(r *cluster.Report) {
+	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
+	if fault := m.fileError.Load(); fault != nil {
+		r.Differs = cluster.DiffersByFault + *fault
+	}
+	if m.agent != nil {
+		r.Local = m.agent.Local()
+		r.Local.Disk = m.localDisk()
+	}
+	if m.server != nil {
+		if _, last := m.server.LoopStall(); !last.IsZero() {
+			r.LoopStall = max(time.Since(last), 1)
+		}
+	}
+	if m.addresses != nil {
+		r.Links = m.addresses.Links()
+		m.addReadStatus(r.Links)
+		m.missing.complete(r.Links, m.holdUntil)
+	}
+}
+
+// inspect implements host.
+func (m *member) inspect(ctx context.Context) {
+	if m.agent != nil {
+		m.agent.Inspect(ctx)
+	}
+}
+
+// suspectsWrites implements host.
+func (m *member) suspectsWrites(primary string) bool {
+	return m.agent != nil && m.ownBackend() == primary && m.agent.SuspectsWrites()
+}
+
+// blockers implements host.
+func (m *member) blockers(ctx context.Context) string {
+	if m.agent == nil {
+		return ""
+	}
+	return m.agent.Blockers(ctx)
+}
+
+// newAgent creates the agent, which manages this host's PostgreSQL server, if the configuration has an agent
+// section.
+func (m *member) newAgent(registry prometheus.Registerer) (err error) {
+	if m.cfg.Agent == nil {
+		return nil
+	}
+	backend := m.ownBackend()
+	var disk func() bool
+	if m.keeper = m.newKeeper(); m.keeper != nil {
+		disk = m.keeper.Usable
+	}
+	m.agent, err = agent.New(*m.cfg.Agent, agent.Deps{
+		Disk:    disk,
+		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
+		State: m.caughtUpState, Changed: m.main.watchdog.Changed, QuorumUntil: m.main.watchdog.QuorumUntil,
+		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
+		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
+		Reports: m.main.watchdog.AllReports,
+		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
+		Bounds:  func() agent.Bounds { return m.running().agent() },
+		Logger:  m.log, Registerer: registry,
+	})
+	return err
+}
+
+// caughtUpState returns the cluster state, or an empty state until this member has caught up with the leader.
+// This keeps the agent from acting on old Raft log entries while they are replayed.
+func (m *member) caughtUpState() *cluster.State {
+	select {
+	case <-m.main.watchdog.Ready():
+		return m.main.watchdog.State()
+	default:
+		return &cluster.State{}
+	}
+}
+
+func (m *member) newAddresses(registry prometheus.Registerer) error {
+	if len(m.cfg.VIP) == 0 || m.cfg.Witness() {
+		return nil
+	}
+	var err error
+	m.addresses, err = vip.New(m.cfg.VIP, vip.Deps{
+		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.main.watchdog.Hardware,
+		Given:  m.assignedBeforeStart,
+		Logger: m.log, Registerer: registry,
+	})
+	return err
+}
+
+// holdAddresses manages the virtual IPs until ctx is canceled.
+func (m *member) holdAddresses(ctx context.Context) error {
+	if m.addresses == nil {
+		return nil
+	}
+	if err := m.addresses.Run(ctx); err != nil {
+		return fmt.Errorf("vip: %w", err)
+	}
+	return nil
+}
+
+// nudgeOnLinkChange sends a report to the leader immediately whenever a network interface changes.
+func (m *member) nudgeOnLinkChange(ctx context.Context) error {
+	for {
+		changed := m.addresses.LinkChanged()
+		m.main.watchdog.Nudge()
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		}
+	}
+}
+
+// holdUntil returns the time until which this member may hold a virtual IP, or the zero time if the IP is not
+// assigned to it (rule S8 in docs/failover.md).
+func (m *member) holdUntil(address string) time.Time {
+	a := m.main.watchdog.State().Address(address)
+	if a == nil || a.Holder != m.cfg.Name {
+		return time.Time{}
+	}
+	return m.main.watchdog.LeaseEnd()
+}
+
+// assignedBeforeStart reports whether the virtual IP's current assignment, to whichever member, was made
+// before this process started.
+func (m *member) assignedBeforeStart(address string) bool {
+	a := m.main.watchdog.State().Address(address)
+	return a != nil && a.Holder != "" && a.Since.Before(m.began)
+}
+
+// holdChanged returns a channel that is closed when the result of holdUntil may have changed.
+func (m *member) holdChanged() <-chan struct{} { return m.changes.Next() }
+
+// forwardChanges notifies m.changes whenever the cluster state or the lease changes.
+func (m *member) forwardChanges(ctx context.Context) error {
+	for {
+		state, lease := m.main.watchdog.Changed(), m.main.watchdog.LeaseChanged()
+		m.changes.Notify()
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-state:
+		case <-lease:
+		}
+	}
+}
+
+// confirm verifies with the leader that the operation, primary and rebuild in this member's cluster state are
+// still current. The agent calls it before it acts on its server (rule S3 in docs/failover.md).
+func (m *member) confirm(ctx context.Context, backend string) error {
+	s := m.main.watchdog.State()
+	var c watchdog.Check
+	if o := s.Operation; o != nil {
+		c.Operation, c.Phase, c.Candidate = o.ID, o.Phase, o.Candidate
+	}
+	c.Idle = s.Operation == nil
+	if c.Primary = s.Primary; c.Primary == "" {
+		c.Vacant, c.Former, c.Timeline = true, s.Former, s.Timeline
+	}
+	if b := s.Backend(backend); b != nil && b.Recovery != nil {
+		c.Backend, c.Recovery = b.Name, b.Recovery.ID
+	}
+	return m.main.watchdog.Confirm(ctx, c)
+}
+
+// reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
+// It does nothing while a member may run a release that does not know that command.
+func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
+	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
+	if !c.Known(m.main.watchdog.State()) {
+		return
+	}
+	if err := m.main.propose(context.Background(), c); err != nil {
+		m.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
+	}
+}
+
+// reportEndedSessions records in the cluster state which sessions this host's server terminated in order to
+// be promoted. It does nothing while a member may run a release that does not know that command.
+func (m *member) reportEndedSessions(sessions string) {
+	c := cluster.Command{Kind: cluster.KindSessionsEnded, Backend: m.ownBackend(), Reason: sessions}
+	if c.Known(m.main.watchdog.State()) {
+		_ = m.main.propose(context.Background(), c) // a failure is harmless, because the pgproxy log also lists the sessions
+	}
+}
+
+// ownBackend returns the name of the backend that this member's agent manages. The member must have an agent.
+func (m *member) ownBackend() string {
+	i := slices.IndexFunc(m.cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == m.cfg.Name })
+	return m.cfg.Backends[i].Name // validation guarantees that such a backend exists
+}

@@ -1,0 +1,292 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/health"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/outcome"
+	"github.com/pgproxy/pgproxy/internal/version"
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+// stack holds the components that exist once per PostgreSQL cluster. It reads its settings only from its own
+// cfg and running, never from those of the member.
+type stack struct {
+	member     *member
+	host       host
+	cfg        *configs.Config // configuration at the start; running has the current one
+	running    atomic.Pointer[activeConfig]
+	configured notify.Notifier // notified when running changes
+	log        *slog.Logger
+	registry   *prometheus.Registry
+	registerer prometheus.Registerer // registers the cluster's metrics in registry
+
+	watchdog   *watchdog.Watchdog
+	monitor    *health.Monitor
+	reconciler *failover.Reconciler
+	upstream   *proxy.Server    // exists even on a witness, whose health checks need its login settings
+	writes     *outcome.Watcher // nil on a witness
+	public     pcp.Deps         // data that /readyz and systemctl status may show without authentication
+
+	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
+	// saw them.
+	primary struct {
+		sync.Mutex
+		name     string
+		timeline uint32
+		since    time.Time
+	}
+	noReaders noReadersTracker
+}
+
+// host is a stack's access to this host's agent, DRBD disk and virtual IPs.
+type host interface {
+	// completeReport adds the host's state to the report for the leader.
+	completeReport(r *cluster.Report)
+	// inspect inspects the local server immediately.
+	inspect(ctx context.Context)
+	// suspectsWrites reports whether the agent of primary runs here and sees a reason for a write probe.
+	suspectsWrites(primary string) bool
+	// blockers describes the sessions that block WAL replay on the local server.
+	blockers(ctx context.Context) string
+}
+
+// stackDeps holds what differs between the stacks, other than their configuration.
+type stackDeps struct {
+	host     host
+	identity *identity.Identity // nil without a watchdog section
+	secret   []byte             // the members' secret; nil without a watchdog section
+	// newUpstream creates the proxy's handle for the cluster.
+	newUpstream func(proxy.Config, proxy.Deps) (*proxy.Server, error)
+}
+
+// newStack constructs the components of one cluster. It opens no connections and no ports.
+func newStack(m *member, cfg *configs.Config, deps stackDeps) (s *stack, err error) {
+	s = &stack{member: m, host: deps.host, cfg: cfg, log: m.log, registry: prometheus.NewRegistry()}
+	s.registerer = s.registry
+	s.running.Store(newActiveConfig(cfg))
+	if s.watchdog, err = s.newWatchdog(deps.identity); err != nil {
+		return nil, err
+	}
+	if s.monitor, err = s.newMonitor(); err != nil {
+		return nil, err
+	}
+	if s.reconciler, err = s.newReconciler(); err != nil {
+		return nil, err
+	}
+	if s.upstream, err = s.newUpstream(deps); err != nil {
+		return nil, err
+	}
+	s.writes = s.newWriteWatcher()
+	full := s.operatorDeps()
+	s.public = full.Public()
+	return s, nil
+}
+
+// start passes each background task of the stack to the function start, which runs it.
+func (s *stack) start(start func(name string, run func(context.Context) error)) {
+	start("watchdog", s.watchdog.Run)
+	start("health", s.monitor.Run)
+	start("backends", s.watchTargets)
+	start("failover", s.reconciler.Run)
+	start("report", s.nudgeOnProbeChange)
+	if s.writes != nil {
+		start("writes", s.writes.Run)
+	}
+}
+
+// prepareReload prepares the switch to now and returns a function that completes it. That function cannot
+// fail.
+func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
+	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
+	if err != nil {
+		return nil, err
+	}
+	useProxy, err := s.upstream.PrepareReload(now.proxy(), password)
+	if err != nil {
+		return nil, err
+	}
+	return func() {
+		useProxy()
+		s.reconciler.Configure(now.Failover, now.failover())
+		s.running.Store(now)
+		s.configured.Notify()
+		s.watchdog.Nudge()
+	}, nil
+}
+
+// newWatchdog creates the watchdog. Without a watchdog section, this member is its only voter.
+func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
+	cfg := watchdog.Default()
+	if s.cfg.Watchdog != nil {
+		cfg = *s.cfg.Watchdog
+	}
+	return watchdog.New(cfg, watchdog.Deps{
+		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(),
+		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Logger: s.log, Registerer: s.registerer,
+	})
+}
+
+func (s *stack) newUpstream(deps stackDeps) (*proxy.Server, error) {
+	password, err := readSecret("monitor.password_file", s.cfg.Monitor.PasswordFile)
+	if err != nil {
+		return nil, err
+	}
+	return deps.newUpstream(s.running.Load().proxy(), proxy.Deps{
+		Cluster:             s.watchdog,
+		Lease:               lease{s.watchdog},
+		Nudge:               s.watchdog.Nudge,
+		CancelElsewhere:     s.watchdog.CancelElsewhere,
+		ClusterSecret:       deps.secret,
+		Observations:        s.monitor.Observations,
+		ObservationsChanged: s.monitor.Changed,
+		RequestProbe:        s.monitor.RequestProbe,
+		GoesOn:              s.serverStillRunning,
+		Sampler:             s.monitor.Sampler(),
+		HealthStats:         s.healthStats,
+		Version:             version.Text(s.member.version),
+		MonitorPassword:     password,
+		Logger:              s.log,
+		Registerer:          s.registerer,
+	})
+}
+
+func (s *stack) newReconciler() (*failover.Reconciler, error) {
+	return failover.New(s.cfg.Failover, s.running.Load().failover(), leader{s.watchdog}, s.log, s.registerer)
+}
+
+func (s *stack) newMonitor() (*health.Monitor, error) {
+	connect := func(backend string) (*pgconn.Config, error) {
+		address, err := s.addressOf(backend)
+		if err != nil {
+			return nil, err
+		}
+		return s.upstream.MonitorConfig(address)
+	}
+	primary := func() (string, uint32) {
+		state := s.watchdog.State()
+		return state.Primary, state.Timeline
+	}
+	monitor, err := health.New(s.cfg.Health, s.targets(s.running.Load()), connect, primary, s.log, s.registerer)
+	if err != nil {
+		return nil, err
+	}
+	monitor.SetCluster(s.watchdog)
+	return monitor, nil
+}
+
+// serverStillRunning reports whether a server passes a login probe and has not restarted. began is the
+// postmaster start time to compare with, in Unix microseconds, or 0 for the last observed one.
+func (s *stack) serverStillRunning(ctx context.Context, backend string, began uint64) bool {
+	ctx, done := context.WithTimeout(ctx, 2*s.running.Load().Health.Timeout)
+	defer done()
+	before := s.monitor.Observations()[backend].PostmasterAt
+	if began != 0 {
+		before = time.UnixMicro(int64(began))
+	}
+	o, err := s.monitor.ProbeLogin(ctx, backend)
+	return err == nil && o.Ready && o.PostmasterAt.Equal(before)
+}
+
+func (s *stack) healthStats(backend string) proxy.HealthStats {
+	stats := s.monitor.Stats(backend)
+	return proxy.HealthStats{
+		Total: stats.Total, Success: stats.Success, Fail: stats.Fail, Skip: stats.Skip, Retry: stats.Retry, MaxRetry: stats.MaxRetry,
+		AverageRetry: stats.AverageRetry(),
+		MaxDuration:  stats.MaxDuration, MinDuration: stats.MinDuration, AverageDuration: stats.AverageDuration(),
+		Last: stats.Last, LastSuccess: stats.LastSuccess, LastSkip: stats.LastSkip, LastFail: stats.LastFail,
+	}
+}
+
+// checkReady returns an error if this member cannot serve clients of the cluster. /readyz shows the error without
+// authentication.
+func (s *stack) checkReady() error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if err := s.public.OwnFault(ctx); err != nil {
+		return err
+	}
+	if server := s.member.server; server != nil {
+		if stalled, _ := server.LoopStall(); stalled {
+			return errors.New("an event loop is stalled")
+		}
+	}
+	if since := s.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
+		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
+	}
+	state := s.public.Cluster.State()
+	if state.Primary != "" {
+		return nil
+	}
+	for _, b := range state.Backends {
+		if b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
+			return nil
+		}
+	}
+	return errors.New("no backend is up")
+}
+
+// watchTargets updates the health monitor's targets whenever the configuration or the cluster state changes.
+func (s *stack) watchTargets(ctx context.Context) error {
+	var last *activeConfig
+	var watched []health.Target
+	for {
+		changed, configured := s.watchdog.Changed(), s.configured.Next()
+		now := s.running.Load()
+		targets := s.targets(now)
+		if now != last && last != nil || !slices.Equal(targets, watched) {
+			if err := s.monitor.Configure(now.Health, targets); err != nil {
+				return fmt.Errorf("BUG: the health monitor rejected a validated configuration: %w", err)
+			}
+		}
+		last, watched = now, targets
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-changed:
+		case <-configured:
+		}
+	}
+}
+
+// targets returns the backends to probe: those in the configuration file, plus those that are only in the
+// cluster state.
+func (s *stack) targets(now *activeConfig) []health.Target {
+	var all []health.Target
+	for _, spec := range now.specs {
+		all = append(all, health.Target{Name: spec.Name, Address: spec.Address})
+	}
+	for _, b := range s.watchdog.State().Backends {
+		if !slices.ContainsFunc(now.specs, func(c cluster.Spec) bool { return c.Name == b.Name }) {
+			all = append(all, health.Target{Name: b.Name, Address: b.Address})
+		}
+	}
+	return all
+}
+
+// addressOf returns the address at which the health monitor probes a backend.
+func (s *stack) addressOf(backend string) (string, error) {
+	for _, t := range s.targets(s.running.Load()) {
+		if t.Name == backend {
+			return t.Address, nil
+		}
+	}
+	return "", fmt.Errorf("unknown backend %q", backend)
+}
