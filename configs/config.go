@@ -129,7 +129,7 @@ func (c *Config) files() []*string {
 	fields := []*string{
 		&c.DataDir,
 		&c.Listen.UnixSocketDir, &c.Listen.TLS.CertFile, &c.Listen.TLS.KeyFile, &c.Listen.TLS.ClientCAFile,
-		&c.Auth.HBAFile, &c.Auth.IdentFile, &c.Auth.PasswordFile,
+		&c.Auth.HBAFile, &c.Auth.IdentFile, &c.Auth.PasswordFile, &c.Auth.UserFile,
 		&c.BackendTLS.CAFile, &c.BackendTLS.CertFile, &c.BackendTLS.KeyFile,
 		&c.Monitor.PasswordFile,
 		&c.PCP.UnixSocket, &c.PCP.TokenFile, &c.PCP.Pgpool.UsersFile,

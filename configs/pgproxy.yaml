@@ -112,6 +112,12 @@ auth:
   # reachable, logins use role data that is at most 200 ms old. Range: 0 to 24h; with 0, every
   # login queries the server.
   cache: 10s
+  # A secret file in the format of PgBouncer's `auth_file`. Each line is `"user" "password"`, with
+  # a SCRAM verifier, an md5 hash or a plaintext password. The listed users are authenticated from
+  # this file, without the auth query. A reload reads the file again.
+  user_file: ""
+  # Whether only the users in `user_file` can log in. pgproxy then never runs the auth query.
+  user_file_only: false
   # A secret file in the syntax of `.pgpass`, with passwords for logging in to the servers. It is
   # needed for clients that authenticate with `trust`, `cert` or `peer`, and with `ldap` if the
   # servers use different passwords.

@@ -126,6 +126,9 @@ func (v validator) auth() {
 	if v.Auth.Query != "" && !strings.Contains(v.Auth.Query, "$1") {
 		v.fault("auth.query", "must use $1, the user name")
 	}
+	if v.Auth.UserFileOnly && v.Auth.UserFile == "" {
+		v.fault("auth.user_file_only", "requires auth.user_file")
+	}
 	v.duration("auth.cache", v.Auth.Cache, 0, day)
 }
 

@@ -90,6 +90,10 @@ type AuthConfig struct {
 	// the name, the password verifier, whether the role can log in, and the expiry time.
 	Query string        `yaml:"query"`
 	Cache time.Duration `yaml:"cache"` // how long a password verifier is cached
+	// UserFile is a file in the format of PgBouncer's auth_file. It replaces the auth query for the users that
+	// it lists. With UserFileOnly, other users cannot log in.
+	UserFile     string `yaml:"user_file"`
+	UserFileOnly bool   `yaml:"user_file_only"`
 	// PasswordFile is a file in .pgpass syntax. It provides server passwords for clients whose authentication
 	// method yields no password or key.
 	PasswordFile string   `yaml:"password_file"`

@@ -47,7 +47,7 @@ func (e *LimitConfig) connections() pool.Limit {
 // settings name.
 func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	return backend.NewRules(backend.Config{
-		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile,
+		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
 		Monitor: cfg.Monitor, MonitorPassword: monitorPassword, AuthQuery: cfg.Auth.Query,
 	})
 }
@@ -93,6 +93,6 @@ func newAuthenticator(cfg *Config, store *auth.Store, to *backend.Connector, sec
 		return nil, err
 	}
 	return auth.NewAuthenticator(auth.AuthenticatorConfig{
-		HBA: hba, IdentMap: maps, Store: store, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups, Refusal: to.MonitorRefusal},
+		HBA: hba, IdentMap: maps, Store: store, Users: to.Users, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups, Refusal: to.MonitorRefusal},
 	})
 }

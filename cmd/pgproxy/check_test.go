@@ -211,6 +211,12 @@ func TestCheck(t *testing.T) {
 			status: 1,
 		},
 		{
+			name:   "a malformed user file",
+			files:  map[string]string{"pgproxy.yaml": backends + "auth: {user_file: users}\n", "users": "\"a\" \"s3cret\"\nb s3cret\n"},
+			stderr: `DIR/pgproxy.yaml:4:8: auth.user_file: DIR/users:2: the line must have the form "user" "password", or begin with a semicolon if it is a comment` + "\n",
+			status: 1,
+		},
+		{
 			name: "secrets that others can read",
 			files: map[string]string{
 				"pgproxy.yaml": backends + "monitor: {password_file: monitor.password}\nauth: {password_file: passwords}\n" +

@@ -55,6 +55,7 @@ const (
 // Access is an Account together with whether PostgreSQL would allow it to log in.
 type Access struct {
 	Account
+	User     string    // name under which the role was looked up
 	Asked    time.Time // when the query for this information was sent
 	CanLogin bool
 	Entry    Entry
@@ -107,6 +108,12 @@ func (a *Access) LoginError(database string) error {
 			Routine: "CheckMyDatabase",
 		}
 	case EntryDenied:
+		if !a.Known() && a.User != "" { // only a user of the user file gets this far without a role
+			return &Error{
+				Code: pgerrcode.InvalidAuthorizationSpecification, Message: fmt.Sprintf("role \"%s\" does not exist", a.User),
+				Routine: "InitializeSessionUserId",
+			}
+		}
 		return &Error{
 			Code: pgerrcode.InsufficientPrivilege, Message: fmt.Sprintf("permission denied for database \"%s\"", database),
 			Detail: "User does not have CONNECT privilege.", Routine: "CheckMyDatabase",

@@ -19,6 +19,8 @@ type AuthenticatorConfig struct {
 	IdentMap  *IdentMap // if nil, there are no user name maps
 	Store     *Store
 	Directory Directory
+	// Users returns the current user file, or nil if there is none. The function itself may be nil.
+	Users func() *UserFile
 
 	// MockSecret determines the fake SCRAM salt that is sent for an unknown user. It should come from the
 	// function MockSecret and be the same on all members. If it is empty, a random secret is used, and the
@@ -33,6 +35,7 @@ type Authenticator struct {
 	rules      atomic.Pointer[clientRules]
 	directory  Directory
 	store      *Store
+	users      func() *UserFile
 	mockSecret []byte
 	hasher     *hasher
 	rand       io.Reader
@@ -50,7 +53,7 @@ func NewAuthenticator(cfg AuthenticatorConfig) (*Authenticator, error) {
 	if cfg.Store == nil {
 		return nil, errors.New("set up authentication: no source of roles and passwords was provided")
 	}
-	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, mockSecret: cfg.MockSecret, hasher: newHasher(0), rand: cfg.Rand}
+	a := &Authenticator{directory: cfg.Directory, store: cfg.Store, users: cfg.Users, mockSecret: cfg.MockSecret, hasher: newHasher(0), rand: cfg.Rand}
 	if a.rand == nil {
 		a.rand = rand.Reader
 	}
@@ -72,7 +75,11 @@ func (a *Authenticator) SetRules(h *HBA, m *IdentMap) { a.rules.Store(&clientRul
 
 // Prepare returns the Exchange for a new client connection. Call Exchange.Start to begin it.
 func (a *Authenticator) Prepare(c ConnInfo) *Exchange {
-	return &Exchange{auth: a, rules: a.rules.Load(), conn: c}
+	x := &Exchange{auth: a, rules: a.rules.Load(), conn: c}
+	if a.users != nil {
+		x.users = a.users()
+	}
+	return x
 }
 
 // Prompt reports whether the next call to Start or Next is certain to return quickly, without querying a
@@ -95,7 +102,7 @@ func (x *Exchange) Prompt() bool {
 // startIsNonBlocking reports whether Start can run without blocking. If so, it also stores the matching HBA
 // rule in x.Rule, so that Start need not match the rules again.
 func (x *Exchange) startIsNonBlocking() bool {
-	if x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked) {
+	if !x.fromFile() && (x.current.Fresh == nil || !x.auth.store.fresh(x.current.Asked)) {
 		return false
 	}
 	v := x.rules.hba.visit(context.Background(), x.conn, x.current, Directory{})
@@ -108,6 +115,13 @@ func (x *Exchange) startIsNonBlocking() bool {
 	case MethodPeer, MethodCert, MethodUnknown: // looking up OS users or applying user name maps may block
 		return false
 	case MethodTrust, MethodMD5, MethodSCRAM:
+		if x.fromFile() {
+			var ok bool
+			if x.role, ok, _ = x.roleFromFile(rule.Method, false); !ok {
+				return false
+			}
+			break
+		}
 		// Load the role now. By the time Start runs, its data may have expired, and Start would then block on
 		// a query.
 		x.role = x.auth.store.storeFresh(x.conn.User, x.current)
@@ -127,9 +141,19 @@ func (x *Exchange) Concludes() bool {
 // because the password belongs to the earlier role.
 func (x *Exchange) Know(now Present) { x.current = now }
 
+// fromFile reports whether the user file, and not the auth query, applies to the client.
+func (x *Exchange) fromFile() bool { return x.users.Decides(x.conn.User) }
+
 // loadRole sets x.role to the client's role, unless it is already loaded.
 func (x *Exchange) loadRole(ctx context.Context) *Error {
 	if x.role.user != "" {
+		return nil
+	}
+	if x.fromFile() {
+		var err error
+		if x.role, _, err = x.roleFromFile(x.Rule.Method, true); err != nil {
+			return internalError("could not compute server key", err)
+		}
 		return nil
 	}
 	// While no server responds, a console login uses the last known role data. That data may be stale, so it
@@ -189,6 +213,9 @@ func contextError(ctx context.Context) *Error {
 func (x *Exchange) verifier() (v Verifier, doomed bool, why string) {
 	v, why = x.role.role.password(x.conn.User, time.Now())
 	if why != "" {
+		if x.fromFile() {
+			why = fmt.Sprintf("auth.user_file has no password for user %q", x.conn.User)
+		}
 		return Verifier{Kind: VerifierSCRAM, SCRAM: mockVerifier(x.auth.mockSecret, x.conn.User)}, true, why
 	}
 	return v, false, ""

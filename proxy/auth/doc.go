@@ -2,8 +2,9 @@
 //
 // It implements the rules of pg_hba.conf and both sides of PostgreSQL's authentication methods (SCRAM-SHA-256
 // and -PLUS, md5, password and ldap). It caches the password verifiers that the auth query returns. A
-// password file supplies passwords for methods that yield no credential, such as trust. Errors that
-// PostgreSQL would also raise have the SQLSTATE and text of PostgreSQL 15.
+// [UserFile] replaces that query for the users that it lists. A password file supplies passwords for methods
+// that yield no credential, such as trust. Errors that PostgreSQL would also raise have the SQLSTATE and text
+// of PostgreSQL 15.
 //
 // An [Account] identifies a role and a database by OID, independently of their names. An [Access] adds
 // whether PostgreSQL would allow the login. Together they determine which sessions may share server

@@ -37,6 +37,7 @@ type Exchange struct {
 
 	auth  *Authenticator
 	rules *clientRules
+	users *UserFile // nil if there is none
 	// lookup is the search through the HBA rules that found Rule. It is kept for checking user name maps. It
 	// is nil if Prompt found the rule, which happens only for rules that need no map.
 	lookup     *hbaLookup
@@ -259,10 +260,11 @@ func (x *Exchange) checkMD5(ctx context.Context, response string) Step {
 }
 
 // refresh looks up the role again and reports whether its password verifier has changed. It skips the lookup
-// if the role was fetched less than minRefreshAge ago, or if the login uses remembered role data because no
-// server responded. Because of that age limit, an exchange normally repeats the lookup at most once.
+// if the role was fetched less than minRefreshAge ago, if the user file applies, or if the login uses
+// remembered role data because no server responded. Because of that age limit, an exchange normally repeats
+// the lookup at most once.
 func (x *Exchange) refresh(ctx context.Context) (changed bool, fail *Error) {
-	if x.current.Remembered {
+	if x.current.Remembered || x.fromFile() {
 		return false, nil
 	}
 	c, changed, err := x.auth.store.refresh(ctx, x.role, x.current)
@@ -353,10 +355,14 @@ func (x *Exchange) finish(ctx context.Context, send []byte, cred *Credential) St
 		}
 		refused = x.loginDenial()
 	}
-	if !x.current.matches(x.role.role) {
+	if !x.fromFile() && !x.current.matches(x.role.role) {
 		return x.failed("the user name now belongs to a different role than the one that was authenticated")
 	}
 	if refused == "" {
+		// A plaintext password works with any verifier on the servers, unlike the keys that the client has proved.
+		if u := x.users.find(x.conn.User); u.plaintext() && cred.Kind != CredentialNone && cred.Kind != CredentialLDAP {
+			cred = u.credential
+		}
 		x.auth.store.recordProof(x.role, cred)
 		return Step{Send: send, Done: cred}
 	}
@@ -383,10 +389,15 @@ func (x *Exchange) certMismatch(ctx context.Context) string {
 
 // loginDenial returns the error message if the role does not exist or may not log in, and "" otherwise. It
 // checks both the server's catalog and the auth query's result, because a custom auth query may deny roles
-// that the server allows.
+// that the server allows. A user of the user file need not exist on the server: see Access.LoginError.
 func (x *Exchange) loginDenial() string {
 	role, now := x.role.role, x.current
+	if x.fromFile() {
+		now.Known = now.Known && now.OID != 0
+	}
 	switch {
+	case !role.Exists && x.fromFile():
+		return fmt.Sprintf("pgproxy: user \"%s\" is not listed in auth.user_file", x.conn.User)
 	case !role.Exists || now.Known && now.OID == 0:
 		return fmt.Sprintf("role \"%s\" does not exist", x.conn.User)
 	case !role.CanLogin || now.Known && !now.CanLogin:

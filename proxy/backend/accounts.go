@@ -283,9 +283,12 @@ func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([
 	}
 	var users []string
 	for _, n := range names {
-		if auth.Queryable(n.User) && !slices.Contains(users, n.User) {
+		if auth.Queryable(n.User) && !a.conn.rules.users.Decides(n.User) && !slices.Contains(users, n.User) {
 			users = append(users, n.User)
 		}
+	}
+	if users == nil {
+		return a.queryWith(ctx, names, nil)
 	}
 	rules := a.conn.rules
 	short, cancel := context.WithTimeout(ctx, a.monitor.connector.Patience/4)
@@ -387,6 +390,9 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 	}
 	if len(found) != len(names) {
 		return nil, fmt.Errorf("server returned %d rows for %d names", len(found), len(names))
+	}
+	for i, f := range found {
+		f.User = names[i].User
 	}
 	if a.conn.user == "" {
 		a.conn.user, a.conn.database = monitor, at

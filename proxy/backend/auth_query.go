@@ -13,8 +13,12 @@ import (
 )
 
 // Role fetches the password verifier and login attributes of user with the auth query. It runs on the primary
-// or, if the primary is unavailable, on a standby.
+// or, if the primary is unavailable, on a standby. If the user file applies to user, Role sends no query and
+// returns a role that does not exist.
 func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err error) {
+	if c.Users().Decides(user) {
+		return auth.Role{Name: user}, nil
+	}
 	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
 		return err
@@ -24,6 +28,9 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	}
 	return role, nil
 }
+
+// Users returns the current user file, or nil if there is none.
+func (c *Connector) Users() *auth.UserFile { return c.rules.Load().users }
 
 // oidSQL selects a role's OID, which the auth query does not return.
 const oidSQL = "SELECT oid FROM pg_catalog.pg_roles WHERE rolname = $1::text::name"

@@ -71,13 +71,16 @@ type Config struct {
 	Monitor         MonitorConfig
 	MonitorPassword string
 	AuthQuery       string // value of auth.query; "" means auth.DefaultAuthQuery
+	UserFile        string // value of auth.user_file, or "" if there is none
+	UserFileOnly    bool
 }
 
 // Rules is a Config together with the contents of the files that it names. It is immutable, except that the
 // TLS certificate files are read again when they change.
 type Rules struct {
 	tls        *serverTLS
-	passfile   *auth.Passfile // nil if no password file is configured
+	passfile   *auth.Passfile // passwords from auth.password_file and auth.user_file; nil if neither is set
+	users      *auth.UserFile // nil if no user file is configured
 	monitor    MonitorConfig
 	credential *auth.Credential // the monitor's password; caches the derived SCRAM keys
 	authQuery  string
@@ -100,6 +103,10 @@ func NewRules(cfg Config) (*Rules, error) {
 			return nil, fmt.Errorf("load auth.password_file: %w", err)
 		}
 	}
+	if r.users, err = auth.LoadUserFile(cfg.UserFile, cfg.UserFileOnly); err != nil {
+		return nil, fmt.Errorf("load auth.user_file: %w", err)
+	}
+	r.passfile = r.passfile.WithUsers(r.users)
 	return r, nil
 }
 

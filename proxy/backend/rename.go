@@ -68,9 +68,10 @@ func (who *Identity) mayBeRenamed(conn *Conn, err error) bool {
 
 // logInAs logs a client in with the user and database names given by the argument as. If the server rejects
 // the client's credential, the password has probably changed, so it also tries a credential that another
-// client of the role has presented since. If all are rejected, it calls Deps.PasswordRefused.
+// client of the role has presented since, and the one in the user file. If all are rejected, it calls
+// Deps.PasswordRefused.
 func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who *Identity, as auth.AccountName) (conn *Conn, err error) {
-	for _, cred := range who.Credential.Candidates() {
+	for _, cred := range c.Users().Candidates(who.User, who.Credential) {
 		conn, err = c.logInOnce(ctx, b, t, who, as, cred)
 		cred.NoteRefusal(refusesCredential(err))
 		if !refusesCredential(err) {
@@ -87,11 +88,15 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 	if _, told := errors.AsType[*pgwire.ServerError](err); told {
 		return nil, err
 	}
-	return nil, &pgwire.Error{
+	refused := &pgwire.Error{
 		Code:    pgerrcode.InvalidPassword,
 		Message: fmt.Sprintf("password authentication failed for user \"%s\"", who.User),
 		Routine: "auth_failed",
 	}
+	if c.Users().Decides(who.User) {
+		refused.Hint = "The verifier or hash in pgproxy's auth.user_file is not the one that the server has. Put the server's verifier or the plaintext password there."
+	}
+	return nil, refused
 }
 
 // refusesCredential reports whether err means that the server did not accept the credential with which the

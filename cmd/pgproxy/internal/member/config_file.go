@@ -113,6 +113,13 @@ func checkFiles(f *configs.File) {
 	if err != nil {
 		addEach(f, "auth.ident_file", err)
 	}
+	users, err := auth.LoadUserFile(c.Auth.UserFile, c.Auth.UserFileOnly)
+	if err != nil {
+		addEach(f, "auth.user_file", err)
+	}
+	for _, warning := range users.Warnings() {
+		f.AddWarning("auth.user_file", "%v", warning)
+	}
 	var passwords *auth.Passfile
 	if c.Auth.PasswordFile != "" {
 		if passwords, err = auth.LoadPassfile(c.Auth.PasswordFile); err != nil {
@@ -140,7 +147,7 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	// A missing password is only a warning, because the servers may use trust authentication for this host.
-	for _, lack := range hba.LackPasswords(passwords, backends) {
+	for _, lack := range hba.LackPasswords(passwords.WithUsers(users), backends) {
 		f.AddWarning("auth.hba_file", "%v", lack)
 	}
 }

@@ -64,7 +64,7 @@ func newActiveConfig(cfg *configs.Config) *activeConfig {
 // unreadable files, because the code that uses them reports the error.
 func digestFiles(c *configs.Config) map[string]fileDigest {
 	paths := map[string]string{
-		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile,
+		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile, "auth.user_file": c.Auth.UserFile,
 		"monitor.password_file": c.Monitor.PasswordFile, "pcp.token_file": c.PCP.TokenFile, "pcp.pgpool.users_file": c.PCP.Pgpool.UsersFile,
 		"listen.tls.cert_file": c.Listen.TLS.CertFile, "listen.tls.key_file": c.Listen.TLS.KeyFile, "listen.tls.client_ca_file": c.Listen.TLS.ClientCAFile,
 		"backend_tls.cert_file": c.BackendTLS.CertFile, "backend_tls.key_file": c.BackendTLS.KeyFile, "backend_tls.ca_file": c.BackendTLS.CAFile,
