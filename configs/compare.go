@@ -21,6 +21,7 @@ var restarts = []string{
 // needsRestart reports whether a change at path takes effect only after a restart. For a section or list, it
 // reports whether that is true of any key in it.
 func needsRestart(path string) bool {
+	path = inCluster(path)
 	return slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
 }
 
@@ -92,6 +93,12 @@ func ancestorDiffers(differs map[string]bool, path string) bool {
 func AfterReload(old, next *Config) *Config {
 	c := *next
 	keepRestartValues("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
+	c.Clusters = slices.Clone(c.Clusters)
+	for i := range c.Clusters {
+		if was := old.Cluster(c.Clusters[i].Name); was != nil {
+			keepRestartValues(clusterPath(was.Name), reflect.ValueOf(&c.Clusters[i]).Elem(), reflect.ValueOf(was).Elem())
+		}
+	}
 	return &c
 }
 

@@ -36,6 +36,7 @@ var atOnce = strings.Fields(`
 	hold.timeout hold.drain hold.max_clients
 	limits[].user limits[].database limits[].max_clients limits[].max_connections limits[].query
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
+	clusters[].max_clients
 	log.level log.connections`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
@@ -46,7 +47,10 @@ func TestEveryKeyIsDecided(t *testing.T) {
 		if slices.ContainsFunc(all, func(other string) bool { return other != path && covers(path, other) }) {
 			continue // a section or a list
 		}
-		if needsRestart(path) == slices.Contains(atOnce, path) {
+		if path == "clusters[].name" {
+			continue // a cluster with another name is another cluster
+		}
+		if needsRestart(path) == (slices.Contains(atOnce, path) || slices.Contains(atOnce, inCluster(path))) {
 			t.Errorf("%s: it counts after a restart, or at once: put it into one of the lists", path)
 		}
 	}
@@ -57,7 +61,7 @@ func TestEveryKeyIsDecided(t *testing.T) {
 	}
 }
 
-// written returns the reference file with all optional settings enabled, after replacing text in it.
+// written returns the reference file with all optional settings but clusters enabled, after replacing text in it.
 func written(t *testing.T, replace ...string) *Config {
 	t.Helper()
 	text := uncommented()
@@ -71,6 +75,7 @@ func written(t *testing.T, replace ...string) *Config {
 	if len(f.Faults) > 0 {
 		t.Fatal(f.Faults)
 	}
+	f.Config.Clusters = nil // they would repeat every change of an inherited key
 	return f.Config
 }
 

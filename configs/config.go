@@ -31,6 +31,7 @@ type Config struct {
 	Failover   failover.Config       `yaml:"failover"`
 	Hold       pool.HoldConfig       `yaml:"hold"`
 	Limits     []proxy.LimitConfig   `yaml:"limits"`
+	Clusters   []ClusterConfig       `yaml:"clusters"` // clusters in addition to main
 	Agent      *agent.Config         `yaml:"agent"`    // nil if pgproxy manages no PostgreSQL server on this host
 	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil for a standalone pgproxy
 	VIP        []vip.Config          `yaml:"vip"`
@@ -72,7 +73,7 @@ type LogConfig struct {
 	Connections bool `yaml:"connections"`
 }
 
-// Default returns the default configuration. It has no backends, which every file must list.
+// Default returns the default configuration. It has no backends and no clusters.
 func Default() *Config {
 	return &Config{
 		Name:       hostName(),

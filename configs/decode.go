@@ -95,7 +95,10 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	case v.Type() == durationType:
 		d.duration(n, path, v)
 	case v.Kind() == reflect.Pointer:
-		elem := newDefault(v.Type().Elem())
+		elem := d.newDefault(v.Type().Elem())
+		if !v.IsNil() {
+			elem.Set(v.Elem()) // a cluster has inherited the section
+		}
 		d.value(n, path, elem)
 		v.Set(elem.Addr())
 	case v.Kind() == reflect.Struct:
@@ -116,11 +119,13 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 }
 
 // newDefault returns a settable value of type t that holds the type's defaults.
-func newDefault(t reflect.Type) reflect.Value {
+func (d *decoder) newDefault(t reflect.Type) reflect.Value {
 	v := reflect.New(t).Elem()
 	switch p := v.Addr().Interface().(type) {
 	case *proxy.BackendConfig:
 		*p = defaultBackend()
+	case *ClusterConfig:
+		*p = d.file.Config.defaultCluster()
 	case *agent.Config:
 		*p = agent.Default()
 	case *watchdog.Config:
@@ -160,6 +165,10 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		}
 		seen[key] = p
 		d.file.positions[keyPath] = p
+		if keyPath == "clusters" { // decode it last, because the other sections are its defaults
+			defer d.value(entry.Value, keyPath, v.Field(index))
+			continue
+		}
 		d.value(entry.Value, keyPath, v.Field(index))
 	}
 }
@@ -170,7 +179,7 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 		d.fault(path, "want a list, got %s", kindOf(n))
 		return
 	}
-	if path == "backends" || path == "vip" || path == "watchdog.members" || strings.HasSuffix(path, ".hosts") {
+	if inCluster(path) == "backends" || path == "clusters" || path == "vip" || path == "watchdog.members" || strings.HasSuffix(path, ".hosts") {
 		if len(s.Values) > maxHosts {
 			d.fault(path, "want at most %d items, got %d", maxHosts, len(s.Values))
 			return
@@ -183,7 +192,7 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 		}
 		itemPath := fmt.Sprintf("%s[%d]", path, i)
 		d.file.positions[itemPath] = positionOf(item)
-		elem := newDefault(v.Type().Elem())
+		elem := d.newDefault(v.Type().Elem())
 		if _, null := item.(*ast.NullNode); null {
 			d.fault(itemPath, "the item is empty")
 		} else {
@@ -196,7 +205,7 @@ func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {
 
 func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 	if _, scalar := n.(ast.ScalarNode); scalar {
-		if word, ok := onOrOff(path, n.GetToken().Value); ok {
+		if word, ok := onOrOff(inCluster(path), n.GetToken().Value); ok {
 			v.SetString(word)
 			return
 		}
@@ -218,7 +227,7 @@ func (d *decoder) string(n ast.Node, path string, v reflect.Value) {
 // int decodes an integer. It accepts only decimal notation, because the meaning of 010 depends on the YAML
 // version. Byte sizes may have a unit.
 func (d *decoder) int(n ast.Node, path string, v reflect.Value) {
-	if s, ok := n.(*ast.StringNode); ok && byteSizeKeys[path] {
+	if s, ok := n.(*ast.StringNode); ok && byteSizeKeys[inCluster(path)] {
 		size, ok := parseSize(s.Value)
 		if !ok {
 			d.fault(path, "want a number of bytes, or a size such as 64MB or 16GB, got %q", s.Value)

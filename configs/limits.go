@@ -26,7 +26,7 @@ const (
 	maxUnsupported = inputlimit.MaxFaults
 )
 
-// maxHosts limits the lists of servers, members and virtual IPs, whose items are compared with each other.
+// maxHosts limits the lists of clusters, servers, members and virtual IPs, whose items are compared with each other.
 const maxHosts = 1000
 
 // tokenize returns the tokens of the text, or an error if the text exceeds a limit.

@@ -31,6 +31,10 @@ type File struct {
 
 	positions map[string]position // position of each key and list item in the file, by path
 	secrets   secrets
+
+	// In a view that EachCluster has created, whole is the file, and entry is the path of the cluster in it.
+	whole *File
+	entry string
 }
 
 // position is a line and column in the file. Both start at 1.
@@ -65,31 +69,48 @@ func Parse(name string, data []byte) *File {
 	d := decoder{file: f, faulty: make(map[string]bool)}
 	d.document(doc, f.Config)
 	f.resolvePaths()
+	patterns := new(inputlimit.Patterns)
+	f.validate(patterns, d.failed)
+	f.EachCluster(func(view *File) {
+		view.resolvePaths()
+		view.validate(patterns, func(path string) bool { return d.failed(view.entry + "." + path) })
+	})
+	return f
+}
 
-	v := validator{Config: f.Config, patterns: new(inputlimit.Patterns), warning: f.AddWarning, fault: func(path, format string, args ...any) {
+// validate checks the values of a file, or of the view of one cluster. failed reports whether the value at a
+// path could not be decoded.
+func (f *File) validate(patterns *inputlimit.Patterns, failed func(path string) bool) {
+	v := validator{Config: f.Config, patterns: patterns, warning: f.AddWarning, fault: func(path, format string, args ...any) {
 		// Skip values that failed to decode, because they were already reported and hold only the default.
 		// Also skip duplicates, which occur because the hosts of one backend entry share keys.
-		if !f.Faults.full() && !d.failed(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
+		if !f.Faults.full() && !failed(path) && !slices.Contains(f.Faults, f.faultAt(path, format, args...)) {
 			f.AddFault(path, format, args...)
 		}
 	}}
 	v.origins = v.expandHosts()
+	if f.whole != nil {
+		v.unmanaged()
+	}
 	v.validate()
 	f.addWarnings(v.origins)
-	return f
 }
 
 // AddFault records an error for the key at path. If the file does not contain that key, the error gets the
 // position of the nearest enclosing key.
 func (f *File) AddFault(path, format string, args ...any) {
-	if !f.Faults.full() {
+	if f.whole != nil {
+		f.addForCluster(&f.whole.Faults, path, format, args...)
+	} else if !f.Faults.full() {
 		f.Faults.add(f.faultAt(path, format, args...))
 	}
 }
 
 // AddWarning is like AddFault, but records a warning.
 func (f *File) AddWarning(path, format string, args ...any) {
-	if !f.Warnings.full() {
+	if f.whole != nil {
+		f.addForCluster(&f.whole.Warnings, path, format, args...)
+	} else if !f.Warnings.full() {
 		f.Warnings.add(f.faultAt(path, format, args...))
 	}
 }

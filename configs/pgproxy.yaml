@@ -2,7 +2,7 @@
 # with "# " are explanations. Lines that begin with "#" and no space are settings that are
 # commented out: examples, or sections that are off by default.
 #
-# Only `backends` is required. The smallest useful file is:
+# Only `backends` or `clusters` is required. The smallest useful file is:
 #
 #     backends:
 #       - {name: h1, address: "10.77.0.11:5432"}
@@ -126,7 +126,8 @@ auth:
   # servers have a real database of that name, clients reach that one instead.
   stats_users: []
 
-# The PostgreSQL servers. At least one is required. Each entry has these keys:
+# The PostgreSQL servers of the cluster `main`. At least one is required, unless the file has
+# `clusters`. Each entry has these keys:
 # - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores, beginning
 #   with a letter or digit. `primary` and `standby` are reserved. Names that differ only in case
 #   are an error with `failover.synchronous`, and a warning otherwise.
@@ -367,6 +368,24 @@ hold:
     # connection is closed. Allow for clients that legitimately pause while they process a result.
     # Range: 0 to 8760h.
     #stalled: 0s
+
+# Further PostgreSQL clusters, to which `routes` send clients. An entry can
+# also have the sections `auth`, `backend_tls`, `monitor`, `health`, `pool`, `balance`, `hold` and
+# `limits`. Each key that it omits has the value of the top-level section. A list replaces the
+# top-level list as a whole.
+#clusters:
+  # A unique name of up to 63 letters, digits, dots, dashes and underscores, beginning with a
+  # letter or digit. `main` is reserved.
+  #- name: billing
+    # The servers, as in the top-level `backends`, but without `agent`, `storage` and `hosts`.
+    #backends:
+      #- {name: b1, address: "10.77.1.11:5432"}
+    # The keys of the top-level `failover`, whose values are not inherited. `mode` cannot be
+    # `managed`.
+    #failover: {mode: external}
+    # The maximum number of clients of this cluster. Further clients are refused with SQLSTATE
+    # 53300. Range: 0 to 1000000; with 0, only `listen.max_clients` applies.
+    #max_clients: 0
 
 # The PostgreSQL server on this host. pgproxy must run as the same operating system user as the
 # server. Without this section, the member manages no server.

@@ -50,7 +50,8 @@ func TestReferenceIsComplete(t *testing.T) {
 		written[index.ReplaceAllString(path, "[]")] = true
 	}
 	for _, path := range keys(reflect.TypeFor[Config](), "") {
-		if !written[path] {
+		// The sections of a cluster are documented at the top level.
+		if !written[path] && !written[strings.TrimPrefix(path, "clusters[].")] {
 			t.Errorf("the reference does not have %s", path)
 		}
 	}
@@ -69,6 +70,8 @@ func TestReferenceIsComplete(t *testing.T) {
 	}
 	want.Balance.Redirects = []lb.Redirect{{User: "report_.*", To: "standby"}}
 	want.Limits = []proxy.LimitConfig{{}}
+	want.Clusters = []ClusterConfig{want.defaultCluster()}
+	want.Clusters[0].Name, want.Clusters[0].Backends = "billing", []proxy.BackendConfig{{Name: "b1", Address: "10.77.1.11:5432", Weight: 1}}
 	want.Agent = &server
 	w := watchdog.Default()
 	w.Listen, w.SecretFile = "10.77.0.12:9000", "/etc/pgproxy/secret"

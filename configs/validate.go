@@ -63,6 +63,7 @@ func (v validator) validate() {
 	v.duration("hold.timeout", v.Hold.Timeout, 0, day)
 	v.duration("hold.drain", v.Hold.Drain, 0, time.Minute)
 	v.between("hold.max_clients", v.Hold.MaxClients, 1, 1_000_000)
+	v.clusters()
 	if v.Agent != nil {
 		v.agent()
 	}
@@ -133,7 +134,7 @@ func (v validator) auth() {
 }
 
 func (v validator) backends() {
-	if len(v.Backends) == 0 {
+	if len(v.Backends) == 0 && v.HasMain() {
 		v.fault("backends", "at least one backend is needed")
 	}
 	names, addresses, agents := make(map[string]string), make(map[string]string), make(map[string]string)

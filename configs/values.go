@@ -26,6 +26,13 @@ func eachValue(path string, v reflect.Value, visit func(path string, value any))
 		for key, i := range fieldsOf(v.Type()) {
 			eachValue(join(path, key), v.Field(i), visit)
 		}
+	case path == "clusters":
+		// Identify a cluster by its name, so that adding or removing one does not change the others.
+		for i := range v.Len() {
+			entry := clusterPath(v.Index(i).Addr().Interface().(*ClusterConfig).Name)
+			visit(entry, omitted(false))
+			eachValue(entry, v.Index(i), visit)
+		}
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Struct:
 		visit(path, itemCount(v.Len()))
 		for i := range v.Len() {
@@ -42,6 +49,9 @@ func eachValue(path string, v reflect.Value, visit func(path string, value any))
 	}
 }
 
+// clusterPath returns the path of a cluster in Keys.
+func clusterPath(name string) string { return "clusters[" + name + "]" }
+
 // longestValue is the longest value that Explain shows, in bytes. Longer values, such as SQL, would not
 // be readable in a one-line message.
 const longestValue = 60
@@ -54,7 +64,13 @@ func Explain(old, next *Config, changed []string) []string {
 	all := make([]string, len(changed))
 	for i, path := range changed {
 		all[i] = path
-		if was, is := before[path], after[path]; was != "" && is != "" && !strings.HasPrefix(path, "agent.") && !strings.HasPrefix(path, "vip[") {
+		wholeCluster := strings.HasPrefix(path, "clusters[") && inCluster(path) == path
+		switch was, is := before[path], after[path]; {
+		case wholeCluster && before[path+".max_clients"] == "": // every cluster has that key
+			all[i] += " added"
+		case wholeCluster:
+			all[i] += " removed"
+		case was != "" && is != "" && !strings.HasPrefix(path, "agent.") && !strings.HasPrefix(path, "vip["):
 			all[i] += " " + was + " -> " + is
 		}
 	}

@@ -32,6 +32,7 @@ func ReadConfig(path string) (*ConfigFile, error) {
 	f := &ConfigFile{File: configs.Parse(path, data), data: data}
 	if f.Config != nil {
 		checkFiles(f.File)
+		f.EachCluster(checkFiles)
 	}
 	return f, nil
 }
