@@ -12,11 +12,13 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 var (
 	durationType = reflect.TypeFor[time.Duration]()
+	networksType = reflect.TypeFor[admission.Networks]()
 	plainKey     = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 )
 
@@ -80,8 +82,8 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 		d.fault(path, `an unquoted * begins a YAML alias, which is not supported; put the value in quotes: "*:9999"`)
 		return
 	case *ast.NullNode:
-		switch v.Kind() {
-		case reflect.Struct, reflect.Pointer, reflect.Slice, reflect.Map:
+		switch k := v.Kind(); {
+		case k == reflect.Struct, k == reflect.Pointer, k == reflect.Slice, k == reflect.Map, v.Type() == networksType:
 			// Accept a section whose keys are all commented out.
 		default:
 			d.fault(path, `has no value; remove the key, or write ""`)
@@ -94,6 +96,10 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	switch {
 	case v.Type() == durationType:
 		d.duration(n, path, v)
+	case v.Type() == networksType:
+		var list []string
+		d.sequence(n, path, reflect.ValueOf(&list).Elem())
+		v.SetString(strings.Join(list, " "))
 	case v.Kind() == reflect.Pointer:
 		elem := d.newDefault(v.Type().Elem())
 		if !v.IsNil() {

@@ -47,7 +47,8 @@ func TestBadFiles(t *testing.T) {
 			"12:17: backends[2].hosts: requires storage: drbd; list servers with separate disks as separate backends",
 			`12:67: backends[2].hosts[1].agent: "h6" is already used by backends[2].hosts[0]`,
 		},
-		"root": {"3:9: agent.data_directory: want a directory that only the server uses, not /"},
+		"proxy-protocol": {`2:10: listen.proxy_protocol: "lb.example.com" is not an IP network such as 10.0.0.0/24`},
+		"root":           {"3:9: agent.data_directory: want a directory that only the server uses, not /"},
 		"anchor": {
 			"1:1: name: anchors and tags are not supported",
 			`3:3: listen.address: an unquoted * begins a YAML alias, which is not supported; put the value in quotes: "*:9999"`,
@@ -334,6 +335,10 @@ func TestGoodFiles(t *testing.T) {
 			c.Name = "h7"
 			c.Backends = []proxy.BackendConfig{{Name: "h1", Address: "[::1]:5432", Weight: 1}}
 		}},
+		"proxy-protocol": {
+			want:     func(c *Config) { c.Backends, c.Listen.ProxyProtocol = one, "10.0.0.7 ::/0" },
+			warnings: []string{"2:10: listen.proxy_protocol: every host that can reach pgproxy can claim any client address; list only the load balancers"},
+		},
 		"unix-socket-only": {want: func(c *Config) {
 			c.Listen.Address, c.Listen.UnixSocketDir = "", filepath.Join(testdata, "run")
 			c.Backends = []proxy.BackendConfig{{Name: "h1", Address: "/run/postgresql:5433"}}

@@ -43,6 +43,11 @@ listen:
   # The directory of a Unix socket for clients. The socket is named `.s.PGSQL.PORT`, with the port
   # of `address`, or 9999 if that is empty. Empty disables the socket.
   unix_socket_dir: ""
+  # The networks or addresses of load balancers, such as `[10.0.0.0/24]`. Their connections must
+  # begin with a PROXY protocol header of version 1 or 2, and pgproxy uses the client address in
+  # it. A header from any other address is refused. Every host in these networks can claim any
+  # client address.
+  proxy_protocol: []
   # The maximum number of concurrent client connections. Further clients are refused with SQLSTATE
   # 53300. A low limit on open files (`LimitNOFILE`) lowers this maximum. Range: 1 to 1000000.
   max_clients: 10000

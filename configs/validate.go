@@ -102,6 +102,11 @@ func (v validator) listen() {
 	if l.UnixSocketDir != "" {
 		v.socketPath("listen.unix_socket_dir", l.UnixSocketDir+"/.s.PGSQL.65535")
 	}
+	if balancers, err := l.ProxyProtocol.Parse(); err != nil {
+		v.fault("listen.proxy_protocol", "%v", err)
+	} else if slices.ContainsFunc(balancers, func(n netip.Prefix) bool { return n.Bits() == 0 }) {
+		v.warning("listen.proxy_protocol", "every host that can reach pgproxy can claim any client address; list only the load balancers")
+	}
 	v.between("listen.max_clients", l.MaxClients, 1, 1_000_000)
 	oneOf(v, "listen.tls.mode", l.TLS.Mode, admission.TLSDisable, admission.TLSAllow, admission.TLSRequire)
 	v.keyPair("listen.tls", l.TLS.CertFile, l.TLS.KeyFile)

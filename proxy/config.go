@@ -80,6 +80,8 @@ type ListenConfig struct {
 	OnFailover OnFailover `yaml:"on_failover"`
 	Driver     Driver     `yaml:"driver"`
 	Loops      int        `yaml:"loops"` // number of event loops; 0 means one per two CPUs
+	// ProxyProtocol lists the networks of load balancers. Their connections must begin with a PROXY header.
+	ProxyProtocol admission.Networks `yaml:"proxy_protocol"`
 }
 
 // AuthConfig is the configuration section `auth`.

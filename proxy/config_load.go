@@ -26,7 +26,10 @@ func newBalancing(cfg lb.Config) (*lb.Classifier, *lb.Redirects, error) {
 
 // admission returns the settings that apply to clients until they are authenticated.
 func (l *ListenConfig) admission() admission.Config {
-	return admission.Config{Address: l.Address, ReadOnly: l.ReadOnly, UnixSocketDir: l.UnixSocketDir, TLS: l.TLS, Startup: l.Startup, Keepalive: l.Keepalive}
+	return admission.Config{
+		Address: l.Address, ReadOnly: l.ReadOnly, UnixSocketDir: l.UnixSocketDir,
+		TLS: l.TLS, Startup: l.Startup, Keepalive: l.Keepalive, ProxyProtocol: l.ProxyProtocol,
+	}
 }
 
 // pools returns the settings for package pool.

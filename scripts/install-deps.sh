@@ -81,6 +81,7 @@ test)
 	need "have systemd-analyze" systemd
 	need "have promtool" prometheus
 	need "have pcp_node_info" pgpool2
+	need "have haproxy" haproxy
 	need "have chromium" chromium # to test the status page
 	;;
 clients)

@@ -138,13 +138,7 @@ func (l *Limiter) Try(s *Slot) (wait time.Duration) {
 		l.remove(victim)
 		victim.evict(ErrEvicted)
 	}
-	s.queue = l.mu.byAddr[s.key]
-	if s.queue == nil {
-		s.queue = new(addrQueue)
-		l.mu.byAddr[s.key] = s.queue
-	}
-	s.list = &s.queue.silent
-	s.queueElement = s.list.PushBack(s)
+	l.enqueue(s)
 	s.allElement = l.mu.all.PushBack(s)
 	if !l.mu.armed && l.mu.limits.Timeout > 0 {
 		l.mu.armed = true
@@ -228,6 +222,19 @@ func (s *Slot) Spoke() {
 	}
 }
 
+// Move counts the connection toward addr from now on, as one that has sent nothing yet. It is for connections
+// from a load balancer, whose client address becomes known after they got their slot.
+func (s *Slot) Move(addr netip.Addr) {
+	l := s.limiter
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s.allElement != nil {
+		l.dequeue(s)
+		s.key = Network(addr)
+		l.enqueue(s)
+	}
+}
+
 // Leave releases the slot. It is safe to call after an eviction.
 func (s *Slot) Leave() {
 	l := s.limiter
@@ -262,9 +269,25 @@ func (l *Limiter) remove(s *Slot) {
 	if s.allElement == nil {
 		return
 	}
-	s.list.Remove(s.queueElement)
 	l.mu.all.Remove(s.allElement)
 	s.allElement = nil
+	l.dequeue(s)
+}
+
+// enqueue adds s to the silent connections of its address. The caller must hold l.mu.
+func (l *Limiter) enqueue(s *Slot) {
+	s.queue = l.mu.byAddr[s.key]
+	if s.queue == nil {
+		s.queue = new(addrQueue)
+		l.mu.byAddr[s.key] = s.queue
+	}
+	s.list = &s.queue.silent
+	s.queueElement = s.list.PushBack(s)
+}
+
+// dequeue removes s from the connections of its address. The caller must hold l.mu.
+func (l *Limiter) dequeue(s *Slot) {
+	s.list.Remove(s.queueElement)
 	if s.queue.len() == 0 {
 		delete(l.mu.byAddr, s.key)
 	}

@@ -48,7 +48,7 @@ type Client struct {
 
 // ClientInfo holds the contents of a client's startup packet and the result of its authentication.
 type ClientInfo struct {
-	Remote   netip.AddrPort // invalid for a Unix socket
+	Remote   netip.AddrPort // from the PROXY header if there is one; invalid for a Unix socket
 	ReadOnly bool           // true if the client connected to the read-only port
 
 	User, Database string // truncated as by PostgreSQL; Database is empty for physical replication

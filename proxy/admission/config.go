@@ -1,8 +1,10 @@
 package admission
 
 import (
+	"fmt"
 	"log/slog"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/halfopen"
@@ -57,6 +59,7 @@ type Config struct {
 	TLS           TLSConfig
 	Startup       Limits
 	Keepalive     KeepaliveConfig
+	ProxyProtocol Networks // load balancers, whose connections begin with a PROXY header
 }
 
 // Rules is a Config with its TLS files loaded. It is immutable, except that certificates are reloaded when
@@ -64,6 +67,8 @@ type Config struct {
 type Rules struct {
 	Config
 	tls *clientTLS // nil if TLS is not offered
+	// balancers is the parsed ProxyProtocol. It is a pointer so that Rules can be compared.
+	balancers *[]netip.Prefix
 }
 
 // NewRules reads the files that the configuration names.
@@ -72,5 +77,9 @@ func NewRules(cfg Config, log *slog.Logger) (*Rules, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Rules{Config: cfg, tls: certs}, nil
+	balancers, err := cfg.ProxyProtocol.Parse()
+	if err != nil {
+		return nil, fmt.Errorf("configure listen.proxy_protocol: %w", err)
+	}
+	return &Rules{Config: cfg, tls: certs, balancers: &balancers}, nil
 }

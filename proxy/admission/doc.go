@@ -1,6 +1,6 @@
 // Package admission handles clients from accept to the end of their authentication. It covers the listeners,
-// TLS, startup packets, CancelRequests, and the message exchange of package auth. Its result is a [Client]:
-// an authenticated connection with its startup parameters.
+// the PROXY protocol, TLS, startup packets, CancelRequests, and the message exchange of package auth. Its
+// result is a [Client]: an authenticated connection with its startup parameters.
 //
 // The package does not depend on sessions, server connections or a particular event loop. The caller
 // implements [Conn] and [Listener] and reports their events. The functions in [Deps] look up roles and

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -32,11 +33,12 @@ var errEvicted = &pgwire.Error{Code: pgerrcode.TooManyConnections, Message: "pgp
 // Only the methods proceed and lookUpAndProceed can block. Only one goroutine at a time may use an exchange.
 type exchange struct {
 	Client
-	admitter      *Admitter
-	onFirstPacket func() // called when the client has begun to send a startup packet
-	layer         layer
-	info          auth.ConnInfo
+	admitter *Admitter
+	slot     *halfopen.Slot
+	layer    layer
+	info     auth.ConnInfo
 
+	awaitsHeader        bool // true until a load balancer has sent its PROXY header
 	encryptionRequested bool // true after the client has requested encryption
 	sslDone, gssDone    bool
 	certificate         *certificate // certificate for the pending TLS handshake
@@ -77,8 +79,11 @@ const (
 // advance consumes one packet or message from b, if b contains a complete one. An error of type *pgwire.Error
 // or *auth.Error must be sent to the client.
 func (x *exchange) advance(b []byte) (used int, n need, err error) {
-	if x.auth != nil {
+	switch {
+	case x.auth != nil:
 		return x.handleAuthMessage(b)
+	case x.awaitsHeader:
+		return x.handleProxyHeader(b)
 	}
 	return x.handlePacket(b)
 }
@@ -89,12 +94,15 @@ func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 	if len(b) < 4 {
 		return 0, needBytes, nil
 	}
-	x.onFirstPacket()
+	x.slot.Spoke()
 	if b[0] == 0x16 && !x.encryptionRequested { // 0x16 is the type of a TLS handshake record
 		return 0, needTLS, x.directTLS()
 	}
 	length := int32(binary.BigEndian.Uint32(b))
 	if length < 8 || length-4 > pgwire.MaxStartup {
+		if mayBeProxyHeader(b) {
+			return 0, needBytes, errHeaderUnexpected
+		}
 		return 0, needBytes, fmt.Errorf("invalid length of startup packet: %w", errSilent)
 	}
 	used = int(length)

@@ -18,7 +18,6 @@ import (
 // read in the meantime.
 type Startup struct {
 	exchange
-	slot    *halfopen.Slot
 	serving context.Context // parent context for the startup's goroutines
 
 	mu struct {
@@ -39,7 +38,8 @@ func (a *Admitter) newStartup(from netip.AddrPort, serving context.Context) *Sta
 	s := &Startup{serving: serving}
 	s.Conn, s.Remote, s.admitter = a.deps.Open(), from, a
 	s.slot = a.halfOpen.NewSlot(from.Addr(), s.evicted)
-	s.slot.Local, s.onFirstPacket = s.Conn.LocalAddr, s.slot.Spoke
+	s.slot.Local = s.Conn.LocalAddr
+	s.awaitsHeader = a.rules.Load().isBalancer(from.Addr())
 	return s
 }
 

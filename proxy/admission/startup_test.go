@@ -77,6 +77,12 @@ func (c *fakeConn) send(b []byte) {
 // testStart begins the startup of a client that needs no password. change can modify the dependencies first.
 func testStart(t *testing.T, change func(*Deps)) *fakeConn {
 	t.Helper()
+	return testStartBehind(t, "", change)
+}
+
+// testStartBehind is like testStart, with a value for listen.proxy_protocol.
+func testStartBehind(t *testing.T, balancers Networks, change func(*Deps)) *fakeConn {
+	t.Helper()
 	hba, err := auth.ParseHBA(strings.NewReader("host all all all trust\n"), "hba")
 	if err != nil {
 		t.Fatal(err)
@@ -90,26 +96,30 @@ func testStart(t *testing.T, change func(*Deps)) *fakeConn {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn := new(fakeConn)
 	deps := Deps{
 		Authenticate: users.Prepare,
 		Access:       func(context.Context, auth.AccountName) *auth.Access { return nil },
 		RecentAccess: func(auth.AccountName, time.Duration) *auth.Access { return nil },
-		Open:         func() Conn { return conn },
+		Open:         func() Conn { return new(fakeConn) },
 		Log:          slog.New(slog.DiscardHandler),
 	}
 	change(&deps)
-	rules, err := NewRules(Config{Startup: Limits{Timeout: time.Minute, MaxHalfOpen: 10}}, deps.Log)
+	rules, err := NewRules(Config{Startup: Limits{Timeout: time.Minute, MaxHalfOpen: 10}, ProxyProtocol: balancers}, deps.Log)
 	if err != nil {
 		t.Fatal(err)
 	}
 	a := New(rules, deps)
-	s := a.newStartup(netip.MustParseAddrPort("192.0.2.1:1000"), t.Context())
+	t.Cleanup(a.Wait)
+	return startOn(t, a)
+}
+
+// startOn begins the startup of a connection from testPeer.
+func startOn(t *testing.T, a *Admitter) *fakeConn {
+	s := a.newStartup(netip.MustParseAddrPort(testPeer), t.Context())
 	a.starting.Add(1)
 	a.halfOpen.Try(s.slot)
 	s.start(-1)
-	t.Cleanup(a.Wait)
-	return conn
+	return s.Conn.(*fakeConn)
 }
 
 // TestHandOver checks that the session gets the client's startup parameters and all bytes that followed them.
