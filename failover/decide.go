@@ -108,6 +108,7 @@ func Decide(in Input) Decision {
 
 // steps lists the parts of Decide in the order in which they run.
 var steps = []func(*pass){
+	releaseAgentWork,
 	handleImpostors,
 	recordOutageStart,
 	markBackendsDown,
@@ -116,6 +117,7 @@ var steps = []func(*pass){
 	clearDemotedPrimary,
 	clearPrimaryWithOtherData,
 	adoptNewTimeline,
+	leaveDesertedPrimary,
 	finishBarrierPhase,
 	finishStopPhase,
 	finishRestartPhase,
@@ -125,6 +127,7 @@ var steps = []func(*pass){
 	adoptFormerPrimary,
 	adoptExternalPromotion,
 	adoptFirstPrimary,
+	followPrimaryAlias,
 	beginFailover,
 	markPassiveHosts,
 	quarantineForeignSystems,
@@ -142,6 +145,7 @@ var steps = []func(*pass){
 	updateProblems,
 	reportStuckRebuilds,
 	reportBlockedFailover,
+	reportUnadoptedPrimaries,
 	assignAddresses,
 	updateOutage,
 	raiseFormat,
@@ -326,11 +330,17 @@ func (p *pass) sameCluster(o cluster.Observation) bool {
 
 // observedPrimaries returns the observations of the servers that run as a primary with this cluster's system
 // identifier. It skips servers that are detached, need a rebuild or are being rebuilt, and the backend named
-// by except.
+// by except. If several backends lead to one server, only the first counts, and none if except is among them.
 func (p *pass) observedPrimaries(except string) []cluster.Observation {
 	var all []cluster.Observation
+	var skipped cluster.Observation
+	if b := p.state.Backend(except); b != nil && b.Status != cluster.StatusDetached {
+		skipped, _ = p.readyObservation(b)
+	}
 	for _, b := range p.activeBackends() {
-		if o, ok := p.readyObservation(b); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && b.Name != except && !b.Rebuild {
+		o, ok := p.readyObservation(b)
+		id := identityOf(o)
+		if ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && b.Name != except && !b.Rebuild && !id.is(skipped) && !slices.ContainsFunc(all, id.is) {
 			all = append(all, o)
 		}
 	}

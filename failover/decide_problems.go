@@ -46,7 +46,7 @@ func updateProblems(p *pass) {
 			continue
 		}
 		for _, known := range p.state.Problems {
-			if known.Backend == b.Name && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
+			if known.Backend == b.Name && known.Kind != cluster.ProblemNotAdopted && !slices.ContainsFunc(found, known.Same) && p.absentFor(known) >= clearDelayFor(known.Kind) {
 				p.proposeProblem(known, true)
 			}
 		}

@@ -2,6 +2,7 @@ package failover
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -99,21 +100,31 @@ func adoptNewTimeline(p *pass) {
 
 // adoptFormerPrimary handles a cluster that has no primary. If the last primary runs as a primary again, on
 // the cluster's timeline or a newer one, it is recorded as the primary. That is postponed while another
-// server is a primary on a newer timeline.
+// server is a primary on a newer timeline, unless pgproxy follows another tool and a standby shows that the
+// last primary is still the current one.
 func adoptFormerPrimary(p *pass) {
-	b := p.state.Backend(p.state.Former)
-	if b == nil || p.state.Operation != nil {
+	o, ok := p.formerPrimaryRuns()
+	if !ok || p.state.Operation != nil {
 		return
 	}
-	o, ok := p.readyObservation(b)
-	if !ok || o.Role != cluster.RolePrimary || !p.sameCluster(o) || o.Timeline < p.state.Timeline {
-		return
-	}
-	if others := p.newerPrimaries(b.Name); len(others) > 0 {
-		p.wait("%s is a primary again, but not the only one: %s", b.Name, p.describeBackends())
+	others := p.newerPrimaries(o.Backend)
+	sameTimeline := slices.ContainsFunc(others, func(other cluster.Observation) bool { return other.Timeline == o.Timeline })
+	if followed := p.followsPromotions() && p.hasFollower(o.Timeline) && !sameTimeline; len(others) > 0 && !followed {
+		p.wait("%s is a primary again, but not the only one: %s", o.Backend, p.describeBackends())
 		return
 	}
 	p.adopt(o, "the former primary is back")
+}
+
+// formerPrimaryRuns returns the observation of the former primary, and whether that server runs as a primary
+// of this cluster on the recorded timeline or a newer one.
+func (p *pass) formerPrimaryRuns() (cluster.Observation, bool) {
+	b := p.state.Backend(p.state.Former)
+	if b == nil || b.Status == cluster.StatusDetached {
+		return cluster.Observation{}, false
+	}
+	o, ok := p.readyObservation(b)
+	return o, ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline >= p.state.Timeline
 }
 
 // newerPrimaries returns the observed primaries whose timeline is newer than the recorded one. It skips the
@@ -126,32 +137,6 @@ func (p *pass) newerPrimaries(except string) []cluster.Observation {
 		}
 	}
 	return all
-}
-
-// adoptExternalPromotion adopts a server that another tool or an operator has promoted. The recorded primary
-// must be down or demoted, and exactly one other primary must be on a newer timeline. A primary on the same
-// or an older timeline cannot have all acknowledged commits. If pgproxy manages failover itself, it leaves
-// such a server to the operator (S6).
-func adoptExternalPromotion(p *pass) {
-	if p.in.Mode == ModeOff || p.managed() || p.state.Operation != nil || p.state.Primary == "" && p.state.Former == "" {
-		return
-	}
-	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown {
-		return
-	}
-	if former := p.state.Backend(p.state.Former); former != nil {
-		if o, ok := p.readyObservation(former); ok && o.Role == cluster.RolePrimary && p.sameCluster(o) && o.Timeline >= p.state.Timeline {
-			return // adoptFormerPrimary has already given the reason for waiting
-		}
-	}
-	switch promoted := p.newerPrimaries(p.state.LastPrimary()); len(promoted) {
-	case 0:
-		p.wait("no primary on a timeline newer than %d: %s", p.state.Timeline, p.describeBackends())
-	case 1:
-		p.adopt(promoted[0], "promoted outside of pgproxy")
-	default:
-		p.wait("%d primaries on a timeline newer than %d: %s", len(promoted), p.state.Timeline, p.describeBackends())
-	}
 }
 
 // adoptFirstPrimary records a server as the primary if the cluster has never had one, or if its primary was
@@ -179,7 +164,7 @@ func adoptFirstPrimary(p *pass) {
 		switch {
 		case !ok:
 			p.wait("not all backends have been probed: %s", p.describeBackends())
-		case o.Alive && !o.Ready && p.timeInStatus(b) < p.in.StartWait:
+		case p.startsUp(b):
 			p.wait("a backend is starting up: %s", p.describeBackends())
 		case !o.Alive && !p.views[b.Name].down:
 			p.wait("a backend may be down: %s", p.describeBackends())
@@ -199,6 +184,13 @@ func adoptFirstPrimary(p *pass) {
 	p.adopt(one, "the only primary")
 }
 
+// startsUp reports whether b responds without accepting logins, and has had its status for less than
+// start_wait.
+func (p *pass) startsUp(b *cluster.Backend) bool {
+	o, ok := p.observation(b)
+	return ok && o.Alive && !o.Ready && p.timeInStatus(b) < p.in.StartWait
+}
+
 // quarantineForeignSystems quarantines each server whose system identifier is not the cluster's.
 func quarantineForeignSystems(p *pass) {
 	for _, b := range p.activeBackends() {
@@ -210,8 +202,9 @@ func quarantineForeignSystems(p *pass) {
 
 // quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary,
 // unless the current failover or switchover expects that. It skips a DRBD host that does not own the disk. If
-// another server was the primary of the server's timeline, the server is also marked to be rebuilt, because
-// pg_rewind cannot detect that divergence (S6). A server on a newer timeline is left to the operator.
+// pgproxy manages the servers and another server was the primary of the server's timeline, the server is also
+// marked to be rebuilt, because pg_rewind cannot detect that divergence (S6). A server on a newer timeline is
+// left to the operator. A backend that leads to the primary's own server is unused, but is not quarantined.
 func quarantineFalsePrimaries(p *pass) {
 	if p.state.Primary == "" && p.state.Former == "" {
 		return
@@ -222,8 +215,12 @@ func quarantineFalsePrimaries(p *pass) {
 			continue
 		}
 		p.setRole(b, cluster.RoleUnknown)
+		if p.isPrimaryAlias(o) {
+			p.setStatus(b, cluster.StatusWaiting, "it leads to the same server as %s", p.state.Primary)
+			continue
+		}
 		p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary on timeline %d, but is not the recorded primary; the cluster is on timeline %d", o.Timeline, p.state.Timeline)
-		if p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
+		if p.managed() && p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("it ran as a second primary on timeline %d", o.Timeline)})
 		}
 	}
@@ -303,11 +300,16 @@ func markStandbysUp(p *pass) {
 	}
 }
 
-// followsPrimary reports whether a returning standby streams on the recorded timeline. It also returns true
-// if that cannot be required, because pgproxy does not manage failover, the standby has no agent, or there is
-// no primary.
+// followsPrimary reports whether a returning standby streams on the recorded timeline, or there is no primary
+// to follow. A standby that no agent manages may restore WAL from an archive instead of streaming. It must
+// not have more WAL than the primary on the same timeline, which would prove that it has diverged.
 func (p *pass) followsPrimary(b *cluster.Backend, o cluster.Observation) bool {
-	return !p.managed() || b.Agent == "" || p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline
+	if p.state.Primary == "" || o.Streaming && o.Timeline == p.state.Timeline {
+		return true
+	}
+	_, primary, ready := p.recordedPrimary()
+	diverged := ready && o.Timeline == primary.Timeline && o.LSN > primary.LSN
+	return (!p.managed() || b.Agent == "") && !diverged
 }
 
 // sameSystem reports whether all ready backends have the same system identifier.

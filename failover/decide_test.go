@@ -38,7 +38,8 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // for the agent's report, "link WHAT", "writes WHAT" (see parseOutcome), or a single flag.
 //
 // WHAT for a probe is one of the following. A backend that is not mentioned has not been probed.
-//   - primary or standby, with tl=N (default 1) and sys=N (default 7)
+//   - primary or standby, with tl=N (default 1) and sys=N (default 7); without agents, started=N identifies
+//     the postmaster
 //   - starting, refused, or dead followed by the number of failed probes
 //   - moved, for a primary at an address that the backend no longer has
 //
@@ -140,7 +141,7 @@ func reportOf(now time.Time, epoch uint64, all []cluster.Observation) map[string
 	for _, o := range all {
 		probe := cluster.ProbeResult{
 			Backend: o.Backend, Address: o.Address, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
-			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, Seen: true,
+			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, Streaming: o.Streaming, PostmasterAt: o.PostmasterAt, Seen: true,
 		}
 		if o.Err != nil {
 			probe.Error = o.Err.Error()
@@ -687,7 +688,11 @@ func parseObservations(t *testing.T, d *datadriven.TestData) map[string]cluster.
 					o.Address = "elsewhere:5432"
 				}
 			case "standby":
-				o.Alive, o.Ready, o.Role = true, true, cluster.RoleStandby
+				o.Alive, o.Ready, o.Role, o.Streaming = true, true, cluster.RoleStandby, true
+			case "idle":
+				o.Streaming = false
+			case "started":
+				o.PostmasterAt = testStart.Add(time.Duration(n) * time.Second)
 			case "starting":
 				o.Alive = true
 				o.Err = errors.New("FATAL: the database system is starting up (SQLSTATE 57P03)")

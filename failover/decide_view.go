@@ -1,7 +1,6 @@
 package failover
 
 import (
-	"errors"
 	"slices"
 	"time"
 
@@ -259,18 +258,7 @@ func (p *pass) memberProbes(b *cluster.Backend) []*memberProbe {
 	return all
 }
 
-func (s *memberProbe) observation() cluster.Observation {
-	o := cluster.Observation{
-		Backend: s.Backend, Address: s.Address, At: s.at, ProbeDuration: s.Took,
-		Alive: s.Alive, Ready: s.Ready, Refused: s.Refused, Failures: s.Failures,
-		Role: s.Role, SystemID: s.SystemID, Timeline: s.Timeline, LSN: s.LSN, LagBytes: s.LagBytes,
-		PostmasterAt: s.PostmasterAt, Streaming: s.Streaming,
-	}
-	if s.Error != "" {
-		o.Err = errors.New(s.Error)
-	}
-	return o
-}
+func (s *memberProbe) observation() cluster.Observation { return s.Observation(s.at) }
 
 // agentReport returns the report of b's agent. It returns nil if b has no agent or the agent is not
 // reporting.

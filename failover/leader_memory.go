@@ -21,6 +21,9 @@ type Known struct {
 	OldStarts time.Time
 	Status    map[string]time.Time // when each backend got its current status
 
+	// PrimaryServer identifies the server that was last seen as the recorded primary.
+	PrimaryServer ServerIdentity
+
 	// Logs holds the highest WAL position that each backend is known to have had on the cluster's timeline
 	// history.
 	Logs map[string]Log
@@ -191,7 +194,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
 		k.Fenced, k.Stalled = time.Time{}, nil
 	}
-	k = k.trackFence(s, reports, at)
+	k = k.trackFence(s, reports, at).trackPrimaryServer(s, reports)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
@@ -227,6 +230,17 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		k.Heard = heard
 	}
 	k.Logs, k.Runs = logs, runs
+	return k
+}
+
+// trackPrimaryServer returns k with PrimaryServer updated from the newest probe that found the recorded
+// primary running as a primary on the recorded timeline.
+func (k Known) trackPrimaryServer(s *cluster.State, reports map[string]cluster.Reported) Known {
+	if b := s.Backend(s.Primary); b != nil {
+		if o, ok := cluster.Reports(reports).LastReady(b); ok && o.Role == cluster.RolePrimary && o.SystemID == s.SystemID && o.Timeline == s.Timeline {
+			k.PrimaryServer = identityOf(o)
+		}
+	}
 	return k
 }
 

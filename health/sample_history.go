@@ -25,13 +25,14 @@ type roundPosition struct {
 	lsn   cluster.LSN
 }
 
-// add returns r with one more round. It discards the history if the primary or the timeline has changed.
+// add returns r with one more round. It discards the history if the primary or the timeline has changed, or
+// if the WAL position has gone back, as it does when an operator adopts restored data.
 func (r sampleHistory) add(primary string, timeline uint32, round uint64, lsn cluster.LSN) sampleHistory {
-	if r.primary != primary || r.timeline != timeline {
+	if n := len(r.all); r.primary != primary || r.timeline != timeline || n > 0 && lsn < r.all[n-1].lsn {
 		r = sampleHistory{primary: primary, timeline: timeline}
 	}
 	// If no WAL was written since the last round, update that round's entry instead of adding one.
-	if n := len(r.all); n > 0 && r.all[n-1].lsn >= lsn {
+	if n := len(r.all); n > 0 && r.all[n-1].lsn == lsn {
 		r.all[n-1].round = round
 		return r
 	}

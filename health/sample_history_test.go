@@ -34,4 +34,6 @@ func TestRoundsReplayed(t *testing.T) {
 	r = r.add("q", 2, 5000, 100)
 	want(1, 1e6, 0, 0)
 	want(2, 100, 0, 5000)
+	r = r.add("q", 2, 5001, 50) // restored data has a lower position
+	want(2, 50, 0, 5001)
 }

@@ -168,32 +168,6 @@ func (s *Server) attach(ctx context.Context, r *request) error {
 	return r.out.end("%s is attached and will be used as soon as it passes the health checks", o.Node)
 }
 
-// adopt makes the system identifier of a running primary the cluster's system identifier.
-func (s *Server) adopt(ctx context.Context, r *request) error {
-	o, err := s.decodeNodeRequest(r)
-	if err != nil {
-		return err
-	}
-	reports, err := s.reports(ctx)
-	if err != nil {
-		return err
-	}
-	b := s.deps.Cluster.State().Backend(o.Node)
-	l := agentReport(reports, b.Agent, b.Name)
-	switch {
-	case l == nil:
-		return conflict("%s has no agent, or its agent does not report to the leader", b.Name)
-	case l.Server != cluster.ServerPrimary:
-		return conflict("%s is not running as a primary: its state is %s", b.Name, l.Server)
-	}
-	if _, _, err := s.propose(ctx, r, cluster.Command{
-		Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: l.Timeline, SystemID: l.SystemID, History: l.History, Renew: true,
-	}); err != nil {
-		return err
-	}
-	return r.out.end("%s is the primary; the other servers will be rebuilt from it", b.Name)
-}
-
 func (s *Server) detach(ctx context.Context, r *request) error {
 	o, err := s.decodeNodeRequest(r)
 	if err != nil {

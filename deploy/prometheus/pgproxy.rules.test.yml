@@ -49,6 +49,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_replaced", backend="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_adopted", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="writes_fail", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="commits_wait", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="address_unavailable", backend=""}', values: 1x90}
@@ -92,6 +93,7 @@ tests:
         expr: count by (alertname, backend, member, severity) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="PgproxyAddressUnavailable", severity="critical"}', value: 1}
+          - {labels: '{alertname="PgproxyNotAdopted", backend="h2", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyCannotServe", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyLoopStalled", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyNeedsAttention", member="h2", severity="warning"}', value: 1}

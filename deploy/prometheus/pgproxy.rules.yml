@@ -17,6 +17,13 @@ groups:
         annotations:
           summary: "The primary {{ $labels.backend }} has failed and no standby was promoted"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyNotAdopted
+        expr: max by (job, backend) (pgproxy_problem{kind="not_adopted"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary {{ $labels.backend }} gets no writes until an operator adopts it"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyWritesFail
         expr: max by (job, backend) (pgproxy_problem{kind="writes_fail"}) == 1
         for: 1m

@@ -332,10 +332,15 @@ func (e *edit) setRole(b *Backend, c Command) error {
 
 // adoptPrimary records b as the primary. To protect acknowledged writes, it requires b to be on a newer
 // timeline than the recorded one (S6). The same timeline is allowed only if b is the last primary or shares
-// its DRBD disk, or if no last primary is recorded.
+// its DRBD disk, or if no last primary is recorded. Command.Renew and Command.Override lift these conditions.
 func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if c.Renew {
 		if err := e.replaceClusterData(b, c); err != nil {
+			return err
+		}
+	}
+	if c.Override {
+		if err := e.forgetLineage(b, c); err != nil {
 			return err
 		}
 	}
@@ -421,6 +426,21 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	return nil
 }
 
+// forgetLineage discards the facts about earlier primaries that would keep b from being adopted with the
+// timeline and system identifier of c.
+func (e *edit) forgetLineage(b *Backend, c Command) error {
+	switch {
+	case e.Operation != nil:
+		return fmt.Errorf("a %s is under way", e.Operation.Kind)
+	case e.Primary == b.Name && e.SystemID == c.SystemID && e.Timeline == c.Timeline:
+		return nil
+	case e.SystemID != c.SystemID || e.Timeline > c.Timeline:
+		e.SystemID, e.History, e.PrimaryTerms = 0, nil, nil
+	}
+	e.Timeline, e.Sync, e.Guarantee, b.Rebuild = 0, Sync{}, nil, false
+	return nil
+}
+
 // recordPrimaryTerm records which backend is the primary of the recorded timeline.
 func (e *edit) recordPrimaryTerm(backend string) {
 	next := slices.DeleteFunc(slices.Clone(e.PrimaryTerms), func(r PrimaryTerm) bool { return r.Timeline == e.Timeline })
@@ -478,6 +498,10 @@ func (e *edit) clearPrimary(reason string) {
 }
 
 func (e *edit) markRebuild(b *Backend, c Command) error {
+	if c.Off {
+		e.cancelRebuild(b, c.Reason)
+		return nil
+	}
 	if b.Name == e.Primary {
 		return fmt.Errorf("%s is the primary", b.Name)
 	}
@@ -489,6 +513,18 @@ func (e *edit) markRebuild(b *Backend, c Command) error {
 	}
 	e.setRebuild(b, c.Reason)
 	return nil
+}
+
+// cancelRebuild clears the mark that b needs a rebuild, and cancels a rebuild that is in progress.
+func (e *edit) cancelRebuild(b *Backend, reason string) {
+	if !b.Rebuild && b.Recovery == nil {
+		return
+	}
+	if b.Recovery != nil {
+		e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
+	}
+	b.Rebuild, b.Recovery = false, nil
+	e.addEvent(Event{Kind: EventRebuildCanceled, Backend: b.Name, Reason: reason})
 }
 
 func (e *edit) setRebuild(b *Backend, reason string) {

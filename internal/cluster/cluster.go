@@ -133,6 +133,11 @@ type Observation struct {
 	ProbeDuration time.Duration
 }
 
+// Supersedes reports whether o is a primary of the same cluster as other, but on a newer timeline.
+func (o *Observation) Supersedes(other Observation) bool {
+	return o.Role == RolePrimary && o.SystemID == other.SystemID && o.Timeline > other.Timeline
+}
+
 // Slot is a physical replication slot.
 type Slot struct {
 	Name    string

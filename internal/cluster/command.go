@@ -32,7 +32,7 @@ const (
 	KindSetRole           // sets the Role of a Backend that is not the primary to standby or unknown
 	KindAdoptPrimary      // records Backend as the primary with Timeline, SystemID and History, and ends the operation
 	KindClearPrimary      // leaves the cluster without a primary until one is adopted
-	KindMarkRebuild       // marks a Backend whose WAL has diverged, so that it needs a new base backup
+	KindMarkRebuild       // marks a Backend whose WAL has diverged, so that it needs a new base backup; Off undoes that
 	KindDetach            // takes Backend out of service; not allowed for the primary unless it is down
 	KindAttach            // returns a detached Backend to StatusWaiting
 	// KindBegin starts a failover or switchover (Operation) that replaces the primary named in Backend. It
@@ -180,6 +180,9 @@ type Command struct {
 	// clean shutdown is attempted.
 	Forced bool   `json:"forced,omitempty"`
 	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
+	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
+	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
+	Override bool `json:"override,omitempty"`
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -188,7 +191,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindOutage, c.Forced, slices.Contains(fourthReleaseProblems, c.Problem):
+	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem):
 		return FourthRelease
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
@@ -279,7 +282,11 @@ func (c Command) String() string {
 		b.WriteString(map[bool]string{false: " on", true: " off"}[c.Off])
 	case KindFormat:
 		fmt.Fprintf(&b, " %d", c.Format)
-	case KindClearPrimary, KindMarkRebuild, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindMarkRebuild:
+		if c.Off {
+			b.WriteString(" off")
+		}
+	case KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {

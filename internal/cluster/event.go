@@ -69,12 +69,13 @@ const (
 	EventTrouble
 	EventTroubleOver
 	EventSessionsEnded
-	EventUnprotected  // pgproxy has suspended the guarantee that commits are on a standby
-	EventProtected    // all commits are on a standby again; Detail is how long they were not
-	EventLossAccepted // an operator allows the backend to take over even if it lacks commits
-	EventDiskBehind   // the backend's DRBD disk no longer receives writes
-	EventDiskCurrent  // the backend's DRBD disk is up to date again
-	EventStandbyNames // the standbys' application_names change; requires FourthRelease
+	EventUnprotected     // pgproxy has suspended the guarantee that commits are on a standby
+	EventProtected       // all commits are on a standby again; Detail is how long they were not
+	EventLossAccepted    // an operator allows the backend to take over even if it lacks commits
+	EventDiskBehind      // the backend's DRBD disk no longer receives writes
+	EventDiskCurrent     // the backend's DRBD disk is up to date again
+	EventStandbyNames    // the standbys' application_names change; requires FourthRelease
+	EventRebuildCanceled // the backend is no longer marked for a rebuild; requires FourthRelease
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -126,6 +127,7 @@ var eventForms = []struct{ name, text string }{
 	EventDiskBehind:       {"disk_behind", "its DRBD disk no longer receives writes"},
 	EventDiskCurrent:      {"disk_current", "its DRBD disk is up to date"},
 	EventStandbyNames:     {"standby_names", "application names: %s"},
+	EventRebuildCanceled:  {"rebuild_canceled", "is no longer marked for a rebuild"},
 }
 
 var eventNames = func() (words []string) {

@@ -60,6 +60,9 @@ func (e *edit) recordChange(before *State, c Command) {
 		i := Interruption{Since: e.at.Add(-c.Silent), Reason: c.Reason}
 		if o := e.Operation; o != nil {
 			i.Kind, i.Reason = o.Kind, o.Reason
+		} else if old := before.Backend(before.Primary); old.Status == StatusDown && old.Since.Before(i.Since) && e.Format >= FourthRelease {
+			// Writes stopped when the primary went down, and not when it returned as a standby.
+			i.Since = old.Since
 		}
 		e.Interruption = &i
 	} else if !is || was && before.Primary == e.Primary && before.Timeline == e.Timeline {
@@ -76,7 +79,9 @@ func (e *edit) recordChange(before *State, c Command) {
 		// when the old primary went down.
 		change.NoWrites = e.at.Sub(old.Since)
 	}
-	if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
+	if c.Override && change.From != "" && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) {
+		change.Unknown = "the cluster has the data of " + change.To + " now"
+	} else if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
 		// Nothing is lost if the same server continues, or if a switchover has sent all WAL to the new
 		// primary.
 		change.Lost = &Loss{}

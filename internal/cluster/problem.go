@@ -27,6 +27,7 @@ type ProblemKind uint8
 const (
 	ProblemUnknown            ProblemKind = iota
 	ProblemNotReplaced                    // the primary is lost and no server is promoted; Detail is the reason
+	ProblemNotAdopted                     // a primary gets no writes until an operator adopts it; Detail is its name
 	ProblemWritesFail                     // writes on the primary fail; Detail is the reason
 	ProblemCommitsWait                    // too few synchronous standbys are connected; Detail is synchronous_standby_names
 	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail has the address and the reason
@@ -84,6 +85,7 @@ var problemForms = []struct {
 }{
 	ProblemUnknown:            {"", "%s", false},
 	ProblemNotReplaced:        {"not_replaced", "%s", false},
+	ProblemNotAdopted:         {"not_adopted", "the server runs as a primary, but pgproxy cannot tell that it has the current data; if it has, run pgproxy adopt %s", false},
 	ProblemWritesFail:         {"writes_fail", "no client can write: %s", false},
 	ProblemCommitsWait:        {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back", false},
 	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s", false},
@@ -125,7 +127,7 @@ var problemForms = []struct {
 // fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
-	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
+	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemNotAdopted,
 }
 
 var problemNames = func() (words []string) {
@@ -231,6 +233,8 @@ func (l *Local) Known() (all []Problem) {
 // resolvedText returns the text of the event that ends a problem of this kind.
 func (k ProblemKind) resolvedText() string {
 	switch k {
+	case ProblemNotAdopted:
+		return "no longer waits to be adopted"
 	case ProblemNotStreaming:
 		return "streams again"
 	case ProblemLoginRefused:

@@ -1,6 +1,9 @@
 package cluster
 
-import "time"
+import (
+	"errors"
+	"time"
+)
 
 // Report is the status that a member sends to the leader with each lease request, and immediately after a
 // change. It is not replicated. It contains ages instead of timestamps, because the hosts' clocks are not
@@ -96,6 +99,34 @@ type ProbeResult struct {
 	// probe.
 	CommitWaits bool      `json:"commit_waits,omitempty"`
 	Evidence    *Evidence `json:"evidence,omitempty"` // nil if the member runs an older release
+}
+
+// Observation converts the result of a probe that ended at the given time.
+func (r *ProbeResult) Observation(at time.Time) Observation {
+	o := Observation{
+		Backend: r.Backend, Address: r.Address, At: at, ProbeDuration: r.Took,
+		Alive: r.Alive, Ready: r.Ready, Refused: r.Refused, Failures: r.Failures,
+		Role: r.Role, SystemID: r.SystemID, Timeline: r.Timeline, LSN: r.LSN, LagBytes: r.LagBytes,
+		PostmasterAt: r.PostmasterAt, Streaming: r.Streaming,
+	}
+	if r.Error != "" {
+		o.Err = errors.New(r.Error)
+	}
+	return o
+}
+
+// LastReady returns the newest of the members' probes that ran its query on b's current address. It returns
+// false if no member's last probe did.
+func (all Reports) LastReady(b *Backend) (last Observation, ok bool) {
+	for _, r := range all {
+		for i := range r.Probes {
+			p := &r.Probes[i]
+			if at := r.At.Add(-p.Age); p.Backend == b.Name && p.Address == b.Address && p.Ready && (!ok || at.After(last.At)) {
+				last, ok = p.Observation(at), true
+			}
+		}
+	}
+	return last, ok
 }
 
 // Evidence holds the timings that distinguish a dead backend from a slow one. All durations are measured at

@@ -47,6 +47,7 @@ func listOf(expr string) rule { return matching(expr + `(?:, ` + expr + `)*`) }
 var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemUnknown:            Text,
 	cluster.ProblemNotReplaced:        Text,
+	cluster.ProblemNotAdopted:         oneOf("NAME"),
 	cluster.ProblemWritesFail:         Text,
 	cluster.ProblemCommitsWait:        always("synchronous_standby_names"), // the detail lists application names
 	cluster.ProblemAddressUnavailable: nil,                                 // never in the State; pcp derives it from the Reports
@@ -142,6 +143,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventProtected:        {oneOf("DURATION"), Text},
 	cluster.EventLossAccepted:     {reason: Text},
 	cluster.EventDiskBehind:       {reason: Text},
+	cluster.EventRebuildCanceled:  {nil, Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
 }

@@ -149,6 +149,9 @@ it streams
 the only primary
 promoted again
 promoted outside of pgproxy
+pgproxy does not manage the servers
+it leads to the same server as NAME
+NAME is a primary on timeline NUMBER, and no standby follows NAME
 the former primary is back
 it runs as a standby
 its system identifier changed

@@ -87,7 +87,7 @@ func TestDecisionsArePublic(t *testing.T) {
 	// command matches the output of a script for a command, and captures its reason.
 	command := regexp.MustCompile(`^[a-z][^:=]*: (.*)`)
 	// noReason matches lines that are not commands, and problems whose text is fixed by their kind.
-	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (the primary gets|the standby does not stream|the server refuses|the rebuild|the split|split brain|the agent cannot|.* again$)`)
+	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (the primary gets|the standby does not stream|the server refuses|the rebuild|the split|split brain|the agent cannot|the server runs as a primary|no longer waits|.* again$)`)
 	// foreign matches the error messages that the scripts invent for agents and servers.
 	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
 	scripts, _ := filepath.Glob("../../failover/testdata/*")

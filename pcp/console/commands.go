@@ -196,17 +196,21 @@ Use the subcommands add and remove to change the membership.`,
 func (c *console) adoptCommand() *cobra.Command {
 	return c.confirmable(&cobra.Command{
 		Use:   "adopt NODE",
-		Short: "Make one server's data the cluster's data after a major upgrade",
-		Long: `Accept NODE, which must be running as a primary, as the primary of the cluster even though its
-system identifier has changed. Use this command after pg_upgrade or after restoring a dump, both
-of which create a new system identifier.
+		Short: "Accept a running primary that pgproxy does not use by itself",
+		Long: `Accept NODE, which must be running as a primary, as the primary of the cluster.
 
-All other servers are rebuilt from NODE. Their old data is deleted when the rebuilt servers are
-streaming. The command is rejected while another server is the primary.`,
+If pgproxy manages the servers, use this command after pg_upgrade or after restoring a dump, both
+of which create a new system identifier. All other servers are rebuilt from NODE. Their old data
+is deleted when the rebuilt servers are streaming. The command is rejected while another server is
+the primary.
+
+If another tool manages the servers, NODE can have any system identifier and any timeline, for
+example after a restore. pgproxy then only sends the writes to NODE, and changes no server. The
+command is rejected while an attached server runs as a primary on a newer timeline.`,
 		Args: exactArgs("NODE"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string {
-				return printable(fmt.Sprintf("Use the data of %s for the whole cluster? All other servers will be rebuilt from it and their old data deleted.", args[0]))
+				return printable(fmt.Sprintf("Use the data of %s for the whole cluster? If pgproxy manages the other servers, it will rebuild them and delete their old data.", args[0]))
 			}); err != nil {
 				return "", err
 			}

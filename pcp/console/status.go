@@ -217,11 +217,11 @@ func legacyKind(p pcp.Problem) string {
 // findProblems returns the problems that need an operator, and the notes that do not.
 func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProblem) {
 	all, notes = []statusProblem{}, []statusProblem{}
-	agentErrorListed := make(map[string]bool) // servers whose agent error is already covered by a listed problem
+	explained := make(map[string]bool) // servers whose status or agent error is already covered by a listed problem
 	for _, p := range s.Watchdog.Problems {
 		t := statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
-		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" {
-			agentErrorListed[p.Node] = true
+		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" || p.Kind == "not_adopted" {
+			explained[p.Node] = true
 		}
 		switch {
 		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // the agent is retrying the rebuild
@@ -257,7 +257,7 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 		}
 		t := statusProblem{Node: h.Name, Reason: why[h.Name]}
 		switch a := h.Agent; {
-		case agentErrorListed[h.Name]:
+		case explained[h.Name]:
 			continue
 		case a != nil && a.Trouble != "":
 			t.Kind, t.Reason = "agent", pcp.Brief(a.Trouble)

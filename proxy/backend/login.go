@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -54,6 +55,14 @@ type Conn struct {
 	// Defaults holds the server's default values of the settings that ALTER ROLE or ALTER DATABASE override
 	// for this connection.
 	Defaults auth.SettingDefaults
+
+	inRecovery bool // result of pg_is_in_recovery() after the login; false if the query did not run
+}
+
+// onStandby reports whether the server was a standby at the login. PostgreSQL 13 does not report
+// in_hot_standby, and a replication connection runs no query, so both sources are needed.
+func (c *Conn) onStandby() bool {
+	return c.inRecovery || slices.Contains(c.Params, pgwire.Parameter{Name: "in_hot_standby", Value: "on"})
 }
 
 // terminate sends a Terminate message and closes the connection.
@@ -90,6 +99,14 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 			return nil, refused
 		}
 		return nil, fmt.Errorf("log in on backend %q: %w", b.Name, err)
+	}
+	if t != nil && conn.onStandby() {
+		// The primary has come back as a standby, and no probe has noticed yet. Treat it like a server that
+		// is still starting, so that writes keep waiting instead of failing.
+		conn.terminate()
+		const message = "the server is a standby, but the cluster state still names it as the primary"
+		raw := pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.CannotConnectNow, message, "", "")
+		return nil, &pgwire.ServerError{Backend: b.Name, Raw: raw, Code: pgerrcode.CannotConnectNow, Message: message}
 	}
 	return conn, nil
 }

@@ -1,0 +1,199 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// This file has the steps for a cluster whose servers another tool or an operator promotes. They rely on
+// probes alone. Once exactly one primary runs, they either adopt it or report that an operator must.
+
+// unadoptedWait is how long a cluster that has never had a primary may take to adopt one by itself before the
+// operator is asked to.
+const unadoptedWait = 3 * time.Second
+
+// releaseAgentWork cancels everything in the State that only an agent could finish: a failover or switchover,
+// a rebuild, and the mark that a server needs a rebuild. Such entries remain from an earlier release, or from
+// a time when failover.mode was managed.
+func releaseAgentWork(p *pass) {
+	if p.managed() || p.state.Format < cluster.FourthRelease {
+		return
+	}
+	const why = "pgproxy does not manage the servers"
+	if o := p.state.Operation; o != nil {
+		if o.Phase == cluster.PhasePromote {
+			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: o.Candidate, Reason: why})
+		}
+		p.end(why)
+	}
+	for _, b := range p.state.Backends {
+		if b.Rebuild || b.Recovery != nil {
+			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Off: true, Reason: why})
+		}
+	}
+}
+
+// followsPromotions reports whether pgproxy moves to a primary that another tool has promoted. If pgproxy
+// manages failover itself, it leaves such a server to the operator (S6).
+func (p *pass) followsPromotions() bool {
+	return p.in.Mode != ModeOff && !p.managed() && p.state.Operation == nil && p.state.LastPrimary() != ""
+}
+
+// leaveDesertedPrimary stops using a primary that is still running, if another server is a primary on a newer
+// timeline and no standby follows the recorded one. The other tool has then probably replaced the primary
+// without being able to stop it, and will discard its further commits.
+func leaveDesertedPrimary(p *pass) {
+	b := p.state.Backend(p.state.Primary)
+	if !p.followsPromotions() || b == nil {
+		return
+	}
+	if o, probed := p.observation(b); !probed || b.Status == cluster.StatusDown && !o.Ready {
+		return
+	}
+	if newer := p.newerPrimaries(b.Name); len(newer) > 0 && !p.hasFollower(p.state.Timeline) && !p.standbyUnknown() {
+		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: fmt.Sprintf("%s is a primary on timeline %d, and no standby follows %s", newer[0].Backend, newer[0].Timeline, b.Name)})
+	}
+}
+
+// hasFollower reports whether a standby of this cluster streams on the given timeline.
+func (p *pass) hasFollower(timeline uint32) bool {
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		o, ok := p.readyObservation(b)
+		return ok && o.Role == cluster.RoleStandby && p.sameCluster(o) && o.Streaming && o.Timeline == timeline
+	})
+}
+
+// standbyUnknown reports whether a standby is in doubt. It may still follow the primary.
+func (p *pass) standbyUnknown() bool {
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool { return b.Role == cluster.RoleStandby && p.inDoubt(b) })
+}
+
+// inDoubt reports whether b has not responded to a recent probe, but is neither down nor detached.
+func (p *pass) inDoubt(b *cluster.Backend) bool {
+	o, probed := p.observation(b)
+	return (!probed || !o.Alive) && b.Status != cluster.StatusDown && b.Status != cluster.StatusDetached
+}
+
+// adoptExternalPromotion adopts a server that another tool or an operator has promoted. The recorded primary
+// must be down, demoted or deserted, and exactly one other primary must be on a newer timeline. A primary on
+// the same or an older timeline cannot have all acknowledged commits.
+//
+// If the former primary still runs as a primary, a standby must follow the new one. Otherwise a failover
+// cannot be distinguished from a standby that was promoted for a test, and neither server gets writes.
+func adoptExternalPromotion(p *pass) {
+	if b := p.state.Backend(p.state.Primary); !p.followsPromotions() || b != nil && b.Status != cluster.StatusDown {
+		return
+	}
+	former, contested := p.formerPrimaryRuns()
+	if b := p.state.Backend(p.state.Former); b != nil && b.Role != cluster.RoleStandby && p.inDoubt(b) {
+		p.wait("%s may still be a primary: %s", b.Name, p.describeBackends())
+		return
+	}
+	switch promoted := p.newerPrimaries(p.state.LastPrimary()); {
+	case len(promoted) == 0:
+		p.wait("no primary on a timeline newer than %d: %s", p.state.Timeline, p.describeBackends())
+	case len(promoted) > 1:
+		p.wait("%d primaries on a timeline newer than %d: %s", len(promoted), p.state.Timeline, p.describeBackends())
+	case !contested || former.Timeline != promoted[0].Timeline && p.hasFollower(promoted[0].Timeline):
+		p.adopt(promoted[0], "promoted outside of pgproxy")
+	}
+}
+
+// A backend's address can lead to different servers over time, as a cloud's writer and reader endpoints do.
+// Two backends can therefore be the same server. They are called aliases here.
+
+// ServerIdentity identifies one run of a server on one timeline, regardless of the address that leads to it.
+type ServerIdentity struct {
+	SystemID uint64
+	Timeline uint32
+	Started  int64 // pg_postmaster_start_time() in microseconds since 1970
+}
+
+// identityOf returns the identity of the server that a successful probe has reached. It returns the zero
+// value if the probe has no start time.
+func identityOf(o cluster.Observation) ServerIdentity {
+	if o.PostmasterAt.IsZero() {
+		return ServerIdentity{}
+	}
+	return ServerIdentity{o.SystemID, o.Timeline, o.PostmasterAt.UnixMicro()}
+}
+
+// is reports whether the probe o has reached the server with this identity, running as a primary.
+func (id ServerIdentity) is(o cluster.Observation) bool {
+	return id != ServerIdentity{} && o.Role == cluster.RolePrimary && id == identityOf(o)
+}
+
+// primaryIdentity returns the identity of the server that was last seen as the recorded primary, or the zero
+// value if it is unknown or pgproxy manages the servers.
+func (p *pass) primaryIdentity() ServerIdentity {
+	id := p.in.Known.trackPrimaryServer(&p.state, p.in.Reports).PrimaryServer
+	if p.managed() || id.SystemID != p.state.SystemID || id.Timeline != p.state.Timeline {
+		return ServerIdentity{}
+	}
+	return id
+}
+
+// followPrimaryAlias records another backend as the primary if that backend leads to the primary's server,
+// and the recorded backend no longer does. It also returns to the backend that was the primary before the
+// last promotion. That backend is the writer endpoint, and the promotion was merely seen through the reader
+// endpoint first.
+func followPrimaryAlias(p *pass) {
+	if p.state.Operation != nil || p.state.Format < cluster.FourthRelease {
+		return
+	}
+	id, previous := p.primaryIdentity(), ""
+	if terms := p.state.PrimaryTerms; len(terms) > 1 {
+		previous = terms[len(terms)-2].Backend
+	}
+	b := p.state.Backend(p.state.Primary)
+	lost, next := b == nil || b.Status == cluster.StatusDown, ""
+	for _, alias := range p.activeBackends() {
+		if o, ok := p.readyObservation(alias); ok && id.is(o) && (alias.Name == previous || lost && next == "") {
+			next = alias.Name
+		}
+	}
+	if next != "" && next != p.state.LastPrimary() {
+		p.propose(cluster.Command{
+			Kind: cluster.KindAdoptPrimary, Backend: next, Timeline: id.Timeline, SystemID: id.SystemID, Override: true,
+			Reason: "it leads to the same server as " + p.state.LastPrimary(),
+		})
+	}
+}
+
+// isPrimaryAlias reports whether the probe o of another backend has reached the recorded primary's server.
+func (p *pass) isPrimaryAlias(o cluster.Observation) bool {
+	return p.state.Primary != "" && p.primaryIdentity().is(o)
+}
+
+// reportUnadoptedPrimaries records a problem for each primary that gets no writes until an operator adopts
+// it, and ends the problem when that is no longer so.
+func reportUnadoptedPrimaries(p *pass) {
+	if p.state.Format < cluster.FourthRelease {
+		return
+	}
+	for _, b := range p.activeBackends() {
+		p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotAdopted, Backend: b.Name, Detail: b.Name}, !p.needsAdoption(b))
+	}
+}
+
+// needsAdoption reports whether b runs as a primary while the cluster has no primary that accepts logins. It
+// is false for a server that a running primary on a newer timeline supersedes.
+func (p *pass) needsAdoption(b *cluster.Backend) bool {
+	o, ok := p.readyObservation(b)
+	if p.managed() || !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary {
+		return false
+	}
+	if primary, recorded, ready := p.recordedPrimary(); primary != nil && primary.Status != cluster.StatusDown && (ready || !recorded.Alive) {
+		return false
+	}
+	if p.state.LastPrimary() == "" && (p.timeInStatus(b) < unadoptedWait || slices.ContainsFunc(p.activeBackends(), p.startsUp)) {
+		return false
+	}
+	return !slices.ContainsFunc(p.activeBackends(), func(other *cluster.Backend) bool {
+		newer, ok := p.readyObservation(other)
+		return ok && newer.Supersedes(o)
+	})
+}

@@ -1,0 +1,29 @@
+package cluster
+
+import (
+	"testing"
+	"time"
+)
+
+// TestChangeCountsFromPrimaryDown checks that the time without writes includes the time for which the primary
+// was down before it returned as a standby. Older format levels must keep their result.
+func TestChangeCountsFromPrimaryDown(t *testing.T) {
+	for format, want := range map[int]time.Duration{ThirdRelease: time.Second, FourthRelease: 11 * time.Second} {
+		s, at := State{Format: format}, func(seconds int64) time.Time { return time.Unix(seconds, 0) }
+		for _, c := range []Command{
+			{Kind: KindConfigure, At: at(1), Backends: []Spec{{Name: "h1", Address: "h1:5432"}}},
+			{Kind: KindAdoptPrimary, At: at(2), Backend: "h1", Timeline: 1, SystemID: 7},
+			{Kind: KindSetStatus, At: at(10), Backend: "h1", Status: StatusDown},
+			{Kind: KindClearPrimary, At: at(20)},
+			{Kind: KindAdoptPrimary, At: at(21), Backend: "h1", Timeline: 2, SystemID: 7},
+		} {
+			var err error
+			if s, err = Apply(s, c); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := s.LastChange().NoWrites; got != want {
+			t.Errorf("format %d: no writes for %v, want %v", format, got, want)
+		}
+	}
+}
