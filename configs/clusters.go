@@ -9,13 +9,14 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
 // MainCluster is the name of the cluster that the top-level sections describe.
-const MainCluster = "main"
+const MainCluster = pcp.MainCluster
 
 // ClusterConfig is an entry of `clusters`. After parsing, its sections include the values that they inherit
 // from the top level.

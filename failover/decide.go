@@ -77,7 +77,7 @@ func Decide(in Input) Decision {
 	for _, step := range steps {
 		step(p)
 	}
-	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil {
+	if b := p.state.Backend(p.state.Primary); b != nil && b.Status != cluster.StatusDown && p.state.Operation == nil || p.withoutBackends() {
 		p.waiting = ""
 	} else if p.waiting == "" { // no step has given a more specific reason
 		p.waiting = p.describeBackends()
@@ -175,6 +175,11 @@ func (p *pass) propose(c cluster.Command) {
 		p.state = next
 		p.commands = append(p.commands, c)
 	}
+}
+
+// withoutBackends reports whether the configuration has no backends, so that the members only share virtual IPs.
+func (p *pass) withoutBackends() bool {
+	return p.in.Backends != nil && len(p.in.Backends)+len(p.state.Backends) == 0
 }
 
 func (p *pass) wait(format string, args ...any) {

@@ -31,6 +31,7 @@ var ErrInterrupted = errors.New("the connection to pgproxy was lost")
 type Client struct {
 	http   *http.Client
 	base   string
+	prefix string // part of the path that selects a cluster
 	server string // socket path, address or member name to show in error messages
 	token  string
 }
@@ -173,7 +174,7 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 		}
 		body = bytes.NewReader(data)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, c.base+"/v1/"+path, body)
+	req, err := http.NewRequestWithContext(ctx, method, c.base+"/v1/"+c.prefix+path, body)
 	if err != nil {
 		return nil, fmt.Errorf("create request: %w", err)
 	}

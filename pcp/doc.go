@@ -36,6 +36,7 @@
 //	GET  /v1/events           []Event    ?follow=1 streams each new event
 //	GET  /v1/history          []Change
 //	GET  /v1/config           Running
+//	GET  /v1/clusters         []string   empty unless the configuration has a clusters section
 //	POST /v1/adopt            {"node"}
 //	POST /v1/attach           {"node"}
 //	POST /v1/detach           {"node", "for_seconds"}
@@ -51,6 +52,9 @@
 //	POST /v1/profile          {"seconds"}                      streams one profile in base64
 //	POST /v1/reload           {}
 //	POST /v1/stop             {}
+//
+// Each endpoint also exists below /v1/clusters/NAME/, where it applies to that cluster. If a member has several
+// clusters, it refuses requests that concern a cluster but name none.
 //
 // The response to a successful command is {"done": "description of the result"}. A stream is a sequence of
 // {"item": ...} lines, with a {} keepalive line about every five seconds. Its last line is {"done": ...}

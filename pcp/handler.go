@@ -82,6 +82,7 @@ func (s *Server) verbs() map[string]verb {
 		"GET events":   s.events,
 		"GET history":  s.history,
 		"GET config":   s.config,
+		"GET clusters": s.clusters,
 
 		"POST adopt":           s.awaitState(s.adopt),
 		"POST attach":          s.awaitState(s.attach),
@@ -150,15 +151,14 @@ func (s *Server) awaitMajority(ctx context.Context, late <-chan time.Time) error
 
 // handler returns the HTTP handler for all endpoints.
 func (s *Server) handler() http.Handler {
-	verbs := s.verbs()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		out := newResponse(w)
-		name, ok := strings.CutPrefix(r.URL.Path, "/v1/")
-		run, known := verbs[r.Method+" "+name]
-		if !ok || !known {
+		out.log = s.log
+		cluster, name := splitPath(r.URL.Path)
+		if s.endpoints[r.Method+" "+name] == nil {
 			name = ""
 		}
-		err := s.handleRequest(r, name, run, out)
+		err := s.handleRequest(r, cluster, name, out)
 		if err != nil {
 			out.fail(err)
 		}
@@ -169,8 +169,8 @@ func (s *Server) handler() http.Handler {
 	})
 }
 
-// handleRequest authenticates a request, reads its body and calls run.
-func (s *Server) handleRequest(r *http.Request, name string, run verb, out *response) error {
+// handleRequest authenticates a request, reads its body and calls the endpoint with the given name.
+func (s *Server) handleRequest(r *http.Request, cluster, name string, out *response) error {
 	by, err := s.authenticate(r)
 	if err != nil {
 		out.w.Header().Set("Connection", "close") // free the connection slot that an unauthenticated client occupies
@@ -178,20 +178,25 @@ func (s *Server) handleRequest(r *http.Request, name string, run verb, out *resp
 	}
 	by = withSudoUser(by, r.Header)
 	out.by = by
-	if run == nil || name == "" {
+	if name == "" {
 		return httpErrorf(http.StatusNotFound, "unknown request %s %s", r.Method, r.URL.Path)
 	}
 	body, err := readBody(out, r)
 	if err != nil {
 		return err
 	}
-	cut := s.deps.cutOff()
+	target, err := s.serverFor(cluster, r.Method+" "+name)
+	if err != nil {
+		return err
+	}
+	out.log = target.log
+	cut := target.deps.cutOff()
 	if cut != nil && r.Method == http.MethodGet {
 		if err := cut.setHeader(out.w.Header()); err != nil {
 			return err
 		}
 	}
-	return run(r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cutOff: cut})
+	return target.endpoints[r.Method+" "+name](r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cutOff: cut})
 }
 
 // readBody reads the request body, subject to maxBody and readTimeout.
@@ -223,8 +228,8 @@ func (s *Server) logRequest(r *http.Request, name string, out *response, err err
 		return
 	}
 	if err != nil {
-		s.log.Info("operator request failed", "verb", name, "by", out.by, "error", err)
+		out.log.Info("operator request failed", "verb", name, "by", out.by, "error", err)
 		return
 	}
-	s.log.Info("operator command completed", "verb", name, "by", out.by, "result", out.done)
+	out.log.Info("operator command completed", "verb", name, "by", out.by, "result", out.done)
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/http"
 	"time"
 )
@@ -21,7 +22,8 @@ type response struct {
 	control *http.ResponseController
 	status  int // HTTP status that was sent; 0 before the first write
 	done    string
-	by      string // name of the operator, for the pgproxy log
+	by      string       // name of the operator, for the pgproxy log
+	log     *slog.Logger // logger of the cluster that the request concerns
 }
 
 func newResponse(w http.ResponseWriter) *response {

@@ -68,6 +68,18 @@ type Deps struct {
 	// Managed is true if failover.mode is managed. Otherwise promote and recover are rejected.
 	Managed bool
 
+	// Name is the name of the cluster.
+	Name string
+	// Clusters returns the servers of all clusters that have backends, or nil if the configuration has no
+	// clusters section. Only the server of MainCluster has this function. It listens and authenticates for the
+	// others, which are created with an empty Config and never run.
+	Clusters func() []*Server
+	// NoBackends reports whether the configuration has no backends for the cluster, which then only manages the
+	// members and the virtual IPs. It may be nil.
+	NoBackends func() bool
+	// Retired is closed when the cluster is removed or restarted, which ends the streams about it. It may be nil.
+	Retired <-chan struct{}
+
 	Cluster Cluster
 	// Ready is closed when Cluster has caught up with the leader. Commands that change the cluster wait for
 	// it, because they are validated against the cluster state.
@@ -124,16 +136,20 @@ type Deps struct {
 	Registerer prometheus.Registerer
 }
 
+// HasNoBackends returns the result of NoBackends, or false if that function is nil.
+func (d *Deps) HasNoBackends() bool { return d.NoBackends != nil && d.NoBackends() }
+
 // Server serves the operator API of one member.
 type Server struct {
-	cfg     Config
-	deps    Deps
-	log     *slog.Logger
-	metrics *metrics
-	token   atomic.Value               // the operator token, as a string
-	tls     atomic.Pointer[tls.Config] // nil if there is neither secret nor token, which disables TCP
-	refused logthrottle.Throttle
-	guesses halfopen.Guesses
+	cfg       Config
+	deps      Deps
+	log       *slog.Logger
+	metrics   *metrics
+	endpoints map[string]verb            // by method and name, such as "GET nodes"
+	token     atomic.Value               // the operator token, as a string
+	tls       atomic.Pointer[tls.Config] // nil if there is neither secret nor token, which disables TCP
+	refused   logthrottle.Throttle
+	guesses   halfopen.Guesses
 
 	mu struct {
 		sync.Mutex
@@ -145,6 +161,7 @@ type Server struct {
 // New returns a server. It does not open any listener.
 func New(cfg Config, deps Deps) (*Server, error) {
 	s := &Server{cfg: cfg, deps: deps, log: deps.Logger.With("part", "pcp")}
+	s.endpoints = s.verbs()
 	s.mu.addresses = make(map[string]net.Addr)
 	var err error
 	if s.metrics, err = newMetrics(deps.Registerer); err != nil {

@@ -39,6 +39,8 @@ func (s *Server) follow(ctx context.Context, r *request, check func(*cluster.Sta
 		select {
 		case <-ctx.Done():
 			return s.streamEnd(ctx, r)
+		case <-s.deps.Retired:
+			return fmt.Errorf("the cluster %s was removed or restarted", s.deps.Name)
 		case <-changed:
 		case <-tick.C:
 		}

@@ -15,9 +15,11 @@ type Watchdog struct {
 	Quorum   bool   `json:"quorum"`   // true if a majority of the members is connected to the leader
 	Failover bool   `json:"failover"` // false if an operator has disabled automatic failover
 	// External is true if failover.mode is not managed, so pgproxy itself never replaces a lost primary.
-	External bool     `json:"external,omitempty"`
-	Paused   *Pause   `json:"paused"` // null unless the cluster is paused
-	Members  []Member `json:"members"`
+	External bool `json:"external,omitempty"`
+	// NoBackends is true for the cluster main if the configuration has backends only in its clusters section.
+	NoBackends bool     `json:"no_backends,omitempty"`
+	Paused     *Pause   `json:"paused"` // null unless the cluster is paused
+	Members    []Member `json:"members"`
 
 	// Operation is the failover or switchover in progress. It is absent if there is none or the member runs
 	// the first release.
@@ -106,7 +108,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	status, now := d.Watchdog(), time.Now()
 	s = d.withOutage(s, now)
 	w := Watchdog{
-		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum,
+		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
 		Failover: !s.FailoverOff, External: !d.Managed, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
 		Problems: problems(append(s.Standing(), d.derivedProblems(s, reports, now)...), now),
 	}

@@ -95,6 +95,9 @@ You can connect to any member. It forwards commands to the leader and collects d
 other members. Only health, profile, reload and stop apply to the one member that you connect
 to.
 
+If the configuration has several clusters, queries cover all of them unless you choose one with
+--cluster. Commands that change a cluster then require --cluster.
+
 Exit status, unless the help of a command says otherwise:
   0  success
   1  failure; the reason is printed on standard error

@@ -17,6 +17,14 @@ tests:
               summary: Writes fail on h1
               runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
 
+  - name: a healthy cluster does not hide the outage of another one
+    interval: 1m
+    input_series:
+      - {series: 'pgproxy_writes_available{job="pg", instance="h1", cluster="main"}', values: 1x20}
+      - {series: 'pgproxy_writes_available{job="pg", instance="h1", cluster="billing"}', values: 0x20}
+    promql_expr_test:
+      - {eval_time: 2m, expr: 'count by (alertname, cluster) (ALERTS)', exp_samples: [{labels: '{alertname="PgproxyWritesUnavailable", cluster="billing"}', value: 1}]}
+
   - name: an order is one when it is older than expected
     interval: 1m
     input_series:

@@ -330,7 +330,10 @@ failover. To change the primary, use "pgproxy promote".`,
 			if len(args) == 1 {
 				return client.SetFailover(ctx, args[0] == "on")
 			}
-			w, err := client.Watchdog(ctx)
+			if err := c.selectCluster(ctx); err != nil {
+				return "", err
+			}
+			w, err := client.Cluster(c.cluster).Watchdog(ctx)
 			return "failover is " + w.FailoverText(), err
 		}),
 	}

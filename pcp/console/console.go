@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -19,6 +20,7 @@ type console struct {
 	notes   io.Writer // standard error, for messages that are not part of the result
 	prompt  confirmer
 	target  pcp.Target
+	cluster string // cluster that the requests name; empty if they name none
 	format  string
 }
 
@@ -35,6 +37,7 @@ func (c *console) flags(root *cobra.Command) {
 	f.IntVar(&c.target.Port, "port", pcp.DefaultPort, "TCP port of the member (pcp.listen)")
 	f.StringVar(&c.target.SecretFile, "secret-file", pcp.DefaultSecretFile, "file with the members' secret (watchdog.secret_file), for use with --host")
 	f.StringVar(&c.target.TokenFile, "token-file", "", "file with the operator token (pcp.token_file), for use with --host instead of the secret")
+	f.StringVar(&c.cluster, "cluster", "", "name of the cluster, if the configuration has a clusters section")
 	f.StringVarP(&c.format, "output", "o", formatTable, "output format: table or json")
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		c.program, c.notes = cmd.Root().Name(), cmd.ErrOrStderr()
@@ -67,6 +70,8 @@ func (c *console) checkFlags(given func(flag string) bool) error {
 		return usage("--secret-file and --token-file require --host or --port")
 	case given("host") && c.target.Host == "" || given("socket") && c.target.Socket == "":
 		return usage("--host and --socket must not be empty")
+	case given("cluster") && (c.cluster == "" || strings.Contains(c.cluster, "/")):
+		return usage("invalid cluster name %q", c.cluster)
 	case c.target.Port < 1 || c.target.Port > 65535:
 		return usage("invalid port %d: must be 1 to 65535", c.target.Port)
 	}
@@ -79,8 +84,14 @@ func (c *console) checkFlags(given func(flag string) bool) error {
 	return nil
 }
 
-// client returns a client for the member that the flags select.
-func (c *console) client() (*pcp.Client, error) { return pcp.NewClient(c.target) }
+// client returns a client for the member and the cluster that the flags select.
+func (c *console) client() (*pcp.Client, error) {
+	client, err := pcp.NewClient(c.target)
+	if err != nil {
+		return nil, err
+	}
+	return client.Cluster(c.cluster), nil
+}
 
 func (c *console) json() bool { return c.format == formatJSON }
 

@@ -84,7 +84,12 @@ where they apply.`,
 			if follow {
 				return c.followEvents(cmd.Context(), f)
 			}
-			return runQuery(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
+			if f.node != "" { // a server's name is unique only within its cluster
+				if err := c.selectCluster(cmd.Context()); err != nil {
+					return err
+				}
+			}
+			return queryClusters(cmd.Context(), c, func(client *pcp.Client, ctx context.Context) ([]pcp.Event, error) {
 				all, err := client.Events(ctx)
 				if unknown := f.checkNode(ctx, client, all); unknown != nil {
 					return nil, unknown
@@ -157,7 +162,7 @@ The loss is usually unknown until the old primary is back. A line below the tabl
 reason.`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return runQuery(cmd.Context(), c, (*pcp.Client).History, historyTable)
+			return queryClusters(cmd.Context(), c, (*pcp.Client).History, historyTable)
 		},
 	}
 }

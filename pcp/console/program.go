@@ -95,6 +95,9 @@ You can connect to any member. It forwards commands to the leader and collects d
 other members. Only health, profile, reload and stop apply to the one member that you connect
 to.
 
+If the configuration has several clusters, queries cover all of them unless you choose one with
+--cluster. Commands that change a cluster then require --cluster.
+
 By default, the commands connect to the member on this host through its Unix socket, which
 accepts root and the user that pgproxy runs as. With --host or --port they connect over TLS, and
 both sides must have the same secret: either the members' secret (--secret-file,

@@ -54,7 +54,7 @@ the data may be stale and the exit status is 1.`,
 					return []pcp.Node{node}, err
 				}, nodesTable)
 			}
-			return runQuery(cmd.Context(), c, (*pcp.Client).Nodes, func(nodes []pcp.Node, v view) string {
+			return queryClusters(cmd.Context(), c, (*pcp.Client).Nodes, func(nodes []pcp.Node, v view) string {
 				return c.nodesOrStatus(cmd.Context(), nodes, v)
 			})
 		},
@@ -79,7 +79,7 @@ Columns:
   AGENT        state of the server according to its agent`,
 			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return runQuery(cmd.Context(), c, (*pcp.Client).Health, healthTable)
+				return queryClusters(cmd.Context(), c, (*pcp.Client).Health, healthTable)
 			},
 		},
 		{
@@ -97,7 +97,7 @@ Columns:
 If a member does not respond, its pools are omitted and a warning goes to standard error.`,
 			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return runQuery(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
+				return queryClusters(cmd.Context(), c, (*pcp.Client).Pools, poolsTable)
 			},
 		},
 		{
@@ -119,7 +119,7 @@ On a narrow terminal, values are shortened and some columns are omitted. Output 
 complete.`,
 			Args: exactArgs(),
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return runQuery(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
+				return queryClusters(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
 			},
 		},
 		c.eventsCommand(),
@@ -127,19 +127,25 @@ complete.`,
 	}
 }
 
-// runQuery runs query and prints the result as JSON or with show. If the member has lost its majority,
-// runQuery prints the possibly stale result with a warning and returns an error.
-func runQuery[T any](ctx context.Context, c *console, query func(*pcp.Client, context.Context) (T, error), show func(T, view) string) error {
+// fetch runs query. If the result omits some members, fetch prints a warning instead of returning an error.
+func fetch[T any](ctx context.Context, c *console, query func(*pcp.Client, context.Context) (T, error)) (answer T, err error) {
 	client, err := c.client()
 	if err != nil {
-		return err
+		return answer, err
 	}
 	defer client.Close()
-	answer, err := query(client, ctx)
+	answer, err = query(client, ctx)
 	if partial, ok := errors.AsType[*pcp.Partial](err); ok {
 		c.note(partial.Error())
 		err = nil
 	}
+	return answer, err
+}
+
+// runQuery runs query and prints the result as JSON or with show. If the member has lost its majority,
+// runQuery prints the possibly stale result with a warning and returns an error.
+func runQuery[T any](ctx context.Context, c *console, query func(*pcp.Client, context.Context) (T, error), show func(T, view) string) error {
+	answer, err := fetch(ctx, c, query)
 	cut, isCutOff := errors.AsType[*pcp.CutOff](err)
 	switch {
 	case err != nil && !isCutOff:
@@ -198,6 +204,9 @@ func (c *console) watchNodes(ctx context.Context) error {
 // stream runs a streaming query until ctx is canceled or the output pipe is closed. Neither counts as an
 // error.
 func (c *console) stream(ctx context.Context, show func(ctx context.Context, client *pcp.Client) error) error {
+	if err := c.selectCluster(ctx); err != nil {
+		return err
+	}
 	client, err := c.client()
 	if err != nil {
 		return err

@@ -79,37 +79,64 @@ markers:
   HAS NO MAJORITY  the member is cut off from the others, so its data may be stale
   CANNOT SERVE     a local error keeps the member from working
 
+If the configuration has a clusters section, the output has the first line of each cluster after
+its name, and the exit status is the highest of all clusters. Use --cluster to see the details.
+
 Exit status:
   0  the cluster is healthy, or pgproxy is repairing it without help
   1  writes fail, or a problem needs an operator
   2  the state is unknown, because the member is unreachable, has no majority or cannot serve`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := c.client()
-			if err != nil {
-				return unknownStatusError{err}
-			}
-			defer client.Close()
-			s, err := readStatus(cmd.Context(), client)
+			s, err := c.readReport(cmd.Context())
 			if err != nil {
 				return unknownStatusError{err}
 			}
 			if c.json() {
 				err = c.printJSON(s, "  ")
 			} else {
-				err = c.print(statusText(s, c.view()))
+				err = c.print(s.text(c.view()))
 			}
-			switch {
-			case err != nil:
+			if err != nil {
 				return err
-			case s.CutOff != nil:
-				return printedError{unknownStatusError{s.CutOff}}
-			case len(s.Trouble) > 0:
-				return printedError{errors.New(s.Trouble[0].String())}
 			}
-			return nil
+			return s.verdict()
 		},
 	}
+}
+
+// report is the result of the status command: a clusterStatus or an overview.
+type report interface {
+	text(view) string
+	verdict() error // returns the error that determines the exit status
+}
+
+func (c *console) readReport(ctx context.Context) (report, error) {
+	names, err := c.clusterNames(ctx)
+	if err != nil {
+		return nil, err
+	}
+	client, err := c.client()
+	if err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	if len(names) > 0 {
+		return readOverview(ctx, client, names)
+	}
+	return readStatus(ctx, client)
+}
+
+func (s clusterStatus) text(v view) string { return statusText(s, v) }
+
+func (s clusterStatus) verdict() error {
+	switch {
+	case s.CutOff != nil:
+		return printedError{unknownStatusError{s.CutOff}}
+	case len(s.Trouble) > 0:
+		return printedError{errors.New(s.Trouble[0].String())}
+	}
+	return nil
 }
 
 // unknownStatusError wraps an error that prevents status from determining the state of the cluster. It
@@ -236,7 +263,7 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 	switch {
 	case operation != nil && time.Since(operation.Since) > operationGrace:
 		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " is taking longer than expected; see pgproxy events"})
-	case operation == nil && s.Primary == "":
+	case operation == nil && s.Primary == "" && !s.Watchdog.NoBackends:
 		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
 	}
 	lost := make(map[string]bool)
@@ -435,6 +462,9 @@ func withoutErrors(c pcp.Change) pcp.Change {
 
 // statusText formats the status: the summary, the table of servers, and then the problems and notes.
 func statusText(s clusterStatus, v view) string {
+	if s.Watchdog.NoBackends {
+		return cmp.Or(membersText(s, v), "the cluster main has no backends\n")
+	}
 	if s.CutOff != nil {
 		return cutOffHeadline(s.CutOff) + "\n\n" + nodesTable(s.Nodes, v)
 	}

@@ -8,6 +8,9 @@
 //	GET /events   server-sent events (HTML standard, 9.2); needs no authentication
 //	GET /clients  sessions, pools and full error texts; needs the operator token and TLS
 //
+// If the configuration has a clusters section, / is an overview with a line for each cluster, and each cluster
+// has these routes below /clusters/NAME/.
+//
 // The stream has three kinds of events. `state` is sent after a change, `load` carries the plot points that
 // the browser does not have yet, and `time` is sent after two seconds without another event. A slow browser
 // skips intermediate states and always receives the latest one.

@@ -35,7 +35,9 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	operator := &c.page.public
-	all <- prometheus.MustNewConstMetric(writesMetric, prometheus.GaugeValue, gauge(operator.WritesAvailable()))
+	if !operator.HasNoBackends() {
+		all <- prometheus.MustNewConstMetric(writesMetric, prometheus.GaugeValue, gauge(operator.WritesAvailable()))
+	}
 
 	type series struct{ kind, backend, member string }
 	problems, now := make(map[series]bool), time.Now()

@@ -38,15 +38,22 @@ const (
 type Deps struct {
 	// Operator is the data source of the operator API. Its Registerer is not used.
 	Operator pcp.Deps
-	// Metrics gathers this member's Prometheus metrics.
+	// Metrics gathers this member's Prometheus metrics for the cluster.
 	Metrics prometheus.Gatherer
+
+	// Clusters returns the pages of all clusters that have backends, or nil if the configuration has no clusters
+	// section. Only the page of the cluster main has this function, and it routes the requests for the others.
+	Clusters func() []*Page
+	// Main is the page of the cluster main, or nil if this is that page. All pages share its operator token and
+	// its limit on event streams.
+	Main *Page
 }
 
-// Page is the status page of one member.
+// Page is the status page of one cluster on one member.
 type Page struct {
 	deps           Deps
 	log            *slog.Logger
-	server         *pcp.Server
+	server         *pcp.Server // checks the operator token
 	operatorClient *pcp.Client // client with full access; only for requests with the operator token
 	public         pcp.Deps
 	publicClient   *pcp.Client // client that sees only public data
@@ -71,7 +78,7 @@ type snapshot struct {
 	at     time.Time
 	number uint64 // incremented whenever json changes
 	json   []byte
-	text   string // output of `pgproxy status`
+	status console.Status
 }
 
 // pageState is the JSON document that the browser renders.
@@ -105,6 +112,9 @@ func New(deps Deps) (*Page, error) {
 		return nil, err
 	}
 	p.operatorClient, p.publicClient = p.server.Local("the status page"), open.Local("the status page")
+	if deps.Main != nil {
+		p.server, p.streams = deps.Main.server, deps.Main.streams
+	}
 	return p, nil
 }
 
@@ -195,7 +205,7 @@ func (p *Page) refresh(ctx context.Context) error {
 		return fmt.Errorf("encode state: %w", err)
 	}
 	now := &p.mu.now
-	if now.at, now.text = at, s.Status.Text(at); !bytes.Equal(now.json, data) {
+	if now.at, now.status = at, s.Status; !bytes.Equal(now.json, data) {
 		now.json = data
 		now.number++
 	}
@@ -210,9 +220,8 @@ func (p *Page) addViewer() (leave func()) {
 	return func() { p.viewers.Add(-1) }
 }
 
-// statusText returns the current public output of `pgproxy status`, or "" if it is not available within two
-// seconds.
-func (p *Page) statusText(ctx context.Context) string {
+// currentSnapshot returns a recent snapshot, or the zero value if none is available within two seconds.
+func (p *Page) currentSnapshot(ctx context.Context) snapshot {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	since := time.Now().Add(-refreshInterval)
@@ -223,20 +232,20 @@ func (p *Page) statusText(ctx context.Context) string {
 		now := p.mu.now
 		p.mu.Unlock()
 		if now.at.After(since) {
-			return now.text
+			return now
 		}
 		select {
 		case <-news:
 		case <-ctx.Done():
-			return ""
+			return snapshot{}
 		}
 	}
 }
 
-//go:embed page.html page.css page.js
+//go:embed overview.html page.html page.css page.js
 var files embed.FS
 
-var document = template.Must(template.ParseFS(files, "page.html"))
+var documents = template.Must(template.ParseFS(files, "*.html"))
 
 // contentSecurityPolicy allows scripts, styles and connections only from this member, and forbids turning
 // strings into HTML.
@@ -254,17 +263,31 @@ func (p *Page) Handle(mux *http.ServeMux) {
 			h(w, r)
 		})
 	}
-	file := func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, files, r.URL.Path) }
-	handle("GET /{$}", p.page)
-	handle("GET /page.css", file)
-	handle("GET /page.js", file)
+	for _, name := range []string{"page.css", "page.js"} {
+		file := func(w http.ResponseWriter, r *http.Request) { http.ServeFileFS(w, r, files, name) }
+		handle("GET /"+name, file)
+		handle("GET /clusters/{cluster}/"+name, file)
+	}
+	handle("GET /{$}", p.home)
 	handle("GET /events", p.stream)
 	handle("GET /clients", p.clients)
+	handle("GET /clusters/{cluster}/{$}", p.ofCluster((*Page).page))
+	handle("GET /clusters/{cluster}/events", p.ofCluster((*Page).stream))
+	handle("GET /clusters/{cluster}/clients", p.ofCluster((*Page).clients))
 }
 
 func (p *Page) page(w http.ResponseWriter, r *http.Request) {
+	text := ""
+	if now := p.currentSnapshot(r.Context()); !now.at.IsZero() {
+		text = now.status.Text(now.at)
+	}
+	p.render(w, "page.html", struct{ Member, Text string }{p.deps.Operator.Member, text})
+}
+
+// render responds with the named HTML template.
+func (p *Page) render(w http.ResponseWriter, name string, data any) {
 	var page bytes.Buffer
-	if err := document.Execute(&page, struct{ Member, Text string }{p.deps.Operator.Member, p.statusText(r.Context())}); err != nil {
+	if err := documents.ExecuteTemplate(&page, name, data); err != nil {
 		p.log.Error("cannot render the status page", "error", err)
 		http.Error(w, "cannot render the status page", http.StatusInternalServerError)
 		return

@@ -10,6 +10,10 @@ let heard = 0;        // time of the last stream event, in ms on the browser's c
 let ahead = 0;        // offset of the member's clock from the browser's, in ms
 let old = false;      // true if the stream has stopped, so the data may be stale
 
+// cluster is the name in the path /clusters/NAME/. It is undefined if the configuration has no clusters section.
+const cluster = /\/clusters\/([\w.-]+)\/$/.exec(location.pathname)?.[1];
+const home = cluster ? `/clusters/${cluster}/` : '/';
+
 const $ = selector => document.querySelector(selector);
 const SVG = 'http://www.w3.org/2000/svg';
 
@@ -72,7 +76,7 @@ const list = (all, word = 'and') => all.length < 2 ? all.join('') : all.slice(0,
 const sentence = text => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? '' : '.');
 
 const host = address => address.replace(/:\d+$/, '');
-const pageOf = member => `${location.protocol}//${host(member.address)}${location.port && ':' + location.port}/`;
+const pageOf = member => `${location.protocol}//${host(member.address)}${location.port && ':' + location.port}${home}`;
 
 // ---- Interpreting the status ----
 
@@ -142,7 +146,7 @@ function verdict() {
 
 // ---- Top bar and summary banner ----
 
-const command = text => ['button.cmd', {type: 'button', 'data-copy': '', title: 'Copy'}, ['.m', text], ['.q', ['#copy'], 'copy']];
+const command = text => ['button.cmd', {type: 'button', 'data-copy': '', title: 'Copy'}, ['.m', cluster ? `${text} --cluster ${cluster}` : text], ['.q', ['#copy'], 'copy']];
 
 function drawTop() {
   const v = verdict(), style = document.documentElement.style;
@@ -154,11 +158,11 @@ function drawTop() {
   put($('#steps'), ...(v.steps || []).map((s, i) => ['li' + (i < v.step ? '.done' : ''), i === v.step && {'aria-current': 'step'},
     ['#' + (i < v.step ? 'ok' : i === v.step ? 'info' : 'later')], s, i < v.step && ['.sr', ' done']]));
   put($('#do'), v.command && command(v.command), ...(v.go || []).map(m => ['a.cmd', {href: pageOf(m)}, 'Open ' + m.name]));
-  document.title = v.head.replace(/\.$/, '') + ' – pgproxy';
+  document.title = (cluster ? cluster + ': ' : '') + v.head.replace(/\.$/, '') + ' – pgproxy';
   const colour = getComputedStyle(document.documentElement).getPropertyValue('--' + v.tone).trim();
   const shape = {ok: '<circle cx="8" cy="8" r="6"', info: '<path d="M8 1l7 7-7 7-7-7z"'}[v.tone] || '<path d="M8 1l8 14H0z"';
   $('#icon').href = 'data:image/svg+xml,' + encodeURIComponent(`<svg xmlns="${SVG}" viewBox="0 0 16 16">${shape} fill="${colour}"/></svg>`);
-  put($('#from'), ['span.q', 'view from\u00a0'], ...members().map(m => ['a', {href: pageOf(m), ...(m.name === state.member && {'aria-current': 'page'})}, m.name]));
+  put($('#from'), cluster && ['a', {href: '../../'}, 'All clusters'], cluster && ['b', cluster + '\u00a0\u00a0'], ['span.q', 'view from\u00a0'], ...members().map(m => ['a', {href: pageOf(m), ...(m.name === state.member && {'aria-current': 'page'})}, m.name]));
 
   // These values change every second, so they are outside the ARIA live regions.
   put($('#live'), old ? ['#no', 'bad'] : ['#ok', 'ok'], old ? ['b.bad', 'Not live'] : 'Live', ['.u', clock(old ? (heard + ahead) / 1000 : now()) + ' UTC']);
@@ -456,7 +460,7 @@ function drawClients() {
   e.tHead.hidden = !clients;
   e.parentNode.hidden = !$('#enter').hidden;
   if (!clients) {
-    const way = state.token ? [['a.cmd', {href: 'https://' + location.host + '/'}, 'Sign in over HTTPS']] : ['Run this as root on any member:', command('pgproxy ' + tab)];
+    const way = state.token ? [['a.cmd', {href: 'https://' + location.host + home}, 'Sign in over HTTPS']] : ['Run this as root on any member:', command('pgproxy ' + tab)];
     return table(e, [['', '']], [], ['Only operators can see sessions and pools. ', ...way]);
   }
   const words = $('#find').value.trim().toLowerCase(), all = clients[tab].filter(c => JSON.stringify(Object.values(c)).toLowerCase().includes(words));

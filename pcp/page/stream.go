@@ -65,6 +65,8 @@ func (p *Page) stream(w http.ResponseWriter, r *http.Request) {
 		case <-news:
 		case <-silent.C:
 			writeTimeEvent(&out)
+		case <-p.deps.Operator.Retired:
+			return
 		case <-r.Context().Done():
 			return
 		}
