@@ -60,7 +60,7 @@ func TestApplicationsShareConnections(t *testing.T) {
 			}
 		}
 	}
-	if n := len(l.pools.Conns()); n != 1 {
+	if n := len(l.cluster.Pools.Conns()); n != 1 {
 		t.Errorf("%d server connections, want 1", n)
 	}
 }

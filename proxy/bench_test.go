@@ -16,6 +16,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -75,7 +76,7 @@ func BenchmarkBatch(b *testing.B) {
 	if err := s.admit(c); err != nil {
 		b.Fatal(err)
 	}
-	if err := s.sessions.startSession(b.Context(), c); err != nil {
+	if err := s.startSession(b.Context(), c); err != nil {
 		b.Fatal(err)
 	}
 	var buf []byte
@@ -123,10 +124,10 @@ func benchServer(b *testing.B, mode lb.Mode, state cluster.State, observations m
 func BenchmarkEnvironment(b *testing.B) {
 	state := testState("h1:1")
 	state.Backends = append(state.Backends, cluster.Backend{Name: "h2", Address: "h2:1", Weight: 1, Status: cluster.StatusUp, Role: cluster.RoleStandby})
-	sh := benchServer(b, lb.ModeStatement, state, map[string]cluster.Observation{
+	u := benchServer(b, lb.ModeStatement, state, map[string]cluster.Observation{
 		"h2": {Alive: true, Ready: true, Role: cluster.RoleStandby, Timeline: 1},
-	}).sessions
-	sh.updateRouting()
+	}).Upstream
+	u.cluster.UpdateRouting()
 	for _, c := range []struct {
 		name, text, tag string
 		slot            session.Slot
@@ -138,10 +139,10 @@ func BenchmarkEnvironment(b *testing.B) {
 			text, tag := []byte(c.text), []byte(c.tag)
 			b.ReportAllocs()
 			b.RunParallel(func(pb *testing.PB) {
-				s := &clientSession{shared: sh, client: testClient("u"), id: sh.lastID.Add(1)}
-				e := newSessionEnv(sh, s)
+				s := &clientSession{upstream: u, cluster: u.cluster, client: testClient("u"), id: u.server.lastID.Add(1)}
+				e := newSessionEnv(s)
 				s.mu.core = session.New(e)
-				e.catalog.install(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), false, 0, 0)
+				e.database.Catalog.Replace(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), catalog.TrustUnwatched)
 				s.mu.servers[c.slot] = &attachedConn{serverConn: &pool.LeasedConn{BackendConn: &pool.BackendConn{Backend: "h2"}}}
 				for pb.Next() {
 					e.Classify(text)

@@ -97,7 +97,7 @@ func (l *leased) cancelIgnored(conn *pgx.Conn, sql string, n int) error {
 	l.cancelRequest(conn)
 	// A forwarded cancel would have taken effect before the request returned.
 	l.await("h1", ofClients(waitsForStandby), "1")
-	wantOutcomes(l.t, l.cancels, map[string]int{cancelCommit: n, cancelForwarded: 0})
+	wantOutcomes(l.t, l.Server, map[string]int{"commit": n, "forwarded": 0})
 	l.synchronous("")
 	defer l.synchronous("nobody")
 	return l.end(done)
@@ -118,7 +118,7 @@ func TestCancelOfAWriteThatDoesNotWait(t *testing.T) {
 			t.Errorf("behind %q: %v, want 57014", begin, err)
 		}
 	}
-	wantOutcomes(t, l.cancels, map[string]int{cancelCommit: 0, cancelForwarded: 2})
+	wantOutcomes(t, l.Server, map[string]int{"commit": 0, "forwarded": 2})
 	// The second statement could not be a commit, so only the first needed a check. The connection for that
 	// check stays open.
 	if n := l.ask("h1", "SELECT count(*)::text FROM pg_stat_activity WHERE query LIKE '%coalesce(wait_event%' AND pid <> pg_backend_pid()"); n != "1" {
@@ -143,17 +143,13 @@ func TestCancelWhenNobodyKnowsWhatTheServerWaitsFor(t *testing.T) {
 }
 
 func TestCancelWithoutSynchronousStandbysAsksNobody(t *testing.T) {
-	l := newWaiting(t, false, func(_ *Config, s *Server) {
-		if s != nil {
-			s.syncRep.connector = nil
-		}
-	})
+	l := newWaiting(t, false, nil)
 	conn := l.client()
 	done := l.run(conn, "INSERT INTO t VALUES (1)")
 	l.await("h1", ofClients(waitsForStandby), "1")
 	l.cancelRequest(conn)
 	l.end(done)
-	wantOutcomes(t, l.cancels, map[string]int{cancelCommit: 0, cancelForwarded: 1})
+	wantOutcomes(t, l.Server, map[string]int{"commit": 0, "forwarded": 1})
 }
 
 func TestKillOfACommitThatWaitsForAStandby(t *testing.T) {
@@ -168,5 +164,5 @@ func TestKillOfACommitThatWaitsForAStandby(t *testing.T) {
 		t.Error("the commit is acknowledged")
 	}
 	l.await("h1", ofClients(waitsForStandby), "1")
-	wantOutcomes(t, l.cancels, map[string]int{cancelCommit: 1, cancelForwarded: 0})
+	wantOutcomes(t, l.Server, map[string]int{"commit": 1, "forwarded": 0})
 }

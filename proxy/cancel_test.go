@@ -1,17 +1,9 @@
 package proxy
 
 import (
-	"bytes"
-	"context"
-	"encoding/binary"
-	"log/slog"
 	"net"
-	"net/netip"
 	"testing"
-	"testing/synctest"
-	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -19,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -39,8 +32,8 @@ func TestCancelGoesToTheRightServer(t *testing.T) {
 	cfg.BackendTLS.Mode = backend.SSLDisable
 	s := serveTest(t, cfg, newFakeCluster(testState()), Deps{}, nil)
 	// Register two sessions on different servers with the same process ID.
-	key1, end1 := registered(s.cancels, 42, false, connCanceler{connOn(first.Address, 42)})
-	key2, end2 := registered(s.cancels, 42, true, connCanceler{connOn(second.Address, 7)})
+	key1, end1 := registered(s, 42, false, connCanceler{connOn(first.Address, 42)})
+	key2, end2 := registered(s, 42, true, connCanceler{connOn(second.Address, 7)})
 	defer end1()
 	if len(key1) != 4 || len(key2) != 32 {
 		t.Fatalf("keys of %d and %d bytes", len(key1), len(key2))
@@ -103,7 +96,7 @@ func TestCancelByEveryWay(t *testing.T) {
 		},
 	} {
 		for _, long := range []bool{false, true} {
-			key, end := registered(s.cancels, 42, long, connCanceler{connOn(server.Address, 7)})
+			key, end := registered(s, 42, long, connCanceler{connOn(server.Address, 7)})
 			conn := dial()
 			send(t, conn, pgwire.AppendCancelRequest(nil, 42, key))
 			wantClosed(t, conn)
@@ -142,160 +135,22 @@ func TestCancelAfterAFailover(t *testing.T) {
 	}
 }
 
-// testCancels returns a registry that passes unknown keys to the function elsewhere.
-func testCancels(t *testing.T, elsewhere func(ctx context.Context, pid uint32, secret []byte) bool) *cancelRegistry {
-	t.Helper()
-	r, err := newCancelRegistry(testConnector(t), nil, Deps{
-		CancelElsewhere: elsewhere, Logger: slog.New(slog.DiscardHandler), Registerer: prometheus.NewRegistry(),
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return r
+// registered registers target and returns its cancel key, with a function that unregisters it.
+func registered(s *Server, pid uint32, long bool, target cancel.Target) (key []byte, end func()) {
+	e := s.cancels.Register(pid, long, target, s.cluster.Cancels)
+	return e.Secret(), func() { s.cancels.Unregister(e) }
 }
 
 // wantOutcomes checks the values of pgproxy_cancels_total.
-func wantOutcomes(t *testing.T, r *cancelRegistry, want map[string]int) {
+func wantOutcomes(t *testing.T, s *Server, want map[string]int) {
 	t.Helper()
 	for outcome, n := range want {
 		var m dto.Metric
-		if err := r.outcomes.WithLabelValues(outcome).Write(&m); err != nil {
+		if err := s.cluster.Cancels.Outcomes.WithLabelValues(outcome).Write(&m); err != nil {
 			t.Fatal(err)
 		}
 		if got := m.GetCounter().GetValue(); got != float64(n) {
 			t.Errorf("%g cancel requests %s, want %d", got, outcome, n)
 		}
 	}
-}
-
-// noTarget is a canceler for an idle session.
-type noTarget struct{}
-
-func (noTarget) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) { return nil, false }
-func (noTarget) cancelWaiting(context.Context) bool                         { return false }
-
-func TestCancelWithoutServer(t *testing.T) {
-	r := testCancels(t, nil)
-	key, end := registered(r, 1, false, noTarget{})
-	if err := r.cancel(t.Context(), netip.AddrPort{}, 1, key); err != nil {
-		t.Error(err)
-	}
-	key2, end2 := registered(r, 1, false, noTarget{})
-	if err := r.cancel(t.Context(), netip.AddrPort{}, 1, key2); err != nil {
-		t.Error(err)
-	}
-	end()
-	if len(key2) == 0 || r.find(1, key2) == nil || r.find(1, key) != nil {
-		t.Error("the end of one session is not that of the one with the same process id")
-	}
-	end2()
-	if len(r.mu.byPID) != 0 {
-		t.Errorf("%d process ids left", len(r.mu.byPID))
-	}
-}
-
-func TestCancelOfAnotherMember(t *testing.T) {
-	real := bytes.Repeat([]byte{1}, secretLen32)
-	asked := 0
-	r := testCancels(t, func(_ context.Context, pid uint32, secret []byte) bool {
-		asked++
-		return pid == 7 && bytes.Equal(secret, real)
-	})
-	key, end := registered(r, 7, true, noTarget{})
-	defer end()
-	from := netip.MustParseAddrPort("192.0.2.1:1000")
-	for _, c := range []struct {
-		pid    uint32
-		secret []byte
-	}{
-		{7, key},
-		{7, real},
-		{8, real},
-		{7, make([]byte, secretLen30)},
-		{7, nil},
-		{7, make([]byte, 5)},
-		{7, make([]byte, 9000)}, // no member issues keys of this length
-	} {
-		if err := r.cancel(t.Context(), from, c.pid, c.secret); err != nil {
-			t.Error(err)
-		}
-	}
-	if asked != 3 {
-		t.Errorf("the others were asked %d times, want 3", asked)
-	}
-	wantOutcomes(t, r, map[string]int{cancelIdle: 1, cancelElsewhere: 1, cancelUnknown: 5, cancelRefused: 0})
-}
-
-func TestCancelWithGuessedKeys(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		real := bytes.Repeat([]byte{1}, secretLen30)
-		guessed := 0
-		r := testCancels(t, func(_ context.Context, _ uint32, secret []byte) bool {
-			if bytes.Equal(secret, real) {
-				return true
-			}
-			guessed++
-			return false
-		})
-		key, end := registered(r, 7, false, noTarget{})
-		defer end()
-		send := func(from string, secret []byte) {
-			t.Helper()
-			if err := r.cancel(t.Context(), netip.MustParseAddrPort(from), 7, secret); err != nil {
-				t.Error(err)
-			}
-		}
-		flood := func(n int) {
-			for i := range n {
-				send("[2001:db8::1]:1000", binary.BigEndian.AppendUint32(nil, uint32(i)))
-			}
-		}
-		flood(1000)
-		if guessed != unknownKeyBurst {
-			t.Errorf("%d unknown keys at once are looked for, want %d", guessed, unknownKeyBurst)
-		}
-		wantOutcomes(t, r, map[string]int{cancelUnknown: unknownKeyBurst, cancelRefused: 1000 - unknownKeyBurst})
-		advance(3 * time.Second)
-		flood(1000)
-		if want := unknownKeyBurst + 3*unknownKeyRate; guessed != want {
-			t.Errorf("%d unknown keys in three seconds are looked for, want %d", guessed, want)
-		}
-		// Local keys are never refused, and valid keys of other members do not use up the budget.
-		send("[2001:db8::2]:1", key) // in the same /64 network
-		for range 10 * unknownKeyBurst {
-			send("192.0.2.1:1", real)
-		}
-		wantOutcomes(t, r, map[string]int{cancelIdle: 1, cancelElsewhere: 10 * unknownKeyBurst})
-	})
-}
-
-func TestCancelLimiterIsBounded(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		g := newCancelLimiter()
-		from := func(i int) netip.Addr {
-			return netip.AddrFrom4([4]byte(binary.BigEndian.AppendUint32(nil, uint32(i))))
-		}
-		allowed := 0
-		for i := range 10 * maxLimitedNetworks {
-			if g.allow(from(i)) {
-				allowed++
-			}
-		}
-		if allowed != maxLimitedNetworks+unknownKeyBurst || len(g.mu.byNetwork) != maxLimitedNetworks {
-			t.Errorf("%d allowed, %d remembered, want %d and %d", allowed, len(g.mu.byNetwork), maxLimitedNetworks+unknownKeyBurst, maxLimitedNetworks)
-		}
-		advance(limiterSweepInterval)
-		if !g.allow(from(-1)) || len(g.mu.byNetwork) != 1 {
-			t.Errorf("%d are remembered that have nothing to be remembered", len(g.mu.byNetwork)-1)
-		}
-		if g.allow(from(-1)); len(g.mu.byNetwork) != 1 {
-			t.Errorf("%d are remembered", len(g.mu.byNetwork))
-		}
-	})
-}
-
-// registered registers target and returns its cancel key, with a function that unregisters it.
-func registered(r *cancelRegistry, pid uint32, long bool, target canceler) (key []byte, end func()) {
-	e := r.register(pid, long, target)
-	return e.secret(), func() { r.unregister(e) }
 }

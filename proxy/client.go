@@ -31,6 +31,8 @@ type client struct {
 	// address that addHost may append.
 	application string
 	sentAppName string // application_name exactly as sent; used to match balance.redirects
+	// transactionMode is true if the session releases its server connections between transactions.
+	transactionMode bool
 	// overridesAppName is true if the session sets its own application_name on every server connection that
 	// it acquires (transaction mode). It can then use connections that other applications opened.
 	overridesAppName bool

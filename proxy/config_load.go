@@ -3,14 +3,36 @@ package proxy
 import (
 	"fmt"
 	"io"
+	"reflect"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
+
+// clusterSettings reads the files that the configuration of a cluster names. old is nil or holds the active
+// settings, whose classifier is kept with its cache if the section `balance` has not changed.
+func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings) (s *upstream.Settings, err error) {
+	s = &upstream.Settings{
+		BackendTLS: c.BackendTLS, AuthCache: c.Auth.Cache, Pools: c.pools(), Balance: c.Balance, KeepListening: c.Listen.OnFailover == ListenKeep,
+	}
+	if s.HBA, s.IdentMap, err = loadHBA(c); err != nil {
+		return nil, err
+	}
+	if s.Login, err = newRules(c, monitorPassword); err != nil {
+		return nil, err
+	}
+	if old != nil && reflect.DeepEqual(old.Balance, c.Balance) {
+		s.Classifier, s.Redirects = old.Classifier, old.Redirects
+	} else if s.Classifier, s.Redirects, err = newBalancing(c.Balance); err != nil {
+		return nil, err
+	}
+	return s, nil
+}
 
 func newBalancing(cfg lb.Config) (*lb.Classifier, *lb.Redirects, error) {
 	c, err := lb.NewClassifier(cfg)
@@ -88,14 +110,4 @@ func loadFile[T any](key, path string, parse func(r io.Reader, name string) (*T,
 		return nil, fmt.Errorf("load %s: %w", key, err)
 	}
 	return parsed, nil
-}
-
-func newAuthenticator(cfg *Config, store *auth.Store, to *backend.Connector, secret []byte) (*auth.Authenticator, error) {
-	hba, maps, err := loadHBA(cfg)
-	if err != nil {
-		return nil, err
-	}
-	return auth.NewAuthenticator(auth.AuthenticatorConfig{
-		HBA: hba, IdentMap: maps, Store: store, Users: to.Users, MockSecret: auth.MockSecret(secret), Directory: auth.Directory{Groups: to.Groups, Refusal: to.MonitorRefusal},
-	})
 }

@@ -41,7 +41,7 @@ func TestNoLoginForWhatCanBeCleaned(t *testing.T) {
 		})
 	}
 	all.Wait()
-	if n := l.pools.Logins(); n[pool.LoginDemand] == 0 || n[pool.LoginLeftover]+n[pool.LoginUnsuitable]+n[pool.LoginLost] > 0 {
+	if n := l.cluster.Pools.Logins(); n[pool.LoginDemand] == 0 || n[pool.LoginLeftover]+n[pool.LoginUnsuitable]+n[pool.LoginLost] > 0 {
 		t.Errorf("logins by reason: %v, want none in the place of a connection that can be cleaned", n)
 	}
 	l.wantCounted(len(clients), len(clients)*5*4)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/console"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
 // consoleDatabase is the database name that clients use to reach the PgBouncer console.
@@ -60,7 +61,7 @@ type consoleClient struct {
 // too few file descriptors.
 func (s *Server) admitConsole() error {
 	var err error
-	switch n := s.sessions.consoles.admitted.Add(1); {
+	switch n := s.consoles.admitted.Add(1); {
 	case n > maxConsoleClients:
 		err = errConsoleFull
 	case n > reservedConsoleClients && s.sockets() > int(s.clientSockets.Load()):
@@ -68,7 +69,7 @@ func (s *Server) admitConsole() error {
 	default:
 		return nil
 	}
-	s.sessions.consoles.admitted.Add(-1)
+	s.consoles.admitted.Add(-1)
 	return err
 }
 
@@ -76,12 +77,12 @@ func (s *Server) admitConsole() error {
 // or ctx is canceled.
 func (s *Server) serveConsole(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
-	k := &consoleClient{client: c, id: s.sessions.lastID.Add(1), began: time.Now(), ended: make(chan struct{})}
+	k := &consoleClient{client: c, id: s.lastID.Add(1), began: time.Now(), ended: make(chan struct{})}
 	defer close(k.ended)
-	k.lastShow.Store(monotonic())
-	s.sessions.consoles.enter(k)
-	defer s.sessions.consoles.leave(k)
-	s.sessions.logins.loggedIn(c, nil)
+	k.lastShow.Store(monotonic.Now())
+	s.consoles.enter(k)
+	defer s.consoles.leave(k)
+	s.logins.loggedIn(c, nil)
 	var out []byte
 	for _, p := range console.Parameters {
 		out = pgwire.AppendParameterStatus(out, p.Name, p.Value)
@@ -91,7 +92,7 @@ func (s *Server) serveConsole(ctx context.Context, c *client) error {
 		return err
 	}
 	err := console.Serve(c.conn, func(show string) [][]any {
-		k.lastShow.Store(monotonic())
+		k.lastShow.Store(monotonic.Now())
 		return s.consoleRows(show)
 	})
 	if why := k.endReason.Load(); why != nil && errors.Is(err, os.ErrDeadlineExceeded) {
@@ -110,7 +111,7 @@ func (k *consoleClient) end(why *pgError) {
 
 // idleTime returns the time since the client's last command.
 func (k *consoleClient) idleTime() time.Duration {
-	return time.Duration(monotonic() - k.lastShow.Load())
+	return time.Duration(monotonic.Now() - k.lastShow.Load())
 }
 
 func (all *consoles) enter(k *consoleClient) {

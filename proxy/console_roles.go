@@ -20,19 +20,19 @@ type consoleRoles struct {
 
 // entersConsole reports whether a login asks for the PgBouncer console's database as a user that is listed in
 // auth.stats_users.
-func (s *Server) entersConsole(name auth.AccountName) bool {
-	return name.Database == consoleDatabase && slices.Contains(s.cfg.Load().Auth.StatsUsers, name.User)
+func (u *Upstream) entersConsole(name auth.AccountName) bool {
+	return name.Database == consoleDatabase && slices.Contains(u.cfg.Load().Auth.StatsUsers, name.User)
 }
 
 // access looks up a client's role and database, and returns nil if nothing is known about them. If no server
 // responds, a console client gets the last cached result, however old it is, provided that this result found
 // no real database with the console's name. That result grants access only to the console.
-func (s *Server) access(ctx context.Context, name auth.AccountName) *auth.Access {
-	if !s.entersConsole(name) {
-		return s.accounts(ctx, name)
+func (u *Upstream) access(ctx context.Context, name auth.AccountName) *auth.Access {
+	if !u.entersConsole(name) {
+		return u.cluster.Accounts(ctx, name)
 	}
-	now, current := s.lookUpConsoleRole(ctx, name)
-	if last := s.consoleRoles.get(name.User); !current && last != nil && last.Entry == auth.EntryNoDatabase {
+	now, current := u.lookUpConsoleRole(ctx, name)
+	if last := u.consoleRoles.get(name.User); !current && last != nil && last.Entry == auth.EntryNoDatabase {
 		remembered := *last
 		remembered.Remembered = true
 		return &remembered
@@ -42,21 +42,21 @@ func (s *Server) access(ctx context.Context, name auth.AccountName) *auth.Access
 
 // lookUpConsoleRole looks up a role on the primary and caches the result. current is false if no server
 // responded.
-func (s *Server) lookUpConsoleRole(ctx context.Context, name auth.AccountName) (now *auth.Access, current bool) {
+func (u *Upstream) lookUpConsoleRole(ctx context.Context, name auth.AccountName) (now *auth.Access, current bool) {
 	began := time.Now()
-	if now = s.accounts(ctx, name); now == nil || now.Asked.Before(began) {
+	if now = u.cluster.Accounts(ctx, name); now == nil || now.Asked.Before(began) {
 		return now, false
 	}
 	complete := *now
 	if complete.Fresh == nil { // the account lookup did not include the auth query
-		role, err := s.connector.Role(ctx, name.User)
+		role, err := u.cluster.Connector.Role(ctx, name.User)
 		if err != nil {
-			s.consoleRoles.byUser.Delete(name.User) // the cached role may be stale
+			u.consoleRoles.byUser.Delete(name.User) // the cached role may be stale
 			return now, true
 		}
 		complete.Fresh = &role
 	}
-	s.consoleRoles.byUser.Store(name.User, &complete)
+	u.consoleRoles.byUser.Store(name.User, &complete)
 	return &complete, true
 }
 
@@ -69,14 +69,14 @@ func (r *consoleRoles) get(user string) *auth.Access {
 
 // followConsoleRoles refreshes consoleRoles until ctx is canceled. The roles are looked up in advance because
 // an operator's first login may happen during an outage.
-func (s *Server) followConsoleRoles(ctx context.Context) {
+func (u *Upstream) followConsoleRoles(ctx context.Context) {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for {
-		for _, user := range s.cfg.Load().Auth.StatsUsers {
-			last := s.consoleRoles.get(user)
-			if (last == nil || time.Since(last.Asked) > consoleRoleAge) && upPrimary(s.deps.Cluster.State()) != nil && ctx.Err() == nil {
-				s.lookUpConsoleRole(ctx, auth.AccountName{User: user, Database: consoleDatabase})
+		for _, user := range u.cfg.Load().Auth.StatsUsers {
+			last := u.consoleRoles.get(user)
+			if (last == nil || time.Since(last.Asked) > consoleRoleAge) && u.cluster.State().UpPrimary() != nil && ctx.Err() == nil {
+				u.lookUpConsoleRole(ctx, auth.AccountName{User: user, Database: consoleDatabase})
 			}
 		}
 		select {

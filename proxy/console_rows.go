@@ -11,6 +11,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -38,9 +40,9 @@ func (s *Server) consoleRows(show string) [][]any {
 	case "CONFIG":
 		return s.consoleConfig()
 	case "STATE":
-		return [][]any{{"active", "yes"}, {"paused", yesOrNo(s.sessions.paused.Load())}}
+		return [][]any{{"active", "yes"}, {"paused", yesOrNo(s.paused.Load())}}
 	case "VERSION":
-		ours, _, _ := strings.Cut(s.deps.Version, ",")
+		ours, _, _ := strings.Cut(s.version, ",")
 		return [][]any{{"PgBouncer 1.26.0 (" + ours + ")"}}
 	}
 	return nil
@@ -93,8 +95,8 @@ func (s *Server) consolePoolStats() map[userDatabase]*consolePool {
 		}
 		return all[key]
 	}
-	now := monotonic()
-	for _, cs := range s.sessions.all() {
+	now := monotonic.Now()
+	for _, cs := range s.all() {
 		p := of(cs.client.User, cs.client.Database)
 		if since := cs.waitingSince(); since != 0 {
 			p.waiting++
@@ -103,7 +105,7 @@ func (s *Server) consolePoolStats() map[userDatabase]*consolePool {
 			p.clients++
 		}
 	}
-	for _, i := range s.pools.Users() {
+	for _, i := range s.cluster.Pools.Users() {
 		p := &of(i.User, i.Database).servers
 		p.Used += i.Used
 		p.Idle += i.Idle
@@ -125,7 +127,7 @@ func (s *Server) consolePools() (rows [][]any) {
 			int(p.longest / time.Second), int(p.longest % time.Second / time.Microsecond), mode, nil,
 		})
 	}
-	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.sessions.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
+	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
 }
 
 // consoleTime formats t as PgBouncer does.
@@ -149,8 +151,8 @@ func (s *Server) consoleClients() (rows [][]any) {
 			int(waited / time.Second), int(waited % time.Second / time.Microsecond), 0, strconv.FormatUint(id, 10), link, 0, "", c.application, 0, shortID(id),
 		})
 	}
-	now := monotonic()
-	for _, cs := range s.sessions.all() {
+	now := monotonic.Now()
+	for _, cs := range s.all() {
 		state, link, waited := "idle", "", time.Duration(0)
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			state, link = "active", strconv.FormatUint(serverConn.ID, 10)
@@ -160,7 +162,7 @@ func (s *Server) consoleClients() (rows [][]any) {
 		}
 		row(cs.client, cs.id, state, cs.began, time.Now().Add(time.Duration(cs.activity().since-now)), waited, link)
 	}
-	for _, k := range s.sessions.consoles.list() {
+	for _, k := range s.consoles.list() {
 		row(k.client, k.id, "active", k.began, time.Now().Add(-k.idleTime()), 0, "")
 	}
 	return rows
@@ -180,13 +182,13 @@ func (s *clientSession) anyServerConn() *pool.BackendConn {
 
 func (s *Server) consoleServers() (rows [][]any) {
 	users := make(map[uint64]*clientSession) // keyed by the ID of the server connection
-	for _, cs := range s.sessions.all() {
+	for _, cs := range s.all() {
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			users[serverConn.ID] = cs
 		}
 	}
-	state := s.deps.Cluster.State()
-	for _, c := range s.pools.Conns() {
+	state := s.cluster.State()
+	for _, c := range s.cluster.Pools.Conns() {
 		host, port := "", 0
 		if b := state.Backend(c.Backend); b != nil {
 			host, port = hostAndPort(b.Address)
@@ -232,30 +234,30 @@ var consoleTotals = strings.Fields(`server_assignment_count xact_count query_cou
 	ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count`)
 
 func (s *Server) consoleStats(show string) (rows [][]any) {
-	names, totals, averages := s.sessions.databases.report()
-	var total, average databaseTotals
-	for _, name := range names {
-		row := []any{name}
+	var total, average stats.DatabaseTotals
+	for _, d := range s.cluster.Databases() {
+		totals, averages := d.Stats.Report()
+		row := []any{d.Name}
 		if show != "STATS_AVERAGES" {
-			row = append(row, totals[name].values()...)
+			row = append(row, totals.Values()...)
 		}
 		if show != "STATS_TOTALS" {
-			row = append(row, averages[name].values()...)
+			row = append(row, averages.Values()...)
 		}
 		rows = append(rows, row)
 		for stat := range total {
-			total[stat] += totals[name][stat]
-			average[stat] += averages[name][stat]
+			total[stat] += totals[stat]
+			average[stat] += averages[stat]
 		}
 	}
 	if show != "TOTALS" {
 		return rows
 	}
 	rows = nil
-	for i, v := range total.values() {
+	for i, v := range total.Values() {
 		rows = append(rows, []any{"total_" + consoleTotals[i], v})
 	}
-	for i, v := range average.values() {
+	for i, v := range average.Values() {
 		rows = append(rows, []any{"avg_" + consoleTotals[i], v})
 	}
 	return rows
@@ -278,20 +280,20 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 		clients[key.database] += p.clients + p.waiting
 		servers[key.database] += p.open()
 	}
-	cfg, state := &s.cfg.Load().Pool, s.deps.Cluster.State()
+	cfg, state := &s.cfg.Load().Pool, s.cluster.State()
 	host, port := "", 0
 	if b := state.Backend(state.Primary); b != nil {
 		host, port = hostAndPort(b.Address)
 	}
-	names, _, _ := s.sessions.databases.report()
-	for _, name := range names {
+	for _, d := range s.cluster.Databases() {
+		name := d.Name
 		bounds := s.limitsFor("", name)
 		rows = append(rows, []any{
 			name, host, port, name, nil, cfg.Size, cfg.Min, 0, int(cfg.Lifetime / time.Second), string(cfg.Mode), nil,
-			bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name], oneIf(s.sessions.paused.Load()), 0,
+			bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name], oneIf(s.paused.Load()), 0,
 		})
 	}
-	return append(rows, []any{consoleDatabase, nil, 0, consoleDatabase, consoleDatabase, 0, 0, 0, 0, "statement", nil, 0, 0, 0, len(s.sessions.consoles.list()), 0, 0})
+	return append(rows, []any{consoleDatabase, nil, 0, consoleDatabase, consoleDatabase, 0, 0, 0, 0, "statement", nil, 0, 0, 0, len(s.consoles.list()), 0, 0})
 }
 
 func (s *Server) consoleUsers() (rows [][]any) {
@@ -300,7 +302,7 @@ func (s *Server) consoleUsers() (rows [][]any) {
 		clients[key.user] += p.clients + p.waiting
 		servers[key.user] += p.open()
 	}
-	for _, c := range s.sessions.consoles.list() {
+	for _, c := range s.consoles.list() {
 		clients[c.User]++
 	}
 	for _, name := range slices.Sorted(maps.Keys(clients)) {
@@ -312,7 +314,7 @@ func (s *Server) consoleUsers() (rows [][]any) {
 
 func (s *Server) consoleLists() [][]any {
 	servers := 0
-	for _, states := range s.pools.Counts() {
+	for _, states := range s.cluster.Pools.Counts() {
 		for _, n := range states {
 			servers += n
 		}
@@ -324,8 +326,8 @@ func (s *Server) consoleLists() [][]any {
 		{"pools", len(s.consolePools())},
 		{"peer_pools", 0},
 		{"free_clients", 0},
-		{"used_clients", int(s.clients.Load() + s.sessions.consoles.admitted.Load())},
-		{"login_clients", s.sessions.starting()},
+		{"used_clients", int(s.clients.Load() + s.consoles.admitted.Load())},
+		{"login_clients", s.admitter.Starting()},
 		{"free_servers", 0},
 		{"used_servers", servers},
 		{"dns_names", 0},
@@ -370,7 +372,7 @@ func pgbouncerSettings(cfg *Config) []setting {
 		{"server_idle_timeout", seconds(cfg.Pool.Idle), false},
 		{"server_lifetime", seconds(cfg.Pool.Lifetime), false},
 		{"server_tls_sslmode", string(cfg.BackendTLS.Mode), false},
-		{"stats_period", seconds(statsPeriod), true},
+		{"stats_period", seconds(stats.Period), true},
 		{"stats_users", strings.Join(cfg.Auth.StatsUsers, ","), false},
 		{"unix_socket_dir", cfg.Listen.UnixSocketDir, true},
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 )
 
 // serveConsole runs a Server on which the role stats may use the PgBouncer console. exists says whether the
@@ -22,7 +23,7 @@ func serveConsole(t *testing.T, exists bool) (s *Server, stop func()) {
 	cfg := testConfig(t)
 	cfg.Auth.StatsUsers = []string{"stats"}
 	s = newTest(t, cfg, newFakeCluster(testState("127.0.0.1:1")), Deps{Version: "pgproxy 1.0.0, commit abc"})
-	s.accounts = func(context.Context, auth.AccountName) *auth.Access {
+	s.cluster.Accounts = func(context.Context, auth.AccountName) *auth.Access {
 		a := &auth.Access{Account: auth.Account{Role: 1}, CanLogin: true}
 		if !exists {
 			a.Entry = auth.EntryNoDatabase
@@ -57,9 +58,9 @@ func TestConsoleEnters(t *testing.T) {
 // commands fail with the name of the pgproxy equivalent.
 func TestConsoleAnswers(t *testing.T) {
 	s, stop := serveConsole(t, false)
-	d := s.sessions.databases.shardFor("app", 0)
-	d.add(statQueries, 123_456_789)
-	d.addDuration(statQueryTime, 0, 5_000_000)
+	d := s.cluster.Database("app").Stats.Shard(0)
+	d.Add(stats.Queries, 123_456_789)
+	d.AddDuration(stats.QueryTime, 0, 5_000_000)
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	empty := []string{"servers", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS"}
 	for _, what := range []string{"pools", "CLIENTS;", "servers", "STATS", "STATS_TOTALS", "STATS_AVERAGES", "TOTALS", "DATABASES", "LISTS", "CONFIG", "VERSION", "USERS", "STATE", "SOCKETS", "ACTIVE_SOCKETS", "MEM", "DNS_HOSTS", "DNS_ZONES", "PEERS", "PEER_POOLS", "client_encoding"} {
@@ -104,7 +105,7 @@ func TestConsoleAnswers(t *testing.T) {
 // sanitized.
 func TestConsoleSessions(t *testing.T) {
 	s, _ := serveConsole(t, false)
-	s.sessions.databases.shardFor("caf\xe9\x1b[31m", 0)
+	s.cluster.Database("caf\xe9\x1b[31m")
 	conn := connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	results, err := conn.PgConn().Exec(t.Context(), "SHOW STATS").ReadAll()
 	if err != nil || string(results[0].Rows[0][0]) != "caf??[31m" {
@@ -133,7 +134,7 @@ func TestConsoleSessions(t *testing.T) {
 // toward max_clients.
 func TestConsoleHasItsOwnLimit(t *testing.T) {
 	s, _ := serveConsole(t, false)
-	s.sessions.consoles.admitted.Add(maxConsoleClients - 1)
+	s.consoles.admitted.Add(maxConsoleClients - 1)
 	connect(t, dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	_, err := pgconn.Connect(t.Context(), dsn(s.Addr(), "stats", "x", "pgbouncer", ""))
 	wantCode(t, err, pgerrcode.TooManyConnections) // one client too many

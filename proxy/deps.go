@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -82,3 +83,7 @@ type unlimitedLease struct{}
 func (unlimitedLease) Left(string) time.Duration { return math.MaxInt64 }
 
 func (unlimitedLease) Changed() <-chan struct{} { return nil }
+
+// DDLTriggerSQL creates the event triggers that notify pgproxy of each schema change in a database. A superuser
+// must run it in that database, in a transaction whose search_path is pg_catalog.
+const DDLTriggerSQL = catalog.TriggerSQL

@@ -5,9 +5,25 @@
 // each message. Package admission authenticates clients, and package backend logs in to the servers.
 // cmd/pgproxy creates a [Server] and calls [Server.Run].
 //
-// A client passes through the files in this order: admit.go, session_start.go, session_input.go,
-// session_attach.go, session_output.go and session_end.go. A replication client goes from admit.go to
-// replication.go. A CancelRequest goes to cancel.go.
+// A client passes through the files in this order: client_admit.go, session_start.go, session_input.go,
+// session_attach.go, session_output.go and session_end.go. A replication client goes from client_admit.go to
+// client_replication.go.
+//
+// # Owners
+//
+// The first word of a file's name says whose code it holds.
+//
+//	server*      [Server]: the process, with its listeners, event loops and limit on clients
+//	upstream*    [Upstream]: the sessions of one cluster, with their limits, pauses and metrics
+//	client*      one client connection, before and apart from its session
+//	session*     one session; read_only* has the rules for read-only sessions
+//	console*     the PgBouncer console
+//	config*      the configuration and its reload
+//	event_loop*  the event loops; socket* has their sockets
+//
+// The state that sessions share is in the packages below internal. upstream.Cluster owns what exists once per
+// cluster, and upstream.Database what exists once per database. They are built from the packages catalog,
+// listen, consistency, cancel and stats.
 //
 // The protocol is specified in the PostgreSQL manual, chapter "Frontend/Backend Protocol". For details that
 // the manual omits, this package follows postmaster.c, auth.c and libpq's fe-connect.c.
@@ -32,8 +48,6 @@
 //	clientSession.spawn    runs one blocking step, such as  the session's core         when the step is done; the
 //	                       attach, awaitSamples, endLinger                             session waits for it
 //	                       or checkShutdown
-//	visibilityChecker.run  compares one standby with the    sessions that move from    when no request is left
-//	                       primary                          it to the primary
 //	awaitClientClose       discards a client's last input   the end of its session     on close or after lingerTime;
 //	                                                                                   the session waits for it
 //	serveReplication       copies a replication stream,     data from either side      when both sides have closed
@@ -41,28 +55,21 @@
 //	serveConsole           serves one client of the         the client's messages      on disconnect, kill or
 //	                       PgBouncer console                                           shutdown
 //	stallWatch.run         samples the loops' CPU time      a timer                    after the last session
-//	databaseStats.run      takes snapshots of counters      a timer                    after the last session
-//	sessions.run           updates the routing, announces   cluster state, lease,      after the last session
+//	upstream.Cluster.Run   updates the routing, announces   cluster state, lease,      after the last session
 //	                       pauses and switchover drains     probes, reloads, a timer
 //	enforceLimits          checks sessions for timeouts     a timer, setLimits         after the last session
 //	handleViolation        cancels one statement or ends    enforceLimits              when done; enforceLimits
 //	                       one session                                                 waits for it
 //	notifyCommitWaits      explains waiting commits         a timer                    after the last session
 //	loginLog.run           logs logins and disconnects      sessions                   after the last session
-//	catalogs.run           loads catalogs                   sessions, DDL              after the last session
-//	limitMemory            evicts catalogs                  a timer, catalog growth    with catalogs.run
-//	ddlWatch.run           listens for DDL, with one        databases in use, the      after the last session
-//	                       connection per database          event trigger
-//	listenHub.run          runs LISTEN for clients, with    LISTEN, notifications      after the last session
-//	                       one connection per database
 //
-// Package pool has its own goroutines. The pool owns a server connection while it is idle or being reset. A
+// The packages below have their own goroutines. The pool owns a server connection while it is idle or being reset. A
 // session owns it from acquire to release, and during that time only the cancel registry also reads its
 // cancel key.
 //
 // # Event loops
 //
-// An event loop serves a client and its server connections (admit.go, session_input.go, session_output.go,
+// An event loop serves a client and its server connections (client_admit.go, session_input.go, session_output.go,
 // socket.go). If the client's role, the initial parameters and the catalog are cached, the login and the
 // start of the session need no other goroutine. A loop never blocks, so it can hold a session's lock while it
 // reads and writes the session's sockets. Anything that may block runs in a goroutine: a TLS handshake, the
@@ -84,8 +91,8 @@
 //
 // Data that several goroutines use is protected in one of three ways:
 //
-//   - by a mutex that is never held during blocking I/O (cancelRegistry, clientSession.mu);
-//   - by being immutable (routing, cluster.State, and client after its session has begun, except for
+//   - by a mutex that is never held during blocking I/O (cancel.Registry, clientSession.mu);
+//   - by being immutable (upstream.Routing, cluster.State, and client after its session has begun, except for
 //     poolRequest and lastServer);
-//   - by atomics (databaseCatalog, userLastWrite, the counters).
+//   - by atomics (catalog.Entry, consistency.LastWrite, the counters).
 package proxy

@@ -2,17 +2,22 @@ package proxy
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"runtime"
+	"slices"
 
+	"golang.org/x/sync/errgroup"
+
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
 // eventLoop is a netpoll.Loop with the buffers that its sessions share.
 type eventLoop struct {
 	*netpoll.Loop
-	index         int              // position in sessions.loops
+	index         int              // position in Server.loops
 	outputs       outputs          // scratch space for the output of the session being served
 	deferred      []*clientSession // sessions with work deferred to the end of the iteration
 	deferredBytes []byte           // buffer for the deferred output of those sessions
@@ -22,7 +27,7 @@ type eventLoop struct {
 func newEventLoop(index int) (*eventLoop, error) {
 	l := &eventLoop{index: index, deferredBytes: make([]byte, 0, maxDeferredBytes)}
 	var err error
-	l.Loop, err = netpoll.New(l, monotonic)
+	l.Loop, err = netpoll.New(l, monotonic.Now)
 	return l, err
 }
 
@@ -66,4 +71,18 @@ func AutoDriver() Driver {
 		return DriverEpoll
 	}
 	return DriverIOUring
+}
+
+// runLoops runs the event loops until ctx is canceled.
+func (s *Server) runLoops(ctx context.Context) error {
+	var g errgroup.Group
+	for _, l := range s.loops {
+		g.Go(func() error { return l.Run(ctx) })
+	}
+	return g.Wait()
+}
+
+// leastLoadedLoop returns the event loop with the fewest connections.
+func (s *Server) leastLoadedLoop() *eventLoop {
+	return slices.MinFunc(s.loops, func(a, b *eventLoop) int { return cmp.Compare(a.Conns(), b.Conns()) })
 }

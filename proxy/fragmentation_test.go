@@ -37,7 +37,7 @@ func TestCutBytes(t *testing.T) {
 	cfg.Monitor = backend.MonitorConfig{User: pgtest.MonitorUser, Database: "postgres"}
 	s := serveTest(t, cfg, newFakeCluster(testState(relay.String())), Deps{
 		MonitorPassword: pgtest.Password(pgtest.MonitorUser), Sampler: noSampler{},
-	}, func(s *Server) { s.handle, s.accounts = nil, s.connector.Access })
+	}, func(s *Server) { s.handle, s.cluster.Accounts = nil, s.cluster.Connector.Access })
 	for i := range scripts {
 		script := randomScript(rand.New(rand.NewPCG(seed, i)))
 		want := play(t, seed, relay, script, len(script))

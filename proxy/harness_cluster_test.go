@@ -158,16 +158,15 @@ func newLeased(t *testing.T, standbys int, change func(*Config, *Server)) *lease
 		Nudge:           l.nudge,
 	}
 	s := newTest(t, cfg, l.fakeLeasedCluster, deps)
-	s.handle, s.connector.Patience = nil, testPatience
+	s.handle, s.cluster.Connector.Patience = nil, testPatience
 	settings := cfg.pools()
 	settings.Retry = time.Hour // queued sessions must be woken by events, not by polling
-	s.pools.Configure(settings)
+	s.cluster.Pools.Configure(settings)
 	if change != nil {
 		change(&cfg, s)
 	}
-	s.accounts = s.connector.Access
-	var err error
-	if s.auth, err = newAuthenticator(&cfg, s.store, s.connector, nil); err != nil {
+	s.cluster.Accounts = s.cluster.Connector.Access
+	if err := s.cluster.UseVerifiers(s.cluster.Verifiers); err != nil {
 		t.Fatal(err)
 	}
 	l.Server, l.stop = s, runTest(t, s)

@@ -74,12 +74,10 @@ func newFakeCluster(s cluster.State) *fakeCluster { return &fakeCluster{clustert
 // setRoleLookup makes the Server look up roles with lookup instead of the auth query.
 func (s *Server) setRoleLookup(t *testing.T, lookup func(ctx context.Context, user string) (auth.Role, error)) {
 	t.Helper()
-	var err error
-	s.auth, err = newAuthenticator(s.cfg.Load(), auth.NewStore(auth.StoreConfig{AuthQuery: lookup}), s.connector, nil)
-	if err != nil {
+	if err := s.cluster.UseVerifiers(auth.NewStore(auth.StoreConfig{AuthQuery: lookup})); err != nil {
 		t.Fatal(err)
 	}
-	s.accounts = func(context.Context, auth.AccountName) *auth.Access { return nil }
+	s.cluster.Accounts = func(context.Context, auth.AccountName) *auth.Access { return nil }
 }
 
 // newTest creates a Server that accepts every role. Its sessions only send ReadyForQuery and end.

@@ -247,14 +247,14 @@ func TestLeaseOfAReplicationClient(t *testing.T) {
 func TestLeaseReadsGoOn(t *testing.T) {
 	l := newLeased(t, 1, func(_ *Config, s *Server) {
 		if s != nil {
-			s.sessions.observed = func() map[string]cluster.Observation {
+			s.cluster.Observations = func() map[string]cluster.Observation {
 				return map[string]cluster.Observation{"h2": {Alive: true, Ready: true, Role: cluster.RoleStandby, Timeline: 1}}
 			}
 		}
 	})
 	// Until the catalog is loaded, reads go to the primary, and a session that has read there stays there.
-	for d := l.sessions.catalogs.forDatabase(pgtest.AppDatabase); d.current.Load().catalog == nil; {
-		d.awaitFirstLoad(t.Context())
+	for d := l.cluster.Database(pgtest.AppDatabase).Catalog; d.Current().Catalog == nil; {
+		d.AwaitFirstLoad(t.Context())
 	}
 	conn := l.client()
 	if got := value(t, conn, "SELECT count(*) FROM t"); got != "0" { // makes the session choose a server for its reads

@@ -49,8 +49,8 @@ func TestWhatServersTellOfRoles(t *testing.T) {
 		t.Fatal(err)
 	}
 	start := func(user string) auth.Method {
-		x := l.auth.Prepare(auth.ConnInfo{Remote: netip.MustParseAddr("192.0.2.1"), User: user, Database: pgtest.AppDatabase})
-		access := l.accounts(t.Context(), auth.AccountName{User: user, Database: pgtest.AppDatabase})
+		x := l.cluster.Auth.Prepare(auth.ConnInfo{Remote: netip.MustParseAddr("192.0.2.1"), User: user, Database: pgtest.AppDatabase})
+		access := l.cluster.Accounts(t.Context(), auth.AccountName{User: user, Database: pgtest.AppDatabase})
 		if access == nil {
 			t.Fatalf("%s: nobody knows it", user)
 		}
@@ -68,10 +68,10 @@ func TestWhatServersTellOfRoles(t *testing.T) {
 			t.Errorf("%s from another host: %v, want scram-sha-256", user, got)
 		}
 	}
-	if got := strings.Join(l.auth.Notices(), "\n"); !strings.Contains(got, `host all "dba" 192.0.2.1/32 scram-sha-256`) {
+	if got := strings.Join(l.cluster.Auth.Notices(), "\n"); !strings.Contains(got, `host all "dba" 192.0.2.1/32 scram-sha-256`) {
 		t.Errorf("an operator is told %q", got)
 	}
-	l.auth.SetRules(rules, nil)
+	l.cluster.Auth.SetRules(rules, nil)
 	for user, want := range map[string]auth.Method{"ann": auth.MethodTrust, "dba": auth.MethodReject, "nobody": auth.MethodReject} {
 		if got := start(user); got != want {
 			t.Errorf("%s: %v, want %v", user, got, want)
@@ -91,7 +91,7 @@ func TestConnectionsAreLogged(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
 		cfg.LogConnections = true
 		if s != nil {
-			s.sessions.logins = newLoginLog(slog.New(slog.NewTextHandler(lines, nil)), func() bool { return true })
+			s.logins = newLoginLog(slog.New(slog.NewTextHandler(lines, nil)), func() bool { return true })
 		}
 	})
 	next := func(what string) string {

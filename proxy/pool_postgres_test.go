@@ -35,7 +35,10 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1
 	to := testConnector(t)
 	p := pool.New(cfg.pools(), pool.Deps{
-		Cluster: log, Lease: unlimitedLease{}, Connect: poolConnectFunc(to), RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
+		Cluster: log, Lease: unlimitedLease{}, RequestProbe: func(string) {}, Nudge: func() {}, Waited: func(time.Duration) {},
+		Connect: func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
+			return connectFor(ctx, to, b, t, r)
+		},
 		GoesOn: func(context.Context, string, uint64) bool { return true }, Log: slog.New(slog.DiscardHandler),
 	})
 	ctx, stop := context.WithCancel(context.Background())
@@ -182,9 +185,9 @@ func TestWaitingTakesNoGoroutine(t *testing.T) {
 // awaitWaiting waits until n sessions are in the pool's queue.
 func (l *leased) awaitWaiting(n int) {
 	l.t.Helper()
-	for deadline := time.Now().Add(testPatience); l.pools.Queued() != n; {
+	for deadline := time.Now().Add(testPatience); l.cluster.Pools.Queued() != n; {
 		if time.Now().After(deadline) {
-			l.t.Fatalf("%d sessions wait, want %d", l.pools.Queued(), n)
+			l.t.Fatalf("%d sessions wait, want %d", l.cluster.Pools.Queued(), n)
 		}
 		<-time.After(time.Millisecond)
 	}
@@ -214,7 +217,7 @@ func TestWaitOfASessionEnds(t *testing.T) {
 	if _, err := other.Exec(t.Context(), "INSERT INTO t VALUES (1)"); err != nil {
 		t.Error(err)
 	}
-	if n := l.pools.Queued(); n != 0 {
+	if n := l.cluster.Pools.Queued(); n != 0 {
 		t.Errorf("%d sessions are still queued", n)
 	}
 }

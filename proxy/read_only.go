@@ -59,21 +59,16 @@ func (c *Config) standbysOnly(by *client) bool {
 	return address != nil && address.StandbysOnly || by.byReadOnlyPort && c.Listen.ReadOnlyFallback == FallbackNone
 }
 
-// servesReadOnly reports whether the named standby may serve read-only sessions.
-func (r *routing) servesReadOnly(name string) bool {
-	return r != nil && slices.ContainsFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
-}
-
 // readOnlyServer chooses the server for a read-only session. It returns nil if none is available. s.mu must
 // be held.
 func (s *clientSession) readOnlyServer() *cluster.Backend {
-	sh, e, state := s.shared, s.env, s.shared.cluster.State()
-	r, cfg := sh.routing.Load(), sh.cfg.Load()
+	u, e, state := s.upstream, s.env, s.cluster.State()
+	r, cfg := u.cluster.Routing.Load(), u.cfg.Load()
 	if r == nil {
 		return nil
 	}
 	fit := func(name string) bool {
-		return r.servesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
+		return r.ServesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
 	}
 	address := cfg.readAddress(s.client)
 	// For a client of the virtual IP for reads, prefer the server on this host. This member holds the address
@@ -85,36 +80,26 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 	}
 	if !fit(e.readBackend) {
 		e.readBackend = ""
-		if i := sh.readOnlyRoundRobin.Next(r.readOnlyStandbys); i >= 0 && fit(r.readOnlyStandbys[i].Name) {
-			e.readBackend = r.readOnlyStandbys[i].Name
-		} else if i := slices.IndexFunc(r.readOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
+		if i := u.cluster.ReadOnlyRoundRobin.Next(r.ReadOnlyStandbys); i >= 0 && fit(r.ReadOnlyStandbys[i].Name) {
+			e.readBackend = r.ReadOnlyStandbys[i].Name
+		} else if i := slices.IndexFunc(r.ReadOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
 			// no usable standby was picked by weight; take any
-			e.readBackend = r.readOnlyStandbys[i].Name
+			e.readBackend = r.ReadOnlyStandbys[i].Name
 		}
 	}
-	if b := upStandby(state, e.readBackend); b != nil {
+	if b := state.UpStandby(e.readBackend); b != nil {
 		return b
 	}
 	if cfg.standbysOnly(s.client) || state.PrimaryBlocked() {
 		return nil
 	}
-	return upPrimary(state)
-}
-
-// anyReadOnlyStandby picks a standby for a read-only replication client. It returns nil if none is available.
-func (sh *sessions) anyReadOnlyStandby() *cluster.Backend {
-	r := sh.routing.Load()
-	if r == nil || len(r.readOnlyStandbys) == 0 {
-		return nil
-	}
-	i := max(sh.readOnlyRoundRobin.Next(r.readOnlyStandbys), 0)
-	return upStandby(sh.cluster.State(), r.readOnlyStandbys[i].Name)
+	return state.UpPrimary()
 }
 
 // tryReadOnlyServers calls try with the server of a read-only session. After a retryable error it chooses a
 // server again and repeats, for at most hold.timeout.
 func (s *clientSession) tryReadOnlyServers(ctx context.Context, try func(ctx context.Context, b *cluster.Backend) error) error {
-	timeout := s.shared.cfg.Load().Hold.Timeout
+	timeout := s.upstream.cfg.Load().Hold.Timeout
 	ctx, cancel := context.WithTimeoutCause(ctx, timeout, &pgError{
 		Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: no server became available for a read-only session within %v", timeout),
 	})
@@ -150,7 +135,7 @@ func (s *clientSession) acquireReadOnly(ctx context.Context, w *pool.Waiter) (se
 		s.avoidReadOnlyServer("")
 	}
 	err = s.tryReadOnlyServers(ctx, func(ctx context.Context, b *cluster.Backend) (err error) {
-		serverConn, err = s.shared.pools.Acquire(ctx, *b, s.client.request())
+		serverConn, err = s.cluster.Pools.Acquire(ctx, *b, s.client.request())
 		return err
 	})
 	return serverConn, err
@@ -179,16 +164,16 @@ func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startSta
 // session, as soon as nothing is running there. It also handles a pause and the promotion of the session's
 // standby. s.mu must be held.
 func (s *clientSession) recheckReadOnlyServer() {
-	state, core := s.shared.cluster.State(), s.mu.core
+	state, core := s.cluster.State(), s.mu.core
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
-		r := s.shared.routing.Load()
+		r := s.cluster.Routing.Load()
 		primary := sv.toPrimary()
 		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
 		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
-		fallsBack := primary && !blocked && (r == nil || len(r.readOnlyStandbys) == 0) && !s.shared.cfg.Load().standbysOnly(s.client)
-		if stays := r.servesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
+		fallsBack := primary && !blocked && (r == nil || len(r.ReadOnlyStandbys) == 0) && !s.upstream.cfg.Load().standbysOnly(s.client)
+		if stays := r.ServesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}
 		if promoted && (core.KeepsIdle() || core.OnPrimary()) {
@@ -199,7 +184,7 @@ func (s *clientSession) recheckReadOnlyServer() {
 	s.mu.draining = blocked
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
-		s.shared.switchoverDrain.note(o.ID, s, s.onPrimary())
+		s.upstream.switchoverDrain.note(o.ID, s, s.onPrimary())
 	}
 }
 
@@ -223,7 +208,7 @@ func (s *clientSession) effectiveSlot(slot session.Slot) session.Slot {
 
 // primaryBlocked reports whether slot refers to the primary and the cluster state forbids new work there.
 func (s *clientSession) primaryBlocked(slot session.Slot) bool {
-	return slot == session.Primary && !s.client.readOnly && s.shared.cluster.State().PrimaryBlocked()
+	return slot == session.Primary && !s.client.readOnly && s.cluster.State().PrimaryBlocked()
 }
 
 // ReadOnlyAddr returns the address of listen.read_only, or nil if that is not configured. It must not be

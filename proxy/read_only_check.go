@@ -3,6 +3,7 @@ package proxy
 import (
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -31,19 +32,17 @@ type readOnlyWait struct {
 func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	// Read the number of completed loads before the catalog, so that the catalog is at least as new as that
 	// count.
-	readings := e.catalog.loads.Load()
-	known := e.catalog.get(e.time())
-	buf, _ := scratches.Get().(*scratch)
-	defer scratches.Put(buf)
-	v := e.shared.classifier.Load().Classify(known.catalog, e.settings, sql, &buf.Scratch)
+	readings := e.database.Catalog.Loads()
+	known := e.database.Catalog.Get(e.time())
+	v := e.database.ClassifyBy(known, sql, e.settings)
 
 	// Discard a long-expired wait for the catalog. It is left over from an earlier statement.
 	if w := e.catalogWait; w != nil && e.time() > w.until+int64(time.Second) {
 		e.catalogWait = nil
 	}
 	w := e.catalogWait
-	doubtful := known.trust.outdated() || v.Missing && known.trust != trustProven
-	current := known.catalog != nil && (!doubtful || w != nil && readings >= w.loads)
+	doubtful := known.Trust.Outdated() || v.Missing && known.Trust != catalog.TrustProven
+	current := known.Catalog != nil && (!doubtful || w != nil && readings >= w.loads)
 	switch {
 	case (current || !v.Evaluates) && v.StaysReadOnly(sql, e.settings):
 		return session.ReadOnlyProven
@@ -52,7 +51,7 @@ func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	case w == nil:
 		s := e.session
 		e.catalogWait = &readOnlyWait{
-			until: e.time() + int64(maxReadOnlyWait), loads: e.catalog.loads.Load() + 2,
+			until: e.time() + int64(maxReadOnlyWait), loads: e.database.Catalog.Loads() + 2,
 			retry: time.AfterFunc(readOnlyRetry, func() { s.locked(s.noteProgress) }),
 		}
 	case e.time() < w.until:
@@ -60,6 +59,6 @@ func (e *sessionEnv) CheckReadOnly(sql []byte) session.ReadOnlyCheck {
 	default:
 		return session.ReadOnlyNoCatalog
 	}
-	e.catalog.recheckAfterLoad(e.session)
+	e.database.Catalog.RecheckAfterLoad(e)
 	return session.ReadOnlyPending
 }

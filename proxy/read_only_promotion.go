@@ -26,11 +26,11 @@ func (sv *attachedConn) toPrimary() bool { return sv.sock.term.Load() != nil }
 // keepPromoted keeps a connection whose standby has become the primary. It adds the connection to the
 // primary's term, or starts waiting for the lease if this member has none yet. s.mu must be held.
 func (s *clientSession) keepPromoted(sv *attachedConn) {
-	b := s.shared.cluster.State().Backend(sv.serverConn.Backend)
+	b := s.cluster.State().Backend(sv.serverConn.Backend)
 	if b == nil {
 		return // the backend was just removed, and the pool will close the connection
 	}
-	term, err := s.shared.pools.Term(*b)
+	term, err := s.cluster.Pools.Term(*b)
 	switch {
 	case err == nil && term != nil:
 		sv.awaitsLease, s.client.lastServer.standby = false, false
@@ -54,10 +54,10 @@ func (s *clientSession) awaitsLease() bool {
 // awaitLease rechecks the session whenever the lease or the cluster state changes, until the session stops
 // waiting for the lease. After hold.timeout it closes the server connection.
 func (s *clientSession) awaitLease(ctx context.Context) {
-	timeout := time.NewTimer(s.shared.cfg.Load().Hold.Timeout)
+	timeout := time.NewTimer(s.upstream.cfg.Load().Hold.Timeout)
 	defer timeout.Stop()
 	for {
-		leased, changed := s.shared.lease.Changed(), s.shared.cluster.Changed()
+		leased, changed := s.cluster.Lease.Changed(), s.cluster.Changed()
 		s.recheck()
 		var waits bool
 		s.locked(func() { waits = s.awaitsLease() })

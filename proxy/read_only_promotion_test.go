@@ -40,7 +40,7 @@ func (r *readers) awaitLeaseWaiters(n int) {
 	r.t.Helper()
 	eventually(r.t, "sessions that wait for the lease", func() error {
 		waiting := 0
-		for _, s := range r.sessions.all() {
+		for _, s := range r.all() {
 			s.locked(func() {
 				if s.awaitsLease() && s.io.inputBlocked {
 					waiting++

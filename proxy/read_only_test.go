@@ -28,9 +28,9 @@ func newReaders(t *testing.T, mode pool.Mode) *readers {
 		if s == nil {
 			return
 		}
-		s.sessions.observed = func() map[string]cluster.Observation {
+		s.cluster.Observations = func() map[string]cluster.Observation {
 			all := make(map[string]cluster.Observation)
-			for _, b := range s.sessions.cluster.State().Backends {
+			for _, b := range s.cluster.State().Backends {
 				all[b.Name] = cluster.Observation{Backend: b.Name, Alive: true, Ready: true, Role: b.Role, LagSeconds: (*r.late.Load())[b.Name]}
 			}
 			return all
@@ -45,7 +45,7 @@ func (r *readers) lag(late map[string]float64, standbys int) {
 	r.late.Store(&late)
 	r.change(func(*cluster.State) {})
 	eventually(r.t, "the routing", func() error {
-		if n := len(r.sessions.routing.Load().readOnlyStandbys); n != standbys {
+		if n := len(r.cluster.Routing.Load().ReadOnlyStandbys); n != standbys {
 			return &pgconn.PgError{Message: "not yet"}
 		}
 		return nil
@@ -268,7 +268,7 @@ func TestReaderWithoutFallback(t *testing.T) {
 	cfg.Listen.ReadOnlyFallback, cfg.Hold.Timeout = FallbackNone, 500*time.Millisecond
 	r.lag(nil, 2)
 	conn := r.reader()
-	r.sessions.cfg.Store(&cfg)
+	r.cfg.Store(&cfg)
 	r.lag(map[string]float64{"h2": 60, "h3": 60}, 0)
 	_, err := conn.Exec(t.Context(), "SELECT 1")
 	wantCode(t, err, "57P03")

@@ -91,7 +91,7 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 			s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode, cfg.Pool.Size = mode, 2 })
 			for _, step := range steps {
 				exec(step.sql...)
-				s.connector.AccountsChanged()
+				s.cluster.Connector.AccountsChanged()
 				for _, password := range []string{"new", "old"} {
 					want := attempt(ctx, dsn(address, "ann", password, "one", ""))
 					for i := range 2 { // the second login may reuse state from the first
@@ -162,7 +162,7 @@ func TestPostgresOldSessionsGoOn(t *testing.T) {
 		{"ALTER ROLE x RESET ALL", "ALTER ROLE x IN DATABASE old RESET ALL"},
 	} {
 		exec(step...)
-		s.pools.CloseIdle("h1")
+		s.cluster.Pools.CloseIdle("h1")
 		if got := value(t, old, who); got != before {
 			t.Errorf("%v:\n got %s\nwant %s", step, got, before)
 		}
@@ -193,16 +193,16 @@ func mustResolve(t *testing.T, address string) net.Addr {
 func TestSilentPrimaryLetsLoginsGoOn(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	name := auth.AccountName{User: pgtest.AppUser, Database: pgtest.AppDatabase}
-	before := l.connector.Access(t.Context(), name)
+	before := l.cluster.Connector.Access(t.Context(), name)
 	if before == nil {
 		t.Fatal("nobody knows the role")
 	}
 	if err := l.pg.Server("h1").Pause(); err != nil {
 		t.Fatal(err)
 	}
-	l.connector.Patience = time.Second
+	l.cluster.Connector.Patience = time.Second
 	for i := range 5 {
-		if got := l.connector.Access(t.Context(), name); got != before {
+		if got := l.cluster.Connector.Access(t.Context(), name); got != before {
 			t.Errorf("login %d: %+v", i, got)
 		}
 	}
@@ -210,7 +210,7 @@ func TestSilentPrimaryLetsLoginsGoOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "ask the primary again", func() error {
-		if l.connector.Access(t.Context(), name) == before {
+		if l.cluster.Connector.Access(t.Context(), name) == before {
 			return errors.New("the same as before")
 		}
 		return nil

@@ -4,44 +4,35 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
-	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
-// Server accepts clients, authenticates them and runs their sessions.
+// Server accepts clients, authenticates them and runs their sessions. It owns what exists once per process.
 type Server struct {
-	cfg  atomic.Pointer[Config] // active configuration; replaced on reload
-	deps Deps
-	log  *slog.Logger
+	// Upstream is the cluster `main`. Its configuration also holds the settings of the process.
+	*Upstream
 
-	store *auth.Store
-	auth  *auth.Authenticator
-	// connector opens connections to the servers, using dial.
-	connector *backend.Connector
-	dial      func(ctx context.Context, network, address string) (net.Conn, error)
-	// accounts looks up a role and a database. It is connector.Access except in tests.
-	accounts func(ctx context.Context, name auth.AccountName) *auth.Access
-	pools    *pool.Pool
-	cancels  *cancelRegistry
-	syncRep  *syncRepChecker
+	version  string // pgproxy's version
 	admitter *admission.Admitter
+	loops    []*eventLoop // created by Run before it accepts clients
+	stalls   stallWatch
+	cancels  *cancel.Registry
+	logins   *loginLog
+	consoles consoles
 
-	sessions     *sessions
-	consoleRoles consoleRoles
-	stalls       stallWatch
+	lastID    atomic.Uint64 // ID of the most recent session
+	addrDrain atomic.Pointer[addrDrain]
 
 	// handle, if not nil, runs instead of a session for each authenticated client. The client is closed when
 	// handle returns. It is for tests that need no server.
@@ -57,77 +48,27 @@ type Server struct {
 	clientSockets atomic.Int64
 }
 
+// idRange is the spacing of the starting points for session IDs. Each process starts at a random multiple of
+// it, so an ID is very unlikely to match a session on another member or after a restart. The multiples are
+// chosen to keep IDs below 2^53, because some JSON parsers cannot represent larger integers exactly.
+const idRange = 1e6
+
 // New creates a Server. It reads the files that the configuration names, but opens no connections.
 func New(cfg Config, deps Deps) (*Server, error) {
-	if deps.Lease == nil {
-		deps.Lease = unlimitedLease{}
-	}
-	if deps.Nudge == nil {
-		deps.Nudge = func() {}
-	}
-	s := &Server{
-		deps: deps, log: deps.Logger,
-		ready: make(chan struct{}),
-	}
-	s.cfg.Store(&cfg)
+	s := &Server{version: deps.Version, ready: make(chan struct{})}
+	s.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
 	s.clientSockets.Store(int64(descriptorBudget().forClients()))
-	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
+	admitting, err := admission.NewRules(cfg.Listen.admission(), deps.Logger)
 	if err != nil {
+		return nil, err
+	}
+	if s.Upstream, err = s.newUpstream(cfg, deps); err != nil {
 		return nil, err
 	}
 	s.admitter = admission.New(admitting, s.admitterDeps())
-	rules, err := newRules(&cfg, deps.MonitorPassword)
-	if err != nil {
-		return nil, err
-	}
-	s.connector, s.dial = backend.New(rules, s.connectorDeps()), s.dialBackend
-	s.accounts = s.connector.Access
-	s.store = auth.NewStore(auth.StoreConfig{AuthQuery: s.connector.Role, TTL: cfg.Auth.Cache, KeyChanged: func(user string) { s.pools.Retry(user) }, MaxAuthQueries: backend.MaxAuthQueries})
-	if s.auth, err = newAuthenticator(&cfg, s.store, s.connector, deps.ClusterSecret); err != nil {
-		return nil, err
-	}
-	s.pools = pool.New(cfg.pools(), pool.Deps{
-		Cluster: deps.Cluster, Lease: deps.Lease, Connect: s.limitDescriptors(poolConnectFunc(s.connector)), RequestProbe: deps.RequestProbe, Nudge: deps.Nudge, Log: s.log,
-		GoesOn: func(ctx context.Context, backend string, began uint64) bool {
-			return s.sessions.stillRunning(ctx, backend, began)
-		},
-		Waited: func(d time.Duration) { s.sessions.metrics.poolWait.observe(0, d) },
-	})
-	s.syncRep = newSyncRepChecker(deps.Cluster, s.connector)
-	if s.cancels, err = newCancelRegistry(s.connector, s.syncRep, deps); err != nil {
-		return nil, err
-	}
-	if s.sessions, err = newSessions(cfg, deps, s.pools, s.cancels, s.connector, s.admitter.Starting); err != nil {
-		return nil, err
-	}
-	if err := registerMetrics(deps.Registerer, s.sessions); err != nil {
-		return nil, err
-	}
-	s.sessions.sessionEnded = s.sessionEnded
+	s.cancels = cancel.NewRegistry(s.cluster.Cancels, deps.CancelElsewhere, s.log)
+	s.logins = newLoginLog(s.log, func() bool { return s.cfg.Load().LogConnections })
 	return s, nil
-}
-
-// MonitorConfig returns the configuration with which health probes connect to the server at address. The
-// caller must apply its own timeout (health.timeout). TLS is set up in the hook AfterNetConnect, which pgconn
-// does not use for cancel requests, so those would be sent unencrypted.
-func (s *Server) MonitorConfig(address string) (*pgconn.Config, error) {
-	return s.connector.ProbeConfig(address)
-}
-
-// Drained returns the ID of the last switchover that this member has drained for, or 0 if there is none.
-// Drained means that no session has work in progress on the old primary or can start any. Replication clients
-// are ignored, because their streams never end.
-func (s *Server) Drained() uint64 { return s.sessions.switchoverDrain.done.Load() }
-
-// BarrierAcknowledged returns the ID of the last failover or switchover for which this member has cut itself
-// off from the old primary, or 0 if there is none. Cut off means that no write to that server is in progress
-// and all connections to it are closed, including those that were being opened (rule S2 in docs/failover.md).
-func (s *Server) BarrierAcknowledged() uint64 { return s.pools.BarrierAcknowledged() }
-
-// Notices returns messages for the operator. They name the databases whose schema changes are not reported,
-// and the clients that the built-in HBA rules have refused.
-func (s *Server) Notices() []string {
-	return append(s.sessions.ddlWatch.notices(), s.auth.Notices()...)
 }
 
 // Ready returns a channel that is closed when all listeners accept connections.
@@ -146,7 +87,7 @@ func (s *Server) Run(ctx context.Context) error {
 		return err
 	}
 	s.addr = s.admitter.Addr()
-	if s.sessions.loops, err = newLoops(&s.cfg.Load().Listen, s.log); err != nil {
+	if s.loops, err = newLoops(&s.cfg.Load().Listen, s.log); err != nil {
 		s.admitter.Stop(err)
 		return fmt.Errorf("make event loops: %w", err)
 	}
@@ -160,20 +101,20 @@ func (s *Server) Run(ctx context.Context) error {
 	defer stopPooling()
 
 	var pooled sync.WaitGroup
-	pooled.Go(func() { s.pools.Run(pooling) })
-	pooled.Go(func() { s.sessions.run(pooling) })
-	pooled.Go(func() { s.stalls.run(pooling, s.sessions.loops, s.sessions.metrics.stalls, s.log) })
+	pooled.Go(func() { s.runBackground(pooling) })
+	pooled.Go(func() { s.logins.run(pooling) })
+	pooled.Go(func() { s.stalls.run(pooling, s.loops, s.cluster.Metrics.Stalls, s.log) })
 	looping, stopLooping := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopLooping()
 	looped := make(chan error, 1)
 	go func() {
-		err := s.sessions.runLoops(looping)
+		err := s.runLoops(looping)
 		if err != nil {
 			stopAccepting(err)
 		}
 		looped <- err
 	}()
-	defer context.AfterFunc(serving, s.sessions.endAll)()
+	defer context.AfterFunc(serving, s.endAll)()
 	if err := s.admitter.Accept(accepting, serving); err != nil {
 		stopAccepting(err)
 	}
@@ -185,16 +126,13 @@ func (s *Server) Run(ctx context.Context) error {
 
 	s.followConsoleRoles(accepting) // blocks until pgproxy stops
 	s.admitter.Stop(context.Cause(accepting))
-	s.sessions.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
-	s.sessions.consoles.shutDown()
+	s.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
+	s.consoles.shutDown()
 	overdue := time.AfterFunc(s.cfg.Load().Listen.Drain, func() { stopServing(errShutdown) })
 	s.admitter.Wait()
 	s.conns.Wait()
 	overdue.Stop()
 	stopServing(nil)
-	s.sessions.visibility.running.Wait()
-	s.connector.Close()
-	s.syncRep.close()
 	stopPooling()
 	pooled.Wait()
 	stopLooping()
@@ -208,31 +146,11 @@ func (s *Server) Run(ctx context.Context) error {
 // CancelHere handles a cancel request that another member has forwarded. It cancels the statement of the
 // local session with that key, and reports whether such a session exists.
 func (s *Server) CancelHere(ctx context.Context, pid uint32, secret []byte) bool {
-	known, err := s.cancels.cancelLocal(ctx, pid, secret)
+	known, err := s.cancels.CancelLocal(ctx, pid, secret)
 	if err != nil {
 		s.log.Warn("cancel request from another member not forwarded to the server", "error", err)
 	}
 	return known
-}
-
-// connectorDeps returns the dependencies for package backend.
-func (s *Server) connectorDeps() backend.Deps {
-	return backend.Deps{
-		State: s.deps.Cluster.State,
-		Term: func(b cluster.Backend) (backend.Term, error) {
-			t, err := s.pools.Term(b)
-			return termOf(t), err
-		},
-		PasswordRefused: func(user string) { s.store.Invalidate(user) },
-		MakeRoom: func(backend string, as auth.AccountName, code, routine string) bool {
-			return s.pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
-		},
-		BelowTLS: func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
-		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
-			return s.dial(ctx, network, address)
-		},
-		Log: s.log,
-	}
 }
 
 // dialBackend opens a connection to a server.
@@ -244,24 +162,24 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 // admitterDeps returns the dependencies for package admission.
 func (s *Server) admitterDeps() admission.Deps {
 	return admission.Deps{
-		Authenticate: func(c auth.ConnInfo) *auth.Exchange { return s.auth.Prepare(c) },
+		Authenticate: func(c auth.ConnInfo) *auth.Exchange { return s.cluster.Auth.Prepare(c) },
 		Access:       s.access,
 		RecentAccess: func(name auth.AccountName, age time.Duration) *auth.Access {
-			if !s.pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
+			if !s.cluster.Pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
 				// The client will probably need a new server connection, so do not use cached role data.
 				// Logging in needs the current password verifier, which changes even if the same password is
 				// set again.
 				return nil
 			}
-			return s.connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))
+			return s.cluster.Connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))
 		},
 		EntersConsole: s.entersConsole,
 		Cancel: func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
-			return s.cancels.cancel(ctx, from, pid, secret)
+			return s.cancels.Cancel(ctx, from, pid, secret)
 		},
 		Crowded: s.descriptorsLow,
 		Admit:   s.admitAuthenticated,
-		Open:    func() admission.Conn { return &startingConn{socket: new(socket), loop: s.sessions.leastLoadedLoop()} },
+		Open:    func() admission.Conn { return &startingConn{socket: new(socket), loop: s.leastLoadedLoop()} },
 		Listen:  s.watchListener,
 		Log:     s.log,
 	}

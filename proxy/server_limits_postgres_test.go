@@ -30,7 +30,7 @@ func TestPostgresLimitsOfTheServer(t *testing.T) {
 		if err := primary.Exec(ctx, "postgres", "ALTER "+bound+" CONNECTION LIMIT 2"); err != nil {
 			t.Fatal(err)
 		}
-		s.pools.CloseIdle("h1")
+		s.cluster.Pools.CloseIdle("h1")
 		var all sync.WaitGroup
 		for _, c := range clients {
 			all.Go(func() {
@@ -71,7 +71,7 @@ func TestPostgresIdleConnectionsMakeRoom(t *testing.T) {
 		}
 	}
 	for i := range 3 {
-		conn, err := s.connector.OpenMonitor(t.Context(), testState(primary.Address()).Backends[0], nil, "", testPatience)
+		conn, err := s.cluster.Connector.OpenMonitor(t.Context(), testState(primary.Address()).Backends[0], nil, "", testPatience)
 		if err != nil {
 			t.Fatalf("the monitor's connection %d: %v", i, err)
 		}
@@ -164,7 +164,7 @@ func TestPostgresPasswordChanges(t *testing.T) {
 		if err := <-served; err != nil {
 			t.Errorf("%v: who is logged in got %v", step, err)
 		}
-		s.connector.AccountsChanged()
+		s.cluster.Connector.AccountsChanged()
 		if step.password != before {
 			if conn, err := login(before); err == nil {
 				t.Errorf("%v: the old password lets in", step)
@@ -172,7 +172,7 @@ func TestPostgresPasswordChanges(t *testing.T) {
 			}
 		}
 		// With no connection left, the old sessions wait until a client logs in with the new password.
-		s.pools.CloseIdle("h1")
+		s.cluster.Pools.CloseIdle("h1")
 		go func() {
 			_, err := old[1].Exec(ctx, "SELECT 1")
 			served <- err

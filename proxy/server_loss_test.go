@@ -171,7 +171,7 @@ func TestKilledServerIsLostOnce(t *testing.T) {
 	l = newLeased(t, 0, func(cfg *Config, s *Server) {
 		cfg.Pool.Mode = pool.Transaction
 		if s != nil {
-			s.sessions.stillRunning = func(ctx context.Context, _ string, _ uint64) bool {
+			s.cluster.StillRunning = func(ctx context.Context, _ string, _ uint64) bool {
 				conn, err := l.pg.Primary().Conn(ctx, "postgres", pgtest.Superuser)
 				return err == nil && conn.Close(ctx) == nil
 			}
@@ -227,7 +227,7 @@ func TestKilledServerIsLostOnce(t *testing.T) {
 func TestTerminated(t *testing.T) {
 	l := newLeased(t, 0, func(_ *Config, s *Server) {
 		if s != nil {
-			s.sessions.stillRunning = func(context.Context, string, uint64) bool { return true }
+			s.cluster.StillRunning = func(context.Context, string, uint64) bool { return true }
 		}
 	})
 	for _, begin := range []string{"", "BEGIN"} {

@@ -64,10 +64,9 @@ func servePostgres(t *testing.T, primary *pgtest.Server, change func(*Config)) *
 		HealthStats:     func(string) HealthStats { return HealthStats{} },
 	}
 	return serveTest(t, cfg, newFakeCluster(testState(primary.Address())), deps, func(s *Server) {
-		s.handle, s.connector.Patience = nil, testPatience
-		s.accounts = s.connector.Access
-		var err error
-		if s.auth, err = newAuthenticator(&cfg, s.store, s.connector, nil); err != nil {
+		s.handle, s.cluster.Connector.Patience = nil, testPatience
+		s.cluster.Accounts = s.cluster.Connector.Access
+		if err := s.cluster.UseVerifiers(s.cluster.Verifiers); err != nil {
 			t.Fatal(err)
 		}
 	})
@@ -127,7 +126,7 @@ func awaitUsed(t *testing.T, s *Server, used int) int {
 	t.Helper()
 	for deadline := time.Now().Add(testPatience); ; {
 		open, idle := 0, 0
-		for _, states := range s.pools.Counts() {
+		for _, states := range s.cluster.Pools.Counts() {
 			for i, n := range states {
 				open += n
 				if pool.States[i] == "idle" {
@@ -362,10 +361,10 @@ func TestPostgresSlowAuthQuery(t *testing.T) {
 	s := servePostgres(t, primary, func(cfg *Config) {
 		cfg.Auth.Query = "SELECT u.* FROM pgproxy.user_lookup($1) AS u, pg_sleep(1.5)"
 	})
-	s.connector.Patience = 5 * time.Second // the auth query gets a quarter of this time
+	s.cluster.Connector.Patience = 5 * time.Second // the auth query gets a quarter of this time
 	name := auth.AccountName{User: pgtest.AppUser, Database: pgtest.AppDatabase}
 	eventually(t, "know the role", func() error {
-		if a := s.connector.Access(t.Context(), name); a == nil || a.Role == 0 {
+		if a := s.cluster.Connector.Access(t.Context(), name); a == nil || a.Role == 0 {
 			return fmt.Errorf("it is known as %+v", a)
 		}
 		return nil

@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -15,7 +17,8 @@ import (
 // core. Event loops do the reading and writing (session_input.go, session_output.go). No lock is held during
 // blocking I/O.
 type clientSession struct {
-	shared    *sessions
+	upstream  *Upstream
+	cluster   *upstream.Cluster // upstream.cluster, which every statement needs
 	client    *client
 	env       *sessionEnv
 	id        uint64
@@ -24,12 +27,12 @@ type clientSession struct {
 	cond      sync.Cond       // uses mu; wakes the goroutines that are blocked in wait
 	state     stateValue      // written while mu is held; readable without it
 	clock     activityClock
-	cancelKey *cancelEntry // the session's entry in the cancel registry
+	cancelKey *cancel.Entry // the session's entry in the cancel registry
 	io        ioState
 	// asOwner holds this session as an interface value. socket.owner is an atomic pointer, so it needs such a
 	// variable to point to.
 	asOwner  socketOwner
-	timeouts sessionTimeouts // used by the periodic timeout check, sessions.sweep
+	timeouts sessionTimeouts // used by the periodic timeout check, Upstream.sweep
 
 	mu struct {
 		sync.Mutex
@@ -113,10 +116,11 @@ type attachedConn struct {
 }
 
 // newSession creates the session of a client. ctx is canceled when all sessions must end immediately.
-func (sh *sessions) newSession(ctx context.Context, c *client) *clientSession {
-	s := &clientSession{shared: sh, client: c, id: sh.lastID.Add(1), began: time.Now(), parentCtx: ctx}
+func (u *Upstream) newSession(ctx context.Context, c *client) *clientSession {
+	s := &clientSession{upstream: u, cluster: u.cluster, client: c, id: u.server.lastID.Add(1), began: time.Now(), parentCtx: ctx}
+	u.served.Add(1)
 	s.cond.L, s.asOwner = &s.mu, s
-	s.env = newSessionEnv(sh, s)
+	s.env = newSessionEnv(s)
 	s.mu.core = session.New(s.env)
 	return s
 }
@@ -160,7 +164,7 @@ func (s *clientSession) locked(f func()) {
 	done := s.advanceEnd()
 	s.mu.Unlock()
 	if done {
-		s.shared.sessionEnded(s.client)
+		s.upstream.server.sessionEnded(s.client)
 	}
 }
 
@@ -209,7 +213,7 @@ func (s *clientSession) noteState() {
 	was := s.state.Load()
 	if sv := s.mu.servers[session.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
 		sv.pinned = !sv.pinned
-		s.shared.pools.SetKept(sv.serverConn, sv.pinned)
+		s.cluster.Pools.SetKept(sv.serverConn, sv.pinned)
 	}
 	switch {
 	case s.mu.core.Busy() != session.None:

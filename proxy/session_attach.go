@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -23,7 +24,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 		}
 	}
 	if want.Conn.Slot != session.None && s.mu.attaching == session.None && !s.over() {
-		if s.shared.statements != nil {
+		if s.client.transactionMode {
 			s.client.setWants(s.mu.core.Wants())
 		}
 		if s.attachIdle(want.Conn) {
@@ -54,7 +55,7 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 	}
 	s.limitLinger(want.Linger)
 	if want.Listen != nil {
-		s.shared.listenHub.set(s, s.listenedDatabase(), want.Listen.Names, want.Listen.Encoding, want.Listen.Waits)
+		s.env.database.Listen(s, s.client.Account.Database, want.Listen.Names, want.Listen.Encoding, want.Listen.Waits)
 	}
 	return placed
 }
@@ -66,9 +67,9 @@ func (s *clientSession) fillSlot(slot session.Slot, serverConn *pool.LeasedConn)
 	s.client.lastServer.backend, s.client.lastServer.pid, s.client.lastServer.standby = serverConn.Backend, serverConn.PID, serverConn.Term == nil
 	*sv = attachedConn{outbound: outbound{sock: conn.sock}, slot: slot, serverConn: serverConn}
 	s.mu.servers[slot] = sv
-	s.env.database.add(statAssignments, 1)
+	s.env.stats.Add(stats.Assignments, 1)
 	if since := s.io.waitsSince.Swap(0); since != 0 {
-		s.env.database.addDuration(statWaitTime, since, s.env.time())
+		s.env.stats.AddDuration(stats.WaitTime, since, s.env.time())
 	}
 	var defaults []pgwire.Parameter
 	if serverConn.Defaults != nil {
@@ -137,7 +138,7 @@ func (s *clientSession) attach(ctx context.Context, slot session.Slot, backend s
 		case placed:
 			return
 		case unwanted:
-			s.shared.pools.Release(serverConn, true)
+			s.cluster.Pools.Release(serverConn, true)
 		default: // the session has ended
 			serverConn.Close()
 		}
@@ -159,7 +160,7 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 		return
 	case rerouted, err == nil:
 	default:
-		s.shared.log.Debug("could not get a server connection for a client session", "slot", slot.String(), "session", s.id, "error", err)
+		s.upstream.log.Debug("could not get a server connection for a client session", "slot", slot.String(), "session", s.id, "error", err)
 		if slot == session.Standby && !canceled {
 			s.env.avoid(backend)
 		}
@@ -176,7 +177,7 @@ func (s *clientSession) attachIdle(want session.ConnRequest) bool {
 	if b == nil {
 		return false
 	}
-	serverConn, ok := s.shared.pools.TryAcquire(*b, s.client.request())
+	serverConn, ok := s.cluster.Pools.TryAcquire(*b, s.client.request())
 	switch {
 	case !ok:
 		return false
@@ -202,8 +203,8 @@ func (s *clientSession) attachRequested() bool {
 // session mode, if one specific connection is wanted, or if the cluster state has no suitable server that
 // accepts new work. s.mu must be held.
 func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
-	state := s.shared.cluster.State()
-	if want.Exact || s.shared.statements == nil {
+	state := s.cluster.State()
+	if want.Exact || !s.client.transactionMode {
 		return nil
 	}
 	if want.Slot == session.Primary {
@@ -215,15 +216,7 @@ func (s *clientSession) backendFor(want session.ConnRequest) *cluster.Backend {
 		}
 		return state.Backend(state.Primary)
 	}
-	return upStandby(state, want.Standby)
-}
-
-// upStandby returns the named backend if it is a standby that is up, and nil otherwise.
-func upStandby(state *cluster.State, name string) *cluster.Backend {
-	if b := state.Backend(name); b != nil && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
-		return b
-	}
-	return nil
+	return state.UpStandby(want.Standby)
 }
 
 // closeUnsuitable closes a connection whose leftover state is incompatible with the session.
@@ -238,9 +231,9 @@ func (s *clientSession) acquireExact(ctx context.Context) *pool.LeasedConn {
 	s.mu.Lock()
 	want := s.mu.core.Requests().Conn
 	s.mu.Unlock()
-	state := s.shared.cluster.State()
+	state := s.cluster.State()
 	if b := state.Backend(state.Primary); want.Exact && b != nil {
-		return s.shared.pools.AcquireExact(ctx, *b, s.client.request(), want.ID, want.Uses)
+		return s.cluster.Pools.AcquireExact(ctx, *b, s.client.request(), want.ID, want.Uses)
 	}
 	return nil
 }
@@ -254,7 +247,7 @@ func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend 
 	case w != nil:
 		serverConn, err = w.Wait(ctx)
 	case slot == session.Primary:
-		serverConn, err = s.shared.pools.AcquirePrimary(ctx, s.client.request())
+		serverConn, err = s.cluster.Pools.AcquirePrimary(ctx, s.client.request())
 	default:
 		serverConn, err = s.acquireStandby(ctx, backend)
 	}
@@ -265,17 +258,17 @@ func (s *clientSession) acquire(ctx context.Context, slot session.Slot, backend 
 		if suits {
 			break
 		}
-		serverConn, err = s.shared.pools.Exchange(ctx, serverConn, s.client.request())
+		serverConn, err = s.cluster.Pools.Exchange(ctx, serverConn, s.client.request())
 	}
 	return serverConn, err
 }
 
 func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*pool.LeasedConn, error) {
-	b := upStandby(s.shared.cluster.State(), backend)
+	b := s.cluster.State().UpStandby(backend)
 	if b == nil {
 		return nil, pool.ErrRetryable
 	}
-	return s.shared.pools.Acquire(ctx, *b, s.client.request())
+	return s.cluster.Pools.Acquire(ctx, *b, s.client.request())
 }
 
 // poolWait is a session's entry in the pool's queue for a server connection.
@@ -293,7 +286,7 @@ func (s *clientSession) enqueue(want session.ConnRequest) bool {
 		return false
 	}
 	if s.io.poolWait.w == nil {
-		s.io.poolWait.w = s.shared.pools.NewWaiter(func() { s.client.loop.Post((*onAcquired)(s)) })
+		s.io.poolWait.w = s.cluster.Pools.NewWaiter(func() { s.client.loop.Post((*onAcquired)(s)) })
 	}
 	s.io.poolWait.backend, s.io.poolWait.cancelCause = want.Standby, nil
 	if !s.io.poolWait.w.Enqueue(*b, s.client.request()) {
@@ -346,7 +339,7 @@ func (s *clientSession) attachAcquired(l *eventLoop) {
 // HasWaiters reports whether another session is waiting for a connection like the one in slot.
 func (e *sessionEnv) HasWaiters(slot session.Slot) bool {
 	sv := e.session.mu.servers[slot]
-	return sv != nil && e.shared.pools.Awaited(sv.serverConn)
+	return sv != nil && e.cluster.Pools.Awaited(sv.serverConn)
 }
 
 // serverLost detaches and closes a server connection that has failed or lost its lease, and informs the
@@ -373,7 +366,7 @@ func (s *clientSession) release(sv *attachedConn, left session.Detachment) {
 		serverConn.Terminate()
 	default:
 		serverConn.Tx, serverConn.State = left.Tx, left.State
-		s.shared.pools.Release(serverConn, left.Clean)
+		s.cluster.Pools.Release(serverConn, left.Clean)
 		return
 	}
 	serverConn.CloseFor(pool.LoginLeftover)
@@ -386,5 +379,5 @@ func (s *clientSession) closeServer(sv *attachedConn) {
 	sv.sock.unread = nil
 	_ = pool.Abandon(sv.sock)
 	sv.serverConn.Close()
-	s.shared.requestProbe(sv.serverConn.Backend)
+	s.cluster.RequestProbe(sv.serverConn.Backend)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// beginCancel implements canceler.
-func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
+// BeginCancel implements cancel.Target.
+func (s *clientSession) BeginCancel() (serverConn *pool.LeasedConn, mayCommit bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.flushDeferred() // the statement must reach the server before it can be canceled
@@ -20,13 +20,13 @@ func (s *clientSession) beginCancel() (serverConn *pool.LeasedConn, mayCommit bo
 	return nil, false
 }
 
-// cancelWaiting cancels a statement that is waiting for a server connection or for a primary, and reports
-// whether it did. If the statement is about to be sent, cancelWaiting waits for that and returns false, so
+// CancelWaiting cancels a statement that is waiting for a server connection or for a primary, and reports
+// whether it did. If the statement is about to be sent, CancelWaiting waits for that and returns false, so
 // that the caller can cancel it on the server.
 //
 // Canceling the wait for a standby connection is not enough, because the statement then falls back to the
-// primary. In that case cancelWaiting keeps checking.
-func (s *clientSession) cancelWaiting(ctx context.Context) (canceled bool) {
+// primary. In that case CancelWaiting keeps checking.
+func (s *clientSession) CancelWaiting(ctx context.Context) (canceled bool) {
 	defer context.AfterFunc(ctx, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()

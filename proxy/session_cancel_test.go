@@ -51,7 +51,7 @@ func TestCancelOfWhatWaits(t *testing.T) {
 			t.Errorf("rows %s", got)
 		}
 	}
-	wantOutcomes(t, l.cancels, map[string]int{cancelWaited: 3, cancelForwarded: 0, cancelIdle: 0})
+	wantOutcomes(t, l.Server, map[string]int{"waited": 3, "forwarded": 0, "idle": 0})
 }
 
 // TestCancelOfWhatIsQueuedBesideThePrimary cancels a statement of a pinned session that is queued because the
@@ -73,5 +73,5 @@ func TestCancelOfWhatIsQueuedBesideThePrimary(t *testing.T) {
 	if got := value(t, conn, "(SELECT count(*)::text FROM mine)"); got != "0" {
 		t.Errorf("%s rows", got)
 	}
-	wantOutcomes(t, l.cancels, map[string]int{cancelWaited: 1})
+	wantOutcomes(t, l.Server, map[string]int{"waited": 1})
 }

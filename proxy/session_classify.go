@@ -1,72 +1,33 @@
 package proxy
 
 import (
-	"regexp"
-	"slices"
-
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
-// classifier's verdict more conservative if the catalog may be stale, or if a standby has recently rejected
-// the statement.
+// Classify analyzes a query string to decide where it may run and what state it leaves.
 func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
-	sh := e.shared
-	known := e.catalog.get(e.time())
-	classifier := sh.classifier.Load()
-	buf, _ := scratches.Get().(*scratch)
-	defer scratches.Put(buf)
-	v := classifier.Classify(known.catalog, e.settings, sql, &buf.Scratch)
-	switch {
-	case v.Unknown:
-		if known.trust != trustProven { // the statement may call a function that was just created
-			e.catalog.recheckAfterLoad(e.session)
-		}
-	case v.Evaluates && known.trust == trustListenerLost && v.Read:
-		// DDL may have gone unnoticed, so drop the guarantees that depend on the catalog. The statement still
-		// counts as a read, so that a standby can run it while the primary is down.
-		w := *v
-		clearGuarantees(&w)
-		return &w
-	case v.Evaluates && known.trust >= trustListenerLost:
-		w := notRead(v, "the catalog is being read again")
-		w.Unknown = true
-		w.Asks, w.OnlySettings = true, false
-		w.AskedSettings = slices.Concat(v.AskedSettings, known.catalog.ChangedSettings())
-		if known.trust.mayMissSettings() {
-			w.AsksLater = true
-			e.catalog.recheckAfterLoad(e.session)
-		}
-		clearGuarantees(w)
-		return w
-	case (v.Read || v.Inner) && classifier.Denied(e.session.client.Database, &buf.Scratch, e.time()):
-		w := notRead(v, "it recently failed on a standby")
-		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
-		w.Inner = false
-		return w
-	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
-		return v.UnderIsolation(e.session.client.defaultIsolation(), sql)
-	}
-	return v
+	return e.database.Classify(sql, e, e.settings, e.time())
 }
 
-// CatalogReads returns the number of attempts to load the catalog of the session's database.
-func (e *sessionEnv) CatalogReads() uint64 { return e.catalog.attempts.Load() }
+// Recheck implements upstream.Reader.
+func (e *sessionEnv) Recheck() { e.session.recheck() }
+
+// DefaultIsolation implements upstream.Reader.
+func (e *sessionEnv) DefaultIsolation() string { return e.session.client.defaultIsolation() }
 
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.
-func (e *sessionEnv) Sharing() session.Sharing {
-	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
-	// so that prepared statements are then reclassified.
-	denials := e.shared.denials.Load()
-	known := e.catalog.current.Load()
-	s := session.Sharing{Schema: known.version + denials, Traits: known.catalog.Traits()}
-	if known.trust == trustProven {
-		s.Proof = known.version
-	}
-	return s
-}
+func (e *sessionEnv) Sharing() session.Sharing { return e.database.Sharing() }
+
+// CatalogChanged handles DDL from this session.
+func (e *sessionEnv) CatalogChanged(sql []byte) { e.database.CatalogChanged(sql) }
+
+// DenyOnStandby routes statements with the same fingerprint as sql to the primary for some minutes.
+func (e *sessionEnv) DenyOnStandby(sql []byte) { e.database.DenyOnStandby(sql, e.settings, e.time()) }
+
+// CatalogReads returns the number of attempts to load the catalog of the session's database.
+func (e *sessionEnv) CatalogReads() uint64 { return e.database.Catalog.Attempts() }
 
 // SetConfig returns the settings that the set_config calls in sql change. It returns false if they cannot be
 // determined.
@@ -74,32 +35,23 @@ func (e *sessionEnv) SetConfig(sql []byte) ([]lb.ConfigChange, bool) {
 	return lb.SetConfig(sql, e.settings)
 }
 
-// clearGuarantees clears the guarantees in v that were derived from the catalog, because the objects that the
-// statement uses may have changed.
-func clearGuarantees(v *lb.Verdict) {
-	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
-	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
+// NotePrimaryOnly records that a standby could not finish a read-only transaction. first is the verdict on
+// that transaction's first query. For some minutes, read-only transactions that start with the same query go to
+// the primary.
+func (e *sessionEnv) NotePrimaryOnly(first *lb.Verdict) {
+	e.cluster.PrimaryOnlyReads.Add(first, e.time())
 }
 
-// notRead returns a copy of v that does not classify the statement as a read. why is recorded as the reason.
-func notRead(v *lb.Verdict, why string) *lb.Verdict {
-	w := *v
-	w.Quiet = false
-	if w.Read {
-		w.Read, w.Why = false, why
-	}
-	return &w
+// IsPrimaryOnly reports whether a standby recently failed to finish a read-only transaction that began with
+// the same query.
+func (e *sessionEnv) IsPrimaryOnly(first *lb.Verdict) bool {
+	return e.cluster.PrimaryOnlyReads.Has(first, e.time)
 }
 
-// CatalogChanged handles DDL from this session. It invalidates the catalog of the session's database and the
-// cached role and database information for logins.
-func (e *sessionEnv) CatalogChanged(sql []byte) {
-	e.catalog.invalidate(mayNameSettings(sql))
-	e.shared.connector.AccountsChanged()
-}
+// NoteNoLastValue records that pgproxy's own query for lastval() failed after the statement with verdict v,
+// so that the failing query is not repeated for some minutes.
+func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.cluster.NoLastVal.Add(v, e.time()) }
 
-// namesSettings matches DDL that may add code that changes session settings, such as a function that runs
-// SET. It is a rough filter; the event trigger reports a more precise result shortly afterwards.
-var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extension|\bdo\b`)
-
-func mayNameSettings(sql []byte) bool { return sql == nil || namesSettings.Match(sql) }
+// HasNoLastValue reports whether pgproxy's own query for lastval() recently failed after the statement with
+// verdict v.
+func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.cluster.NoLastVal.Has(v, e.time) }

@@ -82,10 +82,10 @@ func (s *clientSession) markOver() {
 // unregister removes the session from all shared structures, such as the session list and the cancel
 // registry.
 func (s *clientSession) unregister() {
-	s.env.commit.end()
-	s.shared.cancels.unregister(s.cancelKey)
-	s.shared.listenHub.set(s, s.listenedDatabase(), nil, "", false)
-	s.shared.remove(s)
+	s.env.commit.End()
+	s.upstream.server.cancels.Unregister(s.cancelKey)
+	s.env.database.Listen(s, s.client.Account.Database, nil, "", false)
+	s.upstream.remove(s)
 }
 
 // advanceEnd tears the session down when it is ready for that. An aborted session is ready at once. Otherwise

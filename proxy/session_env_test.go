@@ -5,6 +5,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 
 // TestSessionsKeepTheirStandby checks that a session keeps its chosen standby even before it could read from
@@ -12,11 +15,11 @@ import (
 func TestSessionsKeepTheirStandby(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3")), Deps{})
 	standbys := []lb.Candidate{{Name: "h2", Weight: 1}, {Name: "h3", Weight: 3}}
-	s.sessions.routing.Store(&routing{standbys: standbys, all: standbys, standbyWeight: 4, primary: primaryOpen})
-	now := monotonic()
+	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 4, Primary: upstream.PrimaryOpen})
+	now := monotonic.Now()
 	got := make(map[string]int)
 	for range 64 {
-		env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
+		env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
 		env.setTime(now)
 		first := env.Choose("", lb.ToAny)
 		got[first]++
@@ -37,9 +40,9 @@ func TestSessionsKeepTheirStandby(t *testing.T) {
 func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1", "h:2", "h:3", "h:4")), Deps{})
 	standbys := []lb.Candidate{{Name: "h4"}, {Name: "h2", Weight: 1}, {Name: "h3", Weight: 1}}
-	s.sessions.routing.Store(&routing{standbys: standbys, all: standbys, standbyWeight: 2, primary: primaryBlocked})
-	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-	env.setTime(monotonic())
+	s.cluster.Routing.Store(&upstream.Routing{Standbys: standbys, All: standbys, StandbyWeight: 2, Primary: upstream.PrimaryBlocked})
+	env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
+	env.setTime(monotonic.Now())
 	env.avoid("h2")
 	for range 4 {
 		if got := env.Choose("h2", lb.ToAny); got != "h3" {
@@ -55,11 +58,11 @@ func TestAnotherStandbyWhereOneRefuses(t *testing.T) {
 // because a migration may have changed the objects that a statement uses.
 func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
-	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
+	env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
 	env.settings = lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}
-	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	for trust, current := range map[trust]bool{trustUnwatched: true, trustProven: true, trustListenerLost: false, trustChanged: false, trustNewSettings: false} {
-		env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trust})
+	functions := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
+	for trust, current := range map[catalog.Trust]bool{catalog.TrustUnwatched: true, catalog.TrustProven: true, catalog.TrustListenerLost: false, catalog.TrustChanged: false, catalog.TrustNewSettings: false} {
+		env.database.Catalog.Replace(functions, trust)
 		v := env.Classify([]byte("SELECT lower('A')"))
 		for what, proven := range map[string]bool{
 			"leaves nothing": v.Clean, "leaves no values of sequences": v.NoNextval, "asks for none": v.NoCurrval,
@@ -76,10 +79,10 @@ func TestNothingIsProvenWhileTheCatalogIsRead(t *testing.T) {
 // even in sessions that prepared it earlier.
 func TestDeniedStatementsThatArePrepared(t *testing.T) {
 	s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
-	env := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-	other := newSessionEnv(s.sessions, s.sessions.newSession(t.Context(), testClient("u")))
-	catalog := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
-	env.catalog.current.Store(&schema{catalog: catalog, version: 1, trust: trustProven})
+	env := newSessionEnv(s.newSession(t.Context(), testClient("u")))
+	other := newSessionEnv(s.newSession(t.Context(), testClient("u")))
+	functions := lbtest.Catalog(lbtest.Schema{Functions: []lbtest.Function{{Name: "lower"}}})
+	env.database.Catalog.Replace(functions, catalog.TrustProven)
 	for _, sql := range []string{"SELECT lower('A')", "PREPARE p AS SELECT lower('A')", "EXECUTE p ('A')"} {
 		before := other.Sharing().Schema
 		if v := other.Classify([]byte(sql)); !v.Read && !v.Inner {
@@ -102,7 +105,7 @@ func TestSessionIDsOfTwoProcesses(t *testing.T) {
 	for range 2 {
 		s := newTest(t, testConfig(t), newFakeCluster(testState("h:1")), Deps{})
 		for range 100 {
-			id := s.sessions.newSession(t.Context(), testClient("u")).id
+			id := s.newSession(t.Context(), testClient("u")).id
 			if ids[id] || id >= 1<<53 {
 				t.Fatalf("session %d: there is one already, or JSON cannot have it", id)
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cleantext"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -31,10 +32,10 @@ type SessionInfo struct {
 
 // Sessions describes all sessions, oldest first. It includes clients of the PgBouncer console, but not
 // replication clients.
-func (s *Server) Sessions() []SessionInfo {
+func (u *Upstream) Sessions() []SessionInfo {
 	var all []SessionInfo
-	now := monotonic()
-	for _, cs := range s.sessions.all() {
+	now := monotonic.Now()
+	for _, cs := range u.all() {
 		backends, pids, pinned := cs.serversAndPins()
 		a := cs.activity()
 		var transaction time.Duration
@@ -48,7 +49,7 @@ func (s *Server) Sessions() []SessionInfo {
 			Backends: backends, PIDs: pids, Pinned: pinned,
 		})
 	}
-	for _, k := range s.sessions.consoles.list() {
+	for _, k := range u.server.consoles.list() {
 		all = append(all, SessionInfo{
 			ID: k.id, Client: k.Addr(), User: cleantext.Name(k.User), Database: consoleDatabase, Application: k.application,
 			State: stateIdle.String(), For: k.idleTime(), Began: k.began,
@@ -76,23 +77,23 @@ var ErrNoSession = errors.New("no such session")
 
 // Kill ends a session with SQLSTATE 57P01 and cancels its running statement, unless that is a commit that may
 // be waiting for a synchronous standby.
-func (s *Server) Kill(id uint64) error {
-	if s.sessions.consoles.kill(id) {
+func (u *Upstream) Kill(id uint64) error {
+	if u.server.consoles.kill(id) {
 		return nil
 	}
-	s.sessions.mu.Lock()
-	cs := s.sessions.mu.byID[id]
-	s.sessions.mu.Unlock()
+	u.mu.Lock()
+	cs := u.mu.byID[id]
+	u.mu.Unlock()
 	if cs == nil {
 		return ErrNoSession
 	}
-	serverConn, mayCommit := cs.beginCancel()
+	serverConn, mayCommit := cs.BeginCancel()
 	cs.end(func() *pgError { return errKilled })
 	if serverConn != nil {
 		ctx, done := context.WithTimeout(context.Background(), killTimeout)
 		defer done()
-		if err := s.cancels.send(ctx, serverConn, mayCommit); err != nil {
-			s.log.Warn("cannot cancel the statement of a killed session", "session", id, "error", err)
+		if err := u.cluster.Cancels.Send(ctx, serverConn, mayCommit); err != nil {
+			u.log.Warn("cannot cancel the statement of a killed session", "session", id, "error", err)
 		}
 	}
 	return nil
@@ -115,14 +116,14 @@ FROM pg_stat_activity WHERE pid = ANY($1)`
 
 // Activity queries pg_stat_activity on the named backend for the given processes. It opens a new connection
 // each time, so it is meant only for operator commands.
-func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[uint32]ServerActivity, error) {
-	b := s.deps.Cluster.State().Backend(name)
+func (u *Upstream) Activity(ctx context.Context, name string, pids []uint32) (map[uint32]ServerActivity, error) {
+	b := u.cluster.State().Backend(name)
 	if b == nil {
 		return nil, fmt.Errorf("no backend %q", name)
 	}
 	ctx, done := context.WithTimeout(ctx, activityTimeout)
 	defer done()
-	conn, err := s.connector.OpenMonitor(ctx, *b, nil, "", activityTimeout)
+	conn, err := u.cluster.Connector.OpenMonitor(ctx, *b, nil, "", activityTimeout)
 	if err != nil {
 		return nil, fmt.Errorf("query pg_stat_activity on %s: %w", name, err)
 	}
@@ -145,8 +146,8 @@ func (s *Server) Activity(ctx context.Context, name string, pids []uint32) (map[
 }
 
 // Pools returns the number of server connections for each backend, database and user.
-func (s *Server) Pools() []pool.Info {
-	all := s.pools.Users()
+func (u *Upstream) Pools() []pool.Info {
+	all := u.cluster.Pools.Users()
 	for i := range all {
 		all[i].User, all[i].Database = cleantext.Name(all[i].User), cleantext.Name(all[i].Database)
 	}

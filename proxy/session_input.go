@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -76,7 +78,7 @@ const longIteration = 50 * time.Millisecond
 // session for the next iteration.
 func (e *sessionEnv) Yield() bool {
 	s := e.session
-	if s.io.serving == nil || monotonic()-s.io.serving.Now() < int64(longIteration) {
+	if s.io.serving == nil || monotonic.Now()-s.io.serving.Now() < int64(longIteration) {
 		return false
 	}
 	s.io.yielded = true
@@ -154,7 +156,7 @@ func (s *clientSession) readClient(l *eventLoop) (again bool) {
 		s.emit(&l.outputs, nil)
 		return false
 	}
-	s.env.database.add(statReceived, uint64(r))
+	s.env.stats.Add(stats.Received, uint64(r))
 	if !s.delayVacuum(buf[:n+r]) {
 		s.feed(l, buf[:n+r])
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -45,11 +46,11 @@ func TestAnswerInPiecesKeepsItsConnection(t *testing.T) {
 	cfg.BackendTLS = backend.TLSConfig{Mode: backend.SSLDisable}
 	s := serveTest(t, cfg, newFakeCluster(testState(f.Address)), Deps{Sampler: noSampler{}}, func(s *Server) {
 		s.handle = nil
-		s.sessions.catalogs.load = func(context.Context, string) (*lb.Catalog, bool, error) {
+		s.cluster.Catalogs.Load = func(context.Context, string) (*lb.Catalog, bool, error) {
 			return lbtest.Catalog(lbtest.Schema{}), false, nil
 		}
 		// the DDL watch would open connections of its own
-		s.sessions.catalogs.watch = func(*databaseCatalog) bool { return false }
+		s.cluster.Catalogs.Watch = func(*catalog.Entry) bool { return false }
 	})
 	conn := dialTest(t, s.Addr())
 	send(t, conn, startupFor("user", "u"))
@@ -95,7 +96,7 @@ func TestAnswersOfOurOwnAreBounded(t *testing.T) {
 		_, _ = conn.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))
 		sent <- n
 	}()
-	cs := firstSession(l.sessions)
+	cs := firstSession(l.Upstream)
 	for blocked, queued := false, 0; !blocked; {
 		<-time.After(time.Millisecond)
 		cs.mu.Lock()
@@ -131,7 +132,7 @@ func TestServerOfASlowClientWaits(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := hijack(t, l.client())
 	send(t, conn, pgwire.AppendQuery(nil, "SELECT repeat('x', 10000) FROM generate_series(1, 5000)"))
-	cs := firstSession(l.sessions)
+	cs := firstSession(l.Upstream)
 	for stalled := false; !stalled; {
 		<-time.After(time.Millisecond)
 		cs.mu.Lock()
@@ -194,9 +195,9 @@ func TestSocketWithoutLease(t *testing.T) {
 
 // firstSession waits until a session is registered and returns it. A client can receive its startup response
 // shortly before that.
-func firstSession(sh *sessions) *clientSession {
+func firstSession(u *Upstream) *clientSession {
 	for {
-		if all := sh.all(); len(all) > 0 {
+		if all := u.all(); len(all) > 0 {
 			return all[0]
 		}
 		<-time.After(time.Millisecond)

@@ -6,14 +6,14 @@ import "github.com/pgproxy/pgproxy/proxy/session"
 // read is disconnected.
 const maxNotifyBacklog = 8 << 20
 
-// subscribed implements subscriber.
-func (s *clientSession) subscribed(ok bool) {
+// Subscribed implements listen.Subscriber.
+func (s *clientSession) Subscribed(ok bool) {
 	s.callCore(func(core *session.Core) { core.ChannelsJoined(ok) })
 }
 
-// deliver implements subscriber. It aborts the session if the client's pending output exceeds
+// Deliver implements listen.Subscriber. It aborts the session if the client's pending output exceeds
 // maxNotifyBacklog.
-func (s *clientSession) deliver(body []byte) {
+func (s *clientSession) Deliver(body []byte) {
 	s.callCore(func(core *session.Core) {
 		if core.Notify(body); len(s.mu.client.queue) > maxNotifyBacklog {
 			s.markOver()
@@ -21,8 +21,8 @@ func (s *clientSession) deliver(body []byte) {
 	})
 }
 
-// disconnected implements subscriber.
-func (s *clientSession) disconnected() { s.callCore((*session.Core).ListensLost) }
+// Disconnected implements listen.Subscriber.
+func (s *clientSession) Disconnected() { s.callCore((*session.Core).ListensLost) }
 
 // callCore calls f with s.mu held and then writes the session core's output. It does nothing if the session
 // is ending.
@@ -35,8 +35,4 @@ func (s *clientSession) callCore(f func(*session.Core)) {
 		s.noteProgress()
 		s.flush()
 	})
-}
-
-func (s *clientSession) listenedDatabase() listenedDatabase {
-	return listenedDatabase{name: s.client.Database, oid: s.client.Account.Database}
 }

@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
@@ -71,7 +72,7 @@ func (s *clientSession) flush() {
 // out the state machine's requests, and writes its output. input is the buffer that was passed to that call.
 // s.mu must be held.
 func (s *clientSession) emit(o *outputs, input []byte) {
-	if raw := s.shared.shutdown.Load(); raw != nil {
+	if raw := s.upstream.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
 	}
 	s.applyPrimaryBlock()
@@ -179,7 +180,7 @@ func (s *clientSession) countSent(p *outbound, n int) {
 	if p == &s.mu.client {
 		login := min(n, int(s.io.startupBytesLeft))
 		s.io.startupBytesLeft -= int32(login)
-		s.env.database.add(statSent, uint64(n-login))
+		s.env.stats.Add(stats.Sent, uint64(n-login))
 	}
 }
 

@@ -96,7 +96,7 @@ func TestPinned(t *testing.T) {
 	}
 	await("LISTEN") // during a catalog reload, pgproxy queries the server for the session's state
 	metrics := make(chan prometheus.Metric, 1000)
-	connectionCollector{l.sessions}.Collect(metrics)
+	connectionCollector{l.Upstream}.Collect(metrics)
 	close(metrics)
 	var pinned []string
 	for m := range metrics {

@@ -21,7 +21,7 @@ func drainingSwitchover(state *cluster.State) *cluster.Operation {
 // core. Either the server is shutting down, or an administrator terminated only this connection with
 // pg_terminate_backend.
 func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRun) {
-	stillRunning := s.shared.stillRunning(ctx, from.Backend, from.Run)
+	stillRunning := s.cluster.StillRunning(ctx, from.Backend, from.Run)
 	s.update(func() {
 		s.mu.checkingShutdown = false
 		s.mu.core.ShutdownChecked(stillRunning)
@@ -49,7 +49,7 @@ func (s *clientSession) applyPrimaryBlock() {
 		s.recheckReadOnlyServer()
 		return
 	}
-	state := s.shared.cluster.State()
+	state := s.cluster.State()
 	blocked := state.PrimaryBlocked()
 	if !blocked && !s.mu.draining {
 		return
@@ -61,7 +61,7 @@ func (s *clientSession) applyPrimaryBlock() {
 	}
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
-		s.shared.switchoverDrain.note(o.ID, s, s.mu.core.OnPrimary())
+		s.upstream.switchoverDrain.note(o.ID, s, s.mu.core.OnPrimary())
 	}
 }
 
@@ -74,13 +74,13 @@ func (s *clientSession) limitQueuedWait() {
 		s.stopPauseTimer()
 	case s.mu.pauseTimer == nil:
 		var timer *time.Timer
-		timer = time.AfterFunc(s.shared.cfg.Load().Hold.Timeout, func() {
+		timer = time.AfterFunc(s.upstream.cfg.Load().Hold.Timeout, func() {
 			s.locked(func() {
 				if s.mu.pauseTimer != timer {
 					return
 				}
 				s.mu.pauseTimer = nil
-				s.mu.core.FailQueued(s.shared.pools.Refuse(s.shared.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
+				s.mu.core.FailQueued(s.cluster.Pools.Refuse(s.upstream.cfg.Load().Hold.Timeout).Encode(pgwire.SeverityError))
 				s.noteProgress()
 				s.flush()
 			})

@@ -28,35 +28,35 @@ type startState struct {
 
 // startSession starts the session of a client, and may block. If it returns nil, the session is running and
 // will clean up after itself. ctx is canceled when all sessions must end immediately.
-func (sh *sessions) startSession(ctx context.Context, c *client) error {
-	s := sh.newSession(ctx, c)
+func (u *Upstream) startSession(ctx context.Context, c *client) error {
+	s := u.newSession(ctx, c)
 	first, err := s.firstServer(ctx)
 	if err != nil {
 		return errors.Join(err, c.send(fatalResponse(err)))
 	}
 	// Without the catalog, no function that the session calls could be classified.
-	s.env.catalog.awaitFirstLoad(ctx)
+	s.env.database.Catalog.AwaitFirstLoad(ctx)
 	s.open(nil, first)
 	return nil
 }
 
 // startSessionNow starts a session without blocking. params holds the cached server parameters that
 // paramsIfReady returned for the client. inLoop is true if the caller is the client's event loop.
-func (sh *sessions) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
+func (u *Upstream) startSessionNow(ctx context.Context, c *client, params *pool.InitialParams, inLoop bool) {
 	var l *eventLoop
 	if inLoop {
 		l = c.loop
 	}
-	s := sh.newSession(ctx, c)
+	s := u.newSession(ctx, c)
 	s.open(l, s.startWithParams(session.Primary, params))
 }
 
 // open sends the response to the startup packet, registers the session, and hands the client's socket to it.
 // It does not block. l is the calling event loop, or nil if the caller is another goroutine.
 func (s *clientSession) open(l *eventLoop, first startState) {
-	sh, c := s.shared, s.client
-	s.cancelKey = sh.cancels.register(first.pid, c.usesProtocol32(), s)
-	sh.logins.loggedIn(c, first.serverConn)
+	u, c := s.upstream, s.client
+	s.cancelKey = u.server.cancels.Register(first.pid, c.usesProtocol32(), s, s.cluster.Cancels)
+	u.server.logins.loggedIn(c, first.serverConn)
 	buf := responseBuffers.Get().(*responseBuffer)
 	defer responseBuffers.Put(buf)
 	response := s.startupResponse(buf[:0], &first)
@@ -64,7 +64,7 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 	begin := func(o *outputs) {
 		s.mu.core.Begin(start)
 		s.watchClient()
-		sh.add(s)
+		u.add(s)
 		if first.serverConn != nil {
 			s.fillSlot(first.slot, first.serverConn)
 		}
@@ -85,15 +85,15 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 
 // coreStart returns the initial state for the session's core.
 func (s *clientSession) coreStart(first startState) session.Start {
-	sh, c := s.shared, s.client
+	u, c := s.upstream, s.client
 	start := session.Start{Params: first.params, ReadOnly: c.readOnly}
 	// Make the first read wait for the user's earlier writes only if a primary is up. Without one, the WAL
 	// position of those writes is unknown.
 	if first.slot == session.Primary || first.duringPause {
 		s.env.startAfterLastWrite(&start)
 	}
-	if sh.statements != nil {
-		start.Statements, start.MaxStatements = sh.statements, sh.cfg.Load().Pool.Statements
+	if c.transactionMode {
+		start.Statements, start.MaxStatements = s.cluster.Statements, u.cfg.Load().Pool.Statements
 		start.PID, start.Renames, start.AppName = first.pid, c.overridesAppName, c.AppName
 		start.SharesListens = !c.readOnly // a read-only session sends LISTEN to its own server
 	}
@@ -122,7 +122,7 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 		b = pgwire.AppendParameterStatus(b, p.Name, p.Value)
 		s.env.ParameterStatus(session.Primary, []byte(p.Name), []byte(p.Value), true)
 	}
-	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancelKey.secret())
+	b = pgwire.AppendBackendKeyData(b, first.pid, s.cancelKey.Secret())
 	b = append(b, first.notices...)
 	return pgwire.AppendReadyForQuery(b, pgwire.TxIdle)
 }
@@ -137,16 +137,16 @@ func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<
 // unavailable. During a pause it tries a standby first if a login is needed, because the maintenance on the
 // primary may block logins. A read-only session uses firstReadOnlyServer instead.
 func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
-	sh := s.shared
-	if err := sh.awaitAddrDrain(ctx, s.client); err != nil {
+	u := s.upstream
+	if err := u.server.awaitAddrDrain(ctx, s.client); err != nil {
 		return startState{}, err
 	}
 	if s.client.readOnly {
 		return s.firstReadOnlyServer(ctx)
 	}
-	state := sh.cluster.State()
-	b := upPrimary(state)
-	if b != nil && state.PrimaryBlock() == cluster.BlockStatements && sh.knownParams(*b, s.client) == nil {
+	state := u.cluster.State()
+	b := state.UpPrimary()
+	if b != nil && state.PrimaryBlock() == cluster.BlockStatements && u.knownParams(*b, s.client) == nil {
 		if first, ok := s.startOnStandby(ctx); ok {
 			first.duringPause = true
 			return first, nil
@@ -161,7 +161,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	if first, ok := s.startOnStandby(ctx); ok {
 		return first, nil
 	}
-	serverConn, err := sh.pools.AcquirePrimaryFirst(ctx, s.client.request())
+	serverConn, err := u.cluster.Pools.AcquirePrimaryFirst(ctx, s.client.request())
 	if err != nil {
 		return startState{}, err
 	}
@@ -171,7 +171,7 @@ func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 // startOnStandby obtains the session's start state from any usable standby. It returns false if there is none
 // or the login fails.
 func (s *clientSession) startOnStandby(ctx context.Context) (first startState, ok bool) {
-	b := s.shared.cluster.State().Backend(s.env.anyStandby())
+	b := s.cluster.State().Backend(s.env.anyStandby())
 	if b == nil {
 		return startState{}, false
 	}
@@ -182,20 +182,20 @@ func (s *clientSession) startOnStandby(ctx context.Context) (first startState, o
 // startOn obtains the session's start state from server b. It acquires a connection unless the parameters
 // that b reports at login are cached.
 func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *cluster.Backend) (startState, error) {
-	sh := s.shared
-	if known := sh.knownParams(*b, s.client); known != nil {
+	u := s.upstream
+	if known := u.knownParams(*b, s.client); known != nil {
 		return s.startWithParams(slot, known), nil
 	}
-	serverConn, err := sh.pools.AcquireFirst(ctx, *b, s.client.request())
+	serverConn, err := u.cluster.Pools.AcquireFirst(ctx, *b, s.client.request())
 	if err != nil {
 		return startState{}, err
 	}
-	if sh.statements == nil {
+	if !s.client.transactionMode {
 		return s.startWith(slot, serverConn), nil
 	}
-	s.client.adoptAccount(serverConn.BackendConn, sh.pools)
-	params := sh.pools.ParamsOf(serverConn)
-	sh.pools.Release(serverConn, true)
+	s.client.adoptAccount(serverConn.BackendConn, u.cluster.Pools)
+	params := u.cluster.Pools.ParamsOf(serverConn)
+	u.cluster.Pools.Release(serverConn, true)
 	return s.startWithParams(slot, params), nil
 }
 
@@ -206,12 +206,12 @@ func (s *clientSession) startWithParams(slot session.Slot, known *pool.InitialPa
 }
 
 func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn) startState {
-	s.client.adoptAccount(serverConn.BackendConn, s.shared.pools)
+	s.client.adoptAccount(serverConn.BackendConn, s.cluster.Pools)
 	first := startState{slot: slot, serverConn: serverConn, pid: serverConn.PID, params: serverConn.Params}
 	if serverConn.Fresh {
 		first.notices = serverConn.Notices
 	}
-	if s.shared.statements != nil {
+	if s.client.transactionMode {
 		first.pid = s.syntheticPID()
 	}
 	return first
@@ -219,23 +219,23 @@ func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn
 
 // paramsIfReady returns the cached ParameterStatus values for c if its session can start without waiting for
 // anything. Otherwise it returns nil.
-func (sh *sessions) paramsIfReady(c *client) *pool.InitialParams {
-	state := sh.cluster.State()
-	b := upPrimary(state)
-	if c.readOnly || sh.statements == nil || b == nil || state.PrimaryBlock() == cluster.BlockAll || sh.addrDrainFor(c) != nil ||
-		sh.catalogs.forDatabase(c.Database).current.Load().catalog == nil {
+func (u *Upstream) paramsIfReady(c *client) *pool.InitialParams {
+	state := u.cluster.State()
+	b := state.UpPrimary()
+	if c.readOnly || !c.transactionMode || b == nil || state.PrimaryBlock() == cluster.BlockAll || u.server.addrDrainFor(c) != nil ||
+		u.cluster.Database(c.Database).Catalog.Current().Catalog == nil {
 		return nil
 	}
-	return sh.knownParams(*b, c)
+	return u.knownParams(*b, c)
 }
 
 // knownParams returns the cached initial parameters that let c start a session without logging in to b. It
 // returns nil if none are cached, and always in session mode.
-func (sh *sessions) knownParams(b cluster.Backend, c *client) *pool.InitialParams {
-	if sh.statements == nil {
+func (u *Upstream) knownParams(b cluster.Backend, c *client) *pool.InitialParams {
+	if !c.transactionMode {
 		return nil
 	}
-	known, _ := sh.pools.KnownParams(b, c.request())
+	known, _ := u.cluster.Pools.KnownParams(b, c.request())
 	return known
 }
 

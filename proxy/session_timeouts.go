@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
 const (
@@ -49,7 +51,7 @@ func (c *activityClock) note(now int64, was, is sessionState, inTransaction bool
 	c.answered, c.committed, c.answeredLocally = false, false, false
 }
 
-// sessionTimeouts is the state that the periodic timeout check (sessions.sweep) keeps for a session. Only
+// sessionTimeouts is the state that the periodic timeout check (Upstream.sweep) keeps for a session. Only
 // that check uses it, except for the flag sessionTimeouts.ending.
 type sessionTimeouts struct {
 	limits *limits      // the configuration from which entry was taken, to detect a reload
@@ -130,7 +132,7 @@ func (t *sessionTimeouts) stalled(writes, acked uint64, now int64) (late bool, n
 }
 
 // enforceLimits applies the timeouts in `limits` to all sessions until ctx is canceled.
-func (sh *sessions) enforceLimits(ctx context.Context) {
+func (u *Upstream) enforceLimits(ctx context.Context) {
 	var acts sync.WaitGroup
 	defer acts.Wait()
 	timer := time.NewTimer(0)
@@ -139,16 +141,16 @@ func (sh *sessions) enforceLimits(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-sh.limitsChanged:
+		case <-u.limitsChanged:
 		case <-timer.C:
 		}
-		l := sh.limits.Load()
+		l := u.limits.Load()
 		if l.shortest == 0 {
 			timer.Stop()
 			continue
 		}
-		timer.Reset(sh.sweep(l, func(s *clientSession, v violation) {
-			acts.Go(func() { sh.handleViolation(ctx, s, v) })
+		timer.Reset(u.sweep(l, func(s *clientSession, v violation) {
+			acts.Go(func() { u.handleViolation(ctx, s, v) })
 		}))
 	}
 }
@@ -156,8 +158,8 @@ func (sh *sessions) enforceLimits(ctx context.Context) {
 // sweep checks all sessions and calls act for each one that has exceeded a timeout. It returns the delay
 // until the next sweep. That delay is based on the earliest deadline, and on the shortest configured timeout
 // for activity that starts in the meantime.
-func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.Duration {
-	now := monotonic()
+func (u *Upstream) sweep(l *limits, act func(*clientSession, violation)) time.Duration {
+	now := monotonic.Now()
 	next := now + int64(l.shortest)
 	type overdue struct {
 		session   *clientSession
@@ -165,8 +167,8 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 	}
 	var late []overdue
 	var writing []*clientSession
-	sh.mu.Lock()
-	for _, s := range sh.mu.byID {
+	u.mu.Lock()
+	for _, s := range u.mu.byID {
 		t := &s.timeouts
 		if t.limits != l {
 			t.limits, t.entry = l, l.entryFor(s.client.User, s.client.Database)
@@ -185,7 +187,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 			t.lastProgress = 0
 		}
 	}
-	sh.mu.Unlock()
+	u.mu.Unlock()
 	for _, s := range writing {
 		stalled, at := s.timeouts.stalled(s.clock.writes.Load(), bytesAcked(s.client.raw), now)
 		if stalled {
@@ -209,7 +211,7 @@ func (sh *sessions) sweep(l *limits, act func(*clientSession, violation)) time.D
 }
 
 // handleViolation cancels the statement of a session that has exceeded a timeout, or ends the session.
-func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v violation) {
+func (u *Upstream) handleViolation(ctx context.Context, s *clientSession, v violation) {
 	var did bool
 	var err error
 	switch {
@@ -232,8 +234,8 @@ func (sh *sessions) handleViolation(ctx context.Context, s *clientSession, v vio
 		s.timeouts.ending.Store(false)
 		return
 	}
-	sh.metrics.countLimitExceeded(v.limit)
-	sh.log.Info("session exceeded a limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
+	u.cluster.Metrics.LimitExceeded(string(v.limit))
+	u.log.Info("session exceeded a limit", "limit", string(v.limit), "bound", v.timeout, "cancel", v.cancel,
 		"session", s.id, "client", s.client.Addr(), "user", s.client.User, "database", s.client.Database, "error", err)
 }
 
@@ -248,7 +250,7 @@ func (s *clientSession) cancelOverdue(ctx context.Context, seen activity) (did b
 	}
 	s.mu.cancelling = true
 	s.mu.Unlock()
-	err = s.shared.cancels.cancelSession(ctx, s)
+	err = s.cluster.Cancels.Cancel(ctx, s)
 	s.mu.Lock()
 	s.mu.cancelling = false
 	s.noteProgress()

@@ -28,10 +28,10 @@ type limited struct {
 // limit applies entry until lift is called.
 func (l *limited) limit(entry LimitConfig) (lift func()) {
 	l.entries = append(l.entries, entry)
-	l.sessions.setLimits(slices.Clone(l.entries))
+	l.setLimits(slices.Clone(l.entries))
 	return func() {
 		l.entries = slices.DeleteFunc(l.entries, func(e LimitConfig) bool { return e == entry })
-		l.sessions.setLimits(slices.Clone(l.entries))
+		l.setLimits(slices.Clone(l.entries))
 	}
 }
 
@@ -161,7 +161,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 func (l *leased) clockOf(t *testing.T, user string) *activityClock {
 	t.Helper()
 	var found []*clientSession
-	for _, s := range l.sessions.all() {
+	for _, s := range l.all() {
 		if s.client.User == user {
 			found = append(found, s)
 		}

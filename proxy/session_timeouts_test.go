@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
 func TestCheckTimeouts(t *testing.T) {
@@ -137,15 +138,15 @@ func TestEnforce(t *testing.T) {
 	} {
 		t.Run(fmt.Sprint(c.state, c.transaction), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				sh := newTest(t, configWith(t, bound), newFakeCluster(testState("h:1")), Deps{}).sessions
-				defer enforcing(t, sh)()
+				u := newTest(t, configWith(t, bound), newFakeCluster(testState("h:1")), Deps{}).Upstream
+				defer enforcing(t, u)()
 				var free []*clientSession
 				for state := stateIdle; state <= stateQueued; state++ {
-					s, _ := fakeSession(t, sh, "free", state, c.transaction)
+					s, _ := fakeSession(t, u, "free", state, c.transaction)
 					free = append(free, s)
 				}
 				began := time.Now()
-				s, conn := fakeSession(t, sh, "bound", c.state, c.transaction)
+				s, conn := fakeSession(t, u, "bound", c.state, c.transaction)
 				for !s.isOver() {
 					advance(minSweep / 2)
 				}
@@ -180,19 +181,23 @@ func configWith(t *testing.T, entries ...LimitConfig) Config {
 
 // fakeSession returns a session that reports the given state and does nothing. client is the client's end of
 // its connection.
-func fakeSession(t *testing.T, sh *sessions, user string, state sessionState, transaction bool) (s *clientSession, client net.Conn) {
+func fakeSession(t *testing.T, u *Upstream, user string, state sessionState, transaction bool) (s *clientSession, client net.Conn) {
 	t.Helper()
 	near, client := tcpPair(t)
 	c := testClient(user)
-	c.watch(t, sh.leastLoadedLoop(), near)
-	s = sh.newSession(t.Context(), c)
-	s.cancelKey = sh.cancels.register(0, false, s)
+	c.watch(t, u.server.leastLoadedLoop(), near)
+	s = u.newSession(t.Context(), c)
+	s.cancelKey = u.server.cancels.Register(0, false, s, u.cluster.Cancels)
+	if err := u.server.countClient(c); err != nil {
+		t.Fatal(err)
+	}
+	u.server.conns.Add(1)
 	s.watchClient()
 	s.state.store(state)
 	if transaction {
-		s.clock.transaction.Store(monotonic())
+		s.clock.transaction.Store(monotonic.Now())
 	}
-	sh.add(s)
+	u.add(s)
 	return s, client
 }
 
@@ -206,16 +211,16 @@ func (s *clientSession) isOver() bool {
 
 // enforcing runs enforceLimits for sessions whose event loop is not running. Errors for their clients stay in
 // the socket buffers.
-func enforcing(t *testing.T, sh *sessions) (stop func()) {
+func enforcing(t *testing.T, u *Upstream) (stop func()) {
 	t.Helper()
 	l, err := newEventLoop(0)
 	if err != nil {
 		t.Fatal(err)
 	}
-	sh.loops, sh.sessionEnded = []*eventLoop{l}, func(*client) {}
+	u.server.loops = []*eventLoop{l}
 	ctx, cancel := context.WithCancel(t.Context())
 	enforced := make(chan struct{})
-	go func() { sh.enforceLimits(ctx); close(enforced) }()
+	go func() { u.enforceLimits(ctx); close(enforced) }()
 	return func() {
 		cancel()
 		<-enforced
@@ -226,21 +231,21 @@ func enforcing(t *testing.T, sh *sessions) (stop func()) {
 // TestLimitsChange adds and removes limits while sessions are running.
 func TestLimitsChange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		sh := newTest(t, configWith(t), newFakeCluster(testState("h:1")), Deps{}).sessions
-		defer enforcing(t, sh)()
-		s, _ := fakeSession(t, sh, "u", stateIdle, false)
+		u := newTest(t, configWith(t), newFakeCluster(testState("h:1")), Deps{}).Upstream
+		defer enforcing(t, u)()
+		s, _ := fakeSession(t, u, "u", stateIdle, false)
 		advance(time.Hour)
 		if s.isOver() {
 			t.Fatal("ended without a limit")
 		}
-		sh.setLimits([]LimitConfig{{Idle: 3 * time.Hour}})
+		u.setLimits([]LimitConfig{{Idle: 3 * time.Hour}})
 		advance(time.Hour)
-		sh.setLimits(nil)
+		u.setLimits(nil)
 		advance(2 * time.Hour)
 		if s.isOver() {
 			t.Fatal("ended by a limit that is not in force any more")
 		}
-		sh.setLimits([]LimitConfig{{User: "another", Idle: time.Second}, {Idle: 5 * time.Hour}})
+		u.setLimits([]LimitConfig{{User: "another", Idle: time.Second}, {Idle: 5 * time.Hour}})
 		advance(time.Hour - time.Second)
 		if s.isOver() {
 			t.Fatal("ended by a limit of somebody else")

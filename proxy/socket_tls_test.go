@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -25,7 +26,7 @@ import (
 // runLoop runs an event loop until the end of the test.
 func runLoop(t *testing.T) *netpoll.Loop {
 	t.Helper()
-	l, err := netpoll.New(nil, monotonic)
+	l, err := netpoll.New(nil, monotonic.Now)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -39,7 +39,7 @@ func scramServer(t testing.TB) *Server {
 	store := auth.NewStore(auth.StoreConfig{TTL: time.Hour, AuthQuery: func(_ context.Context, user string) (auth.Role, error) {
 		return auth.Role{Name: user, Exists: true, CanLogin: true, Verifier: v}, nil
 	}})
-	if s.auth, err = newAuthenticator(&cfg, store, s.connector, nil); err != nil {
+	if err := s.cluster.UseVerifiers(store); err != nil {
 		t.Fatal(err)
 	}
 	s.handle = func(_ context.Context, c *client) error {

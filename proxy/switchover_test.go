@@ -54,7 +54,7 @@ func testBarrierOrder(t *testing.T, mode backend.SSLMode) {
 	l := newLeased(t, 0, func(cfg *Config, s *Server) {
 		cfg.Auth.Cache = time.Millisecond // makes logins run the auth query
 		if s != nil {
-			s.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
+			s.cluster.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
 				conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
 				if err != nil {
 					return nil, err

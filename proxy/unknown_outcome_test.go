@@ -106,11 +106,11 @@ func newLossy(t *testing.T) (*leased, *lossyLink) {
 		if s == nil {
 			return
 		}
-		address := s.deps.Cluster.State().Backend("h1").Address
+		address := s.cluster.State().Backend("h1").Address
 		link := fake.NewServer(t, func(conn net.Conn) { k.relay(conn, address) })
 		// Use a separate source address, on which no other process has used the port.
 		d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 0, 0, 2)}, Control: pool.KeepPort}
-		s.dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
+		s.cluster.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return d.DialContext(ctx, network, link.Address)
 		}
 	})
@@ -179,7 +179,7 @@ func TestLastWriteOfAClientRuns(t *testing.T) {
 	send(t, conn, pgwire.AppendQuery(nil, "INSERT INTO t VALUES (2)"))
 	l.awaitActive()
 	conn.Close()
-	s := l.sessions.all()[0]
+	s := l.all()[0]
 	eventually(t, "see that the client has gone", func() error {
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -160,6 +160,22 @@ func (s *State) PrimaryBlock() PrimaryBlock {
 // PrimaryBlocked reports whether a pause or a switchover keeps new statements from starting on the primary.
 func (s *State) PrimaryBlocked() bool { return s.PrimaryBlock() != BlockNothing }
 
+// UpPrimary returns the primary, or nil if there is none or its status is not up.
+func (s *State) UpPrimary() *Backend {
+	if b := s.Backend(s.Primary); b != nil && b.Status == StatusUp {
+		return b
+	}
+	return nil
+}
+
+// UpStandby returns the named backend if it is a standby that is up, and nil otherwise.
+func (s *State) UpStandby(name string) *Backend {
+	if b := s.Backend(name); b != nil && b.Status == StatusUp && b.Role == RoleStandby {
+		return b
+	}
+	return nil
+}
+
 // Backend returns the backend with the given name, or nil if there is none.
 func (s *State) Backend(name string) *Backend {
 	for i := range s.Backends {

@@ -1,0 +1,505 @@
+package catalog
+
+import (
+	"context"
+	"log/slog"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+)
+
+// Cache holds the functions and relations of each database in use, and reloads them in the background.
+type Cache struct {
+	// Load reads the catalog of a database. It returns the previous *lb.Catalog if nothing has changed.
+	// behind is true if the catalog came from a standby, which may not have replayed the latest DDL. Calls
+	// for the same database never overlap.
+	Load    func(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error)
+	refresh atomic.Int64  // balance.catalog_refresh, as a time.Duration
+	memory  atomic.Int64  // balance.catalog_memory, in bytes
+	grown   notify.Signal // set when a catalog has grown or the memory limit may have changed
+	log     *slog.Logger
+	// loadRequests queues the databases whose catalog must be loaded. If the queue is full, the request is
+	// dropped, and the next statement in that database repeats it.
+	loadRequests chan *Entry
+	// Watch is called periodically while a database is in use. It reports whether a connection is listening
+	// for DDL in that database, or is about to. It does not block.
+	Watch func(*Entry) bool
+	// OnForget is called when a database's catalog is dropped, so that Load can free its own data about that
+	// database.
+	OnForget func(database string)
+
+	mu struct {
+		sync.Mutex
+		entries []*Entry // only ever appended to
+	}
+}
+
+// Schema is an immutable snapshot of a database's catalog and of how far that catalog can be trusted.
+type Schema struct {
+	Catalog *lb.Catalog // most recently loaded catalog; nil if none is loaded
+	// Version increases each time the database's catalog or its trust level is republished. It is never 0.
+	Version uint64
+	Trust   Trust
+}
+
+// Trust says how certain it is that a cached catalog matches the database.
+type Trust uint8
+
+const (
+	// TrustUnwatched means that DDL in this database is not reported, so the catalog is reloaded
+	// periodically.
+	TrustUnwatched Trust = iota
+	// TrustProven means that a connection has been listening for DDL since before the catalog was loaded, and
+	// has received no notification.
+	TrustProven
+	// TrustListenerLost means that the connection that listened for DDL has ended, so DDL may have gone
+	// unnoticed. A new connection is expected soon.
+	TrustListenerLost
+	// TrustChanged means that DDL has run since the catalog was loaded.
+	TrustChanged
+	// TrustNewSettings means that DDL has run since the catalog was loaded, and that it may have added code
+	// that changes session settings, such as a function that runs SET. The cached catalog does not know about
+	// those settings.
+	TrustNewSettings
+)
+
+// Outdated reports whether DDL is known to have run since the catalog was loaded.
+func (t Trust) Outdated() bool { return t >= TrustChanged }
+
+// MayMissSettings reports whether the database may have new code that changes session settings, such as a
+// function that runs SET, which the cached catalog does not know about.
+func (t Trust) MayMissSettings() bool { return t == TrustNewSettings || t == TrustListenerLost }
+
+// Waiter is a session that waits for an attempt to load a catalog.
+type Waiter interface {
+	// Recheck is called after the attempt. It may write to the session's client.
+	Recheck()
+}
+
+// Entry is the cached catalog of one database, with the state needed to keep it current.
+type Entry struct {
+	cache        *Cache
+	database     string
+	current      atomic.Pointer[Schema] // never nil; replaced only while mu is held
+	lastAttempt  atomic.Int64           // monotonic time at which the last load attempt ended
+	queued       atomic.Bool
+	firstAttempt chan struct{} // closed after the first load attempt
+	watchStarted chan struct{} // closed when the first attempt to listen for DDL has succeeded or failed
+	lastUsed     atomic.Int64  // monotonic time of the last use, accurate to lastUsedResolution
+	problem      atomic.Uint32 // the watchProblem that was recorded last
+	watching     atomic.Bool   // true while Watch has or is opening a connection to this database
+
+	attempts atomic.Uint64 // number of load attempts, including failed ones
+	loads    atomic.Uint64 // number of successful loads
+
+	// loading points to a channel that is closed when the running load ends. It is nil if no load is running.
+	loading atomic.Pointer[chan struct{}]
+
+	loadAwaited notify.Signal // set when a session waits for the next load attempt, to make it start sooner
+
+	mu struct {
+		sync.Mutex
+		changes uint64 // number of DDL notifications so far
+		// newSettings is the value that changes had after the last DDL that may have added code that changes
+		// session settings.
+		newSettings uint64
+		listening   uint64              // ID of the connection that listens for DDL; 0 if there is none
+		gapUntil    time.Time           // time until which a lost DDL listener is expected to be replaced
+		waiters     map[Waiter]struct{} // sessions to recheck after the next load attempt
+	}
+
+	// The queued flag acts as a lock for the following fields: only the goroutine that handles the queued
+	// load may use them.
+	failures     int           // consecutive failed load attempts
+	lastDuration time.Duration // duration of the last load attempt
+}
+
+const (
+	// maxCatalogLoads limits the number of catalogs that are loaded concurrently.
+	maxCatalogLoads = 2
+	// minLoadInterval is the usual minimum time between two loads of one catalog. The interval doubles with
+	// each failure, at most six times.
+	minLoadInterval = 250 * time.Millisecond
+	// maxLoadInterval caps the minimum delay between two successful loads of a catalog. That delay grows with
+	// the duration of a load, so that a server does not spend all its time reading a large catalog after each
+	// DDL statement.
+	maxLoadInterval = 2 * time.Second
+	// ddlDebounce is how long a load waits for further DDL, and for a duplicate notification. DDL that passes
+	// through this member is reported twice: by the session and by the event trigger.
+	ddlDebounce = 5 * time.Millisecond
+	// catalogWait is how long the first sessions of a database wait for its catalog to be loaded.
+	catalogWait = 2 * time.Second
+	// unwatchedRefresh is the age at which a catalog is reloaded if DDL in its database is not reported. A
+	// shorter balance.catalog_refresh takes precedence.
+	unwatchedRefresh = 10 * time.Second
+	// maxListenerGap is how long pgproxy expects a lost connection that listened for DDL to be reopened.
+	// During that time the catalog's trust level is TrustListenerLost.
+	maxListenerGap = 10 * time.Second
+	// watchIdle is how long after its last use a database still counts as in use and is watched for DDL.
+	watchIdle = 10 * time.Minute
+	// lastUsedResolution is the granularity with which the last use of a database is recorded.
+	lastUsedResolution = time.Second
+)
+
+// NewCache returns an empty Cache that reads catalogs with load. Nothing is loaded until Run is called.
+func NewCache(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bool, error), log *slog.Logger) *Cache {
+	c := &Cache{Load: load, log: log, loadRequests: make(chan *Entry, 256), Watch: func(*Entry) bool { return false }, OnForget: func(string) {}}
+	c.grown = notify.NewSignal()
+	c.Configure(cfg)
+	return c
+}
+
+// Configure applies the configuration section `balance`.
+func (c *Cache) Configure(cfg lb.Config) {
+	c.refresh.Store(int64(cfg.CatalogRefresh))
+	c.memory.Store(int64(cfg.CatalogMemory))
+	c.grown.Set()
+}
+
+// Add creates the entry of a database, without loading its catalog. It must be called only once for each name.
+func (c *Cache) Add(database string) *Entry {
+	d := &Entry{cache: c, database: database, firstAttempt: make(chan struct{}), watchStarted: make(chan struct{}), loadAwaited: notify.NewSignal()}
+	d.current.Store(&Schema{Version: 1})
+	d.lastUsed.Store(math.MinInt64 / 2) // far in the past, so the database counts as unused
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.entries = append(c.mu.entries, d)
+	return d
+}
+
+func (c *Cache) entries() []*Entry {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.entries
+}
+
+// Current returns the current schema. Unlike Get, it does not count as a use of the database.
+func (d *Entry) Current() *Schema { return d.current.Load() }
+
+// Attempts returns the number of attempts to load the catalog, including failed ones.
+func (d *Entry) Attempts() uint64 { return d.attempts.Load() }
+
+// Loads returns the number of successful loads of the catalog.
+func (d *Entry) Loads() uint64 { return d.loads.Load() }
+
+// Changes returns the number of schema changes that have been reported.
+func (d *Entry) Changes() uint64 {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.mu.changes
+}
+
+// Loading returns a channel that is closed when the running load ends, or nil if no load is running.
+func (d *Entry) Loading() <-chan struct{} {
+	if done := d.loading.Load(); done != nil {
+		return *done
+	}
+	return nil
+}
+
+// AwaitFirstLoad waits until the first attempt to load the catalog has ended, for at most catalogWait. If the
+// database can be watched for DDL, it starts listening before the load, so that no schema change can fall
+// between the two.
+func (d *Entry) AwaitFirstLoad(ctx context.Context) {
+	if d.current.Load().Catalog != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, catalogWait)
+	defer cancel()
+	d.lastUsed.Store(monotonic.Now())
+	if d.cache.Watch(d) {
+		select {
+		case <-d.watchStarted:
+		case <-ctx.Done():
+		}
+	}
+	d.RequestLoad()
+	select {
+	case <-d.firstAttempt:
+	case <-ctx.Done():
+	}
+}
+
+// Get returns the current schema without blocking. It requests a reload if the catalog is old or outdated.
+func (d *Entry) Get(now int64) *Schema {
+	s := d.current.Load()
+	refresh := d.cache.refresh.Load()
+	if s.Trust != TrustProven {
+		refresh = min(refresh, int64(unwatchedRefresh))
+	}
+	if s.Trust.Outdated() || now-d.lastAttempt.Load() > refresh {
+		d.RequestLoad()
+	}
+	if now-d.lastUsed.Load() > int64(lastUsedResolution) {
+		d.lastUsed.Store(now)
+		d.cache.Watch(d)
+	}
+	return s
+}
+
+// RequestLoad requests a load of the catalog in the background.
+func (d *Entry) RequestLoad() {
+	if d.queued.Load() || d.queued.Swap(true) {
+		return
+	}
+	select {
+	case d.cache.loadRequests <- d:
+	default:
+		d.queued.Store(false)
+	}
+}
+
+// publish makes s the current schema and assigns it the next version. d.mu must be held.
+func (d *Entry) publish(s Schema) {
+	s.Version = d.current.Load().Version + 1
+	d.current.Store(&s)
+}
+
+// Replace publishes a catalog that did not come from a server. Tests use it to control what sessions see.
+func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.publish(Schema{Catalog: cat, Trust: t})
+}
+
+// Invalidate marks the catalog as outdated after DDL and requests a reload. Until the reload, a statement
+// that cannot be classified without the catalog is treated cautiously: it does not count as a read, and it
+// may have left session state on its connection.
+func (d *Entry) Invalidate(newSettings bool) {
+	d.mu.Lock()
+	d.mu.changes++
+	s := *d.current.Load()
+	// The cached catalog may not know about new code that changes session settings. That code can come from
+	// this DDL, or from earlier DDL that has not been loaded yet or was never reported.
+	if newSettings || s.Trust.MayMissSettings() {
+		d.mu.newSettings = d.mu.changes
+		s.Trust = TrustNewSettings
+	} else {
+		s.Trust = TrustChanged
+	}
+	d.publish(s)
+	d.mu.Unlock()
+	d.RequestLoad()
+}
+
+// listenerLost records that the connection that listened for DDL has ended. Schema changes can go unnoticed
+// until another connection listens and the catalog has been reloaded.
+func (d *Entry) listenerLost() {
+	d.mu.Lock()
+	if d.mu.listening != 0 {
+		d.mu.gapUntil = time.Now().Add(maxListenerGap)
+	}
+	d.mu.Unlock()
+	d.setListener(0)
+}
+
+// setListener records the ID of the connection that now listens for DDL, or 0 if none does. DDL may have been
+// missed during the change, so the catalog counts as verified (TrustProven) again only after a later load.
+func (d *Entry) setListener(connection uint64) {
+	d.mu.Lock()
+	select {
+	case <-d.watchStarted:
+	default:
+		close(d.watchStarted)
+	}
+	news := d.mu.listening != connection
+	d.mu.listening = connection
+	if s := *d.current.Load(); !s.Trust.Outdated() && s.Trust != d.unprovenTrust() {
+		s.Trust = d.unprovenTrust()
+		d.publish(s)
+	}
+	d.mu.Unlock()
+	if news && !d.unused() {
+		d.RequestLoad()
+	}
+}
+
+// listenerAbsent records that DDL in this database is not reported, and that this is not expected to change
+// soon.
+func (d *Entry) listenerAbsent() {
+	d.mu.Lock()
+	d.mu.gapUntil = time.Time{}
+	d.mu.Unlock()
+	d.setListener(0)
+}
+
+// unprovenTrust returns the trust level of a catalog that was loaded while DDL could go unnoticed. d.mu must
+// be held.
+func (d *Entry) unprovenTrust() Trust {
+	if time.Now().Before(d.mu.gapUntil) {
+		return TrustListenerLost
+	}
+	return TrustUnwatched
+}
+
+// Run loads the requested catalogs until ctx is canceled.
+func (c *Cache) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	loads := make(chan struct{}, maxCatalogLoads)
+	wg.Go(func() { c.limitMemory(ctx) })
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case d := <-c.loadRequests:
+			// The d.queued flag ensures that each database has at most one load pending or running.
+			wg.Go(func() {
+				if !d.awaitLoadInterval(ctx) {
+					return
+				}
+				select {
+				case loads <- struct{}{}:
+					c.update(ctx, d)
+					<-loads
+					// Waking the sessions may write to their clients, so the load slot is released first.
+					d.recheckWaiters()
+				case <-ctx.Done():
+				}
+			})
+		}
+	}
+}
+
+// forget drops the cached catalog. The caller must have set d.queued or be handling the queued load, so that
+// no other load runs concurrently.
+func (d *Entry) forget() {
+	d.cache.OnForget(d.database)
+	d.mu.Lock()
+	d.publish(Schema{Trust: TrustChanged})
+	d.mu.Unlock()
+}
+
+// RecheckAfterLoad requests a load of the catalog, and arranges for s.Recheck to be called after that
+// attempt.
+func (d *Entry) RecheckAfterLoad(s Waiter) {
+	d.mu.Lock()
+	if d.mu.waiters == nil {
+		d.mu.waiters = make(map[Waiter]struct{})
+	}
+	d.mu.waiters[s] = struct{}{}
+	d.mu.Unlock()
+	d.RequestLoad()
+	d.loadAwaited.Set()
+}
+
+// recheckWaiters wakes the sessions that were waiting for an attempt to load the catalog. An idle session has
+// no other event to wake it, so it would otherwise keep its server connection.
+func (d *Entry) recheckWaiters() {
+	d.mu.Lock()
+	waiters := d.mu.waiters
+	d.mu.waiters = nil
+	d.mu.Unlock()
+	for s := range waiters {
+		s.Recheck()
+	}
+}
+
+// loadInterval returns the minimum time between the last load attempt and the next.
+func (d *Entry) loadInterval() time.Duration {
+	return min(max(minLoadInterval, 4*d.lastDuration), maxLoadInterval) << min(d.failures, 6)
+}
+
+// awaitLoadInterval delays a catalog load until loadInterval has passed since the last attempt. If a session
+// is waiting for the load, a usually shorter interval applies, which is based on the duration of the last
+// attempt. It returns false if ctx is canceled.
+func (d *Entry) awaitLoadInterval(ctx context.Context) bool {
+	tried := d.lastAttempt.Load()
+	if tried == 0 {
+		return true
+	}
+	since := func() time.Duration { return time.Duration(monotonic.Now() - tried) }
+	gap := time.NewTimer(max(ddlDebounce, d.loadInterval()-since()))
+	defer gap.Stop()
+	awaited := d.loadAwaited
+	for {
+		select {
+		case <-gap.C:
+			return true
+		case <-awaited:
+			awaited = nil
+			gap.Reset(max(ddlDebounce, min(d.lastDuration, maxLoadInterval)<<min(d.failures, 6)-since()))
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
+// update loads the catalog of one database and records the result.
+func (c *Cache) update(ctx context.Context, d *Entry) {
+	d.mu.Lock()
+	// Remember the number of DDL notifications and the listening connection. If either changes during the
+	// load, the result may be missing some DDL.
+	changes, listening := d.mu.changes, d.mu.listening
+	d.mu.Unlock()
+	within, done := context.WithTimeout(ctx, backend.CatalogTimeout)
+	defer done()
+	again, began := false, monotonic.Now()
+	reading := make(chan struct{})
+	d.loading.Store(&reading)
+	cat, behind, err := c.Load(within, d.database)
+	d.loading.Store(nil)
+	close(reading)
+	switch {
+	case err == nil:
+		d.failures = 0
+		again = !d.install(cat, behind, changes, listening)
+		d.loads.Add(1)
+	case backend.NoDatabase(err): // no warning; clients of the database get the server's own error
+		d.failures++
+		d.forget()
+	case ctx.Err() == nil:
+		d.failures++
+		if d.failures&(d.failures-1) == 0 { // log only failures 1, 2, 4, 8, ...
+			c.log.Warn("cannot load the catalog; reads in this database go to the primary",
+				"database", d.database, "failures", d.failures, "error", err)
+		}
+	}
+	now := monotonic.Now()
+	d.lastDuration = time.Duration(now - began)
+	d.attempts.Add(1)
+	if d.lastAttempt.Swap(now) == 0 {
+		close(d.firstAttempt)
+	}
+	d.queued.Store(false)
+	if again {
+		d.RequestLoad() // reload now, so that the next statement finds a current catalog
+	}
+}
+
+// install publishes a newly loaded catalog. changes is the number of DDL notifications when the load began,
+// and listening is the ID of the connection that listened for DDL then. If either has changed since, install
+// returns false, and another load is needed.
+//
+// behind is true if the catalog came from a standby. Such a catalog never gets TrustProven, because the
+// standby may not have replayed DDL that was reported before the load.
+func (d *Entry) install(cat *lb.Catalog, behind bool, changes, listening uint64) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	old := *d.current.Load()
+	now := Schema{Catalog: cat, Version: old.Version, Trust: d.unprovenTrust()}
+	switch {
+	case d.mu.newSettings > changes:
+		now.Trust = TrustNewSettings
+	case d.mu.changes > changes:
+		now.Trust = TrustChanged
+	case !behind && listening != 0 && listening == d.mu.listening:
+		now.Trust, d.mu.gapUntil = TrustProven, time.Time{}
+	}
+	if now != old {
+		d.publish(now)
+	}
+	if cat.Size() > old.Catalog.Size() {
+		d.cache.grown.Set()
+	}
+	return !now.Trust.Outdated() && listening == d.mu.listening
+}
+
+// unused reports whether no session has used the database for watchIdle.
+func (d *Entry) unused() bool { return monotonic.Now()-d.lastUsed.Load() > int64(watchIdle) }

@@ -1,0 +1,12 @@
+// Package catalog keeps a current copy of the functions and relations of each database in use. Package lb needs
+// that copy to classify statements.
+//
+// A [Cache] has one [Entry] for each database and reloads it in the background. A [Watch] listens for the
+// notifications of the event triggers ([TriggerSQL]), so that DDL from any source invalidates the entry.
+// [Trust] says how far a session may rely on the copy.
+//
+// # Goroutines
+//
+//	Cache.Run    loads catalogs, with one goroutine per pending load, and evicts unused ones
+//	Watch.Run    listens for DDL, with one goroutine and one connection per database in use
+package catalog

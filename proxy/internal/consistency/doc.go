@@ -1,0 +1,6 @@
+// Package consistency records what a read on a standby has to wait for.
+//
+// [WriteTracker] and [LastWrites] provide read-your-writes. They store each write as the number of a round of WAL
+// position sampling, by table and by user. [VisibilityChecker] provides monotonic reads for a session that
+// moves from a standby to the primary.
+package consistency

@@ -1,0 +1,155 @@
+package consistency
+
+import (
+	"strconv"
+	"sync"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// countedRounds provides the round numbers of a sampler.
+type countedRounds struct {
+	round uint64
+}
+
+func (r *countedRounds) Mark() uint64 { return r.round }
+
+func tables(marks ...uint16) lb.Tables { return lb.Tables{Known: true, Buckets: marks} }
+
+// TestWritesCountByTable checks that a read waits only for writes to its own tables and for writes to unknown
+// tables.
+func TestWritesCountByTable(t *testing.T) {
+	r := &countedRounds{}
+	w := NewWriteTracker(r.Mark)
+	write := func(database string, to ...lb.Tables) {
+		r.round++
+		w.Note(nil, database, to, r.round)
+	}
+	want := func(database string, of lb.Tables, round uint64) {
+		t.Helper()
+		if _, got := w.Last(nil, database, of); got != round {
+			t.Errorf("%v of %s: %d, want %d", of, database, got, round)
+		}
+	}
+	want("a", tables(1), 1) // a new database counts as just written, because earlier writes are unknown
+	want("a", tables(), 0)  // a read that uses no table
+	want("a", lb.Tables{Known: true, Schema: true}, 1)
+	write("a", tables(1, 2))
+	write("a", tables(3))
+	want("a", tables(1), 2)
+	want("a", tables(2, 3), 3)
+	want("a", tables(4), 1)
+	want("a", lb.Tables{}, 3)
+	want("a", lb.Tables{Known: true, Schema: true}, 1)
+	write("a", lb.Tables{}) // a write to unknown tables, which may have changed the schema
+	want("a", tables(), 0)
+	want("a", lb.Tables{Known: true, Schema: true}, 4)
+	want("a", tables(4), 4)
+	w.Note(nil, "a", []lb.Tables{tables(4)}, 1) // an older mark that is recorded after a newer one
+	want("a", tables(4), 4)
+	write("b", tables(1))
+	want("b", tables(1), 5)
+	want("a", tables(1), 4)
+	write("b", lb.Tables{Shared: true}) // for example, a change to a role
+	want("a", tables(1), 6)
+	want("b", tables(1), 6)
+	want("a", lb.Tables{}, 6)
+	want("a", tables(), 0)
+}
+
+// TestWritesAreBounded checks that an evicted database counts as just written, even for sessions that hold
+// its old entry.
+func TestWritesAreBounded(t *testing.T) {
+	r := &countedRounds{}
+	w := NewWriteTracker(r.Mark)
+	kept := w.Note(nil, "kept", []lb.Tables{tables(1)}, 0)
+	for i := 0; !kept.evicted.Load(); i++ {
+		w.Note(nil, strconv.Itoa(i), nil, 0)
+		if n := len(w.mu.values); n > maxDatabases {
+			t.Fatalf("%d databases", n)
+		}
+	}
+	r.round = 7
+	at, round := w.Last(kept, "kept", tables(2))
+	if at == kept || round != 8 {
+		t.Errorf("round %d, want 8", round)
+	}
+	if again := w.Note(kept, "kept", []lb.Tables{tables(1)}, 9); again != at {
+		t.Error("a write is noted where nobody looks")
+	}
+}
+
+// TestWritesOfManySessions checks that the latest write wins, however concurrent sessions interleave.
+func TestWritesOfManySessions(t *testing.T) {
+	w := NewWriteTracker(new(countedRounds).Mark)
+	var sessions sync.WaitGroup
+	for i := range uint64(8) {
+		sessions.Go(func() {
+			var at *TableWrites
+			for mark := range uint64(1000) {
+				at = w.Note(at, "d", []lb.Tables{tables(uint16(i % 2))}, mark*8+i)
+			}
+		})
+	}
+	sessions.Wait()
+	for i, round := range []uint64{7999, 8000} {
+		if _, got := w.Last(nil, "d", tables(uint16(i))); got != round {
+			t.Errorf("table %d: %d, want %d", i, got, round)
+		}
+	}
+}
+
+// BenchmarkWrites measures concurrent writes and reads by several sessions, with many of them per sampling
+// round.
+func BenchmarkWrites(b *testing.B) {
+	w := NewWriteTracker(new(countedRounds).Mark)
+	b.ReportAllocs()
+	b.RunParallel(func(pb *testing.PB) {
+		var at *TableWrites
+		set := []lb.Tables{tables(1, 2, 3)}
+		for i := uint64(0); pb.Next(); i++ {
+			at = w.Note(at, "d", set, i/64)
+			at, _ = w.Last(at, "d", set[0])
+		}
+	})
+}
+
+// TestCommitsUnderWay checks that a commit in progress keeps reads of its tables, and only those, away from
+// the standbys.
+func TestCommitsUnderWay(t *testing.T) {
+	w := NewWriteTracker(new(countedRounds).Mark)
+	at := w.get("d")
+	var a, b Commit
+	want := func(tables lb.Tables, flies bool) {
+		t.Helper()
+		if _, round := w.Last(at, "d", tables); (round == session.InFlight) != flies {
+			t.Errorf("%v: round %d, under way: %t", tables, round, flies)
+		}
+	}
+	a.End() // end without begin must be harmless
+	a.Begin(at, []lb.Tables{tables(1)}, 100)
+	b.Begin(at, []lb.Tables{tables(1, 2)}, 101)
+	want(tables(1), true)
+	want(tables(3), false)
+	want(lb.Tables{}, true)
+	b.Begin(at, []lb.Tables{tables(2)}, 101) // the next batch of the same session replaces the first
+	a.End()
+	want(tables(1), false)
+	want(tables(2), true)
+	shared := []lb.Tables{{Shared: true}}
+	a.Begin(w.EntryFor("other", shared), shared, 100)
+	want(tables(1), true)
+	a.End()
+	want(tables(1), false)
+	b.Begin(at, []lb.Tables{{}}, 101)
+	want(tables(3), true)
+	want(lb.Tables{Known: true, Schema: true}, true)
+	want(tables(), false)
+	b.End()
+	want(lb.Tables{}, false)
+	if a.pid.Load() != 0 || b.pid.Load() != 0 {
+		t.Error("a process commits for nobody")
+	}
+}

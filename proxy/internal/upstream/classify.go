@@ -1,0 +1,129 @@
+package upstream
+
+import (
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// Reader is the session on whose behalf a query string is classified.
+type Reader interface {
+	catalog.Waiter
+	// DefaultIsolation returns the session's default_transaction_isolation in lower case, or "" if it sets none.
+	DefaultIsolation() string
+}
+
+// Classify analyzes a query string to decide where it may run and what state it leaves. It makes the
+// classifier's verdict more conservative if the catalog may be stale, or if a standby has recently rejected
+// the statement.
+func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now int64) *lb.Verdict {
+	known := d.Catalog.Get(now)
+	classifier := d.cluster.Settings().Classifier
+	buf, _ := scratches.Get().(*scratch)
+	defer scratches.Put(buf)
+	v := classifier.Classify(known.Catalog, settings, sql, &buf.Scratch)
+	switch {
+	case v.Unknown:
+		if known.Trust != catalog.TrustProven { // the statement may call a function that was just created
+			d.Catalog.RecheckAfterLoad(by)
+		}
+	case v.Evaluates && known.Trust == catalog.TrustListenerLost && v.Read:
+		// DDL may have gone unnoticed, so drop the guarantees that depend on the catalog. The statement still
+		// counts as a read, so that a standby can run it while the primary is down.
+		w := *v
+		clearGuarantees(&w)
+		return &w
+	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
+		w := notRead(v, "the catalog is being read again")
+		w.Unknown = true
+		w.Asks, w.OnlySettings = true, false
+		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())
+		if known.Trust.MayMissSettings() {
+			w.AsksLater = true
+			d.Catalog.RecheckAfterLoad(by)
+		}
+		clearGuarantees(w)
+		return w
+	case (v.Read || v.Inner) && classifier.Denied(d.Name, &buf.Scratch, now):
+		w := notRead(v, "it recently failed on a standby")
+		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
+		w.Inner = false
+		return w
+	case v.Effects&lb.EffectBegin != 0 && v.Effects&lb.EffectReadOnly != 0:
+		return v.UnderIsolation(by.DefaultIsolation(), sql)
+	}
+	return v
+}
+
+// ClassifyBy returns the classifier's own verdict under the given schema, however stale that may be.
+func (d *Database) ClassifyBy(known *catalog.Schema, sql []byte, settings lb.LexSettings) *lb.Verdict {
+	buf, _ := scratches.Get().(*scratch)
+	defer scratches.Put(buf)
+	return d.cluster.Settings().Classifier.Classify(known.Catalog, settings, sql, &buf.Scratch)
+}
+
+// DenyOnStandby routes statements with the same fingerprint as sql to the primary for denyTime.
+func (d *Database) DenyOnStandby(sql []byte, settings lb.LexSettings, now int64) {
+	c := d.cluster
+	c.Settings().Classifier.Deny(d.Name, settings, sql, now, now+int64(denyTime))
+	c.denials.Add(1)
+	time.AfterFunc(denyTime, func() { c.denials.Add(1) })
+}
+
+// Sharing returns the current schema version of the database, and whether its catalog is known to
+// be up to date.
+func (d *Database) Sharing() session.Sharing {
+	// The version includes a counter that changes when a statement is barred from standbys or allowed again,
+	// so that prepared statements are then reclassified.
+	denials := d.cluster.denials.Load()
+	known := d.Catalog.Current()
+	s := session.Sharing{Schema: known.Version + denials, Traits: known.Catalog.Traits()}
+	if known.Trust == catalog.TrustProven {
+		s.Proof = known.Version
+	}
+	return s
+}
+
+// clearGuarantees clears the guarantees in v that were derived from the catalog, because the objects that the
+// statement uses may have changed.
+func clearGuarantees(v *lb.Verdict) {
+	v.Clean, v.NoNextval, v.NoCurrval, v.Untyped, v.NoPlans = false, false, false, false, false
+	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
+}
+
+// notRead returns a copy of v that does not classify the statement as a read. why is recorded as the reason.
+func notRead(v *lb.Verdict, why string) *lb.Verdict {
+	w := *v
+	w.Quiet = false
+	if w.Read {
+		w.Read, w.Why = false, why
+	}
+	return &w
+}
+
+// CatalogChanged handles DDL from a session. It invalidates the catalog of the database and the
+// cached role and database information for logins.
+func (d *Database) CatalogChanged(sql []byte) {
+	d.Catalog.Invalidate(mayNameSettings(sql))
+	d.cluster.Connector.AccountsChanged()
+}
+
+// namesSettings matches DDL that may add code that changes session settings, such as a function that runs
+// SET. It is a rough filter; the event trigger reports a more precise result shortly afterwards.
+var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extension|\bdo\b`)
+
+func mayNameSettings(sql []byte) bool { return sql == nil || namesSettings.Match(sql) }
+
+// scratch is an lb.Scratch with padding, so that two CPUs never write to the same cache line.
+type scratch struct {
+	lb.Scratch
+	_ [128]byte
+}
+
+// scratches is shared by all sessions, because a recently used buffer is likely to be in the CPU cache.
+var scratches = sync.Pool{New: func() any { return new(scratch) }}

@@ -1,0 +1,300 @@
+package upstream
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
+	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
+	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
+	"github.com/pgproxy/pgproxy/proxy/internal/listen"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// Source provides the replicated state of a cluster.
+type Source interface {
+	// State returns the latest cluster state, which is never nil.
+	State() *cluster.State
+	// Changed returns a channel that is closed when a newer state becomes available.
+	Changed() <-chan struct{}
+}
+
+// Sampler provides the WAL positions that read-your-writes consistency needs.
+type Sampler interface {
+	Samples() *cluster.Samples
+	Mark() uint64
+	Request()
+	Changed() <-chan struct{}
+}
+
+// Deps holds the dependencies of a Cluster. proxy.Deps describes those that have no comment here.
+type Deps struct {
+	Source
+	Lease               pool.Lease
+	Nudge               func()
+	Observations        func() map[string]cluster.Observation
+	ObservationsChanged func() <-chan struct{}
+	RequestProbe        func(backend string)
+	StillRunning        func(ctx context.Context, backend string, began uint64) bool
+	Sampler             Sampler
+	Secret              []byte
+	Log                 *slog.Logger
+
+	// Connect opens a pooled connection. See pool.Deps.
+	Connect func(context.Context, cluster.Backend, *pool.PrimaryTerm, *pool.Request) (*pool.BackendConn, error)
+	// Dial and BelowTLS provide the sockets of all server connections. See backend.Deps.
+	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	BelowTLS func(net.Conn) net.Conn
+	// CommittingPIDs returns the processes of the primary that may be committing for a session.
+	CommittingPIDs func() []uint32
+	// StateChanged is called before each update of the routing, so that sessions can react to a pause.
+	StateChanged func()
+}
+
+// Settings is the configuration of a Cluster, with all files already read. It is immutable.
+type Settings struct {
+	Login      *backend.Rules
+	BackendTLS backend.TLSConfig
+	HBA        *auth.HBA
+	IdentMap   *auth.IdentMap
+	AuthCache  time.Duration
+	Pools      pool.Settings
+	Balance    lb.Config
+	Classifier *lb.Classifier
+	Redirects  *lb.Redirects
+	// KeepListening is true if sessions that have run LISTEN survive the loss of the primary.
+	KeepListening bool
+}
+
+// Cluster is one primary with its standbys, as this process uses them. It is safe for concurrent use.
+type Cluster struct {
+	Deps
+	Pools     *pool.Pool
+	Connector *backend.Connector
+	Cancels   *cancel.Sender
+	Metrics   *stats.Metrics
+
+	// Auth authenticates clients with the verifiers that Verifiers caches. Accounts looks up a role and a
+	// database; it is Connector.Access except in tests.
+	Auth      *auth.Authenticator
+	Verifiers *auth.Store
+	Accounts  func(ctx context.Context, name auth.AccountName) *auth.Access
+
+	Routing            atomic.Pointer[Routing] // nil until Run has started
+	RoundRobin         lb.WeightedRoundRobin   // picks among all servers for a session's first read
+	StandbyRoundRobin  lb.WeightedRoundRobin   // picks among the standbys
+	ReadOnlyRoundRobin lb.WeightedRoundRobin   // picks among the standbys that serve read-only sessions
+	Visibility         *consistency.VisibilityChecker
+
+	Statements       *session.Statements // prepared statements that sessions share in transaction mode
+	PrimaryOnlyReads Denylist            // first queries of read-only transactions that a standby could not finish
+	NoLastVal        Denylist            // statements after which querying lastval failed
+	Catalogs         *catalog.Cache
+	SchemaWatch      *catalog.Watch
+
+	settings        atomic.Pointer[Settings]
+	settingsChanged notify.Signal
+	// denials is incremented when a statement is barred from standbys after failing on one, and again when
+	// that ban expires.
+	denials    atomic.Uint64
+	listeners  *listen.Hub
+	lastWrites *consistency.LastWrites
+	writes     *consistency.WriteTracker
+
+	mu struct {
+		sync.Mutex
+		databases map[string]*Database
+	}
+}
+
+// New creates a Cluster. It opens no connections and starts no background work.
+func New(s *Settings, deps Deps) (*Cluster, error) {
+	c := &Cluster{
+		Deps: deps, Metrics: stats.New(), Statements: session.NewStatements(),
+		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(),
+	}
+	c.settings.Store(s)
+	c.mu.databases = make(map[string]*Database)
+	c.Connector = backend.New(s.Login, c.connectorDeps())
+	c.Accounts = c.Connector.Access
+	c.Verifiers = auth.NewStore(auth.StoreConfig{
+		AuthQuery: c.Connector.Role, TTL: s.AuthCache, KeyChanged: func(user string) { c.Pools.Retry(user) }, MaxAuthQueries: backend.MaxAuthQueries,
+	})
+	if err := c.UseVerifiers(c.Verifiers); err != nil {
+		return nil, err
+	}
+	c.Pools = pool.New(s.Pools, pool.Deps{
+		Cluster: deps.Source, Lease: deps.Lease, Connect: deps.Connect, RequestProbe: deps.RequestProbe, Nudge: deps.Nudge, Log: deps.Log,
+		GoesOn: func(ctx context.Context, backend string, began uint64) bool {
+			return c.StillRunning(ctx, backend, began)
+		},
+		Waited: c.Metrics.PoolWaited,
+	})
+	c.Cancels = cancel.NewSender(c.State, c.Connector, deps.Log)
+	c.writes = consistency.NewWriteTracker(func() uint64 { return c.Sampler.Mark() })
+	c.Visibility = consistency.NewVisibilityChecker(c.State, c.Connector, deps.CommittingPIDs)
+	c.Catalogs = catalog.NewCache(s.Balance, c.Connector.Catalog, deps.Log)
+	c.Catalogs.OnForget = c.Connector.ForgetCatalog
+	c.SchemaWatch = catalog.NewWatch(c.Catalogs, primaryOpener(c, catalog.OpenListener), c.Changed, c.needsSchema, c.Connector.MonitorUser, deps.Log)
+	c.listeners = listen.NewHub(primaryOpener(c, listen.Open), c.Changed, deps.Lease.Changed, func() bool { return c.Settings().KeepListening }, deps.Log)
+	return c, nil
+}
+
+// UseVerifiers creates Auth with the verifiers in store. It must not be called while clients log in.
+func (c *Cluster) UseVerifiers(store *auth.Store) (err error) {
+	s := c.Settings()
+	c.Auth, err = auth.NewAuthenticator(auth.AuthenticatorConfig{
+		HBA: s.HBA, IdentMap: s.IdentMap, Store: store, Users: c.Connector.Users, MockSecret: auth.MockSecret(c.Secret),
+		Directory: auth.Directory{Groups: c.Connector.Groups, Refusal: c.Connector.MonitorRefusal},
+	})
+	return err
+}
+
+// Settings returns the active settings.
+func (c *Cluster) Settings() *Settings { return c.settings.Load() }
+
+// Use applies new settings. New clients are authenticated by the new rules. Existing sessions get the new
+// limits, weights and routing immediately. Only one goroutine at a time may call Use.
+func (c *Cluster) Use(s *Settings) {
+	old := c.settings.Swap(s)
+	c.settingsChanged.Set()
+	c.Auth.SetRules(s.HBA, s.IdentMap)
+	c.Verifiers.SetTTL(s.AuthCache)
+	if !c.Connector.Use(s.Login) {
+		c.Verifiers.Forget()
+	}
+	if old.BackendTLS != s.BackendTLS {
+		for _, b := range c.State().Backends {
+			c.Pools.CloseIdle(b.Name)
+		}
+	}
+	c.Pools.Configure(s.Pools)
+	c.Catalogs.Configure(s.Balance)
+}
+
+// Run does the background work until ctx is canceled, and then closes all server connections. The sessions must
+// have ended by then.
+func (c *Cluster) Run(ctx context.Context) {
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var wg sync.WaitGroup
+	for _, run := range []func(context.Context){c.Pools.Run, c.Catalogs.Run, c.SchemaWatch.Run, c.listeners.Run, c.endStatsPeriods} {
+		wg.Go(func() { run(background) })
+	}
+	c.followState(ctx)
+	c.Visibility.Wait()
+	c.Connector.Close()
+	c.Cancels.Close()
+	stop()
+	wg.Wait()
+}
+
+// followState keeps the routing up to date until ctx is canceled.
+func (c *Cluster) followState(ctx context.Context) {
+	lapse := time.NewTimer(0)
+	defer lapse.Stop()
+	probed := make(map[string]time.Time)
+	for {
+		changed, leased := c.Changed(), c.Lease.Changed()
+		var seen <-chan struct{}
+		if c.ObservationsChanged != nil {
+			seen = c.ObservationsChanged()
+		}
+		c.StateChanged()
+		c.reportFreeSlots(probed)
+		if remaining := c.UpdateRouting(); remaining > 0 {
+			lapse.Reset(remaining)
+		} else {
+			lapse.Stop()
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-leased:
+		case <-seen:
+		case <-c.settingsChanged:
+		case <-lapse.C:
+		}
+	}
+}
+
+// endStatsPeriods takes a snapshot of each database's counters in every stats.Period, until ctx is canceled.
+func (c *Cluster) endStatsPeriods(ctx context.Context) {
+	period := time.NewTicker(stats.Period)
+	defer period.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case now := <-period.C:
+			for _, d := range c.Databases() {
+				d.Stats.EndPeriod(now)
+			}
+		}
+	}
+}
+
+// needsSchema reports whether unnoticed DDL could cause wrong results. That is the case if sessions share
+// server connections or if reads can go to standbys.
+func (c *Cluster) needsSchema() bool {
+	s := c.Settings()
+	return s.Pools.Mode == pool.Transaction ||
+		s.Balance.Mode != lb.ModeOff && s.Balance.Consistency != lb.ConsistencyPrimary && len(c.State().Backends) > 1
+}
+
+// connectorDeps returns the dependencies for package backend.
+func (c *Cluster) connectorDeps() backend.Deps {
+	return backend.Deps{
+		State: c.State,
+		Term: func(b cluster.Backend) (backend.Term, error) {
+			t, err := c.Pools.Term(b)
+			return TermOf(t), err
+		},
+		PasswordRefused: func(user string) { c.Verifiers.Invalidate(user) },
+		MakeRoom: func(backend string, as auth.AccountName, code, routine string) bool {
+			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
+		},
+		BelowTLS: c.BelowTLS,
+		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
+			return c.Dial(ctx, network, address)
+		},
+		Log: c.Log,
+	}
+}
+
+// TermOf converts t to a backend.Term. It maps a nil pointer, which stands for a connection to a standby, to
+// a nil interface.
+func TermOf(t *pool.PrimaryTerm) backend.Term {
+	if t == nil {
+		return nil
+	}
+	return t
+}
+
+// primaryOpener returns a function that opens an unpooled connection to the current primary by calling open.
+// The connection belongs to the primary's current term, so it is covered by this member's lease.
+func primaryOpener[C, For any](c *Cluster, open func(context.Context, *backend.Connector, cluster.Backend, backend.Term, For) (C, error)) func(context.Context, For) (C, error) {
+	return func(ctx context.Context, of For) (conn C, err error) {
+		state := c.State()
+		b := state.Backend(state.Primary)
+		if b == nil {
+			return conn, pool.ErrRetryable
+		}
+		t, err := c.Pools.Term(*b)
+		if err != nil {
+			return conn, err
+		}
+		return open(ctx, c.Connector, *b, TermOf(t), of)
+	}
+}

@@ -1,0 +1,85 @@
+package upstream
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// Routing is the immutable view of the cluster that load balancing uses. It is rebuilt when its inputs
+// change, not for each statement.
+type Routing struct {
+	Standbys         []lb.Candidate // standbys that may receive load-balanced reads
+	ReadOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
+	All              []lb.Candidate // the standbys for load-balanced reads, plus the primary if it is usable
+	StandbyWeight    int
+	PrimaryWeight    int
+	CommitsWait      bool // true if commits wait for synchronous standbys
+	Primary          PrimaryAvailability
+}
+
+// PrimaryAvailability says whether sessions can use the primary.
+type PrimaryAvailability uint8
+
+const (
+	// PrimaryAbsent means that no primary is up or that this member has no lease on it. The WAL position of
+	// recent writes is then unknown.
+	PrimaryAbsent  PrimaryAvailability = iota
+	PrimaryBlocked                     // the primary accepts no new work, so its share of the reads goes to standbys
+	PrimaryOpen
+)
+
+// UpdateRouting recomputes the routing. It returns the remaining time of the lease, or 0 if there is none.
+// The caller must call it again after that time, because the expiry of a lease is not signaled.
+func (c *Cluster) UpdateRouting() time.Duration {
+	state := c.State()
+	r := &Routing{Standbys: lb.UsableStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)}
+	r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)
+	r.All = slices.Clone(r.Standbys)
+	var remaining time.Duration
+	r.CommitsWait = state.Sync.Method != cluster.SyncNone || c.Observations()[state.Primary].SyncNames != ""
+	if b := state.UpPrimary(); b != nil {
+		remaining = max(c.Lease.Left(b.Name), 0)
+		switch {
+		case remaining == 0:
+		case state.PrimaryBlocked():
+			r.Primary = PrimaryBlocked
+		default:
+			r.Primary, r.PrimaryWeight = PrimaryOpen, b.Weight
+			r.All = append(r.All, lb.Candidate{Name: b.Name, Weight: b.Weight, Primary: true})
+		}
+	}
+	r.StandbyWeight = lb.TotalWeight(r.Standbys)
+	c.Metrics.Configure(state.Backends)
+	c.Routing.Store(r)
+	return remaining
+}
+
+// reportFreeSlots tells the pool how many connection slots each server has, in total and free, according to
+// its latest health probe. probed holds the time of each server's last reported probe, so that none is
+// reported twice.
+func (c *Cluster) reportFreeSlots(probed map[string]time.Time) {
+	for name, o := range c.Observations() {
+		if o.Slots > 0 && o.At.After(probed[name]) {
+			probed[name] = o.At
+			c.Pools.KeepRoom(name, o.Slots, o.FreeSlots)
+		}
+	}
+}
+
+// ServesReadOnly reports whether the named standby may serve read-only sessions.
+func (r *Routing) ServesReadOnly(name string) bool {
+	return r != nil && slices.ContainsFunc(r.ReadOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
+}
+
+// AnyReadOnlyStandby picks a standby for a read-only replication client. It returns nil if none is available.
+func (c *Cluster) AnyReadOnlyStandby() *cluster.Backend {
+	r := c.Routing.Load()
+	if r == nil || len(r.ReadOnlyStandbys) == 0 {
+		return nil
+	}
+	i := max(c.ReadOnlyRoundRobin.Next(r.ReadOnlyStandbys), 0)
+	return c.State().UpStandby(r.ReadOnlyStandbys[i].Name)
+}

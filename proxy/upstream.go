@@ -1,0 +1,180 @@
+package proxy
+
+import (
+	"context"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
+	"github.com/pgproxy/pgproxy/proxy/pool"
+)
+
+// Upstream is one cluster behind a Server, together with the sessions that use it.
+type Upstream struct {
+	server  *Server
+	cluster *upstream.Cluster
+	cfg     atomic.Pointer[Config] // active configuration; replaced on reload
+	health  func(backend string) HealthStats
+	log     *slog.Logger
+
+	consoleRoles    consoleRoles
+	switchoverDrain *switchoverDrain
+	announced       primaryPause           // result of the last call of announcePause
+	paused          atomic.Bool            // true if the primary is paused and every session has applied the pause
+	shutdown        atomic.Pointer[[]byte] // encoded ErrorResponse for idle sessions; nil until shutdown
+
+	limits        atomic.Pointer[limits] // replaced by setLimits
+	limitsChanged notify.Signal          // wakes enforceLimits
+	counts        *clientCounts
+	served        atomic.Uint64 // number of sessions so far
+	suspectErrors atomic.Uint64 // number of errors that suggest that the primary cannot write
+
+	mu struct {
+		sync.Mutex
+		byID map[uint64]*clientSession
+	}
+}
+
+// newUpstream creates an Upstream. It reads the files that the configuration names, but opens no connections.
+func (s *Server) newUpstream(cfg Config, deps Deps) (*Upstream, error) {
+	if deps.Lease == nil {
+		deps.Lease = unlimitedLease{}
+	}
+	if deps.Nudge == nil {
+		deps.Nudge = func() {}
+	}
+	settings, err := cfg.clusterSettings(deps.MonitorPassword, nil)
+	if err != nil {
+		return nil, err
+	}
+	u := &Upstream{
+		server: s, health: deps.HealthStats, log: deps.Logger,
+		switchoverDrain: newSwitchoverDrain(deps.Nudge), counts: newClientCounts(), limitsChanged: notify.NewSignal(),
+	}
+	u.mu.byID = make(map[uint64]*clientSession)
+	u.cfg.Store(&cfg)
+	u.setLimits(cfg.Limits)
+	u.cluster, err = upstream.New(settings, upstream.Deps{
+		Source: deps.Cluster, Lease: deps.Lease, Nudge: deps.Nudge, Sampler: deps.Sampler, Secret: deps.ClusterSecret, Log: deps.Logger,
+		Observations: deps.Observations, ObservationsChanged: deps.ObservationsChanged, RequestProbe: deps.RequestProbe, StillRunning: deps.GoesOn,
+		Connect: s.limitDescriptors(func(ctx context.Context, b cluster.Backend, t *pool.PrimaryTerm, r *pool.Request) (*pool.BackendConn, error) {
+			return connectFor(ctx, u.cluster.Connector, b, t, r)
+		}),
+		Dial:           s.dialBackend,
+		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
+		CommittingPIDs: u.committingPIDs,
+		StateChanged:   func() { u.announced = u.announcePause(u.announced) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return u, registerMetrics(deps.Registerer, u)
+}
+
+// runBackground does the background work of the cluster and its sessions until ctx is canceled.
+func (u *Upstream) runBackground(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { u.enforceLimits(ctx) })
+	wg.Go(func() { u.notifyCommitWaits(ctx) })
+	u.cluster.Run(ctx)
+}
+
+// MonitorConfig returns the configuration with which health probes connect to the server at address. The
+// caller must apply its own timeout (health.timeout). TLS is set up in the hook AfterNetConnect, which pgconn
+// does not use for cancel requests, so those would be sent unencrypted.
+func (u *Upstream) MonitorConfig(address string) (*pgconn.Config, error) {
+	return u.cluster.Connector.ProbeConfig(address)
+}
+
+// Drained returns the ID of the last switchover that this member has drained for, or 0 if there is none.
+// Drained means that no session has work in progress on the old primary or can start any. Replication clients
+// are ignored, because their streams never end.
+func (u *Upstream) Drained() uint64 { return u.switchoverDrain.done.Load() }
+
+// BarrierAcknowledged returns the ID of the last failover or switchover for which this member has cut itself
+// off from the old primary, or 0 if there is none. Cut off means that no write to that server is in progress
+// and all connections to it are closed, including those that were being opened (rule S2 in docs/failover.md).
+func (u *Upstream) BarrierAcknowledged() uint64 { return u.cluster.Pools.BarrierAcknowledged() }
+
+// Notices returns messages for the operator. They name the databases whose schema changes are not reported,
+// and the clients that the built-in HBA rules have refused.
+func (u *Upstream) Notices() []string {
+	return append(u.cluster.SchemaWatch.Notices(), u.cluster.Auth.Notices()...)
+}
+
+// shutDown makes every session end as soon as it is idle. raw is the ErrorResponse for the clients.
+func (u *Upstream) shutDown(raw []byte) {
+	u.shutdown.Store(&raw)
+	for _, s := range u.all() {
+		s.recheck()
+	}
+}
+
+// endAll ends every session immediately, even a busy one, and sends its client an error.
+func (u *Upstream) endAll() {
+	for _, s := range u.all() {
+		s.end(s.shutdownError)
+	}
+}
+
+func (u *Upstream) add(s *clientSession) {
+	s.clock.since.Store(monotonic.Now())
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.mu.byID[s.id] = s
+}
+
+func (u *Upstream) remove(s *clientSession) {
+	u.mu.Lock()
+	delete(u.mu.byID, s.id)
+	u.mu.Unlock()
+	u.switchoverDrain.sessionEnded(s)
+}
+
+// all returns all sessions, oldest first.
+func (u *Upstream) all() []*clientSession {
+	u.mu.Lock()
+	all := slices.AppendSeq(make([]*clientSession, 0, len(u.mu.byID)), maps.Values(u.mu.byID))
+	u.mu.Unlock()
+	slices.SortFunc(all, func(a, b *clientSession) int { return int(int64(a.id) - int64(b.id)) })
+	return all
+}
+
+// setLimits applies new `limits` entries to all sessions, including existing ones. Clients in excess of a
+// reduced max_clients stay connected.
+func (u *Upstream) setLimits(entries []LimitConfig) {
+	u.limits.Store(newLimits(entries))
+	u.limitsChanged.Set()
+}
+
+// enter counts a client toward limits[].max_clients, or returns an error if that limit is reached.
+func (u *Upstream) enter(c *client) error {
+	err := u.counts.enter(u.limits.Load(), c.User, c.Database)
+	if err != nil {
+		u.cluster.Metrics.LimitExceeded(string(limitMaxClients))
+	}
+	return err
+}
+
+// committingPIDs returns the IDs of the primary's processes that may be committing for a session of this
+// member.
+func (u *Upstream) committingPIDs() (pids []uint32) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, s := range u.mu.byID {
+		if pid := s.env.commit.PID(); pid != 0 {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}

@@ -1,0 +1,85 @@
+package proxy
+
+import (
+	"fmt"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/proxy/pool"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// registerMetrics registers the statement, connection and limit metrics of u with reg.
+func registerMetrics(reg prometheus.Registerer, u *Upstream) error {
+	held := prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pgproxy_held_clients",
+		Help: "Sessions that are waiting for a primary to become available.",
+	}, func() float64 { return float64(u.cluster.Pools.AwaitingPrimary()) })
+	for _, c := range append(u.cluster.Metrics.Collectors(), held, u.cluster.Cancels.Outcomes, connectionCollector{u}) {
+		if err := reg.Register(c); err != nil {
+			return fmt.Errorf("register metrics of proxy: %w", err)
+		}
+	}
+	return nil
+}
+
+// connectionCollector counts connections at scrape time, so that these gauges add no work to the path of a
+// statement.
+type connectionCollector struct {
+	upstream *Upstream
+}
+
+var (
+	clientConnections = prometheus.NewDesc("pgproxy_client_connections",
+		"Client connections, by state (active: running a statement; idle in transaction; idle; starting: not authenticated yet).",
+		[]string{"state"}, nil)
+	serverConnections = prometheus.NewDesc("pgproxy_server_connections",
+		"Server connections, by backend and state (used: held by a session; idle: in the pool; cleaning: being reset for the next session; opening: logging in).",
+		[]string{"backend", "state"}, nil)
+	serverLogins = prometheus.NewDesc("pgproxy_server_logins_total",
+		"Server connections opened for clients, by reason. The reason is demand if the pool needed an additional connection. For a replacement connection, the reason tells why the old one was closed.", []string{"reason"}, nil)
+	pinnedSessions = prometheus.NewDesc("pgproxy_pinned_sessions",
+		"Sessions in transaction mode that keep their connection to the primary between transactions, by reason. A session can have several reasons.",
+		[]string{"reason"}, nil)
+)
+
+// Describe implements prometheus.Collector.
+func (c connectionCollector) Describe(ch chan<- *prometheus.Desc) {
+	ch <- clientConnections
+	ch <- serverConnections
+	ch <- pinnedSessions
+	ch <- serverLogins
+}
+
+// Collect implements prometheus.Collector.
+func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
+	u := c.upstream
+	states := map[string]int{"starting": u.server.admitter.Starting()}
+	for state := stateIdle; state <= stateInTransaction; state++ {
+		states[state.String()] = 0
+	}
+	states[stateIdle.String()] = len(u.server.consoles.list())
+	pinned := make(map[string]int)
+	for _, s := range u.all() {
+		states[s.state.Load().String()]++
+		_, _, pins := s.serversAndPins()
+		for _, p := range pins {
+			pinned[p.Reason]++
+		}
+	}
+	for _, p := range session.AllPins {
+		ch <- prometheus.MustNewConstMetric(pinnedSessions, prometheus.GaugeValue, float64(pinned[p.Reason]), p.Reason)
+	}
+	for state, n := range states {
+		ch <- prometheus.MustNewConstMetric(clientConnections, prometheus.GaugeValue, float64(n), state)
+	}
+	for r, n := range u.cluster.Pools.Logins() {
+		ch <- prometheus.MustNewConstMetric(serverLogins, prometheus.CounterValue, float64(n), pool.LoginReason(r).String())
+	}
+	counted := u.cluster.Pools.Counts()
+	for _, b := range u.cluster.State().Backends {
+		for i, n := range counted[b.Name] {
+			ch <- prometheus.MustNewConstMetric(serverConnections, prometheus.GaugeValue, float64(n), b.Name, pool.States[i])
+		}
+	}
+}
