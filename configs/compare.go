@@ -14,7 +14,7 @@ import (
 // restarts lists the keys and sections whose changes take effect only after a restart. A reload applies all
 // others.
 var restarts = []string{
-	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.driver", "listen.loops", "pool.mode", "failover.mode",
+	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.driver", "listen.loops", "failover.mode",
 	"agent", "watchdog", "vip", "pcp", "metrics", "log.format",
 }
 

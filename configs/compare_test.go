@@ -25,7 +25,7 @@ var atOnce = strings.Fields(`
 	backend_tls.mode backend_tls.ca_file backend_tls.cert_file backend_tls.key_file
 	monitor.user monitor.password_file monitor.database monitor.require_auth
 	health.interval health.timeout health.retries
-	pool.size pool.min pool.wait pool.idle pool.lifetime pool.connects pool.statements pool.application_name_add_host
+	pool.mode pool.bounded pool.size pool.min pool.wait pool.idle pool.lifetime pool.connects pool.statements pool.application_name_add_host
 	balance.mode balance.consistency balance.max_lag balance.transactions balance.read_functions
 	balance.write_functions balance.session_functions balance.primary_patterns balance.redirects[].user
 	balance.redirects[].database balance.redirects[].application balance.redirects[].to balance.catalog_refresh
@@ -36,7 +36,9 @@ var atOnce = strings.Fields(`
 	hold.timeout hold.drain hold.max_clients
 	limits[].user limits[].database limits[].max_clients limits[].max_connections limits[].query
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
-	clusters[].max_clients
+	clusters[].max_clients unrouted
+	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
+	routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
 	log.level log.connections`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
@@ -89,7 +91,7 @@ func TestCompare(t *testing.T) {
 	}{
 		{nil, "", ""},
 		{[]string{"max_clients: 10000", "max_clients: 5"}, "listen.max_clients", ""},
-		{[]string{"  mode: session\n", "  mode: transaction\n"}, "pool.mode", "pool.mode"},
+		{[]string{"  mode: session\n", "  mode: transaction\n"}, "pool.mode", ""},
 		{[]string{`address: "10.77.0.13:5432", weight: 1`, `address: "10.77.0.13:5432", weight: 3`}, "backends[1].weight", ""},
 		{[]string{`  - {name: h1, address: "127.0.0.1:5432", weight: 1}` + "\n", ""}, "backends", ""},
 		{

@@ -32,6 +32,8 @@ type Config struct {
 	Hold       pool.HoldConfig       `yaml:"hold"`
 	Limits     []proxy.LimitConfig   `yaml:"limits"`
 	Clusters   []ClusterConfig       `yaml:"clusters"` // clusters in addition to main
+	Routes     []proxy.RouteConfig   `yaml:"routes"`
+	Unrouted   proxy.Unrouted        `yaml:"unrouted"`
 	Agent      *agent.Config         `yaml:"agent"`    // nil if pgproxy manages no PostgreSQL server on this host
 	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil for a standalone pgproxy
 	VIP        []vip.Config          `yaml:"vip"`
@@ -87,6 +89,7 @@ func Default() *Config {
 		Balance:    lb.Default(),
 		Failover:   failover.Default(),
 		Hold:       pool.DefaultHold(),
+		Unrouted:   proxy.UnroutedAllow,
 		PCP:        pcp.Default(),
 		Metrics:    MetricsConfig{Listen: "*:9719"},
 		Log:        LogConfig{Level: LogInfo, Format: LogText, Connections: true},
@@ -134,6 +137,9 @@ func (c *Config) files() []*string {
 		&c.BackendTLS.CAFile, &c.BackendTLS.CertFile, &c.BackendTLS.KeyFile,
 		&c.Monitor.PasswordFile,
 		&c.PCP.UnixSocket, &c.PCP.TokenFile, &c.PCP.Pgpool.UsersFile,
+	}
+	for i := range c.Routes {
+		fields = append(fields, &c.Routes[i].PasswordFile)
 	}
 	if c.Agent != nil {
 		fields = append(fields, &c.Agent.DataDirectory, &c.Agent.ConfigFile, &c.Agent.BinDirectory,

@@ -202,7 +202,7 @@ health:
 
 # Connection pooling. There is one pool for each combination of server, database and user.
 pool:
-  # When a client releases its server connection.
+  # When a client releases its server connection. A reload changes the mode of new sessions only.
   # - `session`: When the client disconnects.
   # - `transaction`: When its transaction ends. pgproxy recreates the session's settings and
   #   prepared statements on the next connection.
@@ -211,6 +211,9 @@ pool:
   # same number again. In session mode, the maximum number of idle connections that a pool keeps.
   # Range: 0 to 100000; at least 1 in transaction mode.
   size: 50
+  # If true, `size` limits all connections of a pool in session mode too. A further client waits
+  # until another one disconnects, for at most `wait`.
+  bounded: false
   # The number of idle connections to keep ready for each database and user that is in use. Range:
   # 0 to `size`.
   min: 0
@@ -373,6 +376,37 @@ hold:
     # connection is closed. Allow for clients that legitimately pause while they process a result.
     # Range: 0 to 8760h.
     #stalled: 0s
+
+# Rules that choose a client's cluster, database, role and pool. The first route that matches
+# applies. By default there are none.
+#routes:
+  # The database that the client asks for, as a regular expression (RE2) that must match the whole
+  # name. Empty matches every database, and also physical replication, which names none.
+  #- database: ""
+    # The user as which the client logs in, as such a regular expression. Empty matches every user.
+    #user: ""
+    # The server name that the client sends with TLS, as such a regular expression. Case is ignored.
+    # Empty also matches clients that send none.
+    #server_name: ""
+    # The name of an entry of `clusters`. Empty means `main`.
+    #cluster: ""
+    # The name of the database on the servers. Empty keeps the name that the client asked for.
+    #dbname: ""
+    # The role as which pgproxy logs in to the servers, after the client has authenticated as
+    # itself. It requires `user`. Empty keeps the client's role.
+    #role: ""
+    # A secret file with the password of `role`. Leave it empty if the servers trust pgproxy, or if
+    # `auth.password_file` or `auth.user_file` has the password.
+    #password_file: ""
+    # If true, the sessions are read-only and run on the standbys, like those of `listen.read_only`.
+    #read_only: false
+    # The route's own pools. Each key that is omitted has the value of the cluster's `pool`.
+    #pool: {mode: session, size: 50, min: 0, bounded: false}
+
+# What happens to a client that no route matches.
+# - `allow`: It uses the cluster `main`. Without top-level `backends`, it is refused.
+# - `refuse`: It is refused with SQLSTATE 3D000 after it has authenticated.
+unrouted: allow
 
 # Further PostgreSQL clusters, to which `routes` send clients. An entry can
 # also have the sections `auth`, `backend_tls`, `monitor`, `health`, `pool`, `balance`, `hold` and

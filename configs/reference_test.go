@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/watchdog"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -72,6 +73,7 @@ func TestReferenceIsComplete(t *testing.T) {
 	want.Limits = []proxy.LimitConfig{{}}
 	want.Clusters = []ClusterConfig{want.defaultCluster()}
 	want.Clusters[0].Name, want.Clusters[0].Backends = "billing", []proxy.BackendConfig{{Name: "b1", Address: "10.77.1.11:5432", Weight: 1}}
+	want.Routes = []proxy.RouteConfig{{Pool: pool.RouteConfig{Mode: pool.Session, Size: new(50), Min: new(0), Bounded: new(false)}}}
 	want.Agent = &server
 	w := watchdog.Default()
 	w.Listen, w.SecretFile = "10.77.0.12:9000", "/etc/pgproxy/secret"

@@ -64,6 +64,7 @@ func (v validator) validate() {
 	v.duration("hold.drain", v.Hold.Drain, 0, time.Minute)
 	v.between("hold.max_clients", v.Hold.MaxClients, 1, 1_000_000)
 	v.clusters()
+	v.routes()
 	if v.Agent != nil {
 		v.agent()
 	}
@@ -241,13 +242,22 @@ func (v validator) health() {
 	v.between("health.retries", v.Health.Retries, 0, 100)
 }
 
-func (v validator) pool() {
-	oneOf(v, "pool.mode", v.Pool.Mode, pool.Session, pool.Transaction)
-	v.between("pool.size", v.Pool.Size, 0, 100_000)
-	if v.Pool.Mode == pool.Transaction && v.Pool.Size == 0 {
-		v.fault("pool.size", "must be at least 1 in transaction mode")
+// poolSize validates the keys of a pool section that a route can override.
+func (v validator) poolSize(path string, p pool.Config) {
+	oneOf(v, path+".mode", p.Mode, pool.Session, pool.Transaction)
+	v.between(path+".size", p.Size, 0, 100_000)
+	switch {
+	case p.Size != 0:
+	case p.Mode == pool.Transaction:
+		v.fault(path+".size", "must be at least 1 in transaction mode")
+	case p.Bounded:
+		v.fault(path+".size", "must be at least 1 if the pool is bounded")
 	}
-	v.between("pool.min", v.Pool.Min, 0, max(v.Pool.Size, 0))
+	v.between(path+".min", p.Min, 0, max(p.Size, 0))
+}
+
+func (v validator) pool() {
+	v.poolSize("pool", v.Pool)
 	v.duration("pool.wait", v.Pool.Wait, 0, day)
 	v.duration("pool.idle", v.Pool.Idle, time.Millisecond, day)
 	v.duration("pool.lifetime", v.Pool.Lifetime, 0, 365*day)

@@ -9,13 +9,18 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
 // client is one client connection. It is owned by its event loop, or by the goroutine that starts its session
-// or copies its replication stream. After the session has begun, only poolRequest and lastServer change.
+// or copies its replication stream. After the session has begun, only route, poolRequest and lastServer change.
 type client struct {
 	admission.ClientInfo
+	upstream  *Upstream
+	requested route.Login // names that the client sent; ClientInfo.Database is the name on the servers
+	// route is nil for a console client. A reload replaces it, but never with a route to another destination.
+	route atomic.Pointer[route.Route]
 	// conn is the TCP or Unix connection, or a *tls.Conn on top of it. The client struct keeps no separate
 	// buffer of unread bytes.
 	conn net.Conn
@@ -33,11 +38,13 @@ type client struct {
 	sentAppName string // application_name exactly as sent; used to match balance.redirects
 	// transactionMode is true if the session releases its server connections between transactions.
 	transactionMode bool
+	// startsDetached is true if the session needs no server connection before its first statement.
+	startsDetached bool
 	// overridesAppName is true if the session sets its own application_name on every server connection that
 	// it acquires (transaction mode). It can then use connections that other applications opened.
 	overridesAppName bool
-	// readOnly is true if the client connected to the read-only port or the virtual IP for reads. See
-	// read_only.go.
+	// readOnly is true if the client connected to the read-only port or the virtual IP for reads, or if its
+	// route is read-only. See read_only.go.
 	readOnly bool
 	// byReadOnlyPort is true if the client connected to listen.read_only.
 	byReadOnlyPort bool

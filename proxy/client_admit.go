@@ -9,8 +9,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgerrcode"
-
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -125,19 +123,26 @@ func (c *startingConn) Secure(ctx context.Context, config *tls.Config, read []by
 
 // admitAuthenticated takes over an authenticated client from package admission. It returns an error if a
 // limit on clients is reached. Otherwise the caller must call serve to start the session. Canceling ctx ends
-// the session.
+// the session of a console client. Other sessions end with their cluster.
 func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (serve func(inLoop bool), err error) {
 	conn := a.Conn.(*startingConn)
 	k := conn.socket
 	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentAppName: a.SentAppName()}
-	if c.sentAppName != c.AppName && s.cluster.Connector.ServerMajor() >= 16 {
+	g := a.Route.(*gate)
+	u := g.upstream
+	if g.route == nil && !c.Console {
+		return nil, noRoute(g.requested)
+	}
+	c.upstream, c.requested = u, g.requested
+	c.route.Store(g.route)
+	if c.sentAppName != c.AppName && u.cluster.Connector.ServerMajor() >= 16 {
 		c.AppName = cleantext.ApplicationName(c.sentAppName, true)
 		c.application = c.AppName
 	}
-	if s.cfg.Load().Pool.AddHost {
+	if u.cfg.Load().Pool.AddHost {
 		c.addHost()
 	}
-	if a.ReadOnly || s.cfg.Load().readAddress(c) != nil {
+	if a.ReadOnly || c.currentRoute().ReadOnly || s.cfg.Load().readAddress(c) != nil {
 		c.makeReadOnly()
 		c.byReadOnlyPort = a.ReadOnly
 	}
@@ -146,6 +151,9 @@ func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (s
 	}
 	k.keepUnread(a.Unread)
 	s.conns.Add(1)
+	if !c.Console {
+		ctx = u.serving
+	}
 	return func(inLoop bool) { s.beginSession(ctx, c, inLoop) }, nil
 }
 
@@ -155,7 +163,9 @@ func (s *Server) admit(c *client) error {
 	if err := s.countClient(c); err != nil {
 		return err
 	}
-	c.transactionMode = s.cfg.Load().Pool.Mode == pool.Transaction
+	cfg := c.upstream.poolFor(c.currentRoute())
+	c.transactionMode = cfg.Mode == pool.Transaction
+	c.startsDetached = c.transactionMode || cfg.Bounded
 	c.overridesAppName = c.transactionMode && c.namesApplication()
 	// Use the sanitized application_name, because the session compares its name with the one that the server
 	// reports, and the server sanitizes it too.
@@ -172,15 +182,15 @@ func (s *Server) countClient(c *client) error {
 	if c.Console {
 		return s.admitConsole()
 	}
-	if s.clients.Add(1) > int64(s.cfg.Load().Listen.MaxClients) {
+	if !s.hasRoomFor(c.upstream, s.clients.Add(1)) {
 		s.clients.Add(-1)
-		return &pgError{Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already"}
+		return errTooManyClients
 	}
 	if s.sockets() > int(s.clientSockets.Load()) {
 		s.clients.Add(-1)
 		return errFewDescriptors
 	}
-	if err := s.enter(c); err != nil {
+	if err := c.upstream.enter(c); err != nil {
 		s.clients.Add(-1)
 		return err
 	}
@@ -195,8 +205,8 @@ func (s *Server) beginSession(ctx context.Context, c *client, inLoop bool) {
 	// own goroutine until it disconnects.
 	ownGoroutine := c.Replication != pgwire.ReplicationNone || c.Console
 	if !ownGoroutine {
-		if params := s.paramsIfReady(c); params != nil {
-			s.startSessionNow(ctx, c, params, inLoop)
+		if params := c.upstream.paramsIfReady(c); params != nil {
+			c.upstream.startSessionNow(ctx, c, params, inLoop)
 			return
 		}
 		k.readReady = notify.NewSignal()
@@ -221,11 +231,11 @@ func (s *Server) serveClient(ctx context.Context, c *client) {
 	case c.Console:
 		s.closeClient(c, s.serveConsole(ctx, c))
 	case c.Replication != pgwire.ReplicationNone:
-		s.closeClient(c, s.serveReplication(ctx, c))
+		s.closeClient(c, c.upstream.serveReplication(ctx, c))
 	case s.handle != nil:
 		s.closeClient(c, s.handle(ctx, c))
 	default:
-		if err := s.startSession(ctx, c); err != nil {
+		if err := c.upstream.startSession(ctx, c); err != nil {
 			s.closeClient(c, err)
 		}
 	}
@@ -235,7 +245,7 @@ func (s *Server) serveClient(ctx context.Context, c *client) {
 // for a normal disconnect.
 func (s *Server) closeClient(c *client, err error) {
 	if err != nil {
-		s.log.Debug("session ended", "client", c.Addr(), "user", c.User, "database", c.Database, "error", err)
+		c.upstream.log.Debug("session ended", "client", c.Addr(), "user", c.User, "database", c.Database, "error", err)
 	}
 	_ = c.conn.Close()
 	s.sessionEnded(c)
@@ -254,6 +264,6 @@ func (s *Server) uncountClient(c *client) {
 		s.consoles.admitted.Add(-1)
 		return
 	}
-	s.counts.leave(c.User, c.Database)
+	c.upstream.leave(c)
 	s.clients.Add(-1)
 }

@@ -119,9 +119,19 @@ func (l *loginLog) loggedOut(c *client) {
 }
 
 func (c *client) describe() []slog.Attr {
-	return append(make([]slog.Attr, 0, 8),
+	about := append(make([]slog.Attr, 0, 8),
 		slog.String("user", c.User), slog.String("database", c.Database), slog.String("client", c.Addr()), slog.String("method", c.Method.String()),
 		slog.Bool("tls", c.raw != c.conn || c.sock != nil && c.sock.tls != nil))
+	if len(c.upstream.server.upstreams()) > 1 {
+		about = append(about, slog.String("cluster", c.upstream.name))
+	}
+	if c.requested.Database != c.Database {
+		about = append(about, slog.String("alias", c.requested.Database))
+	}
+	if c.role() != c.User {
+		about = append(about, slog.String("role", c.role()))
+	}
+	return about
 }
 
 func (c *client) lastServerAttrs() []slog.Attr {

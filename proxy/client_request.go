@@ -1,9 +1,12 @@
 package proxy
 
 import (
+	"cmp"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -15,13 +18,15 @@ func (c *client) request() *pool.Request {
 		return r
 	}
 	by := c.login()
-	q := pool.Requester{User: pool.User{Database: c.Database, Name: c.User, Replication: c.Replication != pgwire.ReplicationNone}, Since: c.Asked, Login: by}
+	of := pool.User{Database: c.Database, Name: by.User, Replication: c.Replication != pgwire.ReplicationNone, Route: c.currentRoute().ID, Mode: c.poolMode()}
+	q := pool.Requester{User: of, Since: c.Asked, Login: by}
 	q.Key, q.Basis = by.keys(&by.Account)
 	if c.loop != nil {
 		q.Worker = c.loop
 	}
-	c.poolRequest.CompareAndSwap(nil, pool.NewRequest(q))
-	return c.poolRequest.Load()
+	r := pool.NewRequest(q)
+	c.poolRequest.CompareAndSwap(nil, r)
+	return r
 }
 
 // setWants records in the pool request which session state the client's next server connection should
@@ -42,11 +47,34 @@ type clientLogin struct {
 	loop             *eventLoop // event loop for the new connection; nil for blocking I/O
 }
 
+func (c *client) currentRoute() *route.Route { return cmp.Or(c.route.Load(), mainRoute) }
+
+func (c *client) poolMode() pool.Mode {
+	if c.transactionMode {
+		return pool.Transaction
+	}
+	return pool.Session
+}
+
+// role returns the role as which the client's statements run on the servers.
+func (c *client) role() string { return cmp.Or(c.currentRoute().Role, c.User) }
+
+// serverCredential returns the credential of c.role. The client's own is never offered for another role.
+func (c *client) serverCredential() *auth.Credential {
+	switch r := c.currentRoute(); {
+	case r.Password != nil:
+		return r.Password
+	case c.role() != c.User:
+		return &auth.Credential{Kind: auth.CredentialNone}
+	}
+	return c.Credential
+}
+
 // login returns the parameters for opening server connections on behalf of the client.
 func (c *client) login() *clientLogin {
 	return &clientLogin{
 		Identity: backend.Identity{
-			User: c.User, Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.Credential, Account: c.Account,
+			User: c.role(), Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.serverCredential(), Account: c.Account,
 		},
 		appName: c.AppName, overridesAppName: c.overridesAppName, loop: c.loop,
 	}

@@ -20,6 +20,13 @@ type Config struct {
 	Balance    lb.Config
 	Hold       pool.HoldConfig
 	Limits     []LimitConfig
+	// Routes, Unrouted and NoMain are used only in the configuration of the Server itself. NoMain is true if
+	// the cluster `main` has no servers.
+	Routes   []RouteConfig
+	Unrouted Unrouted
+	NoMain   bool
+	// MaxClients limits the clients of this cluster. With 0, only Listen.MaxClients applies.
+	MaxClients int
 	// Member is the name of this member. ReadAddresses lists the virtual IPs whose sessions are read-only.
 	Member        string
 	ReadAddresses []ReadAddress
@@ -124,6 +131,34 @@ type HostConfig struct {
 	Agent   string `yaml:"agent"`
 	Address string `yaml:"address"`
 }
+
+// MainCluster is the name of the cluster that New creates.
+const MainCluster = "main"
+
+// RouteConfig is one entry of `routes`. Only the first entry that matches a client applies.
+type RouteConfig struct {
+	// Database, User and ServerName are regular expressions that must match the whole name that the client has
+	// sent. An empty one matches every name.
+	Database   string `yaml:"database"`
+	User       string `yaml:"user"`
+	ServerName string `yaml:"server_name"`
+
+	Cluster      string           `yaml:"cluster"`       // empty means MainCluster
+	DBName       string           `yaml:"dbname"`        // name of the database on the servers; empty keeps the client's
+	Role         string           `yaml:"role"`          // role on the servers; empty keeps the client's
+	PasswordFile string           `yaml:"password_file"` // secret file with the password of Role
+	ReadOnly     bool             `yaml:"read_only"`
+	Pool         pool.RouteConfig `yaml:"pool"`
+}
+
+// Unrouted selects what happens to a client that no route matches.
+type Unrouted string
+
+// The values of unrouted. The zero value is treated like UnroutedAllow.
+const (
+	UnroutedAllow  Unrouted = "allow" // the client uses MainCluster
+	UnroutedRefuse Unrouted = "refuse"
+)
 
 // LimitConfig is one entry of `limits`. Only the first entry that matches a client applies. A limit of zero
 // means no limit.

@@ -1,15 +1,18 @@
 package proxy
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"reflect"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -110,4 +113,25 @@ func loadFile[T any](key, path string, parse func(r io.Reader, name string) (*T,
 		return nil, fmt.Errorf("load %s: %w", key, err)
 	}
 	return parsed, nil
+}
+
+// loadRoutes compiles the routes and reads their password files.
+func loadRoutes(cfg *Config) (*routes, error) {
+	all := make([]*route.Route, len(cfg.Routes))
+	for i, r := range cfg.Routes {
+		all[i] = &route.Route{
+			Match:       route.Login{Database: r.Database, User: r.User, ServerName: r.ServerName},
+			Destination: route.Destination{Cluster: cmp.Or(r.Cluster, MainCluster), DBName: r.DBName, Role: r.Role, ReadOnly: r.ReadOnly},
+			Pool:        r.Pool,
+		}
+		if r.PasswordFile != "" {
+			password, err := secretfile.Read(r.PasswordFile)
+			if err != nil {
+				return nil, fmt.Errorf("load routes[%d].password_file: %w", i, err)
+			}
+			all[i].Password = auth.NewPasswordCredential(password)
+		}
+	}
+	table, err := route.NewTable(all)
+	return &routes{table: table, refusesUnrouted: cfg.Unrouted == UnroutedRefuse || cfg.NoMain}, err
 }

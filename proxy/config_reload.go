@@ -9,7 +9,8 @@ import (
 // error, nothing has changed. monitorPassword is the password of the new monitor.user.
 //
 // New clients are authenticated by the new rules. Existing sessions stay logged in, and get the new limits,
-// weights and routing immediately. The listening addresses and pool.mode must not change. Only one goroutine
+// weights and routing immediately. They keep their pool mode, and end if their route leads
+// elsewhere. The listening addresses must not change. Only one goroutine
 // at a time may prepare and apply a configuration.
 func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), err error) {
 	useCluster, err := s.Upstream.PrepareReload(cfg, monitorPassword)
@@ -20,8 +21,13 @@ func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), 
 	if err != nil {
 		return nil, err
 	}
+	routes, err := loadRoutes(&cfg)
+	if err != nil {
+		return nil, err
+	}
 	return func() {
 		useCluster()
+		s.useRoutes(routes)
 		s.admitter.Use(admitting)
 	}, nil
 }

@@ -12,7 +12,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
+	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -24,7 +26,7 @@ func (s *Server) consoleRows(show string) [][]any {
 	case "POOLS":
 		return s.consolePools()
 	case "CLIENTS":
-		return s.consoleClients()
+		return s.consoleClientRows()
 	case "SERVERS":
 		return s.consoleServers()
 	case "SOCKETS", "ACTIVE_SOCKETS":
@@ -77,6 +79,7 @@ func (s *clientSession) waitingSince() int64 {
 // consolePool is a pool in PgBouncer's sense: the clients and connections of one role in one database, across
 // all servers.
 type consolePool struct {
+	mode             pool.Mode
 	clients, waiting int
 	longest          time.Duration // longest current wait of a client
 	servers          pool.Info     // connection counts, summed over all servers
@@ -86,37 +89,48 @@ func (p *consolePool) open() int {
 	return p.servers.Used + p.servers.Idle + p.servers.Cleaning + p.servers.Opening
 }
 
+// consoleName returns the name under which the console shows a database of this cluster. With several clusters it
+// begins with the cluster, because exporters expect PgBouncer's columns and unique rows.
+func (u *Upstream) consoleName(database string) string {
+	if len(u.server.upstreams()) == 1 {
+		return database
+	}
+	return u.name + "/" + database
+}
+
+// consolePoolStats returns the pools of all clusters, by the role on the servers and the consoleName.
 func (s *Server) consolePoolStats() map[userDatabase]*consolePool {
 	all := make(map[userDatabase]*consolePool)
-	of := func(user, database string) *consolePool {
-		key := userDatabase{user, database}
-		if all[key] == nil {
-			all[key] = new(consolePool)
-		}
-		return all[key]
-	}
 	now := monotonic.Now()
-	for _, cs := range s.all() {
-		p := of(cs.client.User, cs.client.Database)
-		if since := cs.waitingSince(); since != 0 {
-			p.waiting++
-			p.longest = max(p.longest, time.Duration(now-since))
-		} else {
-			p.clients++
+	for _, u := range s.upstreams() {
+		of := func(user, database string, mode pool.Mode) *consolePool {
+			key := userDatabase{user, u.consoleName(database)}
+			if all[key] == nil {
+				all[key] = &consolePool{mode: mode}
+			}
+			return all[key]
 		}
-	}
-	for _, i := range s.cluster.Pools.Users() {
-		p := &of(i.User, i.Database).servers
-		p.Used += i.Used
-		p.Idle += i.Idle
-		p.Cleaning += i.Cleaning
-		p.Opening += i.Opening
+		for _, cs := range u.all() {
+			p := of(cs.client.role(), cs.client.Database, cs.client.poolMode())
+			if since := cs.waitingSince(); since != 0 {
+				p.waiting++
+				p.longest = max(p.longest, time.Duration(now-since))
+			} else {
+				p.clients++
+			}
+		}
+		for _, i := range u.cluster.Pools.Users() {
+			p := &of(i.User, i.Database, i.Mode).servers
+			p.Used += i.Used
+			p.Idle += i.Idle
+			p.Cleaning += i.Cleaning
+			p.Opening += i.Opening
+		}
 	}
 	return all
 }
 
 func (s *Server) consolePools() (rows [][]any) {
-	mode := string(s.cfg.Load().Pool.Mode)
 	all := s.consolePoolStats()
 	for _, key := range slices.SortedFunc(maps.Keys(all), func(a, b userDatabase) int {
 		return cmp.Or(strings.Compare(a.database, b.database), strings.Compare(a.user, b.user))
@@ -124,7 +138,7 @@ func (s *Server) consolePools() (rows [][]any) {
 		p := all[key]
 		rows = append(rows, []any{
 			key.database, key.user, p.clients, p.waiting, 0, 0, p.servers.Used, 0, 0, p.servers.Idle, 0, p.servers.Cleaning, p.servers.Opening,
-			int(p.longest / time.Second), int(p.longest % time.Second / time.Microsecond), mode, nil,
+			int(p.longest / time.Second), int(p.longest % time.Second / time.Microsecond), string(p.mode), nil,
 		})
 	}
 	return append(rows, []any{consoleDatabase, consoleDatabase, len(s.consoles.list()), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, "statement", nil})
@@ -136,8 +150,8 @@ func consoleTime(t time.Time) string { return t.UTC().Format(time.DateTime + " U
 // shortID truncates an ID to fit PgBouncer's int4 column "id". The column "ptr" has the full ID.
 func shortID(id uint64) int { return int(id & (1<<31 - 1)) }
 
-func (s *Server) consoleClients() (rows [][]any) {
-	row := func(c *client, id uint64, state string, began, requested time.Time, waited time.Duration, link string) {
+func (s *Server) consoleClientRows() (rows [][]any) {
+	row := func(c *client, database string, id uint64, state string, began, requested time.Time, waited time.Duration, link string) {
 		host, port := "unix", 0
 		if c.Remote.IsValid() {
 			host, port = c.Remote.Addr().Unmap().String(), int(c.Remote.Port())
@@ -147,12 +161,12 @@ func (s *Server) consoleClients() (rows [][]any) {
 			localHost, localPort = local.IP.String(), local.Port
 		}
 		rows = append(rows, []any{
-			"C", c.User, c.Database, "none", state, host, port, localHost, localPort, consoleTime(began), consoleTime(requested),
+			"C", c.User, database, "none", state, host, port, localHost, localPort, consoleTime(began), consoleTime(requested),
 			int(waited / time.Second), int(waited % time.Second / time.Microsecond), 0, strconv.FormatUint(id, 10), link, 0, "", c.application, 0, shortID(id),
 		})
 	}
 	now := monotonic.Now()
-	for _, cs := range s.all() {
+	for _, cs := range s.allSessions() {
 		state, link, waited := "idle", "", time.Duration(0)
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			state, link = "active", strconv.FormatUint(serverConn.ID, 10)
@@ -160,10 +174,10 @@ func (s *Server) consoleClients() (rows [][]any) {
 		if since := cs.waitingSince(); since != 0 {
 			state, waited = "waiting", time.Duration(now-since)
 		}
-		row(cs.client, cs.id, state, cs.began, time.Now().Add(time.Duration(cs.activity().since-now)), waited, link)
+		row(cs.client, cs.upstream.consoleName(cs.client.Database), cs.id, state, cs.began, time.Now().Add(time.Duration(cs.activity().since-now)), waited, link)
 	}
 	for _, k := range s.consoles.list() {
-		row(k.client, k.id, "active", k.began, time.Now().Add(-k.idleTime()), 0, "")
+		row(k.client, k.Database, k.id, "active", k.began, time.Now().Add(-k.idleTime()), 0, "")
 	}
 	return rows
 }
@@ -181,14 +195,22 @@ func (s *clientSession) anyServerConn() *pool.BackendConn {
 }
 
 func (s *Server) consoleServers() (rows [][]any) {
+	for _, u := range s.upstreams() {
+		rows = append(rows, u.serverRows()...)
+	}
+	return rows
+}
+
+// serverRows returns the cluster's rows of SHOW SERVERS.
+func (u *Upstream) serverRows() (rows [][]any) {
 	users := make(map[uint64]*clientSession) // keyed by the ID of the server connection
-	for _, cs := range s.all() {
+	for _, cs := range u.all() {
 		if serverConn := cs.anyServerConn(); serverConn != nil {
 			users[serverConn.ID] = cs
 		}
 	}
-	state := s.cluster.State()
-	for _, c := range s.cluster.Pools.Conns() {
+	state := u.cluster.State()
+	for _, c := range u.cluster.Pools.Conns() {
 		host, port := "", 0
 		if b := state.Backend(c.Backend); b != nil {
 			host, port = hostAndPort(b.Address)
@@ -204,7 +226,7 @@ func (s *Server) consoleServers() (rows [][]any) {
 			since = c.Created
 		}
 		rows = append(rows, []any{
-			"S", c.User, c.Database, "none", does, host, port, "", 0, consoleTime(c.Created), consoleTime(since),
+			"S", c.User, u.consoleName(c.Database), "none", does, host, port, "", 0, consoleTime(c.Created), consoleTime(since),
 			0, 0, 0, strconv.FormatUint(c.ID, 10), link, int(c.PID), "", application, 0, shortID(c.ID),
 		})
 	}
@@ -215,7 +237,7 @@ func (s *Server) consoleServers() (rows [][]any) {
 // buffer positions.
 func (s *Server) consoleSockets(onlyActive bool) (rows [][]any) {
 	const state = 4 // index of the column "state"
-	for _, row := range slices.Concat(s.consoleClients(), s.consoleServers()) {
+	for _, row := range slices.Concat(s.consoleClientRows(), s.consoleServers()) {
 		if !onlyActive || row[state] != "idle" {
 			rows = append(rows, append(row, 0, 0, 0, 0, 0, 0, 0))
 		}
@@ -233,11 +255,22 @@ func hostAndPort(address string) (host string, port int) {
 var consoleTotals = strings.Fields(`server_assignment_count xact_count query_count client_bytes server_bytes xact_time query_time wait_time
 	ps_client_parse_count ps_server_parse_count ps_bind_count client_login_count`)
 
+// consoleDatabasesInUse yields the consoleName and the state of each database that clients have used.
+func (s *Server) consoleDatabasesInUse(yield func(string, *upstream.Database) bool) {
+	for _, u := range s.upstreams() {
+		for _, d := range u.cluster.Databases() {
+			if !yield(u.consoleName(d.Name), d) {
+				return
+			}
+		}
+	}
+}
+
 func (s *Server) consoleStats(show string) (rows [][]any) {
 	var total, average stats.DatabaseTotals
-	for _, d := range s.cluster.Databases() {
+	for name, d := range s.consoleDatabasesInUse {
 		totals, averages := d.Stats.Report()
-		row := []any{d.Name}
+		row := []any{name}
 		if show != "STATS_AVERAGES" {
 			row = append(row, totals.Values()...)
 		}
@@ -265,8 +298,8 @@ func (s *Server) consoleStats(show string) (rows [][]any) {
 
 // limitsFor returns the entry of `limits` whose user and database equal the arguments exactly. If there is
 // none, it returns an entry with no limits.
-func (s *Server) limitsFor(user, database string) LimitConfig {
-	for _, l := range s.cfg.Load().Limits {
+func (u *Upstream) limitsFor(user, database string) LimitConfig {
+	for _, l := range u.cfg.Load().Limits {
 		if l.User == user && l.Database == database {
 			return l
 		}
@@ -280,18 +313,38 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 		clients[key.database] += p.clients + p.waiting
 		servers[key.database] += p.open()
 	}
-	cfg, state := &s.cfg.Load().Pool, s.cluster.State()
-	host, port := "", 0
-	if b := state.Backend(state.Primary); b != nil {
-		host, port = hostAndPort(b.Address)
-	}
-	for _, d := range s.cluster.Databases() {
-		name := d.Name
-		bounds := s.limitsFor("", name)
+	listed := make(map[string]bool)
+	add := func(u *Upstream, name, database string, r *route.Route) {
+		if listed[name] {
+			return
+		}
+		listed[name] = true
+		cfg, state, bounds, pooled := u.poolFor(r), u.cluster.State(), u.limitsFor("", database), u.consoleName(database)
+		host, port := "", 0
+		if b := state.Backend(state.Primary); b != nil {
+			host, port = hostAndPort(b.Address)
+		}
+		var role any // NULL unless the route has a fixed role
+		if r.Role != "" {
+			role = r.Role
+		}
 		rows = append(rows, []any{
-			name, host, port, name, nil, cfg.Size, cfg.Min, 0, int(cfg.Lifetime / time.Second), string(cfg.Mode), nil,
-			bounds.MaxConnections, servers[name], bounds.MaxClients, clients[name], oneIf(s.paused.Load()), 0,
+			name, host, port, database, role, cfg.Size, cfg.Min, 0, int(cfg.Lifetime / time.Second), string(cfg.Mode), nil,
+			bounds.MaxConnections, servers[pooled], bounds.MaxClients, clients[pooled], oneIf(u.paused.Load()), 0,
 		})
+	}
+	// List the names that routes define, and then the other databases in use.
+	for _, r := range s.routes.Load().table.All() {
+		if alias, ok := r.Alias(); ok {
+			if u := s.upstreamNamed(r.Cluster); u != nil {
+				add(u, u.consoleName(alias), cmp.Or(r.DBName, alias), r)
+			}
+		}
+	}
+	for _, u := range s.upstreams() {
+		for _, d := range u.cluster.Databases() {
+			add(u, u.consoleName(d.Name), d.Name, cmp.Or(s.routes.Load().table.Find(route.Login{Database: d.Name}), mainRoute))
+		}
 	}
 	return append(rows, []any{consoleDatabase, nil, 0, consoleDatabase, consoleDatabase, 0, 0, 0, 0, "statement", nil, 0, 0, 0, len(s.consoles.list()), 0, 0})
 }
@@ -314,9 +367,11 @@ func (s *Server) consoleUsers() (rows [][]any) {
 
 func (s *Server) consoleLists() [][]any {
 	servers := 0
-	for _, states := range s.cluster.Pools.Counts() {
-		for _, n := range states {
-			servers += n
+	for _, u := range s.upstreams() {
+		for _, states := range u.cluster.Pools.Counts() {
+			for _, n := range states {
+				servers += n
+			}
 		}
 	}
 	return [][]any{
@@ -367,7 +422,7 @@ func pgbouncerSettings(cfg *Config) []setting {
 		{"max_prepared_statements", strconv.Itoa(cfg.Pool.Statements), false},
 		{"max_user_connections", "0", false},
 		{"min_pool_size", strconv.Itoa(cfg.Pool.Min), false},
-		{"pool_mode", string(cfg.Pool.Mode), true},
+		{"pool_mode", string(cfg.Pool.Mode), false},
 		{"query_wait_timeout", seconds(cfg.Pool.Wait), false},
 		{"server_idle_timeout", seconds(cfg.Pool.Idle), false},
 		{"server_lifetime", seconds(cfg.Pool.Lifetime), false},

@@ -5,15 +5,15 @@
 // each message. Package admission authenticates clients, and package backend logs in to the servers.
 // cmd/pgproxy creates a [Server] and calls [Server.Run].
 //
-// A client passes through the files in this order: client_admit.go, session_start.go, session_input.go,
-// session_attach.go, session_output.go and session_end.go. A replication client goes from client_admit.go to
+// A client passes through the files in this order: client_route.go, client_admit.go, session_start.go,
+// session_input.go, session_attach.go, session_output.go and session_end.go. A replication client goes from client_admit.go to
 // client_replication.go.
 //
 // # Owners
 //
 // The first word of a file's name says whose code it holds.
 //
-//	server*      [Server]: the process, with its listeners, event loops and limit on clients
+//	server*      [Server]: the process, with its listeners, routes, event loops and limit on clients
 //	upstream*    [Upstream]: the sessions of one cluster, with their limits, pauses and metrics
 //	client*      one client connection, before and apart from its session
 //	session*     one session; read_only* has the rules for read-only sessions
@@ -39,8 +39,11 @@
 // # Goroutines
 //
 //	name                   task                             triggered by               ends
-//	Server.Run             refreshes consoleRoles, stops    its context, a timer       after all others
-//	                       all other goroutines
+//	Server.Run             stops all other goroutines       its context                after all others
+//	Upstream.serve         refreshes consoleRoles, stops    its context, a timer       after the cluster's last
+//	                       the goroutines of one cluster                               session
+//	endWithin              ends the sessions whose route    a reload                   within listen.drain
+//	                       has changed
 //	eventLoop.Run          accepts clients, runs startups,  epoll, Post                after the last session
 //	                       reads and writes sockets
 //	Server.serveClient     starts a session that has to     authentication             when the session has begun

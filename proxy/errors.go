@@ -29,3 +29,15 @@ var errShutdownUnknown = &pgError{
 }
 
 var errKilled = &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: terminating connection due to administrator command"}
+
+// errRouteChanged is sent to a client whose route has another destination after a reload. errReroutedUnknown
+// replaces it if the client's statement may have been committed.
+var (
+	errRouteChanged    = &pgError{Code: pgerrcode.AdminShutdown, Message: "pgproxy: terminating connection because its route has changed"}
+	errReroutedUnknown = &pgError{
+		Code: pgerrcode.TransactionResolutionUnknown, Message: "pgproxy: the route has changed, the outcome of the statement is unknown",
+	}
+)
+
+// errTooManyClients is sent to a client above listen.max_clients.
+var errTooManyClients = &pgError{Code: pgerrcode.TooManyConnections, Message: "pgproxy: sorry, too many clients already"}

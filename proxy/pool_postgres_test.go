@@ -44,7 +44,7 @@ func realPools(t *testing.T) (*pool.Pool, *backend.Connector, cluster.Backend, *
 	ctx, stop := context.WithCancel(context.Background())
 	var run sync.WaitGroup
 	run.Go(func() { p.Run(ctx) })
-	c := &client{loop: &eventLoop{Loop: runLoop(t)}, ClientInfo: admission.ClientInfo{
+	c := &client{loop: &eventLoop{Loop: runLoop(t)}, transactionMode: true, ClientInfo: admission.ClientInfo{
 		User: pgtest.AppUser, Database: pgtest.AppDatabase, Credential: auth.NewPasswordCredential(pgtest.Password(pgtest.AppUser)),
 	}}
 	t.Cleanup(func() { // runs before the event loop is stopped

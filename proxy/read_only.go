@@ -18,8 +18,8 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-// A session is read-only if its client connected to listen.read_only or to the virtual IP for reads. All its
-// statements run on one server. That server is a standby within balance.max_lag. While no such standby
+// A session is read-only if its client connected to listen.read_only or to the virtual IP for reads, or if
+// its route is read-only. All its statements run on one server. That server is a standby within balance.max_lag. While no such standby
 // exists, it is the primary, unless the configuration forbids that fallback. Either way, the session's state
 // machine holds the connection in the slot session.Primary.
 //
@@ -63,7 +63,7 @@ func (c *Config) standbysOnly(by *client) bool {
 // be held.
 func (s *clientSession) readOnlyServer() *cluster.Backend {
 	u, e, state := s.upstream, s.env, s.cluster.State()
-	r, cfg := u.cluster.Routing.Load(), u.cfg.Load()
+	r, cfg := u.cluster.Routing.Load(), u.server.cfg.Load()
 	if r == nil {
 		return nil
 	}
@@ -172,7 +172,7 @@ func (s *clientSession) recheckReadOnlyServer() {
 		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
 		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
-		fallsBack := primary && !blocked && (r == nil || len(r.ReadOnlyStandbys) == 0) && !s.upstream.cfg.Load().standbysOnly(s.client)
+		fallsBack := primary && !blocked && (r == nil || len(r.ReadOnlyStandbys) == 0) && !s.upstream.server.cfg.Load().standbysOnly(s.client)
 		if stays := r.ServesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}

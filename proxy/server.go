@@ -11,9 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/admission"
-	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -30,6 +28,17 @@ type Server struct {
 	cancels  *cancel.Registry
 	logins   *loginLog
 	consoles consoles
+
+	routes     atomic.Pointer[routes]
+	attached   atomic.Pointer[[]*Upstream] // see upstreams
+	closedGate closedGate
+	mu         struct {
+		sync.Mutex                // serializes changes of routes and attached
+		running    sync.WaitGroup // tracks the calls of Upstream.Run
+	}
+	// accepting is canceled when the Server begins to stop. Its cause is sent to clients as an error.
+	accepting     context.Context
+	stopAccepting context.CancelCauseFunc
 
 	lastID    atomic.Uint64 // ID of the most recent session
 	addrDrain atomic.Pointer[addrDrain]
@@ -62,9 +71,23 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Upstream, err = s.newUpstream(cfg, deps); err != nil {
+	if s.Upstream, err = s.newUpstream(MainCluster, cfg, deps); err != nil {
 		return nil, err
 	}
+	if err := deps.Registerer.Register(s.cluster.Metrics.Stalls); err != nil {
+		return nil, fmt.Errorf("register metrics of proxy: %w", err)
+	}
+	routes, err := loadRoutes(&cfg)
+	if err != nil {
+		return nil, err
+	}
+	if s.closedGate, err = newClosedGate(deps.ClusterSecret); err != nil {
+		return nil, err
+	}
+	s.routes.Store(routes)
+	s.cluster.Pools.ConfigureRoutes(routes.table.Pools())
+	s.attached.Store(&[]*Upstream{s.Upstream})
+	s.accepting, s.stopAccepting = context.WithCancelCause(context.Background())
 	s.admitter = admission.New(admitting, s.admitterDeps())
 	s.cancels = cancel.NewRegistry(s.cluster.Cancels, deps.CancelElsewhere, s.log)
 	s.logins = newLoginLog(s.log, func() bool { return s.cfg.Load().LogConnections })
@@ -82,6 +105,7 @@ func (s *Server) Addr() net.Addr { return s.addr }
 // listen.drain to become idle, closes the remaining sessions, and returns nil. It returns an error if it
 // cannot start, or if an event loop fails.
 func (s *Server) Run(ctx context.Context) error {
+	defer s.stopAccepting(errShutdown)
 	err := s.admitter.Listen(ctx)
 	if err != nil {
 		return err
@@ -94,14 +118,14 @@ func (s *Server) Run(ctx context.Context) error {
 
 	// The following contexts are detached from ctx, because their cancellation cause is sent to clients as an
 	// error. The cause of ctx would mean nothing to a client.
-	accepting, stopAccepting := context.WithCancelCause(context.WithoutCancel(ctx))
+	accepting, stopAccepting := s.accepting, s.stopAccepting
 	defer context.AfterFunc(ctx, func() { stopAccepting(errShutdown) })()
 	serving, stopServing := context.WithCancelCause(context.WithoutCancel(ctx))
 	pooling, stopPooling := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopPooling()
 
 	var pooled sync.WaitGroup
-	pooled.Go(func() { s.runBackground(pooling) })
+	pooled.Go(func() { s.serve(accepting) })
 	pooled.Go(func() { s.logins.run(pooling) })
 	pooled.Go(func() { s.stalls.run(pooling, s.loops, s.cluster.Metrics.Stalls, s.log) })
 	looping, stopLooping := context.WithCancel(context.WithoutCancel(ctx))
@@ -114,7 +138,6 @@ func (s *Server) Run(ctx context.Context) error {
 		}
 		looped <- err
 	}()
-	defer context.AfterFunc(serving, s.endAll)()
 	if err := s.admitter.Accept(accepting, serving); err != nil {
 		stopAccepting(err)
 	}
@@ -124,15 +147,15 @@ func (s *Server) Run(ctx context.Context) error {
 		s.log.Warn("the open file limit is too low for listen.max_clients; raise LimitNOFILE or ulimit -n", "max_clients", wanted, "allows", limit)
 	}
 
-	s.followConsoleRoles(accepting) // blocks until pgproxy stops
+	<-accepting.Done()
 	s.admitter.Stop(context.Cause(accepting))
-	s.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
 	s.consoles.shutDown()
 	overdue := time.AfterFunc(s.cfg.Load().Listen.Drain, func() { stopServing(errShutdown) })
 	s.admitter.Wait()
 	s.conns.Wait()
 	overdue.Stop()
 	stopServing(nil)
+	s.awaitDetached()
 	stopPooling()
 	pooled.Wait()
 	stopLooping()
@@ -162,18 +185,7 @@ func (s *Server) dialBackend(ctx context.Context, network, address string) (net.
 // admitterDeps returns the dependencies for package admission.
 func (s *Server) admitterDeps() admission.Deps {
 	return admission.Deps{
-		Authenticate: func(c auth.ConnInfo) *auth.Exchange { return s.cluster.Auth.Prepare(c) },
-		Access:       s.access,
-		RecentAccess: func(name auth.AccountName, age time.Duration) *auth.Access {
-			if !s.cluster.Pools.ServesMore(pool.User{Database: name.Database, Name: name.User}) {
-				// The client will probably need a new server connection, so do not use cached role data.
-				// Logging in needs the current password verifier, which changes even if the same password is
-				// set again.
-				return nil
-			}
-			return s.cluster.Connector.RecentAccess(name, min(age, s.cfg.Load().Auth.Cache))
-		},
-		EntersConsole: s.entersConsole,
+		Route: s.routeClient,
 		Cancel: func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 			return s.cancels.Cancel(ctx, from, pid, secret)
 		},

@@ -41,7 +41,7 @@ func (s *Server) DrainAddrs(ctx context.Context, addrs []netip.Addr) {
 	s.addrDrain.Store(st)
 	tick := time.NewTicker(drainCheckInterval)
 	defer tick.Stop()
-	for slices.ContainsFunc(s.all(), func(cs *clientSession) bool { return s.addrDrainFor(cs.client) != nil && cs.busy() }) {
+	for slices.ContainsFunc(s.allSessions(), func(cs *clientSession) bool { return s.addrDrainFor(cs.client) != nil && cs.busy() }) {
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
@@ -57,7 +57,7 @@ func (s *Server) ResumeAddrs() {
 		return
 	}
 	st.end()
-	for _, cs := range s.all() {
+	for _, cs := range s.allSessions() {
 		cs.recheck()
 	}
 }
@@ -72,7 +72,7 @@ func (s *Server) Leave(addr netip.Addr) {
 	}
 	s.admitter.Leave(addr, errShutdown)
 	var notified sync.WaitGroup
-	for _, cs := range s.all() {
+	for _, cs := range s.allSessions() {
 		if arrivalAddr(cs.client) == addr {
 			notified.Go(func() { cs.end(cs.shutdownError) })
 		}
@@ -96,7 +96,7 @@ func (s *Server) Leave(addr netip.Addr) {
 
 // HasSessionsAt reports whether a session that began before t is connected to the local address addr.
 func (s *Server) HasSessionsAt(addr netip.Addr, t time.Time) bool {
-	return slices.ContainsFunc(s.all(), func(cs *clientSession) bool { return cs.began.Before(t) && arrivalAddr(cs.client) == addr })
+	return slices.ContainsFunc(s.allSessions(), func(cs *clientSession) bool { return cs.began.Before(t) && arrivalAddr(cs.client) == addr })
 }
 
 // addrDrainFor returns the drain that covers the address to which c connected, or nil if that address is not

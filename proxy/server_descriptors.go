@@ -44,7 +44,11 @@ func (d descriptors) forServers() int { return d.limit - d.reserve }
 
 // sockets returns the number of authenticated clients plus the number of pooled server connections.
 func (s *Server) sockets() int {
-	return int(s.clients.Load()+s.consoles.admitted.Load()) + s.cluster.Pools.Open()
+	n := int(s.clients.Load() + s.consoles.admitted.Load())
+	for _, u := range s.upstreams() {
+		n += u.cluster.Pools.Open()
+	}
+	return n
 }
 
 // descriptorsLow reports whether file descriptors are so scarce that accepting a new client requires evicting

@@ -63,6 +63,7 @@ type clientSession struct {
 		lingerUntil        time.Time
 		lingerTimerRunning bool // true while a goroutine (endLinger) waits for lingerUntil
 
+		rerouted   bool // true if the destination of the session's route has changed, so that the session must end
 		cancelling bool // true while client input is blocked to cancel a timed-out statement
 	}
 }

@@ -63,12 +63,15 @@ func newSessionEnv(s *clientSession) *sessionEnv {
 		settings: lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true},
 		rotation: lb.NewTurn(s.id % idRange),
 	}
-	c.Connector.OfferGuest(s.client.User, s.client.Database, s.client.Credential)
+	c.Connector.OfferGuest(s.client.role(), s.client.Database, s.client.serverCredential())
 	if l := s.client.loop; l != nil { // use the loop's own shard, to avoid contention between CPUs
 		e.shard = c.Metrics.Shard(uint64(l.index))
 	}
 	e.stats = e.database.Stats.Shard(e.shard)
 	e.stats.Add(stats.Logins, 1)
+	if s.client.transactionMode {
+		c.NoteTransactionMode()
+	}
 	return e
 }
 

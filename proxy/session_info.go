@@ -49,7 +49,7 @@ func (u *Upstream) Sessions() []SessionInfo {
 			Backends: backends, PIDs: pids, Pinned: pinned,
 		})
 	}
-	for _, k := range u.server.consoles.list() {
+	for _, k := range u.consoleClients() {
 		all = append(all, SessionInfo{
 			ID: k.id, Client: k.Addr(), User: cleantext.Name(k.User), Database: consoleDatabase, Application: k.application,
 			State: stateIdle.String(), For: k.idleTime(), Began: k.began,

@@ -3,6 +3,7 @@ package proxy
 import (
 	"bytes"
 
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -74,6 +75,8 @@ func (s *clientSession) flush() {
 func (s *clientSession) emit(o *outputs, input []byte) {
 	if raw := s.upstream.shutdown.Load(); raw != nil {
 		s.mu.core.Shutdown(*raw)
+	} else if s.mu.rerouted {
+		s.mu.core.Shutdown(errRouteChanged.Encode(pgwire.SeverityFatal))
 	}
 	s.applyPrimaryBlock()
 	// Call the state machine's Settle method before collecting the output, because it may produce a query

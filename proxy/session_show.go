@@ -206,7 +206,7 @@ func (r *reporter) processes() (rows [][]string) {
 			formatTime(s.began), "1", processStatus(s.state.Load()),
 		})
 	}
-	for _, k := range r.upstream.server.consoles.list() {
+	for _, k := range r.upstream.consoleClients() {
 		rows = append(rows, []string{number(k.id), formatTime(k.began), "1", k.Database, k.User, formatTime(k.began), "1", processStatus(stateIdle)})
 	}
 	return rows

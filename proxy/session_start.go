@@ -17,7 +17,7 @@ import (
 // startState holds the server connection and the parameters with which a session starts.
 type startState struct {
 	slot       session.Slot
-	serverConn *pool.LeasedConn // nil if the session starts without a connection (transaction mode)
+	serverConn *pool.LeasedConn // nil if the session starts without a connection
 	pid        uint32
 	params     []pgwire.Parameter
 	notices    []byte
@@ -65,6 +65,7 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 		s.mu.core.Begin(start)
 		s.watchClient()
 		u.add(s)
+		s.followRoutes() // a reload misses a session that is not registered yet
 		if first.serverConn != nil {
 			s.fillSlot(first.slot, first.serverConn)
 		}
@@ -129,8 +130,8 @@ func (s *clientSession) startupResponse(b []byte, first *startState) []byte {
 
 func isHotStandby(p pgwire.Parameter) bool { return p.Name == "in_hot_standby" }
 
-// syntheticPID returns the process ID that is reported to a client in transaction mode. It is above the Linux
-// maximum of 1<<22, so signaling it cannot hit the server process of another session.
+// syntheticPID returns the process ID that is reported to a client without a connection of its own. It is
+// above the Linux maximum of 1<<22, so signaling it cannot hit the server process of another session.
 func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<30-1) }
 
 // firstServer obtains the session's start state from the primary, or from a standby if the primary is
@@ -139,6 +140,9 @@ func (s *clientSession) syntheticPID() uint32 { return 1<<30 | uint32(s.id)&(1<<
 func (s *clientSession) firstServer(ctx context.Context) (startState, error) {
 	u := s.upstream
 	if err := u.server.awaitAddrDrain(ctx, s.client); err != nil {
+		return startState{}, err
+	}
+	if err := u.server.awaitMoved(ctx, s.client.requested); err != nil {
 		return startState{}, err
 	}
 	if s.client.readOnly {
@@ -190,7 +194,7 @@ func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *clust
 	if err != nil {
 		return startState{}, err
 	}
-	if !s.client.transactionMode {
+	if !s.client.startsDetached {
 		return s.startWith(slot, serverConn), nil
 	}
 	s.client.adoptAccount(serverConn.BackendConn, u.cluster.Pools)
@@ -199,8 +203,7 @@ func (s *clientSession) startOn(ctx context.Context, slot session.Slot, b *clust
 	return s.startWithParams(slot, params), nil
 }
 
-// startWithParams returns the start state of a session in transaction mode that begins without a server
-// connection.
+// startWithParams returns the start state of a session that begins without a server connection.
 func (s *clientSession) startWithParams(slot session.Slot, known *pool.InitialParams) startState {
 	return startState{slot: slot, pid: s.syntheticPID(), params: known.Params, notices: known.Notices}
 }
@@ -222,17 +225,17 @@ func (s *clientSession) startWith(slot session.Slot, serverConn *pool.LeasedConn
 func (u *Upstream) paramsIfReady(c *client) *pool.InitialParams {
 	state := u.cluster.State()
 	b := state.UpPrimary()
-	if c.readOnly || !c.transactionMode || b == nil || state.PrimaryBlock() == cluster.BlockAll || u.server.addrDrainFor(c) != nil ||
-		u.cluster.Database(c.Database).Catalog.Current().Catalog == nil {
+	if c.readOnly || !c.startsDetached || b == nil || state.PrimaryBlock() == cluster.BlockAll || u.server.addrDrainFor(c) != nil ||
+		u.server.routes.Load().moving(c.requested) || u.cluster.Database(c.Database).Catalog.Current().Catalog == nil {
 		return nil
 	}
 	return u.knownParams(*b, c)
 }
 
 // knownParams returns the cached initial parameters that let c start a session without logging in to b. It
-// returns nil if none are cached, and always in session mode.
+// returns nil if none are cached, and always in session mode without pool.bounded.
 func (u *Upstream) knownParams(b cluster.Backend, c *client) *pool.InitialParams {
-	if !c.transactionMode {
+	if !c.startsDetached {
 		return nil
 	}
 	known, _ := u.cluster.Pools.KnownParams(b, c.request())

@@ -188,6 +188,7 @@ func fakeSession(t *testing.T, u *Upstream, user string, state sessionState, tra
 	c.watch(t, u.server.leastLoadedLoop(), near)
 	s = u.newSession(t.Context(), c)
 	s.cancelKey = u.server.cancels.Register(0, false, s, u.cluster.Cancels)
+	c.upstream = u
 	if err := u.server.countClient(c); err != nil {
 		t.Fatal(err)
 	}

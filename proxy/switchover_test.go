@@ -292,7 +292,7 @@ func TestOperatorsView(t *testing.T) {
 		!slices.Equal(all[0].Backends, []string{"h1"}) || all[0].Client == "" || all[0].Began.IsZero() {
 		t.Errorf("%+v", all)
 	}
-	if p := l.Pools(); len(p) != 1 || p[0] != (pool.Info{Backend: "h1", Database: "app", User: "app", Used: 1}) {
+	if p := l.Pools(); len(p) != 1 || p[0] != (pool.Info{Backend: "h1", Database: "app", User: "app", Used: 1, Mode: pool.Session}) {
 		t.Errorf("%+v", p)
 	}
 	done := make(chan error)

@@ -2,17 +2,21 @@ package proxy
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -20,11 +24,21 @@ import (
 
 // Upstream is one cluster behind a Server, together with the sessions that use it.
 type Upstream struct {
+	name    string
 	server  *Server
 	cluster *upstream.Cluster
 	cfg     atomic.Pointer[Config] // active configuration; replaced on reload
 	health  func(backend string) HealthStats
 	log     *slog.Logger
+
+	// serving is canceled when all sessions must end immediately.
+	serving     context.Context
+	stopServing context.CancelCauseFunc
+	conns       sync.WaitGroup // tracks each client, except console clients, from its admission to its end
+	clients     atomic.Int64   // number of those clients
+	// lookups is the number of logins that wait for a server's response. lookupsSince is the monotonic time at
+	// which the first of them began or a server last responded.
+	lookups, lookupsSince atomic.Int64
 
 	consoleRoles    consoleRoles
 	switchoverDrain *switchoverDrain
@@ -40,12 +54,13 @@ type Upstream struct {
 
 	mu struct {
 		sync.Mutex
-		byID map[uint64]*clientSession
+		byID   map[uint64]*clientSession
+		closed bool // true after the cluster has stopped admitting clients
 	}
 }
 
 // newUpstream creates an Upstream. It reads the files that the configuration names, but opens no connections.
-func (s *Server) newUpstream(cfg Config, deps Deps) (*Upstream, error) {
+func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, error) {
 	if deps.Lease == nil {
 		deps.Lease = unlimitedLease{}
 	}
@@ -57,9 +72,10 @@ func (s *Server) newUpstream(cfg Config, deps Deps) (*Upstream, error) {
 		return nil, err
 	}
 	u := &Upstream{
-		server: s, health: deps.HealthStats, log: deps.Logger,
+		name: name, server: s, health: deps.HealthStats, log: deps.Logger,
 		switchoverDrain: newSwitchoverDrain(deps.Nudge), counts: newClientCounts(), limitsChanged: notify.NewSignal(),
 	}
+	u.serving, u.stopServing = context.WithCancelCause(context.Background())
 	u.mu.byID = make(map[uint64]*clientSession)
 	u.cfg.Store(&cfg)
 	u.setLimits(cfg.Limits)
@@ -78,6 +94,26 @@ func (s *Server) newUpstream(cfg Config, deps Deps) (*Upstream, error) {
 		return nil, err
 	}
 	return u, registerMetrics(deps.Registerer, u)
+}
+
+// serve runs the cluster until ctx is canceled, and then ends its sessions within listen.drain.
+func (u *Upstream) serve(ctx context.Context) {
+	background, stop := context.WithCancel(context.WithoutCancel(ctx))
+	var wg sync.WaitGroup
+	wg.Go(func() { u.runBackground(background) })
+	defer context.AfterFunc(u.serving, u.endAll)()
+	u.followConsoleRoles(ctx) // blocks until ctx is canceled
+
+	u.mu.Lock()
+	u.mu.closed = true
+	u.mu.Unlock()
+	u.shutDown(errShutdown.Encode(pgwire.SeverityFatal))
+	overdue := time.AfterFunc(u.server.cfg.Load().Listen.Drain, func() { u.stopServing(errShutdown) })
+	u.conns.Wait()
+	overdue.Stop()
+	u.stopServing(nil)
+	stop()
+	wg.Wait()
 }
 
 // runBackground does the background work of the cluster and its sessions until ctx is canceled.
@@ -157,15 +193,6 @@ func (u *Upstream) setLimits(entries []LimitConfig) {
 	u.limitsChanged.Set()
 }
 
-// enter counts a client toward limits[].max_clients, or returns an error if that limit is reached.
-func (u *Upstream) enter(c *client) error {
-	err := u.counts.enter(u.limits.Load(), c.User, c.Database)
-	if err != nil {
-		u.cluster.Metrics.LimitExceeded(string(limitMaxClients))
-	}
-	return err
-}
-
 // committingPIDs returns the IDs of the primary's processes that may be committing for a session of this
 // member.
 func (u *Upstream) committingPIDs() (pids []uint32) {
@@ -177,4 +204,38 @@ func (u *Upstream) committingPIDs() (pids []uint32) {
 		}
 	}
 	return pids
+}
+
+// enter counts a client, or returns an error if the cluster is stopping or has reached a limit on clients.
+func (u *Upstream) enter(c *client) error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	var err error
+	switch limit := u.cfg.Load().MaxClients; {
+	case u.mu.closed:
+		return errShutdown
+	case limit > 0 && u.clients.Load() >= int64(limit):
+		err = &pgError{Code: pgerrcode.TooManyConnections, Message: fmt.Sprintf("pgproxy: too many clients for cluster %q: at most %d at a time", u.name, limit)}
+	default:
+		err = u.counts.enter(u.limits.Load(), c.User, c.Database)
+	}
+	if err != nil {
+		u.cluster.Metrics.LimitExceeded(string(limitMaxClients))
+		return err
+	}
+	u.clients.Add(1)
+	u.conns.Add(1)
+	return nil
+}
+
+// leave undoes enter.
+func (u *Upstream) leave(c *client) {
+	u.counts.leave(c.User, c.Database)
+	u.clients.Add(-1)
+	u.conns.Done()
+}
+
+// consoleClients returns the clients of the PgBouncer console that this cluster has authenticated.
+func (u *Upstream) consoleClients() []*consoleClient {
+	return slices.DeleteFunc(u.server.consoles.list(), func(k *consoleClient) bool { return k.upstream != u })
 }

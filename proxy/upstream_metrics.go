@@ -54,11 +54,14 @@ func (c connectionCollector) Describe(ch chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	u := c.upstream
-	states := map[string]int{"starting": u.server.admitter.Starting()}
+	states := make(map[string]int)
+	if u.name == MainCluster { // a client has no cluster before it has sent its startup packet
+		states["starting"] = u.server.admitter.Starting()
+	}
 	for state := stateIdle; state <= stateInTransaction; state++ {
 		states[state.String()] = 0
 	}
-	states[stateIdle.String()] = len(u.server.consoles.list())
+	states[stateIdle.String()] = len(u.consoleClients())
 	pinned := make(map[string]int)
 	for _, s := range u.all() {
 		states[s.state.Load().String()]++

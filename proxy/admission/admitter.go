@@ -29,6 +29,10 @@ type Deps struct {
 	// EntersConsole reports whether the client may use the PgBouncer console. The console is offered only if
 	// no real database has the name that the client asked for.
 	EntersConsole func(name auth.AccountName) bool
+	// Route, if not nil, is called with each startup packet before authentication. It may replace c.Database and
+	// set c.Route. It returns the Gate for the client, or an error that refuses it. A nil Gate selects the four
+	// functions above. It does not block.
+	Route func(c *ClientInfo) (Gate, error)
 	// Cancel handles a CancelRequest. It returns when the server has received the request.
 	Cancel func(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error
 	// Crowded reports whether a new client can be accepted only by evicting a client that has not
@@ -46,6 +50,29 @@ type Deps struct {
 	Listen func(from net.Listener, a *Acceptor) (Listener, error)
 	Log    *slog.Logger
 }
+
+// Gate authenticates a client against one cluster. Its methods correspond to the functions of Deps.
+type Gate interface {
+	Authenticate(auth.ConnInfo) *auth.Exchange
+	Access(ctx context.Context, name auth.AccountName) *auth.Access
+	RecentAccess(name auth.AccountName, age time.Duration) *auth.Access
+	EntersConsole(name auth.AccountName) bool
+}
+
+// defaultGate is the Gate that consists of the functions of Deps.
+type defaultGate struct{ deps *Deps }
+
+func (g defaultGate) Authenticate(c auth.ConnInfo) *auth.Exchange { return g.deps.Authenticate(c) }
+
+func (g defaultGate) Access(ctx context.Context, name auth.AccountName) *auth.Access {
+	return g.deps.Access(ctx, name)
+}
+
+func (g defaultGate) RecentAccess(name auth.AccountName, age time.Duration) *auth.Access {
+	return g.deps.RecentAccess(name, age)
+}
+
+func (g defaultGate) EntersConsole(name auth.AccountName) bool { return g.deps.EntersConsole(name) }
 
 // Admitter accepts clients and authenticates them. It is safe for concurrent use.
 type Admitter struct {

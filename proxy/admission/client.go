@@ -52,6 +52,8 @@ type ClientInfo struct {
 	ReadOnly bool           // true if the client connected to the read-only port
 
 	User, Database string // truncated as by PostgreSQL; Database is empty for physical replication
+	ServerName     string // server name that the client sent in the TLS handshake, if any
+	Route          any    // set by Deps.Route; opaque to this package
 	// Params holds the startup parameters in the order in which they were sent, including duplicates. It
 	// omits user, database, replication and the _pq_. options.
 	Params      []pgwire.Parameter

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -45,6 +46,7 @@ type exchange struct {
 	direct              bool         // true if the client started TLS directly, without SSLRequest
 	request             []byte       // body of the CancelRequest, if the client sent one
 
+	gate       Gate           // nil until the StartupMessage has arrived
 	auth       *auth.Exchange // nil until the StartupMessage has arrived
 	access     *auth.Access   // lookup result for the client's role and database; nil if unknown
 	accessTime time.Time      // when access was looked up; zero if it was not
@@ -128,8 +130,16 @@ func (x *exchange) handlePacket(b []byte) (used int, n need, err error) {
 			Hint: "Connect with sslmode=require or a stricter mode.",
 		}
 	}
+	if route := x.admitter.deps.Route; route != nil {
+		if x.gate, err = route(&x.ClientInfo); err != nil {
+			return used, needBytes, err
+		}
+	}
+	if x.gate == nil {
+		x.gate = defaultGate{&x.admitter.deps}
+	}
 	x.fillConnInfo()
-	x.auth = x.admitter.deps.Authenticate(x.info)
+	x.auth = x.gate.Authenticate(x.info)
 	return used, needAuth, nil
 }
 
@@ -182,6 +192,7 @@ func (x *exchange) finishHandshake(state tls.ConnectionState) error {
 	if x.direct && state.NegotiatedProtocol != alpn {
 		return fmt.Errorf("direct TLS without ALPN: %w", errSilent)
 	}
+	x.ServerName = state.ServerName
 	x.info.TLS, x.info.Binding = true, x.certificate.binding
 	if chains := state.VerifiedChains; len(chains) > 0 {
 		x.info.ClientCert = chains[0][0]
@@ -277,7 +288,7 @@ func (x *exchange) hasFreshAccess() bool {
 	if !x.accessTime.IsZero() && (!x.auth.Concludes() || time.Since(x.accessTime) < maxAccessAge) {
 		return true
 	}
-	access := x.admitter.deps.RecentAccess(x.account(), maxAccessAge)
+	access := x.gate.RecentAccess(x.account(), maxAccessAge)
 	if access == nil {
 		return false
 	}
@@ -294,7 +305,7 @@ func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 	x.access, x.accessTime = access, at
 	if access != nil {
 		x.auth.Know(access.Present())
-		x.Account, x.Asked = access.Account, at
+		x.Account, x.Asked = access.OnServers().Account, at
 	}
 }
 
@@ -303,7 +314,7 @@ func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 func (x *exchange) lookUpAndProceed(ctx context.Context) (need, error) {
 	if !x.hasFreshAccess() {
 		at := time.Now()
-		x.setAccess(x.admitter.deps.Access(ctx, x.account()), at)
+		x.setAccess(x.gate.Access(ctx, x.account()), at)
 	}
 	return x.proceed(ctx)
 }
@@ -324,8 +335,8 @@ func (x *exchange) proceed(ctx context.Context) (need, error) {
 	case x.step.Done != nil:
 		x.Credential, x.Method = x.step.Done, x.auth.Rule.Method
 		if x.access != nil && x.Replication != pgwire.ReplicationPhysical {
-			x.Console = x.access.Entry == auth.EntryNoDatabase && x.admitter.deps.EntersConsole(x.account())
-			if err := x.access.LoginError(x.Database); err != nil && !x.Console {
+			x.Console = x.access.Entry == auth.EntryNoDatabase && x.gate.EntersConsole(x.account())
+			if err := x.access.OnServers().LoginError(x.Database); err != nil && !x.Console {
 				x.Unsent = pgwire.AppendAuthentication(x.Unsent, pgwire.AuthOK, nil)
 				return needBytes, err
 			}

@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"time"
@@ -68,7 +69,12 @@ type Access struct {
 	// The following privileges give a role access to all data, even if it is not a superuser.
 	Replicates     bool // has the REPLICATION attribute, and so can copy the whole cluster
 	ReadsVerifiers bool // may call pgproxy.user_lookup, and so can read all password verifiers
+	// As is the fixed role of the client's route, or nil if the client uses its own role on the servers.
+	As *Access
 }
+
+// OnServers returns the Access of the role that logs in to the servers for this client.
+func (a *Access) OnServers() *Access { return cmp.Or(a.As, a) }
 
 // Present returns the information about the role that an authentication Exchange needs.
 func (a *Access) Present() Present {
@@ -108,7 +114,7 @@ func (a *Access) LoginError(database string) error {
 			Routine: "CheckMyDatabase",
 		}
 	case EntryDenied:
-		if !a.Known() && a.User != "" { // only a user of the user file gets this far without a role
+		if !a.Known() && a.User != "" { // a user of the user file, or the fixed role of a route
 			return &Error{
 				Code: pgerrcode.InvalidAuthorizationSpecification, Message: fmt.Sprintf("role \"%s\" does not exist", a.User),
 				Routine: "InitializeSessionUserId",

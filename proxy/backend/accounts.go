@@ -30,7 +30,7 @@ type accountQueries struct {
 	mu struct {
 		sync.Mutex
 		waiting         []*accountQuery
-		running         bool
+		running, closed bool
 		last            map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
 		primaryTimedOut time.Time                         // when a query to the primary last timed out
 		changed         time.Time                         // when a client last ran a command that may have changed a role or database
@@ -83,6 +83,10 @@ func newAccountQueries(m *monitor) *accountQueries {
 // although it still queues a new query.
 func (a *accountQueries) get(ctx context.Context, name auth.AccountName) *auth.Access {
 	a.mu.Lock()
+	if a.mu.closed {
+		a.mu.Unlock()
+		return nil
+	}
 	known, silent := a.mu.last[name], time.Since(a.mu.primaryTimedOut) < a.monitor.connector.Patience
 	q, i := a.enqueue(name)
 	if !a.mu.running {
@@ -434,8 +438,11 @@ func (a *accountQueries) closeConn() {
 	a.conn = nil
 }
 
-// close waits for the running query and closes the connection. No lookups may be started afterwards.
+// close waits for the running query and closes the connection. Later lookups return nil.
 func (a *accountQueries) close() {
+	a.mu.Lock()
+	a.mu.closed = true
+	a.mu.Unlock()
 	a.work.Wait()
 	if a.conn != nil {
 		a.closeConn()

@@ -96,8 +96,7 @@ func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth
 // new one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
 
-// Close waits for running queries and closes the persistent connections. No queries may be started
-// afterwards.
+// Close waits for running queries and closes the persistent connections. Later lookups fail.
 func (c *Connector) Close() {
 	c.accounts.close()
 	c.monitor.close()

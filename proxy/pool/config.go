@@ -1,6 +1,9 @@
 package pool
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // Mode determines how long a session keeps its server connections.
 type Mode string
@@ -17,7 +20,9 @@ type Config struct {
 	// Size applies to each combination of backend, database and user. In session mode it limits the number of
 	// idle server connections. In transaction mode it limits all of them except replication connections, and
 	// up to Size more are allowed for sessions that keep their connection between transactions.
-	Size     int           `yaml:"size"`
+	Size int `yaml:"size"`
+	// Bounded makes Size limit all server connections in session mode too.
+	Bounded  bool          `yaml:"bounded"`
 	Min      int           `yaml:"min"`      // idle connections to keep open for each active user and database
 	Wait     time.Duration `yaml:"wait"`     // maximum wait for a server connection before SQLSTATE 53300
 	Idle     time.Duration `yaml:"idle"`     // idle time after which a server connection is closed
@@ -28,6 +33,29 @@ type Config struct {
 	Statements int `yaml:"statements"`
 	// AddHost appends the client's address to the application_name that the server sees.
 	AddHost bool `yaml:"application_name_add_host"`
+}
+
+// RouteConfig is the `pool` section of a route. A key that is not set has the value of the cluster's Config.
+type RouteConfig struct {
+	Mode    Mode  `yaml:"mode"`
+	Size    *int  `yaml:"size"`
+	Min     *int  `yaml:"min"`
+	Bounded *bool `yaml:"bounded"`
+}
+
+// For returns c with the keys that r sets. An inherited Min is reduced to the route's Size.
+func (c Config) For(r RouteConfig) Config {
+	c.Mode = cmp.Or(r.Mode, c.Mode)
+	if r.Size != nil {
+		c.Size, c.Min = *r.Size, min(c.Min, *r.Size)
+	}
+	if r.Min != nil {
+		c.Min = *r.Min
+	}
+	if r.Bounded != nil {
+		c.Bounded = *r.Bounded
+	}
+	return c
 }
 
 // HoldConfig is the `hold` section of the configuration.

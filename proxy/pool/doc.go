@@ -23,8 +23,8 @@
 //     that acquired it is its holder.
 //   - A [Key] identifies interchangeable connections. It covers the database, the role, the startup
 //     parameters and the server-side settings.
-//   - A backend pool holds the connections to one server. A user pool is the part of it for one database and
-//     user.
+//   - A backend pool holds the connections to one server. A user pool is the part of it for one database,
+//     user and route.
 //   - A reservation counts against the pool's limits. Every open connection has one, and so does every login
 //     that is running or about to start.
 //   - A slot is a unit of the server's own connection limit, such as max_connections.
@@ -33,8 +33,8 @@
 //
 // # Waiting
 //
-// Three limits apply on each backend: pool.size for each database and user in transaction mode,
-// max_connections of the first matching entry of `limits`, and max_connections of the backend. Waiters are
+// Three limits apply on each backend: pool.size for each database and user in transaction mode or
+// with pool.bounded, max_connections of the first matching entry of `limits`, and that of the backend. Waiters are
 // served in order of arrival, except that a waiter blocked by a limit does not hold up waiters to which that
 // limit does not apply. The pool closes an idle connection with a different key if that frees capacity. A
 // waiter for the primary keeps its position in the queue across failovers (await_primary.go).

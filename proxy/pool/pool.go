@@ -68,7 +68,8 @@ type Pool struct {
 
 	mu struct {
 		sync.Mutex
-		cfg Settings
+		cfg    Settings
+		routes map[string]RouteConfig // by User.Route
 		// awaitingPrimary holds the requests (*Waiter) that are waiting for a usable primary, in order of
 		// arrival.
 		awaitingPrimary list.List

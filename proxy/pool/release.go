@@ -133,7 +133,7 @@ func (p *Pool) expire() (out []*BackendConn) {
 func (up *userPool) minIdle(now time.Time) int {
 	cfg := &up.pool.parent.mu.cfg
 	if now.Sub(up.lastUsed) < cfg.Idle {
-		return cfg.Min
+		return up.min
 	}
 	return 0
 }

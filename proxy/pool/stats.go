@@ -61,29 +61,39 @@ type Info struct {
 	Idle, Used              int
 	Cleaning, Opening       int
 	Waiting                 int // number of clients waiting for a connection
-	Size                    int // pool.size in transaction mode; 0 if pool.size does not limit these connections
+	Size                    int // pool.size; 0 if it does not limit these connections
+	Mode                    Mode
 }
 
 // Users returns the counts for each backend, database and user that has an idle or checked-out connection or
-// a waiter. The result is sorted by those three names.
+// a waiter. The result is sorted by those three names. Pools of different routes or modes have separate entries.
 func (p *Pool) Users() []Info {
 	p.mu.Lock()
-	all := make(map[[3]string]*Info)
+	type entry struct {
+		backend string
+		User
+	}
+	all := make(map[entry]*Info)
+	entryOf := func(up *userPool) entry {
+		key := up.key
+		key.Replication = false // replication and ordinary connections share one entry
+		return entry{up.pool.backend.Name, key}
+	}
 	for name, bp := range p.mu.byName {
 		for key, up := range bp.users {
-			of := [3]string{name, key.Database, key.Name}
-			if all[of] == nil { // replication and ordinary connections share one entry
-				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name}
+			of := entryOf(up)
+			if all[of] == nil {
+				all[of] = &Info{Backend: name, Database: key.Database, User: key.Name, Mode: up.mode}
 			}
 			all[of].Waiting += up.waiting.Len() + up.pending
 			// up.reserved includes the established connections. The loop below subtracts them.
 			all[of].Opening += up.reserved
-			if p.mu.cfg.Mode == Transaction && !key.Replication {
-				all[of].Size = p.mu.cfg.Size
+			if up.bounded {
+				all[of].Size = up.size
 			}
 		}
 		for c := range bp.conns {
-			info := all[[3]string{name, c.Database, c.User}]
+			info := all[entryOf(c.userPool)]
 			info.Opening--
 			switch c.status {
 			case connCheckedOut:
@@ -103,7 +113,8 @@ func (p *Pool) Users() []Info {
 		}
 	}
 	slices.SortFunc(infos, func(a, b Info) int {
-		return cmp.Or(strings.Compare(a.Backend, b.Backend), strings.Compare(a.Database, b.Database), strings.Compare(a.User, b.User))
+		return cmp.Or(strings.Compare(a.Backend, b.Backend), strings.Compare(a.Database, b.Database), strings.Compare(a.User, b.User),
+			cmp.Compare(a.Mode, b.Mode), cmp.Compare(a.Size, b.Size))
 	})
 	return infos
 }

@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"cmp"
 	"container/list"
 	"fmt"
 	"slices"
@@ -13,6 +14,29 @@ import (
 type User struct {
 	Database, Name string
 	Replication    bool // replication connections are not reused and not limited by pool.size
+	// Route identifies the route of the clients, and is empty if they have none. Each route has its own pools.
+	Route string
+	// Mode is the pool mode of the clients. Empty means the configured one. Sessions keep their mode across a
+	// reload, and sessions of different modes cannot share connections.
+	Mode Mode
+}
+
+// sizing holds the keys of the `pool` section that a route can override, as they apply to one user pool.
+type sizing struct {
+	mode      Mode
+	size, min int
+	bounded   bool // true if size limits all connections, and not only the idle ones
+}
+
+// sizingFor returns the sizing of the user pool with the given key. p.mu must be held.
+func (p *Pool) sizingFor(key User) sizing {
+	cfg := p.mu.cfg.For(p.mu.routes[key.Route])
+	z := sizing{mode: cmp.Or(key.Mode, cfg.Mode), size: cfg.Size, min: cfg.Min}
+	z.bounded = (z.mode == Transaction || cfg.Bounded) && !key.Replication
+	if z.bounded && z.mode != cfg.Mode {
+		z.size = max(z.size, 1) // the sessions have outlived a change to session mode, which allows size 0
+	}
+	return z
 }
 
 // userPool holds the connections and waiters for one database and user on one backend, regardless of their
@@ -20,6 +44,7 @@ type User struct {
 type userPool struct {
 	key  User
 	pool *backendPool
+	sizing
 	// limit is the index of the entry in the `limits` configuration that applies to this pool, or -1 if none
 	// limits it.
 	limit    int
@@ -48,7 +73,7 @@ type userPool struct {
 func (bp *backendPool) userPool(key User) *userPool {
 	up := bp.users[key]
 	if up == nil {
-		up = &userPool{key: key, pool: bp, limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
+		up = &userPool{key: key, pool: bp, sizing: bp.parent.sizingFor(key), limit: limitIndex(bp.parent.mu.cfg.Limits, key)}
 		bp.users[key] = up
 	}
 	return up
@@ -151,7 +176,7 @@ const (
 func (bp *backendPool) exceededBound(up *userPool, n int) bound {
 	p := bp.parent
 	switch limit := bp.backend.MaxConnections; {
-	case p.mu.cfg.Mode == Transaction && !up.key.Replication && up.reserved+n > p.mu.cfg.Size+min(up.pinned, p.mu.cfg.Size):
+	case up.bounded && up.reserved+n > up.size+min(up.pinned, up.size):
 		return boundSize
 	case up.limit >= 0 && bp.byLimit[up.limit]+n > p.mu.cfg.Limits[up.limit].MaxConnections:
 		return boundLimit
@@ -169,7 +194,7 @@ func (bp *backendPool) exceededBound(up *userPool, n int) bound {
 func (p *Pool) SetKept(lc *LeasedConn, kept bool) {
 	c := lc.BackendConn
 	p.locked(func() []*BackendConn {
-		if c.pinned == kept {
+		if c.pinned == kept || c.userPool.mode != Transaction {
 			return nil
 		}
 		c.pinned = kept
@@ -187,7 +212,7 @@ func (bp *backendPool) describeBound(up *userPool, b bound) string {
 	cfg := &bp.parent.mu.cfg
 	switch b {
 	case boundSize:
-		return fmt.Sprintf("pool.size %d", cfg.Size)
+		return fmt.Sprintf("pool.size %d", up.size)
 	case boundLimit:
 		e := &bp.parent.mu.cfg.Limits[up.limit]
 		return fmt.Sprintf("limits.max_connections %d%s", e.MaxConnections, e.Scope())
@@ -236,7 +261,7 @@ func (bp *backendPool) trim(up *userPool, out *[]*BackendConn) {
 		}
 		bp.evict(c, out)
 	}
-	for len(up.idle) > bp.parent.mu.cfg.Size { // in session mode, pool.size limits only the idle connections
+	for len(up.idle) > up.size { // pool.size always limits the idle connections
 		bp.evict(up.idle[0], out)
 	}
 }
@@ -289,19 +314,34 @@ func (up *userPool) outdated() *BackendConn {
 // Configure applies new settings. Excess idle connections are closed immediately, and excess checked-out
 // connections when they are released.
 func (p *Pool) Configure(cfg Settings) {
-	p.locked(func() (out []*BackendConn) {
+	p.locked(func() []*BackendConn {
 		p.mu.cfg = cfg
-		for _, bp := range p.mu.byName {
-			bp.byLimit = make([]int, len(cfg.Limits))
-			for _, up := range bp.users {
-				if up.limit = limitIndex(cfg.Limits, up.key); up.limit >= 0 {
-					bp.byLimit[up.limit] += up.reserved
-				}
-			}
-			out = append(out, bp.applyLimits()...)
-		}
-		return out
+		return p.applySettings()
 	})
+}
+
+// ConfigureRoutes is like Configure for the settings of the routes. The keys of routes are values of User.Route.
+// The caller must not change the map afterwards.
+func (p *Pool) ConfigureRoutes(routes map[string]RouteConfig) {
+	p.locked(func() []*BackendConn {
+		p.mu.routes = routes
+		return p.applySettings()
+	})
+}
+
+// applySettings updates all pools after a change of the settings, and returns the connections to close.
+func (p *Pool) applySettings() (out []*BackendConn) {
+	for _, bp := range p.mu.byName {
+		bp.byLimit = make([]int, len(p.mu.cfg.Limits))
+		for _, up := range bp.users {
+			up.sizing = p.sizingFor(up.key)
+			if up.limit = limitIndex(p.mu.cfg.Limits, up.key); up.limit >= 0 {
+				bp.byLimit[up.limit] += up.reserved
+			}
+		}
+		out = append(out, bp.applyLimits()...)
+	}
+	return out
 }
 
 // applyLimits evicts excess idle connections and serves waiters after the limits have changed.

@@ -11,7 +11,7 @@ import (
 // using the user pool's most recent request. It skips backends that have waiters, and respects pool.connects.
 func (p *Pool) warm() {
 	p.locked(func() []*BackendConn {
-		if p.mu.cfg.Min == 0 || p.mu.shutdown {
+		if p.mu.cfg.Min == 0 && len(p.mu.routes) == 0 || p.mu.shutdown {
 			return nil
 		}
 		limit := time.Now().Add(-p.mu.cfg.Idle)
@@ -48,7 +48,7 @@ func (p *Pool) mayWarm(bp *backendPool) bool {
 // belowMinIdle reports whether up has fewer than pool.min idle connections, counting those being opened for
 // pool.min, and its limits allow another one. It returns false for replication connections.
 func (bp *backendPool) belowMinIdle(up *userPool) bool {
-	return len(up.idle)+up.warming < bp.parent.mu.cfg.Min && !up.key.Replication && bp.exceededBound(up, 1) == boundNone
+	return len(up.idle)+up.warming < up.min && !up.key.Replication && bp.exceededBound(up, 1) == boundNone
 }
 
 // warmOne opens one connection using the request r and adds it to the pool.

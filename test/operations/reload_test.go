@@ -195,17 +195,17 @@ func TestReload(t *testing.T) {
 	r.awaitEvent("file_faulty", "levitate")
 
 	// A change that needs a restart is reported but not applied.
-	r.edit("max_clients: 0, levitate: 1", "max_clients: 100", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
+	r.edit("max_clients: 0, levitate: 1", "max_clients: 100, loops: 7", "pool: {mode: session}", "pool: {mode: transaction, size: 7}")
 	got, err := r.pcp.Reload(t.Context())
-	const restart = "; a restart is needed for: pool.mode"
-	want := "test reloaded its configuration; changed: listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
+	const restart = "; a restart is needed for: listen.loops"
+	want := "test reloaded its configuration; changed: listen.loops 0 -> 7, listen.max_clients 1 -> 100, pool.mode session -> transaction, pool.size 50 -> 7" + restart
 	// pgproxy may already have applied the other changes, because it detects a changed file within two seconds.
-	if late := "test reloaded its configuration; changed: pool.mode session -> transaction" + restart; err != nil || got != want && got != late {
+	if late := "test reloaded its configuration; changed: listen.loops 0 -> 7" + restart; err != nil || got != want && got != late {
 		t.Errorf("%q, %v; want %q", got, err, want)
 	}
 	r.awaitEvent("file_mended", "")
 	r.mustConnect()
-	if got, want := r.check(r.Config), "test is running with a different configuration; the changed keys take effect after:\n  a restart  pool.mode\n"; got != want {
+	if got, want := r.check(r.Config), "test is running with a different configuration; the changed keys take effect after:\n  a restart  listen.loops\n"; got != want {
 		t.Errorf("check: %q, want %q", got, want)
 	}
 	// Use a separate file, because pgproxy would apply a change to its own file within two seconds.

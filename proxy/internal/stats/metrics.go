@@ -88,9 +88,9 @@ func (m *Metrics) BatchDone(shard int, slot session.Slot, d time.Duration) {
 // PoolWaited records how long a session waited for a server connection.
 func (m *Metrics) PoolWaited(d time.Duration) { m.poolWait.observe(0, d) }
 
-// Collectors returns the collectors that export the metrics.
+// Collectors returns the collectors that export the metrics, except Stalls, which concerns the whole process.
 func (m *Metrics) Collectors() []prometheus.Collector {
-	return []prometheus.Collector{statementCollector{m}, m.limits, m.Stalls}
+	return []prometheus.Collector{statementCollector{m}, m.limits}
 }
 
 // statementCollector sums the sharded counters and histograms at scrape time.

@@ -103,8 +103,9 @@ type Cluster struct {
 	Catalogs         *catalog.Cache
 	SchemaWatch      *catalog.Watch
 
-	settings        atomic.Pointer[Settings]
-	settingsChanged notify.Signal
+	settings          atomic.Pointer[Settings]
+	settingsChanged   notify.Signal
+	sharesConnections atomic.Bool // true after the first session in transaction mode
 	// denials is incremented when a statement is barred from standbys after failing on one, and again when
 	// that ban expires.
 	denials    atomic.Uint64
@@ -245,11 +246,18 @@ func (c *Cluster) endStatsPeriods(ctx context.Context) {
 	}
 }
 
+// NoteTransactionMode records that a session uses transaction mode, whatever the cluster's pool.mode is.
+func (c *Cluster) NoteTransactionMode() {
+	if !c.sharesConnections.Load() {
+		c.sharesConnections.Store(true)
+	}
+}
+
 // needsSchema reports whether unnoticed DDL could cause wrong results. That is the case if sessions share
 // server connections or if reads can go to standbys.
 func (c *Cluster) needsSchema() bool {
 	s := c.Settings()
-	return s.Pools.Mode == pool.Transaction ||
+	return s.Pools.Mode == pool.Transaction || c.sharesConnections.Load() ||
 		s.Balance.Mode != lb.ModeOff && s.Balance.Consistency != lb.ConsistencyPrimary && len(c.State().Backends) > 1
 }
 

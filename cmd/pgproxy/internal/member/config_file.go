@@ -73,6 +73,9 @@ func checkFiles(f *configs.File) {
 		}
 	}
 	secret("monitor.password_file", c.Monitor.PasswordFile)
+	for i, r := range c.Routes {
+		secret(fmt.Sprintf("routes[%d].password_file", i), r.PasswordFile)
+	}
 	if c.Monitor.RequireAuth == "" {
 		c.Monitor.RequireAuth = backend.RequireSCRAM
 		if older {

@@ -75,6 +75,11 @@ func digestFiles(c *configs.Config) map[string]fileDigest {
 	if c.Agent != nil {
 		paths["agent.replication.password_file"] = c.Agent.Replication.PasswordFile
 	}
+	for i, r := range c.Routes {
+		if r.PasswordFile != "" {
+			paths[fmt.Sprintf("routes[%d].password_file", i)] = r.PasswordFile
+		}
+	}
 	read := make(map[string]fileDigest)
 	for key, path := range paths {
 		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
@@ -120,6 +125,7 @@ func (f *activeConfig) proxy() proxy.Config {
 	return proxy.Config{
 		Listen: f.Listen, Auth: f.Auth, BackendTLS: f.BackendTLS, Monitor: f.Monitor,
 		Pool: f.Pool, Balance: f.Balance, Hold: f.Hold, Limits: f.Limits,
+		Routes: f.Routes, Unrouted: f.Unrouted, NoMain: !f.HasMain(),
 		Member: f.Name, ReadAddresses: readAddresses(f.Config),
 		LogConnections: f.Log.Connections, OwnRoles: ownRoles(f.Config), FirstRelease: fromFirstRelease(f.DataDir),
 	}

@@ -1,0 +1,150 @@
+package proxy
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/proxy/internal/route"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+// routes is the immutable routing configuration of a Server.
+type routes struct {
+	table           *route.Table
+	refusesUnrouted bool
+	// replaced lists the earlier configurations whose sessions may still run at a destination that has changed.
+	// settled is closed when all those sessions have ended. Both are nil before the first reload.
+	replaced []*routes
+	settled  chan struct{}
+}
+
+// mainRoute applies to the clients that no route matches, unless they are refused.
+var mainRoute = &route.Route{Destination: route.Destination{Cluster: MainCluster}}
+
+// find returns the route of a login, or nil if the login is refused.
+func (r *routes) find(l route.Login) *route.Route {
+	if found := r.table.Find(l); found != nil || r.refusesUnrouted {
+		return found
+	}
+	return mainRoute
+}
+
+// destinationOf returns the destination of a login on route r, with the client's names filled in. It returns the
+// zero value if r is nil.
+func destinationOf(r *route.Route, l route.Login) (to route.Destination) {
+	if r == nil {
+		return to
+	}
+	to = r.Destination
+	to.Role = cmp.Or(to.Role, l.User)
+	if to.DBName == "" || l.Database == "" { // physical replication has no database
+		to.DBName = l.Database
+	}
+	return to
+}
+
+// moving reports whether sessions of the same login may still be running in another database or cluster. A new
+// session has to wait for them, because the application would otherwise write to both.
+func (r *routes) moving(l route.Login) bool {
+	if len(r.replaced) == 0 || isClosed(r.settled) {
+		return false
+	}
+	now := destinationOf(r.find(l), l)
+	return slices.ContainsFunc(r.replaced, func(old *routes) bool {
+		was := destinationOf(old.find(l), l)
+		return was.Cluster != "" && (was.Cluster != now.Cluster || was.DBName != now.DBName)
+	})
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+// awaitMoved blocks while sessions of the same login are ending at the previous destination of its route. That
+// takes at most listen.drain.
+func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
+	for r := s.routes.Load(); r.moving(l); r = s.routes.Load() {
+		select {
+		case <-r.settled:
+		case <-ctx.Done():
+			return errShutdown
+		}
+	}
+	return nil
+}
+
+// useRoutes applies new routes to new clients and to all sessions.
+func (s *Server) useRoutes(next *routes) {
+	s.mu.Lock()
+	old := s.routes.Load()
+	next.replaced, next.settled = []*routes{{table: old.table, refusesUnrouted: old.refusesUnrouted}}, make(chan struct{})
+	if !isClosed(old.settled) {
+		next.replaced = append(next.replaced, old.replaced...)
+	}
+	for _, u := range s.upstreams() {
+		u.cluster.Pools.ConfigureRoutes(next.table.Pools())
+	}
+	s.routes.Store(next)
+	s.mu.Unlock()
+
+	var moved []*clientSession
+	for _, cs := range s.allSessions() {
+		cs.update(func() {
+			if cs.followRoutes(); cs.mu.rerouted {
+				moved = append(moved, cs)
+			}
+		})
+	}
+	if len(moved) == 0 {
+		close(next.settled)
+		return
+	}
+	s.log.Info("the route of some sessions has changed; they end when they are idle", "sessions", len(moved))
+	go func() {
+		defer close(next.settled)
+		endWithin(moved, s.cfg.Load().Listen.Drain)
+	}()
+}
+
+// endWithin waits until the rerouted sessions have ended. It ends those that are still busy after timeout.
+func endWithin(sessions []*clientSession, timeout time.Duration) {
+	tick := time.NewTicker(drainCheckInterval)
+	defer tick.Stop()
+	for deadline := time.Now().Add(timeout); len(sessions) > 0 && time.Now().Before(deadline); <-tick.C {
+		sessions = slices.DeleteFunc(sessions, func(cs *clientSession) (ended bool) {
+			cs.locked(func() { ended = cs.over() })
+			return ended
+		})
+	}
+	for _, cs := range sessions {
+		cs.end(func() *pgError {
+			if cs.mu.core.Busy() == session.Primary {
+				return errReroutedUnknown
+			}
+			return errRouteChanged
+		})
+	}
+}
+
+// followRoutes applies the active routes to the session. If its destination has changed, the session ends as soon
+// as it is idle. Otherwise it takes the pool and the password of its current route, but keeps its pool mode.
+// s.mu must be held.
+func (s *clientSession) followRoutes() {
+	c := s.client
+	was, now := c.route.Load(), s.upstream.server.routes.Load().find(c.requested)
+	switch {
+	case now == was:
+	case destinationOf(now, c.requested) != destinationOf(was, c.requested):
+		s.mu.rerouted = true
+	default:
+		c.route.Store(now)
+		c.poolRequest.Store(nil)
+	}
+}
