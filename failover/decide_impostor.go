@@ -51,7 +51,12 @@ func (p *pass) confirmingImpostors() []cluster.Impostor {
 		return nil
 	}
 	lost := p.views[b.Name].down || p.state.Operation != nil && p.state.Operation.Kind == cluster.Failover
-	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool { return !i.Confirmed || i.Pending && !lost })
+	return slices.DeleteFunc(slices.Clone(l.Impostors), func(i cluster.Impostor) bool {
+		// The primary can be lost before its agent has finished verifying a connection. The standby's own
+		// reports then complete the verification.
+		verified := i.Awaited != 0 && p.in.Known.Streamed[i.Backend] >= i.Awaited
+		return !i.Confirmed || i.Pending && (!lost || verified)
+	})
 }
 
 // renameStandbys gives the standbys unique application_names as soon as all members support that. Another

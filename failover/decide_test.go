@@ -513,6 +513,10 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Restores = true
 		case "unverified":
 			l.Impostors = []cluster.Impostor{{Backend: value, Confirmed: true, Pending: true}}
+		case "awaited":
+			l.Impostors[0].Awaited = cluster.LSN(atoi(t, value))
+		case "streamed":
+			l.Streamed = cluster.LSN(atoi(t, value))
 		case "no-hot-standby":
 			l.NoHotStandby = true
 		case "crashed-again":

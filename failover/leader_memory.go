@@ -27,7 +27,10 @@ type Known struct {
 	// Logs holds the highest WAL position that each backend is known to have had on the cluster's timeline
 	// history.
 	Logs map[string]Log
-	Pace Pace // WAL rate of the primary when it last ran
+	// Streamed holds the highest WAL position that each standby has reported as received from the primary of
+	// the cluster's timeline.
+	Streamed map[string]cluster.LSN
+	Pace     Pace // WAL rate of the primary when it last ran
 
 	// Since is the start of this member's leadership. The fields below, except Resumed, are reset when it
 	// changes.
@@ -87,6 +90,9 @@ type Log struct {
 func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	if before.Primary != now.Primary || before.Timeline != now.Timeline {
 		k.PrimaryEpoch, k.Heard = now.Epoch, time.Time{}
+	}
+	if before.Timeline != now.Timeline || before.SystemID != now.SystemID {
+		k.Streamed = nil
 	}
 	if was := before.LastPrimary(); was != "" && now.Primary != "" && now.Primary != was {
 		k.Promoted = at
@@ -196,6 +202,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 	}
 	k = k.trackFence(s, reports, at).trackPrimaryServer(s, reports)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))
+	streamed := make(map[string]cluster.LSN, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
 		l := reports[b.Agent].Local
@@ -209,6 +216,9 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 		}
 		if b.Status == cluster.StatusRecovering {
 			continue
+		}
+		if streamed[b.Name] = k.Streamed[b.Name]; l != nil && l.SystemID == s.SystemID && l.Timeline == s.Timeline {
+			streamed[b.Name] = max(streamed[b.Name], l.Streamed)
 		}
 		if log, ok := k.Logs[b.Name]; ok && s.Continues(log.Timeline, log.End, log.History) {
 			logs[b.Name] = log
@@ -229,7 +239,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 	if heard := lastWALMessage(s, reports); heard.After(k.Heard) {
 		k.Heard = heard
 	}
-	k.Logs, k.Runs = logs, runs
+	k.Logs, k.Runs, k.Streamed = logs, runs, streamed
 	return k
 }
 

@@ -255,7 +255,7 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 			f.upTo, f.confirming = flushed, false
 		}
 		_, there := w.claims[f.pid]
-		f.Pending = f.Pending && there
+		f.Pending, f.Awaited = f.Pending && there, 0
 		found[backend] = f
 	}
 	for i := range v.Senders {
@@ -273,6 +273,8 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 		}
 		if !pending {
 			f.seen = now
+		} else if f.pid == s.PID && c.contradictions == 0 && s.Slot == slotName(c.backend) {
+			f.Awaited = s.Flush
 		}
 		if confirming {
 			f.Confirmed, f.confirming, f.upTo = true, true, flushed

@@ -45,17 +45,19 @@ func TestVerifySenders(t *testing.T) {
 	}{
 		{"the real standby is asked until it has received something", []Sender{onSlot}, streaming, 40, "[]", 2},
 		{"a standby that has just disconnected", []Sender{onSlot}, lockedOut, 1, "[]", 1},
-		{"a copy has the slot", []Sender{onSlot}, lockedOut, 2, "[{h2 h2 true true false}]", 2},
-		{"a copy has the slot of an asynchronous standby", []Sender{async}, lockedOut, 2, "[{h2 h2 true false false}]", 2},
-		{"the standby has not noticed that its link is dead", []Sender{onSlot}, deadLink, 3, "[{h2 h2 true true false}]", 3},
-		{"the standby is stopped", []Sender{onSlot}, stopped, 2, "[{h2 h2 false true false}]", 2},
-		{"the standby does not answer for a moment", []Sender{onSlot}, silent, 19, "[{h2 h2 false true true}]", 5},
-		{"the standby does not answer for long", []Sender{onSlot}, silent, 21, "[{h2 h2 false true false}]", 6},
+		{"a copy has the slot", []Sender{onSlot}, lockedOut, 2, "[{h2 h2 true true false 0/0}]", 2},
+		{"a copy has the slot of an asynchronous standby", []Sender{async}, lockedOut, 2, "[{h2 h2 true false false 0/0}]", 2},
+		{"the standby has not noticed that its link is dead", []Sender{onSlot}, deadLink, 3, "[{h2 h2 true true false 0/0}]", 3},
+		{"the standby is stopped", []Sender{onSlot}, stopped, 2, "[{h2 h2 false true false 0/0}]", 2},
+		{"the standby does not answer for a moment", []Sender{onSlot}, silent, 19, "[{h2 h2 false true true 0/76}]", 5},
+		{"a connection without the slot is not verified by WAL alone", []Sender{byName}, silent, 19, "[{h2 H2 false true true 0/0}]", 5},
+		{"a connection with a contradiction is not verified by WAL alone", []Sender{onSlot}, stopped, 1, "[{h2 h2 false true true 0/0}]", 1},
+		{"the standby does not answer for long", []Sender{onSlot}, silent, 21, "[{h2 h2 false true false 0/0}]", 6},
 		{"an asynchronous standby need not answer", []Sender{async}, silent, 40, "[]", 10},
 		{"only probes reach the standby", []Sender{onSlot}, probed, 40, "[]", 2},
-		{"a second connection has the name", []Sender{onSlot, byName}, streaming, 2, "[{h2 H2 true true false}]", 2},
-		{"a second connection has the name that the standby has kept", []Sender{kept, byKeptName}, streaming, 3, "[{h2 site_b true true false}]", 2},
-		{"the standby gets its WAL from the archive", []Sender{onSlot}, restoring, 21, "[{h2 h2 false true false}]", 6},
+		{"a second connection has the name", []Sender{onSlot, byName}, streaming, 2, "[{h2 H2 true true false 0/0}]", 2},
+		{"a second connection has the name that the standby has kept", []Sender{kept, byKeptName}, streaming, 3, "[{h2 site_b true true false 0/0}]", 2},
+		{"the standby gets its WAL from the archive", []Sender{onSlot}, restoring, 21, "[{h2 h2 false true false 0/0}]", 6},
 		{"a potential standby need not answer", []Sender{potential}, silent, 40, "[]", 10},
 		{"a new copy is made", []Sender{copying}, stopped, 40, "[]", 0},
 	} {
@@ -107,7 +109,7 @@ func TestImpostorIsRememberedUntilReplicated(t *testing.T) {
 func TestUnverifiedSenderIsNotForgotten(t *testing.T) {
 	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
 	sender := Sender{Name: "h2", Slot: "pgproxy_h2", Streams: true, Priority: 1, Counts: true, PID: 1, Flush: 100}
-	for want, then := range map[string][]Sender{"{h2 h2 false true false}": nil, "{  false false false}": {sender}} {
+	for want, then := range map[string][]Sender{"{h2 h2 false true false 0/0}": nil, "{  false false false 0/0}": {sender}} {
 		w, now := impostorWatch{claims: map[int]claim{}}, time.Now()
 		look := func(senders []Sender, answer standbyStatus) {
 			now = now.Add(verifyRetryInterval)

@@ -312,7 +312,10 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 			select {
 			case <-written:
 				ended = true
-			case <-ctx.Done():
+			case <-time.After(guaranteeInterval):
+				// Stop waiting for a slow standby, because the WAL senders are not checked meanwhile.
+				cancel()
+				<-written
 			}
 			r := rowReader{row: row}
 			return r.lsn(), r.err

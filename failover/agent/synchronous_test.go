@@ -64,3 +64,19 @@ func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
 		t.Errorf("the report has %+v", l.Problems)
 	}
 }
+
+// TestTestCommitDoesNotAwaitStandby checks that the test commit returns without a standby's confirmation.
+// While it runs, the agent verifies no WAL sender, and an unverified sender can block a failover.
+func TestTestCommitDoesNotAwaitStandby(t *testing.T) {
+	w := newWorld(t, pgtest.Options{}, "h1")
+	h1 := w.hosts["h1"]
+	w.exec("h1", "ALTER SYSTEM SET synchronous_standby_names = 'unreachable'")
+	w.exec("h1", "SELECT pg_reload_conf()")
+	h1.wait("running", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
+	began := time.Now()
+	end, err := h1.agent.writeTest(t.Context())
+	if took := time.Since(began); err != nil || end == 0 || took >= testWriteTimeout {
+		t.Errorf("the test commit ended at %v after %v: %v", end, took, err)
+	}
+	h1.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+}

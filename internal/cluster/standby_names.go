@@ -28,6 +28,10 @@ type Impostor struct {
 	// Pending is true while the real standby still has time to show that it has the commits that this
 	// connection confirmed. A pending impostor matters only if the primary is lost meanwhile.
 	Pending bool `json:"pending,omitempty"`
+	// Awaited is the WAL position that a pending connection has confirmed, if the connection uses the
+	// backend's slot and is unverified only because the backend could not be queried. Otherwise it is 0. The
+	// connection is verified once the backend has streamed this WAL.
+	Awaited LSN `json:"awaited,omitempty"`
 }
 
 // StandbyName returns the application_name under which a backend streams while pgproxy manages the
