@@ -378,7 +378,7 @@ func (a *Agent) saveLayout(s inspection) error {
 	dir := a.dataDir()
 	l := s.layout
 	l.StandbyName = *a.originalName.Load()
-	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.savedLayout.Load().PrimaryOf}).isPrimary() {
+	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.savedLayout.Load().PrimaryOf}).IsPrimary() {
 		l.PrimaryOf = s.Timeline
 	}
 	l.Startup = a.hostStartup(s.pid, a.savedLayout.Load().Startup)

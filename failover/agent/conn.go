@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"fmt"
-	"hash/fnv"
 	"strings"
 	"time"
 
@@ -140,30 +139,6 @@ func quoteConninfo(value string) string {
 	}
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
 }
-
-// slotName returns the name of the replication slot that other servers keep for backend. If the backend name
-// is too long or has characters that a slot name cannot have, a hash is appended to keep the slot names
-// distinct.
-func slotName(backend string) string {
-	const prefix, most = slotPrefix, 63 // NAMEDATALEN - 1
-	clean := strings.Map(func(r rune) rune {
-		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' || r == '_' {
-			return r
-		}
-		return '_'
-	}, backend)
-	if clean == backend && len(prefix)+len(clean) <= most {
-		return prefix + clean
-	}
-	// The name must be the same on every member and in every release, which rules out hash/maphash.
-	h := fnv.New32a()
-	h.Write([]byte(backend))
-	tail := fmt.Sprintf("_%08x", h.Sum32())
-	return prefix + clean[:min(len(clean), most-len(prefix)-len(tail))] + tail
-}
-
-// slotPrefix is the name prefix of the replication slots that pgproxy creates and drops.
-const slotPrefix = "pgproxy_"
 
 // query runs a query that returns exactly one row, and returns its columns as text. NULL becomes "".
 func query(ctx context.Context, conn execer, sql string) ([]string, error) {

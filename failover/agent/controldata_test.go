@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
@@ -113,17 +114,17 @@ func TestSlotName(t *testing.T) {
 	for backend, want := range map[string]string{
 		"h1":    "pgproxy_h1",
 		"db_01": "pgproxy_db_01",
-		"db-01": "pgproxy_db_01_" + slotName("db-01")[len("pgproxy_db_01_"):],
-		"H1":    "pgproxy__1_" + slotName("H1")[len("pgproxy__1_"):],
+		"db-01": "pgproxy_db_01_" + plan.SlotName("db-01")[len("pgproxy_db_01_"):],
+		"H1":    "pgproxy__1_" + plan.SlotName("H1")[len("pgproxy__1_"):],
 	} {
-		if got := slotName(backend); got != want || len(got) > 63 {
+		if got := plan.SlotName(backend); got != want || len(got) > 63 {
 			t.Errorf("%s: got %s, want %s", backend, got, want)
 		}
 	}
-	if slotName("db-01") == slotName("db_01") || slotName("db-01") == slotName("db.01") {
+	if plan.SlotName("db-01") == plan.SlotName("db_01") || plan.SlotName("db-01") == plan.SlotName("db.01") {
 		t.Error("two backends have the same slot")
 	}
-	if n := len(slotName("a-very-long-name-of-a-backend-that-somebody-has-thought-of-on-a-friday")); n > 63 {
+	if n := len(plan.SlotName("a-very-long-name-of-a-backend-that-somebody-has-thought-of-on-a-friday")); n > 63 {
 		t.Errorf("a slot of %d bytes", n)
 	}
 }

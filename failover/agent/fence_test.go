@@ -18,10 +18,10 @@ func TestPauseIsNoReasonToFence(t *testing.T) {
 			Backend: "h1", State: &cluster.State{Primary: "h1", Timeline: 3, SystemID: 7}, QuorumUntil: start, FenceAfter: fenceAfter,
 			Server: Server{State: cluster.ServerPrimary, Timeline: 3},
 		}
-		v.setNow(start, usual)
+		v.SetNow(start, usual)
 		for awake := time.Duration(0); ; awake += time.Second {
-			v.setNow(start.Add(pause+awake), usual)
-			if v.fenceDue() {
+			v.SetNow(start.Add(pause+awake), usual)
+			if v.FenceDue() {
 				return awake
 			}
 		}

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 )
 
 // files gives access to the agent's state files in data_dir/agent.
@@ -155,18 +157,18 @@ func (f files) setRebuilt(id uint64) error {
 	return writeFile(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
 }
 
-// mirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
+// plan.MirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
 // outside the cluster. Each was created as a copy of a slot on the primary, or dates from when this server
 // was the primary.
-func (f files) mirroredSlots() (mirroredSlots, error) {
-	all, err := readJSON[mirroredSlots](f.path("copied_slots.json"))
+func (f files) mirroredSlots() (plan.MirroredSlots, error) {
+	all, err := readJSON[plan.MirroredSlots](f.path("copied_slots.json"))
 	if all == nil || err != nil {
 		return nil, err
 	}
 	return *all, nil
 }
 
-func (f files) setMirroredSlots(all mirroredSlots) error {
+func (f files) setMirroredSlots(all plan.MirroredSlots) error {
 	return writeJSON(f.path("copied_slots.json"), all)
 }
 

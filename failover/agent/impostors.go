@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -30,22 +31,6 @@ const (
 	impostorReportTime = 10 * time.Second
 )
 
-// Identity is the result of checking whether a replication connection really comes from the standby whose
-// slot or application_name it uses.
-type Identity uint8
-
-// These are the values of Identity.
-const (
-	IdentityVerified Identity = iota // the backend has the confirmed WAL, or the connection claims no backend
-	IdentityPending                  // verification has no result yet
-	IdentityDoubted                  // the connection confirms commits, and the backend has been unreachable for too long
-	IdentityRefuted                  // the connection does not come from the backend
-)
-
-func (s *Sender) impostor() bool {
-	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
-}
-
 // claimedBackend returns the backend that the replication connection s claims to come from, or "". Using the
 // slot of another backend that has an agent is a claim, unless s is the base backup of a rebuild. Using a
 // backend's application_name is a claim only if s is a candidate for synchronous standby.
@@ -58,13 +43,13 @@ func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
 	for i := range v.State.Backends {
 		b := &v.State.Backends[i]
 		kept, seen := w.names[b.Name]
-		connected := slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slotName(b.Name) })
+		connected := slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == plan.SlotName(b.Name) })
 		switch {
 		case b.Name == v.Backend || v.State.Shares(v.Backend, b.Name):
-		case b.Agent != "" && s.Slot == slotName(b.Name):
+		case b.Agent != "" && s.Slot == plan.SlotName(b.Name):
 			return b.Name
 		case s.Priority == 0:
-		case b.Agent != "" && (strings.EqualFold(s.Name, b.Name) || v.hasAcceptedName(s, b.Name)):
+		case b.Agent != "" && (strings.EqualFold(s.Name, b.Name) || v.HasAcceptedName(s, b.Name)):
 			byName = b.Name
 		case seen && strings.EqualFold(s.Name, kept) && (byKeptName == "" || !connected):
 			byKeptName = b.Name
@@ -129,7 +114,7 @@ func (c claim) due(s *Sender, now time.Time) bool {
 // answer with the WAL that the replication connection s has confirmed.
 func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 	c.queriedAt = now
-	exclusive := s.Slot == slotName(c.backend)
+	exclusive := s.Slot == plan.SlotName(c.backend)
 	c.missingWAL = answer.walEnd < s.Flush && s.Flush > c.initialFlush
 	switch refused := errors.Is(answer.err, syscall.ECONNREFUSED); {
 	case answer.err == nil && (!answer.receiver || answer.walEnd < s.Flush):
@@ -189,7 +174,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		s := &v.Senders[i]
 		c := w.claimOf(v, s, flushed)
 		claims[i] = c
-		switch slot := slotName(c.backend); {
+		switch slot := plan.SlotName(c.backend); {
 		case c.backend == "" || s.Flush == 0:
 			// A sender needs no verification if it claims no backend or has confirmed no WAL yet.
 		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
@@ -216,7 +201,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		if w.claims[s.PID] = c; c.backend == "" {
 			continue
 		}
-		if s.Identity = c.identity; c.identity == IdentityVerified && s.Slot == slotName(c.backend) {
+		if s.Identity = c.identity; c.identity == IdentityVerified && s.Slot == plan.SlotName(c.backend) {
 			w.names[c.backend], w.verifiedFlush[c.backend] = s.Name, s.Flush
 		}
 	}
@@ -263,8 +248,8 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 		c := w.claims[s.PID]
 		f := found[c.backend]
 		confirming := s.Counts || s.Priority > 0 && s.Identity == IdentityRefuted
-		pending := !s.impostor() && c.missingWAL && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
-		if !s.impostor() && !pending {
+		pending := !s.IsImpostor() && c.missingWAL && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
+		if !s.IsImpostor() && !pending {
 			continue
 		}
 		if !f.confirming {
@@ -273,7 +258,7 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 		}
 		if !pending {
 			f.seen = now
-		} else if f.pid == s.PID && c.contradictions == 0 && s.Slot == slotName(c.backend) {
+		} else if f.pid == s.PID && c.contradictions == 0 && s.Slot == plan.SlotName(c.backend) {
 			f.Awaited = s.Flush
 		}
 		if confirming {
@@ -282,23 +267,12 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 		found[c.backend] = f
 	}
 	for backend, f := range found {
-		f.Confirmed = f.confirming || f.Confirmed && !v.replicated(f.upTo)
+		f.Confirmed = f.confirming || f.Confirmed && !v.Replicated(f.upTo)
 		if found[backend] = f; !f.Confirmed && now.Sub(f.seen) >= impostorReportTime {
 			delete(found, backend)
 		}
 	}
 	w.found = found
-}
-
-// replicated reports whether enough verified synchronous standbys have flushed the WAL up to the given
-// position. It also returns true if synchronous replication is off.
-func (v GuaranteeView) replicated(to cluster.LSN) bool {
-	if v.Setting == "" && v.State.Guarantee == nil {
-		return true
-	}
-	// PostgreSQL has already accepted this value, so a parse error is not expected.
-	names, _ := cluster.ParseSyncNames(v.Setting)
-	return v.confirmedBy(to) >= max(1, names.Num)
 }
 
 // text describes the impostor for an operator.
@@ -321,7 +295,7 @@ func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *Guarant
 	a.reportImpostors(w)
 	for i := range v.Senders {
 		s := &v.Senders[i]
-		if s.Identity != IdentityRefuted || isExternalSlot(s.Slot) {
+		if s.Identity != IdentityRefuted || plan.IsExternalSlot(s.Slot) {
 			continue
 		}
 		a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)

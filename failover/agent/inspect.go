@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
 )
@@ -376,7 +377,7 @@ func (a *Agent) slotOn(b *cluster.Backend) string {
 	if b.Agent == "" || !a.deps.Managed {
 		return ""
 	}
-	return slotName(a.deps.Backend)
+	return plan.SlotName(a.deps.Backend)
 }
 
 // rowReader reads the columns of a row in order and remembers the first error.

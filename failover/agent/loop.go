@@ -196,7 +196,7 @@ func (l *loop) applyInspection(s inspection) {
 // stopped.
 func (s *inspection) inconclusive() bool {
 	notLooked := s.postmaster == cluster.PostmasterUnknown && (s.State == cluster.ServerUnknown || s.State == cluster.ServerHung)
-	return notLooked || s.controlUnreadable()
+	return notLooked || s.ControlUnreadable()
 }
 
 // shuttingDown reports whether the processes that the inspection found are exiting, and so do not mean that
@@ -304,7 +304,7 @@ func (l *loop) advance(ctx context.Context) {
 	v := &l.view
 	// The second argument is the longest expected time between two calls: the inspection interval, plus an
 	// inspection of at most twice the timeout, plus a margin.
-	v.setNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout)
+	v.SetNow(time.Now(), inspectInterval+3*l.a.cfg.Timeout)
 	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
 	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait

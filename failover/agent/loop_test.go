@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -253,7 +254,7 @@ func TestRewoundAndIdle(t *testing.T) {
 			l.advance(t.Context())
 		}
 		look()
-		l.view.NotStreamingSince = time.Now().Add(-2 * streamAfterRewindTimeout)
+		l.view.NotStreamingSince = time.Now().Add(-2 * plan.StreamAfterRewindTimeout)
 		c.change(l)
 		look()
 		if s := Next(l.view); s.Action != c.want {
@@ -347,7 +348,7 @@ func TestPromotionUnconfirmed(t *testing.T) {
 			t.Fatalf("without a leader it reports %q", failed)
 		}
 	}
-	for range promoteTries - 1 {
+	for range plan.PromoteTries - 1 {
 		if failed := try(errors.New("permission denied")); failed != "" {
 			t.Fatalf("too early it reports %q", failed)
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
@@ -281,7 +282,7 @@ func (h *host) waitStreaming(source string) *cluster.Local {
 func (h *host) streams(source string) bool {
 	v, err := h.w.hosts[source].server.QueryValue(h.w.t.Context(), "postgres", fmt.Sprintf(
 		`SELECT count(*) FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
-		WHERE r.state = 'streaming' AND r.application_name = '%s' AND s.slot_name = '%s'`, h.name, slotName(h.name)))
+		WHERE r.state = 'streaming' AND r.application_name = '%s' AND s.slot_name = '%s'`, h.name, plan.SlotName(h.name)))
 	return err == nil && v == "1"
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -169,13 +170,13 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		current_user, current_setting('is_superuser'), current_setting('wal_level'), current_setting('hot_standby'), current_setting('full_page_writes'),
 		current_setting('wal_log_hints') = 'on' OR current_setting('data_checksums') = 'on',
 		current_setting('max_wal_senders'), current_setting('max_replication_slots'),
-		(SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '`+slotPrefix+`')),
+		(SELECT count(*) FROM pg_replication_slots WHERE NOT starts_with(slot_name, '`+plan.SlotPrefix+`')),
 		(SELECT string_agg(DISTINCT application_name, ', ') FROM pg_stat_replication r
 			WHERE sync_state IN ('sync', 'quorum') AND (replay_lsn IS NULL OR EXISTS (
 				SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical'))),
 		(SELECT string_agg(DISTINCT application_name, ', ') FROM pg_stat_replication r
 			WHERE sync_state IN ('sync', 'quorum') AND replay_lsn IS NOT NULL AND application_name NOT IN (`+known.String()+`) AND NOT EXISTS (
-				SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND (slot_type = 'logical' OR starts_with(slot_name, '`+slotPrefix+`')))),
+				SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND (slot_type = 'logical' OR starts_with(slot_name, '`+plan.SlotPrefix+`')))),
 		current_setting('synchronous_standby_names'),
 		(SELECT string_agg(name, ', ') FROM pg_settings WHERE name LIKE 'recovery_target%' AND name NOT IN ('recovery_target_timeline',
 			'recovery_target_action', 'recovery_target_inclusive') AND setting <> '' AND NOT pg_is_in_recovery()),

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
@@ -22,7 +23,7 @@ var errNotProven = errors.New("pgproxy cannot rule out that another client uses 
 // slot can be dropped. conn is a connection to the server that has the slot. It returns "" if the standby
 // already uses one of pgproxy's slots, or if the slot cannot be attributed to this standby with certainty.
 func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
-	if before.slot == "" || strings.HasPrefix(before.slot, slotPrefix) {
+	if before.slot == "" || strings.HasPrefix(before.slot, plan.SlotPrefix) {
 		return "", nil
 	}
 	rows, err := queryRows(ctx, conn, `SELECT FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
@@ -57,7 +58,7 @@ func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 // logReplacedSlot logs whether the standby's previous slot was dropped. err is the reason why it was not.
 func (a *Agent) logReplacedSlot(slot string, err error) {
 	switch {
-	case slot == "", strings.HasPrefix(slot, slotPrefix):
+	case slot == "", strings.HasPrefix(slot, plan.SlotPrefix):
 		// There is nothing to log if the standby used no slot or one of pgproxy's own, which the agents
 		// maintain.
 	case err == nil:
@@ -76,12 +77,12 @@ const idleSlotThreshold = 1 << 30
 // reports physical slots that retain at least threshold bytes, such as the slot of a standby that was down
 // when pgproxy adopted it. It also reports logical slots that are left on a former primary. It skips the
 // slots that PostgreSQL 17 synchronizes, and those that the agent has copied from the primary to a standby.
-func idleSlots(ctx context.Context, conn execer, threshold uint64, copied mirroredSlots) ([]string, error) {
+func idleSlots(ctx context.Context, conn execer, threshold uint64, copied plan.MirroredSlots) ([]string, error) {
 	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,
 				pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn) AS held
 			FROM pg_replication_slots r WHERE NOT active AND NOT starts_with(slot_name, '%s')) s
-		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, slotPrefix, threshold))
+		WHERE slot_type = 'physical' AND held >= %d OR slot_type = 'logical' AND pg_is_in_recovery() AND NOT synced ORDER BY slot_name`, plan.SlotPrefix, threshold))
 	if err != nil {
 		return nil, fmt.Errorf("list inactive replication slots: %w", err)
 	}

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/shellquote"
@@ -367,7 +368,7 @@ const walSenderTimeout = time.Second
 // received the remaining WAL, such as a slow consumer or a frozen standby. It never disconnects the backend
 // named target.
 func (a *Agent) stopClean(ctx context.Context, target string) error {
-	row, err := query(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(slotName(target)))
+	row, err := query(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(plan.SlotName(target)))
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}

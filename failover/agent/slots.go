@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -25,18 +26,18 @@ const slotQuery = `SELECT slot_name, restart_lsn,
 	active, wal_status = 'lost', coalesce(xmin, catalog_xmin) IS NOT NULL
 	FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary`
 
-func readSlots(rows [][]string) []slot {
-	all := make([]slot, 0, len(rows))
+func readSlots(rows [][]string) []plan.Slot {
+	all := make([]plan.Slot, 0, len(rows))
 	for _, row := range rows {
 		r := rowReader{row: row}
-		all = append(all, slot{
-			name: r.text(), restart: r.lsn(), retainedBytes: r.number(), active: r.text() == "t", lost: r.text() == "t", hasXmin: r.text() == "t",
+		all = append(all, plan.Slot{
+			Name: r.text(), Restart: r.lsn(), RetainedBytes: r.number(), Active: r.text() == "t", Lost: r.text() == "t", HasXmin: r.text() == "t",
 		})
 	}
 	return all
 }
 
-// updateSlots applies the changes that nextSlots returns to the local server. It uses the persistent
+// updateSlots applies the changes that plan.NextSlots returns to the local server. It uses the persistent
 // connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
@@ -46,39 +47,39 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 	}
 	slots := readSlots(textRows(results[0]))
 	a.trackUnused(slots, last.State == cluster.ServerPrimary)
-	v := slotView{
-		backend: a.deps.Backend, state: a.deps.State(), standby: last.State == cluster.ServerStandby,
-		timeline: last.Timeline, slots: slots, maxRetained: a.deps.Bounds().SlotKeep, replayed: map[string]cluster.LSN{},
+	v := plan.SlotView{
+		Backend: a.deps.Backend, State: a.deps.State(), Standby: last.State == cluster.ServerStandby,
+		Timeline: last.Timeline, Slots: slots, MaxRetained: a.deps.Bounds().SlotKeep, Replayed: map[string]cluster.LSN{},
 	}
-	if v.mirrored, err = a.files.mirroredSlots(); err != nil {
+	if v.Mirrored, err = a.files.mirroredSlots(); err != nil {
 		return err
 	}
 	r := rowReader{row: textRows(results[1])[0]}
-	v.checkpoint, v.redo, v.maxSlots = r.lsn(), r.lsn(), int(r.number())
-	if v.standby {
-		v.keepFrom, v.unarchived, a.lastStandbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
+	v.Checkpoint, v.Redo, v.MaxSlots = r.lsn(), r.lsn(), int(r.number())
+	if v.Standby {
+		v.KeepFrom, v.Unarchived, a.lastStandbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
 		for _, o := range a.deps.Observations() {
-			if o.Role == cluster.RoleStandby && o.Timeline == v.timeline && time.Since(o.At) < maxObservationAge {
-				v.replayed[o.Backend] = o.ReplayLSN
+			if o.Role == cluster.RoleStandby && o.Timeline == v.Timeline && time.Since(o.At) < maxObservationAge {
+				v.Replayed[o.Backend] = o.ReplayLSN
 			}
-			if o.Backend == v.state.Primary && o.Backend != v.backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.state.Timeline && time.Since(o.At) < maxObservationAge {
-				v.primarySlots = a.externalSlots(o.KeepsLog)
-				v.activeOnPrimary, a.slotlessReceivers = a.externalSlotsInUse, slices.Clone(o.Unslotted)
+			if o.Backend == v.State.Primary && o.Backend != v.Backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.State.Timeline && time.Since(o.At) < maxObservationAge {
+				v.PrimarySlots = a.externalSlots(o.KeepsLog)
+				v.ActiveOnPrimary, a.slotlessReceivers = a.externalSlotsInUse, slices.Clone(o.Unslotted)
 			}
 		}
 	}
 	// Record which slots are copies of the primary's slots before creating them. The agent would never drop a
 	// copy that is missing from that record.
-	if next := v.nextMirrored(); !maps.Equal(next, v.mirrored) {
+	if next := v.NextMirrored(); !maps.Equal(next, v.Mirrored) {
 		if err := a.files.setMirroredSlots(next); err != nil {
 			return err
 		}
-		v.mirrored = next
+		v.Mirrored = next
 	}
 	var failed error
-	for _, c := range nextSlots(v) {
+	for _, c := range plan.NextSlots(v) {
 		if err := a.changeSlot(ctx, c); err != nil && failed == nil {
-			failed = fmt.Errorf("update replication slot %s: %w", c.create+c.drop+c.advance, err)
+			failed = fmt.Errorf("update replication slot %s: %w", c.Create+c.Drop+c.Advance, err)
 		}
 	}
 	return failed
@@ -90,7 +91,7 @@ func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
 	a.externalSlotsInUse = nil
 	for _, s := range all {
-		if !isExternalSlot(s.Name) {
+		if !plan.IsExternalSlot(s.Name) {
 			continue
 		}
 		if found[s.Name] = s.Restart; s.Active {
@@ -127,12 +128,12 @@ func (a *Agent) lostReceivers() []string {
 	}
 	var lost []string
 	for _, name := range a.externalSlotsInUse {
-		if u, ok := a.unusedSlots[name]; ok && time.Since(u.since) >= slotGracePeriod && !elsewhere[name] {
+		if u, ok := a.unusedSlots[name]; ok && time.Since(u.since) >= plan.SlotGracePeriod && !elsewhere[name] {
 			lost = append(lost, "slot "+name)
 		}
 	}
 	for _, name := range a.slotlessReceivers {
-		if since := time.Since(a.lastStandbyAt); since >= slotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
+		if since := time.Since(a.lastStandbyAt); since >= plan.SlotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
 			lost = append(lost, name)
 		}
 	}
@@ -150,10 +151,10 @@ const startingGracePeriod = 10 * time.Second
 // trackUnused sets how long each slot of a primary has been unused. A slot does not count as unused while its
 // standby is starting up: after a rebuild, the standby may replay local WAL for hours, and then needs the WAL
 // that the slot retains. That exemption ends if the standby stops before it finishes starting.
-func (a *Agent) trackUnused(slots []slot, primary bool) {
+func (a *Agent) trackUnused(slots []plan.Slot, primary bool) {
 	seen := make(map[string]cluster.Observation)
 	for _, o := range a.deps.Observations() {
-		seen[slotName(o.Backend)] = o
+		seen[plan.SlotName(o.Backend)] = o
 	}
 	unused := make(map[string]slotUse, len(slots))
 	for i := range slots {
@@ -161,11 +162,11 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 		if !primary {
 			continue
 		}
-		if s.active {
-			a.externalSlotsInUse = slices.DeleteFunc(a.externalSlotsInUse, func(name string) bool { return name == s.name })
+		if s.Active {
+			a.externalSlotsInUse = slices.DeleteFunc(a.externalSlotsInUse, func(name string) bool { return name == s.Name })
 			continue
 		}
-		now, u, o := time.Now(), a.unusedSlots[s.name], seen[s.name]
+		now, u, o := time.Now(), a.unusedSlots[s.Name], seen[s.Name]
 		switch {
 		case o.Alive && !o.Ready && stateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
@@ -175,21 +176,21 @@ func (a *Agent) trackUnused(slots []slot, primary bool) {
 		if u.since.IsZero() {
 			u.since = now
 		}
-		gap := slotGracePeriod
+		gap := plan.SlotGracePeriod
 		if o.Refused {
 			gap = startingGracePeriod
 		}
 		if now.Sub(u.starting) >= gap {
-			s.unused = now.Sub(u.since)
+			s.Unused = now.Sub(u.since)
 		}
-		unused[s.name] = u
+		unused[s.Name] = u
 	}
 	a.unusedSlots = unused
 }
 
-func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
-	if c.advance != "" {
-		_, err := a.localConn.exec(ctx, c.sql())
+func (a *Agent) changeSlot(ctx context.Context, c plan.SlotChange) error {
+	if c.Advance != "" {
+		_, err := a.localConn.exec(ctx, slotSQL(c))
 		return err
 	}
 	conn, err := a.connect(ctx)
@@ -197,19 +198,19 @@ func (a *Agent) changeSlot(ctx context.Context, c slotChange) error {
 		return err
 	}
 	defer closeConn(conn)
-	_, err = query(ctx, conn, c.sql())
+	_, err = query(ctx, conn, slotSQL(c))
 	return err
 }
 
-func (c slotChange) sql() string {
+func slotSQL(c plan.SlotChange) string {
 	switch {
-	case c.create != "":
+	case c.Create != "":
 		// The argument true reserves WAL immediately rather than at the first use of the slot.
-		return "SELECT slot_name FROM pg_create_physical_replication_slot(" + sqlquote.Literal(c.create) + ", true)"
-	case c.drop != "":
-		return "SELECT pg_drop_replication_slot(" + sqlquote.Literal(c.drop) + ")"
+		return "SELECT slot_name FROM pg_create_physical_replication_slot(" + sqlquote.Literal(c.Create) + ", true)"
+	case c.Drop != "":
+		return "SELECT pg_drop_replication_slot(" + sqlquote.Literal(c.Drop) + ")"
 	}
-	return fmt.Sprintf("SELECT end_lsn FROM pg_replication_slot_advance(%s, '%s')", sqlquote.Literal(c.advance), c.to)
+	return fmt.Sprintf("SELECT end_lsn FROM pg_replication_slot_advance(%s, '%s')", sqlquote.Literal(c.Advance), c.To)
 }
 
 // reserveSlot creates this server's replication slot on source, so that source retains WAL for it from now

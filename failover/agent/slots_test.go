@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -40,14 +41,14 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 		State:        func() *cluster.State { return &cluster.State{} },
 		Observations: func() map[string]cluster.Observation { return nil },
 	}}
-	a.trackUnused([]slot{{name: "pgproxy_h2"}}, true)
+	a.trackUnused([]plan.Slot{{Name: "pgproxy_h2"}}, true)
 	a.unusedSlots["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
 	if _, err := a.housekeeping(t.Context(), inspection{Server: Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
 		t.Fatal(err)
 	}
-	again := []slot{{name: "pgproxy_h2"}}
-	if a.trackUnused(again, true); again[0].unused > time.Minute {
-		t.Errorf("unused for %v, though the server has just come back", again[0].unused)
+	again := []plan.Slot{{Name: "pgproxy_h2"}}
+	if a.trackUnused(again, true); again[0].Unused > time.Minute {
+		t.Errorf("unused for %v, though the server has just come back", again[0].Unused)
 	}
 }
 
@@ -59,11 +60,11 @@ func TestSlotOfAServerThatReplays(t *testing.T) {
 	a := &Agent{deps: Deps{Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h2": seen} }}}
 	a.unusedSlots = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour)}}
 	kept := func() bool {
-		slots := []slot{{name: "pgproxy_h2", retainedBytes: 2000}}
+		slots := []plan.Slot{{Name: "pgproxy_h2", RetainedBytes: 2000}}
 		a.trackUnused(slots, true)
-		return len(nextSlots(slotView{
-			backend: "h1", maxRetained: 1000, slots: slots,
-			state: &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2", Status: cluster.StatusRecovering, Rebuild: true}}},
+		return len(plan.NextSlots(plan.SlotView{
+			Backend: "h1", MaxRetained: 1000, Slots: slots,
+			State: &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2", Status: cluster.StatusRecovering, Rebuild: true}}},
 		})) == 0
 	}
 	if !kept() {

@@ -47,7 +47,7 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 	}
 	var err error
 	before := w.stuck
-	w.stuck = v.stuckSenders()
+	w.stuck = v.StuckSenders()
 	for _, pid := range w.stuck {
 		// The sender was already stuck at the previous check. A working sender would have reloaded its
 		// configuration by now.

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -40,12 +41,12 @@ func TestStalledStandby(t *testing.T) {
 func TestOnlyStuckSenderOfReplacedStandbyIsEnded(t *testing.T) {
 	g := &cluster.Guarantee{Rule: cluster.SyncRule{Method: cluster.SyncFirst}, Num: 1, Standbys: []cluster.GuaranteedBy{{Backend: "h3"}}}
 	v := GuaranteeView{State: &cluster.State{Guarantee: g}, Primary: true, Setting: g.Setting(), Senders: []Sender{
-		{PID: 2, Name: "h2", Slot: slotName("h2"), Priority: 1, Stalled: true},
-		{PID: 3, Name: "h3", Slot: slotName("h3"), Priority: 1, Stalled: true},
-		{PID: 4, Name: "h4", Slot: slotName("h4"), Stalled: true},
-		{PID: 5, Name: "h5", Slot: slotName("h5"), Priority: 1},
+		{PID: 2, Name: "h2", Slot: plan.SlotName("h2"), Priority: 1, Stalled: true},
+		{PID: 3, Name: "h3", Slot: plan.SlotName("h3"), Priority: 1, Stalled: true},
+		{PID: 4, Name: "h4", Slot: plan.SlotName("h4"), Stalled: true},
+		{PID: 5, Name: "h5", Slot: plan.SlotName("h5"), Priority: 1},
 	}}
-	if got := v.stuckSenders(); !slices.Equal(got, []int{2}) {
+	if got := v.StuckSenders(); !slices.Equal(got, []int{2}) {
 		t.Errorf("got %v", got)
 	}
 }

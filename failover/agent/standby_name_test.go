@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -54,7 +55,7 @@ func TestSynchronousByAnotherName(t *testing.T) {
 	awaitCommit := func(primary *host, standby, name string) {
 		t.Helper()
 		primary.waitTrue(fmt.Sprintf(`SELECT count(*) = 1 FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
-			WHERE r.state = 'streaming' AND r.sync_state = 'sync' AND r.application_name = '%s' AND s.slot_name = '%s'`, name, slotName(standby)))
+			WHERE r.state = 'streaming' AND r.sync_state = 'sync' AND r.application_name = '%s' AND s.slot_name = '%s'`, name, plan.SlotName(standby)))
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		if err := primary.server.Exec(ctx, "postgres", "CREATE TABLE by_"+name+" ()"); err != nil {

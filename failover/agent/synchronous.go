@@ -125,7 +125,7 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 	step := NextGuarantee(v)
 	now := syncReport{id: step.InForce}
 	if v.Primary {
-		now.followers, now.stalled, now.renamed = v.Followers(), v.stalled(), v.Renamed()
+		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
 	}
 	if step.Changed {
 		a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)

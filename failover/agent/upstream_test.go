@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -140,7 +141,7 @@ func TestFollowInTurn(t *testing.T) {
 	for ours := 0; ours < 2; {
 		var streams int
 		err := conn.QueryRow(ctx, `SELECT count(*), count(*) FILTER (WHERE starts_with(slot_name, $1))
-			FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE r.state = 'streaming'`, slotPrefix).Scan(&streams, &ours)
+			FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid WHERE r.state = 'streaming'`, plan.SlotPrefix).Scan(&streams, &ours)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -66,7 +66,8 @@ var imports = map[string]struct {
 	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
 	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
-	"failover/agent":               {[]string{"internal/cluster", "internal/pgwire", "failover/drbd"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
+	"failover/agent":               {[]string{"internal/cluster", "internal/pgwire", "failover/drbd", "failover/internal/plan"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
+	"failover/internal/plan":       {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},
 	"failover/drbd":                {nil, "it manages one DRBD disk according to the ownership record that its caller passes in"},
 	"pcp":                          {[]string{"internal/cluster", "internal/identity", "internal/public"}, "the operator API reaches other components only through its own interfaces"},
 	"pcp/console":                  {[]string{"pcp"}, "the command line is an ordinary client of the operator API"},
@@ -103,17 +104,17 @@ var testImports = append([]string{"internal/pgwire", "test/document"}, testOnly.
 // pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
 // input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
-	"internal/cluster/*.go":   "Apply must give every member the same state",
-	"internal/pgwire/*.go":    "framing is driven by sessions and by fuzzing",
-	"lb/*.go":                 "the same statement and snapshot must give the same verdict",
-	"proxy/session/*.go":      "the session core never blocks; its caller does the I/O",
-	"failover/decide*.go":     "a decision must be repeatable from its inputs",
-	"failover/decide/*.go":    "a decision must be repeatable from its inputs",
-	"internal/diskowner/*.go": "every member must compute the same disk owner",
-	"failover/drbd/next.go":   "the next step must depend only on the observed state",
-	"failover/agent/next*.go": "the agent's next step must be reproducible from its inputs",
-	"watchdog/lease/*.go":     "the simulation must be able to supply the time",
-	"proxy/auth/scram*.go":    "the SCRAM exchange only computes on the peer's messages",
+	"internal/cluster/*.go":       "Apply must give every member the same state",
+	"internal/pgwire/*.go":        "framing is driven by sessions and by fuzzing",
+	"lb/*.go":                     "the same statement and snapshot must give the same verdict",
+	"proxy/session/*.go":          "the session core never blocks; its caller does the I/O",
+	"failover/decide*.go":         "a decision must be repeatable from its inputs",
+	"failover/decide/*.go":        "a decision must be repeatable from its inputs",
+	"internal/diskowner/*.go":     "every member must compute the same disk owner",
+	"failover/drbd/next.go":       "the next step must depend only on the observed state",
+	"failover/internal/plan/*.go": "the agent's next step must be reproducible from its inputs",
+	"watchdog/lease/*.go":         "the simulation must be able to supply the time",
+	"proxy/auth/scram*.go":        "the SCRAM exchange only computes on the peer's messages",
 }
 
 // impure lists the imports that pure files must not use. net/netip and log/slog are allowed, because they are

@@ -1,4 +1,4 @@
-package agent
+package plan
 
 import (
 	"fmt"
@@ -253,16 +253,16 @@ func (s Server) detached() bool {
 	return s.State == cluster.ServerStandby && s.Follows == "" && !s.Receiver && !s.ReceiverMayStart && !s.Replays
 }
 
-// promoteTries is the number of failed attempts after which a promotion is reported as failed. The agent
+// PromoteTries is the number of failed attempts after which a promotion is reported as failed. The agent
 // keeps trying nevertheless.
-const promoteTries = 3
+const PromoteTries = 3
 
 // finalFailure returns the error of the first of the given actions that has failed permanently in the
 // operation, or "".
 func (v View) finalFailure(operation uint64, actions ...Action) string {
 	for _, a := range actions {
 		t, ok := v.Tried[a]
-		if final := t.Final || a == ActionPromote && t.Count >= promoteTries; ok && final && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation}) {
+		if final := t.Final || a == ActionPromote && t.Count >= PromoteTries; ok && final && t.Err != "" && t.For == v.purpose(Step{Action: a, Operation: operation}) {
 			return fmt.Sprintf("%s: %s", a, t.Err)
 		}
 	}

@@ -1,4 +1,4 @@
-package agent
+package plan
 
 import (
 	"slices"
@@ -31,6 +31,23 @@ type Sender struct {
 	Counts        bool   // true if sync_state is sync or quorum
 	Address       string // address of the receiver
 	Identity      Identity
+}
+
+// Identity is the result of checking whether a replication connection really comes from the standby whose
+// slot or application_name it uses.
+type Identity uint8
+
+// These are the values of Identity.
+const (
+	IdentityVerified Identity = iota // the backend has the confirmed WAL, or the connection claims no backend
+	IdentityPending                  // verification has no result yet
+	IdentityDoubted                  // the connection confirms commits, and the backend has been unreachable for too long
+	IdentityRefuted                  // the connection does not come from the backend
+)
+
+// IsImpostor reports whether the connection is known or suspected not to come from the standby it claims to be.
+func (s *Sender) IsImpostor() bool {
+	return s.Identity == IdentityDoubted || s.Identity == IdentityRefuted
 }
 
 // TestWrite records a commit by the agent that was observed waiting for a synchronous standby.
@@ -92,20 +109,31 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	case v.Tested.ID != g.ID:
 		return GuaranteeStep{Test: true}
 	}
-	if v.confirmedBy(v.Tested.End) < g.Num {
+	if v.ConfirmedBy(v.Tested.End) < g.Num {
 		return GuaranteeStep{}
 	}
 	return GuaranteeStep{InForce: g.ID}
 }
 
-// confirmedBy counts the verified synchronous standbys that have flushed the WAL up to the given position.
-func (v GuaranteeView) confirmedBy(to cluster.LSN) (n int) {
+// ConfirmedBy counts the verified synchronous standbys that have flushed the WAL up to the given position.
+func (v GuaranteeView) ConfirmedBy(to cluster.LSN) (n int) {
 	for _, s := range v.Senders {
 		if s.Priority > 0 && s.Flush >= to && s.Identity == IdentityVerified {
 			n++
 		}
 	}
 	return n
+}
+
+// Replicated reports whether enough verified synchronous standbys have flushed the WAL up to the given
+// position. It also returns true if synchronous replication is off.
+func (v GuaranteeView) Replicated(to cluster.LSN) bool {
+	if v.Setting == "" && v.State.Guarantee == nil {
+		return true
+	}
+	// PostgreSQL has already accepted this value, so a parse error is not expected.
+	names, _ := cluster.ParseSyncNames(v.Setting)
+	return v.ConfirmedBy(to) >= max(1, names.Num)
 }
 
 // sendersAgree reports whether enough of the chosen standbys are connected and no other receiver can confirm
@@ -132,12 +160,12 @@ func (v GuaranteeView) chosen(s *Sender) bool {
 // serves reports whether the WAL sender s is connected to the given backend. It must use the backend's slot
 // and one of its accepted application names, and the identity check must not have doubted or refuted it.
 func (v GuaranteeView) serves(s *Sender, backend string) bool {
-	return s.Slot == slotName(backend) && v.hasAcceptedName(s, backend) && !s.impostor()
+	return s.Slot == SlotName(backend) && v.HasAcceptedName(s, backend) && !s.IsImpostor()
 }
 
-// hasAcceptedName reports whether s has an application_name under which backend may confirm commits. Like
+// HasAcceptedName reports whether s has an application_name under which backend may confirm commits. Like
 // PostgreSQL, it ignores case.
-func (v GuaranteeView) hasAcceptedName(s *Sender, backend string) bool {
+func (v GuaranteeView) HasAcceptedName(s *Sender, backend string) bool {
 	names := []string{backend}
 	if g := v.State.Guarantee; g != nil {
 		names = g.AcceptedNames(backend)
@@ -164,8 +192,8 @@ func (v GuaranteeView) Followers() []string {
 	return all
 }
 
-// stalled returns the backends that are connected but have stopped confirming WAL.
-func (v GuaranteeView) stalled() []string {
+// StalledStandbys returns the backends that are connected but have stopped confirming WAL.
+func (v GuaranteeView) StalledStandbys() []string {
 	var all []string
 	for i := range v.State.Backends {
 		name := v.State.Backends[i].Name
@@ -176,10 +204,10 @@ func (v GuaranteeView) stalled() []string {
 	return all
 }
 
-// stuckSenders returns the process IDs of the WAL senders that commits still wait for, although their stalled
+// StuckSenders returns the process IDs of the WAL senders that commits still wait for, although their stalled
 // standbys have been removed from synchronous_standby_names. Each WAL sender computes its own priority when
 // it reloads the setting, so a frozen sender keeps its old one.
-func (v GuaranteeView) stuckSenders() (pids []int) {
+func (v GuaranteeView) StuckSenders() (pids []int) {
 	g := v.State.Guarantee
 	if g == nil || !v.Primary || v.Setting != g.Setting() {
 		return nil

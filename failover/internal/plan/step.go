@@ -1,4 +1,4 @@
-package agent
+package plan
 
 // Action is the kind of a Step.
 type Action uint8

@@ -1,4 +1,4 @@
-package agent
+package plan
 
 import (
 	"fmt"
@@ -159,9 +159,9 @@ func (v View) staysStopped() bool {
 	return v.Stopped == StoppedByOperator && !v.Updated && !v.neededAsLastServer()
 }
 
-// streamAfterRewindTimeout is how long a rewound standby may run without streaming, while there is a primary,
+// StreamAfterRewindTimeout is how long a rewound standby may run without streaming, while there is a primary,
 // before the agent rebuilds it.
-const streamAfterRewindTimeout = 2 * time.Minute
+const StreamAfterRewindTimeout = 2 * time.Minute
 
 // Next returns the step that the agent should take next. It is level-triggered: once v shows the effect of a
 // step, Next stops returning that step.
@@ -193,7 +193,7 @@ func next(v View) Step {
 	if v.State == nil {
 		return wait("there is no cluster state yet")
 	}
-	b, fence := v.State.Backend(v.Backend), v.Managed && v.fenceDue()
+	b, fence := v.State.Backend(v.Backend), v.Managed && v.FenceDue()
 	switch {
 	case b == nil && !fence:
 		return wait("%s is not a backend of the cluster", v.Backend)
@@ -233,34 +233,34 @@ func (v View) isOtherCluster() bool {
 	return v.State.SystemID != 0 && v.Server.SystemID != 0 && v.Server.SystemID != v.State.SystemID && !v.Files.Marker
 }
 
-// setNow sets v.Now. If more than usual has passed since the last call, this process was suspended and had no
-// chance to contact the other members. setNow then restarts the countdown to fencing a primary that has no
+// SetNow sets v.Now. If more than usual has passed since the last call, this process was suspended and had no
+// chance to contact the other members. SetNow then restarts the countdown to fencing a primary that has no
 // majority (S7). Otherwise every such suspension would cause a failover.
-func (v *View) setNow(now time.Time, usual time.Duration) {
+func (v *View) SetNow(now time.Time, usual time.Duration) {
 	if !v.Now.IsZero() && now.Sub(v.Now) > usual && now.After(v.QuorumUntil) {
 		v.QuorumUntil = now
 	}
 	v.Now = now
 }
 
-// controlUnreadable reports whether the server is stopped and its control file could not be read. Its last
+// ControlUnreadable reports whether the server is stopped and its control file could not be read. Its last
 // role, and whether it shut down cleanly, are unknown then.
-func (s *Server) controlUnreadable() bool {
+func (s *Server) ControlUnreadable() bool {
 	return s.State == cluster.ServerStopped && !s.Clean && s.SystemID == 0
 }
 
-// controlUnreadable is like Server.controlUnreadable, but returns false once a rewind or an in-place rebuild
+// ControlUnreadable is like Server.ControlUnreadable, but returns false once a rewind or an in-place rebuild
 // has begun (Files.Marker), because that replaces the data anyway.
-func (v View) controlUnreadable() bool { return v.Server.controlUnreadable() && !v.Files.Marker }
+func (v View) controlUnreadable() bool { return v.Server.ControlUnreadable() && !v.Files.Marker }
 
-// fenceDue reports whether the local primary has to be fenced, that is, restarted as a standby. That is
+// FenceDue reports whether the local primary has to be fenced, that is, restarted as a standby. That is
 // necessary once this member has been without a majority for so long that the others may have promoted
 // another server (S7). Only the cluster's own primary is fenced, so that the data of an unrelated primary is
 // never mistaken for a standby's.
-func (v View) fenceDue() bool {
+func (v View) FenceDue() bool {
 	// A server on a DRBD disk (Disk.Shared) is never fenced, because DRBD itself blocks writes that a
 	// majority has not approved.
-	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.isPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
+	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.IsPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
 }
 
 // fenceAfter returns how long a primary may run without a majority. The time is at least StartWait if pgproxy
@@ -272,9 +272,9 @@ func (v View) fenceAfter() time.Duration {
 	return v.FenceAfter
 }
 
-// isPrimary reports whether this server is the cluster's primary according to the latest available
+// IsPrimary reports whether this server is the cluster's primary according to the latest available
 // information. That includes a candidate that has been promoted but is not yet recorded as the primary.
-func (v View) isPrimary() bool {
+func (v View) IsPrimary() bool {
 	if v.State.SystemID == 0 {
 		return v.Server.Timeline == v.PrimaryOf
 	}
@@ -508,8 +508,8 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 		return wait("the server is streaming from %s", v.State.Primary)
 	case s.LogGone:
 		return rebuildStep(v, v.State.Primary+" no longer has the WAL that this server needs")
-	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= streamAfterRewindTimeout:
-		return rebuildStep(v, fmt.Sprintf("the server was rewound and has not streamed for %v", streamAfterRewindTimeout))
+	case v.Files.Marker && !v.NotStreamingSince.IsZero() && v.Now.Sub(v.NotStreamingSince) >= StreamAfterRewindTimeout:
+		return rebuildStep(v, fmt.Sprintf("the server was rewound and has not streamed for %v", StreamAfterRewindTimeout))
 	}
 	return wait("the server is not streaming from %s yet", v.State.Primary)
 }
