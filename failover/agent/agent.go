@@ -42,7 +42,14 @@ type Agent struct {
 	files     files
 	disk      diskProbe
 	localConn persistentConn // connection for inspections and other short queries
-	archive   archiveKeeper
+
+	// Each topic owns its fields and methods. It reaches the server through a pointer back to the Agent.
+	slots       slotKeeper
+	archive     archiveKeeper
+	synchronous syncKeeper
+	problems    problemFinder
+
+	restoreCommand emptiedSettings // saved value of restore_command while the agent has disabled it
 
 	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
 	// nil.
@@ -56,13 +63,6 @@ type Agent struct {
 
 	savedLayout atomic.Pointer[layout] // paths and settings last read from the running server; never nil
 	local       atomic.Pointer[localReport]
-	// problems holds the problems that housekeeping last found on the server. It is nil until the first
-	// check.
-	problems   atomic.Pointer[[]cluster.LocalProblem]
-	syncReport atomic.Pointer[syncReport] // state of synchronous replication; nil until the first check
-	// impostors lists the replication connections that falsely claim to be one of the standbys. It is nil
-	// until the WAL senders have been checked.
-	impostors atomic.Pointer[[]foundImpostor]
 	// localWALEnd is the end of the WAL that a standby has on disk. It is nil until findWALEnd has determined
 	// that position.
 	localWALEnd atomic.Pointer[localWALEnd]
@@ -72,14 +72,9 @@ type Agent struct {
 	background      sync.WaitGroup  // background goroutines that Run waits for, such as checkpoints
 	runCtx          context.Context // context of Run, for the background goroutines
 	// stopCause holds a StopCause, the reason why the server is not running. saveStopCause writes it to disk.
-	stopCause        atomic.Uint32
-	restoreCommandMu sync.Mutex // held while restore_command of the running server is being changed
-	suspendMu        sync.Mutex // held while archiving is suspended to stop the server
-	stopCauseMu      sync.Mutex
-	// readOnly and remoteApply cache the values that the agent reports to the leader as
-	// cluster.Local.ReadOnly and RemoteApply. The periodic housekeeping run updates them.
-	readOnly, remoteApply atomic.Bool
-	readingFiles          atomic.Bool // true while an inspection reads the data directory, which may hang
+	stopCause    atomic.Uint32
+	stopCauseMu  sync.Mutex
+	readingFiles atomic.Bool // true while an inspection reads the data directory, which may hang
 	// inspectedDir is the data directory that the last inspection read.
 	inspectedDir atomic.Pointer[string]
 	// postmasterPID is the process ID of the postmaster that the last inspection found, or 0 if it found
@@ -90,34 +85,10 @@ type Agent struct {
 	// savedConfigSignature holds the names, sizes and modification times of the configuration files when they
 	// were last saved.
 	savedConfigSignature string
-	// missingPrerequisites lists the requirements for failover that the server did not meet at the last
-	// check.
-	missingPrerequisites   []string
-	prerequisitesCheckedAt time.Time
-	commitLevel            commitLevel
-	overrides              overrides
-	lastSettingProblems    []cluster.Problem // last successful result of settingProblems
 	// upPostmaster is the postmaster's process ID at the last housekeeping run, or 0 if the backend was not
 	// up.
 	upPostmaster int
-	unusedSlots  map[string]slotUse // inactive slots of a primary, by slot name
-	// externalSlotsInUse lists the replication slots of receivers outside the cluster that were active on the
-	// previous primary when it was last observed. A slot is removed from the list when it becomes active on
-	// this server.
-	externalSlotsInUse []string
-	// slotlessReceivers lists the receivers outside the cluster that streamed from the previous primary
-	// without a replication slot. lastStandbyAt is when this server was last seen running as a standby.
-	slotlessReceivers []string
-	lastStandbyAt     time.Time
-	replayProgress    replayProgress // how far a standby has replayed
-	// reportedArchiveDelay is the archiving delay that was last reported for a primary, or 0 if none is
-	// reported.
-	reportedArchiveDelay time.Duration
-	// missingWAL is the WAL position that a rewound server needs next and that its source has removed. The
-	// two fields after it record which postmaster has been waiting for that WAL, and since when.
-	missingWAL           cluster.LSN
-	missingWALPostmaster int64
-	missingWALSince      time.Time
+	missingWAL   missingWALWait
 }
 
 // localReport is the agent's report on its server, with the time of the inspection that it is based on.
@@ -164,7 +135,10 @@ func New(cfg Config, deps Deps) (*Agent, error) {
 		cfg: cfg, deps: deps, log: deps.Logger.With("backend", deps.Backend), metrics: m,
 		files: files{dir: filepath.Join(deps.DataDir, "agent")}, inspectRequests: make(chan chan struct{}),
 	}
-	a.disk.path, a.localConn.open, a.archive.a = a.dataDir, a.openLocalConn, a
+	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
+	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a = a, a, a, a
+	a.archive.suspended.file = a.files.path("archive_command.json")
+	a.restoreCommand.file, a.restoreCommand.only = a.files.path("restore_command.json"), "restore_command"
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
 	a.originalName.Store(new(string))
@@ -182,9 +156,9 @@ func (a *Agent) Local() *cluster.Local {
 	r := a.local.Load()
 	l := r.Local
 	l.Age = time.Since(r.at)
-	l.DiskHangs, l.WriteHangs, l.Storage, l.RemoteApply = a.disk.hangs(), a.disk.writeHangs(), a.disk.writeError(), a.remoteApply.Load()
+	l.DiskHangs, l.WriteHangs, l.Storage = a.disk.hangs(), a.disk.writeHangs(), a.disk.writeError()
 	if l.Server == cluster.ServerPrimary {
-		l.WALStalled, l.ReadOnly = a.disk.walStalled(), a.readOnly.Load()
+		l.WALStalled = a.disk.walStalled()
 	}
 	// Use the cached path, because resolving it may hang on the file system.
 	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
@@ -195,24 +169,17 @@ func (a *Agent) Local() *cluster.Local {
 	if r.progress != nil {
 		l.Progress, l.Detail = r.progress.get()
 	}
-	if found := a.problems.Load(); found != nil {
-		switch l.Server {
-		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
-			// Keep reporting the last known problems even if the server cannot be queried at the moment.
-			l.Problems = *found
-		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
-		}
-	}
-	a.addGuarantee(&l)
+	a.problems.report(&l)
+	a.synchronous.report(&l)
+	a.synchronous.addImpostors(&l)
 	l.WALDirectory = a.savedLayout.Load().WALDirectory
-	a.addImpostors(&l)
 	a.archive.report(&l)
 	return &l
 }
 
 // SuspectsWrites reports whether the agent has observed a condition that may prevent its server from writing.
 func (a *Agent) SuspectsWrites() bool {
-	return a.disk.writeError() != "" || a.local.Load().DiskSlow || a.readOnly.Load()
+	return a.disk.writeError() != "" || a.local.Load().DiskSlow || a.problems.readOnly.Load()
 }
 
 // Inspect inspects the server immediately and returns the updated report.
@@ -248,7 +215,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.runCtx, a.localConn.runCtx = ctx, ctx
 	defer a.localConn.shutdown()
 	defer a.background.Wait()
-	a.background.Go(func() { a.keepGuarantee(ctx) })
+	a.background.Go(func() { a.synchronous.run(ctx) })
 	a.background.Go(func() { a.archive.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
@@ -262,7 +229,7 @@ func (a *Agent) initialize() error {
 	}
 	// Delay the first check of prerequisites, so that a newly adopted standby gets its replication slot
 	// first.
-	a.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
+	a.problems.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
 	known, err := a.files.layout()
 	if err != nil {
 		return err
@@ -334,11 +301,11 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	if s.State != cluster.ServerPrimary && s.State != cluster.ServerStandby {
 		// The server accepts no connections, so restart the measurement of how long each slot has been
 		// unused.
-		a.unusedSlots = nil
+		a.slots.unused = nil
 		return false, nil
 	}
 	if a.deps.Managed {
-		err = a.updateSlots(ctx, s)
+		err = a.slots.update(ctx, s)
 	}
 	if slotsOnly {
 		return false, err
@@ -350,12 +317,12 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		err = errors.Join(err, a.reenableRestore(ctx))
 	}
 	err = errors.Join(err, a.saveLayout(s), forgetOwnOptions(a.dataDir()))
-	if state.Primary != "" && time.Since(a.prerequisitesCheckedAt) >= prerequisitesInterval {
-		a.logMissingPrerequisites(ctx)
+	if state.Primary != "" && time.Since(a.problems.prerequisitesCheckedAt) >= prerequisitesInterval {
+		a.problems.logMissingPrerequisites(ctx)
 	}
-	err = errors.Join(err, a.findProblems(ctx, &s))
+	err = errors.Join(err, a.problems.find(ctx, &s))
 	if a.deps.Managed && s.Streaming && source != nil && s.Follows == source.Name {
-		err = errors.Join(err, a.dropStaleSlots(ctx, source))
+		err = errors.Join(err, a.slots.dropStale(ctx, source))
 	}
 	if o := a.deps.Observations()[state.Primary]; a.deps.Managed && o.Ready && o.Role == cluster.RolePrimary {
 		err = errors.Join(err, a.matchSyncList(o.SyncNames))
@@ -364,7 +331,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
 		// The agent has disabled restore_command, but the archive may still have the WAL. Enable the command
 		// again before declaring the WAL lost.
-		if gone && exists(a.files.restoreCommandFile()) {
+		if gone && a.restoreCommand.pending() {
 			return false, errors.Join(err, a.reenableRestore(ctx))
 		}
 		return gone, errors.Join(err, checkErr)

@@ -56,6 +56,9 @@ type archiveKeeper struct {
 	// began. It is set once the WAL that the server left unarchived has been copied out of pg_wal.
 	formerPosition atomic.Pointer[archivePosition]
 	reported       atomic.Pointer[archiveReport]
+	// suspended holds the archive settings while archiving is suspended. It is locked while the server is
+	// being stopped for that purpose.
+	suspended emptiedSettings
 
 	// promoted is when the server was first seen as a new primary. It is zero unless the server still has to
 	// take over the unarchived WAL of earlier timelines.
@@ -130,7 +133,7 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	}
 	running := primary || l.Server == cluster.ServerStandby && l.Task == ""
 	if err == nil && running {
-		err = k.a.resumeArchiving(ctx)
+		err = k.resumeArchiving(ctx)
 	}
 	switch {
 	case err != nil, !running:
@@ -208,7 +211,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 			continue
 		}
 		k.a.log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
-		err = errors.Join(err, remove(filepath.Join(k.a.keptWALDir(), name)))
+		err = errors.Join(err, remove(filepath.Join(k.keptWALDir(), name)))
 	}
 	return kept, err
 }
@@ -281,7 +284,7 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	case k.backlogSince.IsZero():
 		k.backlogSince = time.Now()
 	case time.Since(k.backlogSince) >= backlogWait:
-		detail := fmt.Sprintf("files are waiting in %s: %s. Remove a file from there if the archive has an identical one", k.a.keptWALDir(), k.lastError)
+		detail := fmt.Sprintf("files are waiting in %s: %s. Remove a file from there if the archive has an identical one", k.keptWALDir(), k.lastError)
 		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
 	}
 	hole, err := k.openHole(ctx, v)
@@ -305,8 +308,8 @@ func (k *archiveKeeper) report(l *cluster.Local) {
 func (a *Agent) walDir() string { return filepath.Join(a.dataDir(), "pg_wal") }
 
 // statusFile returns the path of a file in archive_status; suffix is ".ready" or ".done".
-func (a *Agent) statusFile(name, suffix string) string {
-	return filepath.Join(a.walDir(), "archive_status", name+suffix)
+func (k *archiveKeeper) statusFile(name, suffix string) string {
+	return filepath.Join(k.a.walDir(), "archive_status", name+suffix)
 }
 
 // readyFiles returns the names of the files that are marked .ready for the archiver, oldest first.

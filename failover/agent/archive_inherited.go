@@ -135,7 +135,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	}
 	if len(names) > 0 {
 		k.a.log.Info("archiving WAL that the previous primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
-		err = errors.Join(err, syncDir(filepath.Dir(k.a.statusFile("", ".ready"))), k.wakeArchiver())
+		err = errors.Join(err, syncDir(filepath.Dir(k.statusFile("", ".ready"))), k.wakeArchiver())
 	}
 	if len(missing) > 0 {
 		text := fmt.Sprintf("WAL files %s to %s were missing on this server when it had to archive them", missing[0], missing[len(missing)-1])
@@ -151,28 +151,28 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 //
 // After a promotion, inherit marks the segments that the archive does need as ready again. A failure here is
 // only logged, because it must not keep the server down.
-func (a *Agent) markOldSegmentsDone() {
-	entries, err := os.ReadDir(a.walDir())
-	timeline, segment, archived := a.deps.State().Timeline, a.savedLayout.Load().Segment, a.archive.position.Load()
+func (k *archiveKeeper) markOldSegmentsDone() {
+	entries, err := os.ReadDir(k.a.walDir())
+	timeline, segment, archived := k.a.deps.State().Timeline, k.a.savedLayout.Load().Segment, k.position.Load()
 	for _, e := range entries {
 		name := e.Name()
 		f := parseWALFile(name, segment)
 		old := f.timeline < timeline || archived != nil && archived.Timeline == f.timeline && f.start < archived.To
-		if f.segment && f.timeline > 0 && old && !exists(a.statusFile(name, ".done")) && !exists(a.statusFile(name, ".ready")) {
-			err = errors.Join(err, os.WriteFile(a.statusFile(name, ".done"), nil, 0o600))
+		if f.segment && f.timeline > 0 && old && !exists(k.statusFile(name, ".done")) && !exists(k.statusFile(name, ".ready")) {
+			err = errors.Join(err, os.WriteFile(k.statusFile(name, ".done"), nil, 0o600))
 		}
 	}
 	if err != nil {
-		a.log.Warn("could not mark old WAL segments as archived; they may be archived again", "err", err)
+		k.a.log.Warn("could not mark old WAL segments as archived; they may be archived again", "err", err)
 	}
 }
 
 // markReady marks a file in pg_wal as ready for the archiver. PostgreSQL retains the file until it is
 // archived.
 func (k *archiveKeeper) markReady(name string) error {
-	err := os.WriteFile(k.a.statusFile(name, ".ready"), nil, 0o600)
+	err := os.WriteFile(k.statusFile(name, ".ready"), nil, 0o600)
 	if err == nil {
-		err = os.Remove(k.a.statusFile(name, ".done"))
+		err = os.Remove(k.statusFile(name, ".done"))
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("mark %s for the archiver: %w", name, err)
@@ -209,14 +209,14 @@ func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, in
 	}
 	r := rowReader{row: row}
 	failed, failedAt := r.text(), time.UnixMicro(int64(r.number()))
-	marked, err := os.Stat(k.a.statusFile(failed, ".ready"))
+	marked, err := os.Stat(k.statusFile(failed, ".ready"))
 	failing := err == nil && failedAt.After(marked.ModTime())
 	if failing {
 		k.lastError = "archiving fails (see the server log)"
 	}
 	if failing && slices.Contains(inherited, failed) {
 		k.failedAt[failed] = time.Now()
-		return errors.Join(k.a.keepForArchive([]string{failed}, v.segmentSize), k.wakeArchiver())
+		return errors.Join(k.keepForArchive([]string{failed}, v.segmentSize), k.wakeArchiver())
 	}
 	kept, err := k.dropArchived(ctx, v)
 	if i := k.nextDue(kept); i >= 0 && !failing && len(inherited) == 0 {
@@ -234,14 +234,14 @@ func (k *archiveKeeper) nextDue(kept []string) int {
 // handToArchiver moves a WAL file from keptWALDir back into pg_wal for the archiver. It marks the file as
 // ready first, so that no checkpoint removes it.
 func (k *archiveKeeper) handToArchiver(name string) error {
-	kept, placed := filepath.Join(k.a.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
+	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
 	err := k.markReady(name)
 	if err == nil && !exists(placed) {
 		err = copyToDisk(kept, placed)
 	}
 	// Mark the file again, because the archiver removes a .ready file whose WAL file does not exist.
 	if err == nil {
-		err = errors.Join(k.markReady(name), syncDir(filepath.Dir(k.a.statusFile("", ".ready"))))
+		err = errors.Join(k.markReady(name), syncDir(filepath.Dir(k.statusFile("", ".ready"))))
 	}
 	if err != nil {
 		return err

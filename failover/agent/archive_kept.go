@@ -34,57 +34,57 @@ const (
 
 // keepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
 // logged, so that a full disk does not keep a standby down.
-func (a *Agent) keepUnarchived(ctx context.Context) {
-	dir := a.dataDir()
+func (k *archiveKeeper) keepUnarchived(ctx context.Context) {
+	dir := k.a.dataDir()
 	ready := readyFiles(dir)
 	// Copy nothing after a rewind or a base backup, because the files in pg_wal may then come from another
 	// server. There is also nothing to do if the server does not archive.
-	if a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && a.archive.position.Load() == nil {
+	if k.a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
 		return
 	}
-	c, err := a.readControl(ctx)
+	c, err := k.a.readControl(ctx)
 	if err != nil || !c.wasPrimary() {
 		return
 	}
 	// This server was a second primary in a split brain. The cluster has different WAL under the same
 	// timeline number, so this server's files must not be archived.
-	if a.deps.State().WasSplitBrain(c.timeline, a.deps.Backend) {
+	if k.a.deps.State().WasSplitBrain(c.timeline, k.a.deps.Backend) {
 		return
 	}
-	if err := a.keepForArchive(ready, c.segmentSize); err != nil {
-		a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
+	if err := k.keepForArchive(ready, c.segmentSize); err != nil {
+		k.a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
 	left := archivePosition{SystemID: c.systemID, Archived: cluster.Archived{Timeline: c.timeline, From: math.MaxUint64}}
-	if p := a.archive.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
+	if p := k.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
 		left.From = p.From
 	}
-	a.archive.formerPosition.Store(&left)
-	if err := writeJSON(a.files.archiveLeft(), left); err != nil {
-		a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
+	k.formerPosition.Store(&left)
+	if err := writeJSON(k.a.files.archiveLeft(), left); err != nil {
+		k.a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
-		a.log.Info("saved unarchived WAL for later archiving", "in", a.keptWALDir(), "files", len(ready))
+		k.a.log.Info("saved unarchived WAL for later archiving", "in", k.keptWALDir(), "files", len(ready))
 	}
 }
 
 // keepForArchive copies the named files from pg_wal to keptWALDir and marks the originals as archived. size
 // is the maximum size of one file.
-func (a *Agent) keepForArchive(names []string, size uint64) error {
+func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
 	}
-	to := a.keptWALDir()
+	to := k.keptWALDir()
 	if err := checkDiskSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
 		err := os.MkdirAll(to, 0o700)
 		if err == nil {
-			err = copyToDisk(filepath.Join(a.walDir(), name), filepath.Join(to, name))
+			err = copyToDisk(filepath.Join(k.a.walDir(), name), filepath.Join(to, name))
 		}
 		if err == nil {
-			err = os.Rename(a.statusFile(name, ".ready"), a.statusFile(name, ".done"))
+			err = os.Rename(k.statusFile(name, ".ready"), k.statusFile(name, ".done"))
 		}
 		if err != nil {
 			return fmt.Errorf("keep %s for the archive: %w", name, err)
@@ -95,11 +95,11 @@ func (a *Agent) keepForArchive(names []string, size uint64) error {
 
 // keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
 // pg_wal, until they are archived.
-func (a *Agent) keptWALDir() string {
-	if dir := a.dataDir(); a.checkSiblingDir(dir) == nil {
+func (k *archiveKeeper) keptWALDir() string {
+	if dir := k.a.dataDir(); k.a.checkSiblingDir(dir) == nil {
 		return dir + unarchivedSuffix
 	}
-	return a.files.path("unarchived")
+	return k.a.files.path("unarchived")
 }
 
 func copyToDisk(from, to string) error {
@@ -134,7 +134,7 @@ func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
 // discarded. It returns the files that still have to be archived, oldest first. The cluster state must have a
 // primary.
 func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
-	dir := k.a.keptWALDir()
+	dir := k.keptWALDir()
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -192,7 +192,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 			continue
 		}
 		k.a.log.Info("archived a saved WAL file", "file", name)
-		if err := remove(filepath.Join(k.a.keptWALDir(), name)); err != nil {
+		if err := remove(filepath.Join(k.keptWALDir(), name)); err != nil {
 			return err
 		}
 		kept = slices.Delete(kept, i, i+1)
@@ -206,12 +206,12 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	if command == "" || command == "(disabled)" {
 		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
 	}
-	placed, ready := filepath.Join(k.a.walDir(), name), k.a.statusFile(name, ".ready")
+	placed, ready := filepath.Join(k.a.walDir(), name), k.statusFile(name, ".ready")
 	if !exists(placed) {
 		defer func() { err = errors.Join(err, remove(placed)) }()
 	}
 	defer func() { err = errors.Join(err, remove(ready)) }()
-	if err := errors.Join(copyToDisk(filepath.Join(k.a.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	if err := errors.Join(copyToDisk(filepath.Join(k.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)

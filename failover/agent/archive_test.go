@@ -74,7 +74,7 @@ func (w archiveWorld) loseH1() {
 		// Restart the agent to trigger housekeeping, which advances the slots.
 		h2.stop()
 		h2.run()
-		h2.wait("its slots are kept up", func(*cluster.Local) bool { return h2.agent.problems.Load() != nil })
+		h2.wait("its slots are kept up", func(*cluster.Local) bool { return h2.agent.problems.found.Load() != nil })
 	}
 	h1.stop()
 	h1.killServer(w.t)
@@ -91,20 +91,20 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
 	w.loseH1()
 	err := copyToDisk(filepath.Join(h1.agent.walDir(), names[0]), filepath.Join(w.dir, names[0]))
-	if err = errors.Join(err, os.Rename(h1.agent.statusFile(names[0], ".ready"), h1.agent.statusFile(names[0], ".done"))); err != nil {
+	if err = errors.Join(err, os.Rename(h1.agent.archive.statusFile(names[0], ".ready"), h1.agent.archive.statusFile(names[0], ".done"))); err != nil {
 		t.Fatal(err)
 	}
 	w.outage(false)
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
-	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.keptWALDir(), names[0])) })
+	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.archive.keptWALDir(), names[0])) })
 	if refused := parseWALFile(names[0], h2.agent.savedLayout.Load().Segment).start; l.Archived.To > refused || len(l.Problems) > 0 {
 		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
 	}
 	h1.run()
 	for _, h := range w.hosts {
 		h.wait("no WAL is kept", func(l *cluster.Local) bool {
-			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.keptWALDir())
+			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.archive.keptWALDir())
 		})
 	}
 }
@@ -141,7 +141,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h1.run()
 	w.awaitArchived(h1, lacked)
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
-	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.keptWALDir()) })
+	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.archive.keptWALDir()) })
 
 	// pg_rewind has left the segment with the fork in pg_wal. A checkpoint on a primary would archive it.
 	h1.waitStreaming("h2")

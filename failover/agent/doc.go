@@ -43,7 +43,7 @@
 //	login           nothing                    a query, one at a time      the server responds; at most 10 s
 //	step            the running task           Run, one at a time          the step is done, or Run cancels it
 //	housekeeping    slots, the saved layout    Run, one at a time          it is done; at most 10 s
-//	keepGuarantee   synchronous_standby_names  ticks, State                ctx ends
+//	syncKeeper      synchronous_standby_names  ticks, State                ctx ends
 //	archiveKeeper   kept WAL, archive position ticks, State                ctx ends
 //	checkpoint      nothing                    a promotion                 it is done, or ctx ends
 //	pg_ctl          nothing                    a start                     pg_ctl exits, possibly after Run

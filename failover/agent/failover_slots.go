@@ -17,21 +17,21 @@ import (
 const staleSlots = `SELECT slot_name FROM pg_replication_slots r WHERE slot_type = 'logical' AND NOT active
 	AND (to_jsonb(r) ->> 'failover')::boolean AND NOT (to_jsonb(r) ->> 'synced')::boolean`
 
-// dropStaleSlots drops each failover slot of this former primary once the current primary has a slot of the
+// dropStale drops each failover slot of this former primary once the current primary has a slot of the
 // same name at the same or a later position.
-func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) error {
-	rows, err := queryRows(ctx, &a.localConn, staleSlots)
+func (k *slotKeeper) dropStale(ctx context.Context, source *cluster.Backend) error {
+	rows, err := queryRows(ctx, &k.a.localConn, staleSlots)
 	if len(rows) == 0 || err != nil {
 		return err
 	}
-	conn, err := a.connectTo(ctx, source, false)
+	conn, err := k.a.connectTo(ctx, source, false)
 	if err != nil {
 		return err
 	}
 	defer closeConn(conn)
 	for _, row := range rows {
 		name := sqlquote.Literal(row[0])
-		own, err := query(ctx, &a.localConn, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = "+name)
+		own, err := query(ctx, &k.a.localConn, "SELECT confirmed_flush_lsn FROM pg_replication_slots WHERE slot_name = "+name)
 		if err != nil {
 			return fmt.Errorf("read replication slot %s: %w", row[0], err)
 		}
@@ -43,10 +43,10 @@ func (a *Agent) dropStaleSlots(ctx context.Context, source *cluster.Backend) err
 			// The consumer may still need the changes that only the local slot retains.
 			continue
 		}
-		if _, err := query(ctx, &a.localConn, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
+		if _, err := query(ctx, &k.a.localConn, "SELECT pg_drop_replication_slot("+name+")"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)
 		}
-		a.log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
+		k.a.log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
 	}
 	return nil
 }

@@ -57,7 +57,6 @@ func (f files) syncNames() string         { return f.path("synchronous_standby_n
 func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
 func (f files) archivePosition() string   { return f.path("archive_position.json") }
 func (f files) archiveLeft() string       { return f.path("archive_left.json") }
-func (f files) suspension() string        { return f.path("archive_command.json") }
 func (f files) archiveHole() string       { return f.path("archive_hole.json") }
 func (f files) configurationCopy() string { return f.path("configuration") }
 

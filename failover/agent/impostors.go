@@ -290,17 +290,17 @@ func (f foundImpostor) text() string {
 // watchImpostors checks that each replication connection of a primary comes from the standby that it claims
 // to be, and reports those that do not. If a connection is proven false and occupies the slot of a standby,
 // watchImpostors terminates it.
-func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
-	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return a.standbyStatus(ctx, v.State, backend) })
-	a.reportImpostors(w)
+func (k *syncKeeper) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
+	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return k.standbyStatus(ctx, v.State, backend) })
+	k.reportImpostors(w)
 	for i := range v.Senders {
 		s := &v.Senders[i]
 		if s.Identity != IdentityRefuted || plan.IsExternalSlot(s.Slot) {
 			continue
 		}
-		a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
+		k.a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
-		if _, err := queryRows(ctx, &a.localConn, end); err != nil {
+		if _, err := queryRows(ctx, &k.a.localConn, end); err != nil {
 			return fmt.Errorf("terminate the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}
@@ -309,21 +309,21 @@ func (a *Agent) watchImpostors(ctx context.Context, w *impostorWatch, v *Guarant
 
 // reportImpostors stores the replication connections that falsely claim to be a standby, for the agent's
 // report. It notifies the leader if the list has changed.
-func (a *Agent) reportImpostors(w *impostorWatch) {
+func (k *syncKeeper) reportImpostors(w *impostorWatch) {
 	var now []foundImpostor
 	for _, backend := range slices.Sorted(maps.Keys(w.found)) {
 		now = append(now, w.found[backend])
 	}
-	before := a.impostors.Swap(&now)
+	before := k.impostors.Swap(&now)
 	if before == nil || !slices.EqualFunc(*before, now, func(x, y foundImpostor) bool { return x.Impostor == y.Impostor }) {
-		a.deps.Nudge()
+		k.a.deps.Nudge()
 	}
 }
 
 // addImpostors adds the replication connections that falsely claim to be a standby to the report l, along
 // with a problem that describes them.
-func (a *Agent) addImpostors(l *cluster.Local) {
-	found := a.impostors.Load()
+func (k *syncKeeper) addImpostors(l *cluster.Local) {
+	found := k.impostors.Load()
 	if found == nil || len(*found) == 0 {
 		return
 	}
@@ -340,26 +340,26 @@ func (a *Agent) addImpostors(l *cluster.Local) {
 
 // standbyStatus queries a backend for the end of its WAL. If the query fails, it derives a lower limit from
 // this member's last probe of the backend and from the last report of the backend's agent.
-func (a *Agent) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
-	answer := a.queryStandby(ctx, state.Backend(backend))
+func (k *syncKeeper) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
+	answer := k.queryStandby(ctx, state.Backend(backend))
 	if answer.err == nil {
 		return answer
 	}
-	if o := a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
+	if o := k.a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
 		if answer.walEnd = o.LSN; o.Streaming {
 			answer.streamed = o.LSN
 		}
 	}
-	if l := a.agentReports(ctx)[backend]; l != nil {
+	if l := k.a.agentReports(ctx)[backend]; l != nil {
 		answer.walEnd, answer.streamed = max(answer.walEnd, l.Streamed), max(answer.streamed, l.Streamed)
 	}
 	return answer
 }
 
-func (a *Agent) queryStandby(ctx context.Context, b *cluster.Backend) standbyStatus {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+func (k *syncKeeper) queryStandby(ctx context.Context, b *cluster.Backend) standbyStatus {
+	ctx, cancel := context.WithTimeout(ctx, k.a.cfg.Timeout)
 	defer cancel()
-	conn, err := a.connectTo(ctx, b, false)
+	conn, err := k.a.connectTo(ctx, b, false)
 	if err != nil {
 		return standbyStatus{err: err}
 	}

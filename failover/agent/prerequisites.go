@@ -338,12 +338,12 @@ func isUnreachable(err error) bool {
 }
 
 // logMissingPrerequisites checks the prerequisites and logs each missing one when it first appears.
-func (a *Agent) logMissingPrerequisites(ctx context.Context) {
-	now := a.Lacks(ctx)
+func (f *problemFinder) logMissingPrerequisites(ctx context.Context) {
+	now := f.a.Lacks(ctx)
 	for _, text := range now {
-		if !slices.Contains(a.missingPrerequisites, text) {
-			a.log.Warn("a prerequisite for failover is missing", "what", text)
+		if !slices.Contains(f.missingPrerequisites, text) {
+			f.a.log.Warn("a prerequisite for failover is missing", "what", text)
 		}
 	}
-	a.missingPrerequisites, a.prerequisitesCheckedAt = now, time.Now()
+	f.missingPrerequisites, f.prerequisitesCheckedAt = now, time.Now()
 }

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -45,92 +46,130 @@ const (
 	replayStallThreshold = 2 * time.Minute
 )
 
-// findProblems detects the problems of the running server that no step of the agent resolves, and stores them
+// problemFinder detects the problems of the local server that need an operator.
+type problemFinder struct {
+	a *Agent
+
+	// found holds the problems that housekeeping last found on the server. It is nil until the first
+	// check.
+	found atomic.Pointer[[]cluster.LocalProblem]
+	// readOnly and remoteApply cache the values that the agent reports to the leader as
+	// cluster.Local.ReadOnly and RemoteApply. The periodic housekeeping run updates them.
+	readOnly, remoteApply atomic.Bool
+
+	// Only the housekeeping goroutine uses the fields below.
+	// missingPrerequisites lists the requirements for failover that the server did not meet at the last
+	// check.
+	missingPrerequisites   []string
+	prerequisitesCheckedAt time.Time
+	commitLevel            commitLevel
+	overrides              overrides
+	lastSettingProblems    []cluster.Problem // last successful result of settingProblems
+	replayProgress         replayProgress    // how far a standby has replayed
+	// reportedArchiveDelay is the archiving delay that was last reported for a primary, or 0 if none is
+	// reported.
+	reportedArchiveDelay time.Duration
+}
+
+// report adds the results of the last check to the report l.
+func (f *problemFinder) report(l *cluster.Local) {
+	l.RemoteApply, l.ReadOnly = f.remoteApply.Load(), l.Server == cluster.ServerPrimary && f.readOnly.Load()
+	if found := f.found.Load(); found != nil {
+		switch l.Server {
+		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
+			// Keep reporting the last known problems even if the server cannot be queried at the moment.
+			l.Problems = *found
+		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
+		}
+	}
+}
+
+// find detects the problems of the running server that no step of the agent resolves, and stores them
 // for the report.
-func (a *Agent) findProblems(ctx context.Context, s *inspection) error {
+func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	primary := s.State == cluster.ServerPrimary
 	var all []cluster.LocalProblem
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, _ := fullDisks(tablespaces(a.dataDir()))
+	full, _ := fullDisks(tablespaces(f.a.dataDir()))
 	// Report a full tablespace here, because the test writes that detect other write failures do not touch
 	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
-	if _, filling := fullDisks(serverDirs(a.dataDir())); filling != "" {
+	if _, filling := fullDisks(serverDirs(f.a.dataDir())); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
-		row, err := query(ctx, &a.localConn, problemQuery)
+		row, err := query(ctx, &f.a.localConn, problemQuery)
 		if err != nil {
 			return fmt.Errorf("check the server for problems: %w", err)
 		}
 		r := rowReader{row: row}
-		if a.readOnly.Store(r.text() == "t"); a.readOnly.Load() && full == "" {
+		if f.readOnly.Store(r.text() == "t"); f.readOnly.Load() && full == "" {
 			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
 		}
 		names, waiting := r.text(), r.number()
 		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
-		if waiting > 0 && tooFewStandbys(names, a.deps.State().NotDown(standbys)) {
+		if waiting > 0 && tooFewStandbys(names, f.a.deps.State().NotDown(standbys)) {
 			add(cluster.ProblemCommitsWait, names)
 		}
-		if lost := a.lostReceivers(); len(lost) > 0 {
+		if lost := f.a.slots.lostReceivers(); len(lost) > 0 {
 			add(cluster.ProblemReceiverLost, strings.Join(lost, ", "))
 		}
-		status := filepath.Join(a.dataDir(), "pg_wal", "archive_status")
+		status := filepath.Join(f.a.dataDir(), "pg_wal", "archive_status")
 		file, waited := r.text(), time.Duration(0)
 		// Ignore the delay during the first 30 seconds after a start, while the archiver catches up on older
 		// files.
 		if r.text() == "t" {
 			waited = oldestReadyAge(status)
 		}
-		a.reportedArchiveDelay = delayToReport(a.reportedArchiveDelay, waited)
+		f.reportedArchiveDelay = delayToReport(f.reportedArchiveDelay, waited)
 		// Do not report an archiving failure for a file of an earlier timeline. archiveKeeper retries such
 		// files, and reports them itself if the failure persists.
-		inherited := a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
+		inherited := f.a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
 		if !inherited && exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
-		} else if a.reportedArchiveDelay > 0 {
-			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", a.reportedArchiveDelay.Minutes()))
+		} else if f.reportedArchiveDelay > 0 {
+			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", f.reportedArchiveDelay.Minutes()))
 		}
-	} else if why, err := a.whyNoReplay(ctx, s); err != nil {
+	} else if why, err := f.whyNoReplay(ctx, s); err != nil {
 		return fmt.Errorf("check the server for problems: %w", err)
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	row, err := query(ctx, &a.localConn, settingsQuery)
+	row, err := query(ctx, &f.a.localConn, settingsQuery)
 	if err != nil {
 		return fmt.Errorf("check the server for problems: %w", err)
 	}
-	a.remoteApply.Store(row[1] == "t")
+	f.remoteApply.Store(row[1] == "t")
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
-	found, err := a.settingProblems(ctx)
+	found, err := f.settingProblems(ctx)
 	// Update the list of problematic settings only if the check succeeded. Otherwise keep reporting the
 	// previous list.
 	if err == nil {
-		a.lastSettingProblems = found
+		f.lastSettingProblems = found
 	}
-	for _, p := range a.lastSettingProblems {
+	for _, p := range f.lastSettingProblems {
 		add(p.Kind, p.Detail)
 	}
-	if len(a.missingPrerequisites) > 0 {
-		add(cluster.ProblemUnprepared, strings.Join(a.missingPrerequisites, "; "))
+	if len(f.missingPrerequisites) > 0 {
+		add(cluster.ProblemUnprepared, strings.Join(f.missingPrerequisites, "; "))
 	}
-	a.problems.Store(&all)
+	f.found.Store(&all)
 	return err
 }
 
 // settingProblems finds the settings that weaken synchronous replication, and those that the command line overrides.
-func (a *Agent) settingProblems(ctx context.Context) ([]cluster.Problem, error) {
-	overridden, err := a.overriddenSettings(ctx, &a.overrides)
+func (f *problemFinder) settingProblems(ctx context.Context) ([]cluster.Problem, error) {
+	overridden, err := f.a.overriddenSettings(ctx, &f.overrides)
 	if err != nil {
 		return nil, err
 	}
-	found, err := a.durabilityProblems(ctx, &a.localConn, &a.commitLevel, false)
+	found, err := f.a.durabilityProblems(ctx, &f.a.localConn, &f.commitLevel, false)
 	if overridden != "" {
 		found = append(found, cluster.Problem{Kind: cluster.ProblemCommandLine, Detail: overridden})
 	}
@@ -176,23 +215,23 @@ type replayProgress struct {
 
 // whyNoReplay returns the reason why a standby has not replayed its WAL for replayStallThreshold. It returns
 // "" if replay is progressing, has nothing to do, or waits because of recovery_min_apply_delay.
-func (a *Agent) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
-	row, err := query(ctx, &a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
+func (f *problemFinder) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
+	row, err := query(ctx, &f.a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
 	if err != nil {
 		return "", err
 	}
 	paused := row[1] == "t"
-	if row[0] != a.replayProgress.position || s.waitsForWAL || row[2] == "t" {
-		a.replayProgress = replayProgress{row[0], time.Now()}
+	if row[0] != f.replayProgress.position || s.waitsForWAL || row[2] == "t" {
+		f.replayProgress = replayProgress{row[0], time.Now()}
 	}
-	if time.Since(a.replayProgress.since) < replayStallThreshold {
+	if time.Since(f.replayProgress.since) < replayStallThreshold {
 		return "", nil
 	}
 	if paused {
 		return "an operator has paused that, and pg_wal_replay_resume() ends it", nil
 	}
-	if sessions := a.Blockers(ctx); sessions != "" {
+	if sessions := f.a.Blockers(ctx); sessions != "" {
 		return "replay is blocked by these sessions: " + sessions, nil
 	}
 	return "its log may say why", nil

@@ -37,11 +37,11 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.reserveRecordedTimeline(); err != nil {
 		return err
 	}
-	a.markOldSegmentsDone()
+	a.archive.markOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
 		// Promote even if the command line prevents setting synchronous_standby_names. A primary without the
 		// chosen synchronous standbys is better than no primary.
-		if err := a.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
+		if err := a.synchronous.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
 			a.log.Warn("promoting anyway; commits will not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)

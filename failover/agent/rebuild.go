@@ -101,7 +101,7 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
-	a.keepUnarchived(ctx)
+	a.archive.keepUnarchived(ctx)
 	if err := a.moveIntoPlace(s); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 		return rebuildPlan{}, err
 	}
 	// Creating the slot also tests the replication login, without which the rebuilt server could not stream.
-	return p, a.createSlot(ctx, source)
+	return p, a.slots.create(ctx, source)
 }
 
 // firstWALDirectory returns the WAL directory for the first base backup on this host. If the source keeps its
@@ -202,7 +202,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 	if err != nil {
 		return "", fmt.Errorf("recreate replication slot %s on %s: %w", slot, source.Name, err)
 	}
-	return slot, a.createSlot(ctx, source)
+	return slot, a.slots.create(ctx, source)
 }
 
 // useSlot sets primary_slot_name on the running server; "" selects no slot. If the server does not respond,
@@ -344,7 +344,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	a.keepUnarchived(ctx)
+	a.archive.keepUnarchived(ctx)
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
@@ -526,7 +526,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
-	a.keepUnarchived(ctx)
+	a.archive.keepUnarchived(ctx)
 	s.Phase = swapMoving
 	if err := a.files.setSwap(s); err != nil {
 		return err

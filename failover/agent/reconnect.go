@@ -40,7 +40,7 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 		if err := change(); err != nil {
 			return err
 		}
-		a.logReplacedSlot(before.slot, err)
+		a.slots.logReplaced(before.slot, err)
 		return nil
 	}
 	if err != nil {
@@ -53,7 +53,7 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	if err != nil {
 		return fmt.Errorf("wait for another standby to finish reconnecting: %w", err)
 	}
-	replaced, err := a.findReplacedSlot(ctx, lockConn, before)
+	replaced, err := a.slots.findReplaced(ctx, lockConn, before)
 	if err != nil {
 		return err
 	}
@@ -64,10 +64,10 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	defer cancel()
 	if err := a.awaitStreaming(bounded, lockConn, a.slotOn(source), before.pid); err != nil {
 		a.log.Warn("the standby has not resumed streaming yet", "from", source.Name, "err", err)
-		a.logReplacedSlot(before.slot, err)
+		a.slots.logReplaced(before.slot, err)
 		return nil
 	}
-	a.logReplacedSlot(before.slot, dropReplacedSlot(bounded, lockConn, replaced))
+	a.slots.logReplaced(before.slot, dropReplacedSlot(bounded, lockConn, replaced))
 	return nil
 }
 

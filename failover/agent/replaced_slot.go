@@ -19,10 +19,10 @@ import (
 
 var errNotProven = errors.New("pgproxy cannot rule out that another client uses the replication slot")
 
-// findReplacedSlot returns the replication slot that this standby used before pgproxy adopted it, so that the
+// findReplaced returns the replication slot that this standby used before pgproxy adopted it, so that the
 // slot can be dropped. conn is a connection to the server that has the slot. It returns "" if the standby
 // already uses one of pgproxy's slots, or if the slot cannot be attributed to this standby with certainty.
-func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiver) (string, error) {
+func (k *slotKeeper) findReplaced(ctx context.Context, conn execer, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, plan.SlotPrefix) {
 		return "", nil
 	}
@@ -38,7 +38,7 @@ func (a *Agent) findReplacedSlot(ctx context.Context, conn execer, before receiv
 	return before.slot, nil
 }
 
-// dropReplacedSlot waits until the slot that findReplacedSlot returned is inactive, and then drops it.
+// dropReplacedSlot waits until the slot that slotKeeper.findReplaced returned is inactive, and then drops it.
 func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	if slot == "" {
 		return errNotProven
@@ -55,16 +55,16 @@ func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
 	return err
 }
 
-// logReplacedSlot logs whether the standby's previous slot was dropped. err is the reason why it was not.
-func (a *Agent) logReplacedSlot(slot string, err error) {
+// logReplaced logs whether the standby's previous slot was dropped. err is the reason why it was not.
+func (k *slotKeeper) logReplaced(slot string, err error) {
 	switch {
 	case slot == "", strings.HasPrefix(slot, plan.SlotPrefix):
 		// There is nothing to log if the standby used no slot or one of pgproxy's own, which the agents
 		// maintain.
 	case err == nil:
-		a.log.Info("dropped the standby's previous replication slot", "slot", slot)
+		k.a.log.Info("dropped the standby's previous replication slot", "slot", slot)
 	default:
-		a.log.Warn("the standby's previous replication slot was not dropped, and retains WAL until you drop it",
+		k.a.log.Warn("the standby's previous replication slot was not dropped, and retains WAL until you drop it",
 			"slot", slot, "drop", "SELECT pg_drop_replication_slot("+sqlquote.Literal(slot)+")", "err", err)
 	}
 }

@@ -71,7 +71,7 @@ func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change f
 	if !streams && a.commitsMayWait(source) {
 		return change()
 	}
-	if err := a.reserveSlot(ctx, source); err != nil && streams {
+	if err := a.slots.reserve(ctx, source); err != nil && streams {
 		return fmt.Errorf("the standby keeps its current connection, because a new one would fail: %w", err)
 	}
 	if !streams {

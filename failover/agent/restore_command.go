@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -26,13 +25,8 @@ import (
 // restart.
 const reloadsRestoreCommand = 140000
 
-// savedSetting is the value that a setting had in postgresql.auto.conf before the agent emptied it.
-type savedSetting struct {
-	Set   bool   `json:"set"` // false if postgresql.auto.conf did not contain the setting
-	Value string `json:"value,omitempty"`
-}
-
-func (f files) restoreCommandFile() string { return f.path("restore_command.json") }
+// noRestoreCommand is the setting that disables restore_command.
+var noRestoreCommand = []setting{{"restore_command", ""}}
 
 // startWithArchive starts the server as a standby. If that fails, it empties restore_command and removes the
 // history files of newer timelines. If that changed anything, it tries once more.
@@ -76,39 +70,25 @@ func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 	if err != nil || command == "" {
 		return false, err
 	}
-	if err := a.saveRestoreCommand(); err != nil {
+	if err := a.restoreCommand.save(a.dataDir(), noRestoreCommand); err != nil {
 		return false, err
 	}
-	return true, writeSettings(a.dataDir(), []setting{{"restore_command", ""}})
-}
-
-// saveRestoreCommand records the value of restore_command before the agent empties it.
-func (a *Agent) saveRestoreCommand() error {
-	// Keep the existing record, because the agent may already have emptied the setting.
-	if exists(a.files.restoreCommandFile()) {
-		return nil
-	}
-	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
-	if err != nil {
-		return err
-	}
-	value, set := altered["restore_command"]
-	return writeJSON(a.files.restoreCommandFile(), savedSetting{set, value})
+	return true, writeSettings(a.dataDir(), noRestoreCommand)
 }
 
 // disableRestore empties restore_command of the running standby. A command that is already running is not
 // affected. Before PostgreSQL 14, the change takes effect only after a restart.
 func (a *Agent) disableRestore(ctx context.Context) error {
-	a.restoreCommandMu.Lock()
-	defer a.restoreCommandMu.Unlock()
+	a.restoreCommand.Lock()
+	defer a.restoreCommand.Unlock()
 	row, err := query(ctx, &a.localConn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
-	if err := a.saveRestoreCommand(); err != nil {
+	if err := a.restoreCommand.save(a.dataDir(), noRestoreCommand); err != nil {
 		return err
 	}
-	return a.alterSystem(ctx, []setting{{"restore_command", ""}})
+	return a.alterSystem(ctx, noRestoreCommand)
 }
 
 // disableRestoreForSwitchover empties restore_command of a streaming standby before the primary stops. The
@@ -125,21 +105,12 @@ func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 // reenableRestore restores restore_command on the running server if the agent has emptied it. It does nothing
 // during a failover or switchover.
 func (a *Agent) reenableRestore(ctx context.Context) error {
-	a.restoreCommandMu.Lock()
-	defer a.restoreCommandMu.Unlock()
-	was, err := readJSON[savedSetting](a.files.restoreCommandFile())
-	if was == nil || err != nil || a.deps.State().Operation != nil {
-		return err
+	a.restoreCommand.Lock()
+	defer a.restoreCommand.Unlock()
+	if a.deps.State().Operation != nil {
+		return nil
 	}
-	if was.Set {
-		err = a.alterSystem(ctx, []setting{{"restore_command", was.Value}})
-	} else {
-		err = a.alterSystem(ctx, nil, "restore_command")
-	}
-	if err != nil {
-		return fmt.Errorf("re-enable restore_command: %w", err)
-	}
-	return remove(a.files.restoreCommandFile())
+	return a.restoreCommand.restore(func(set []setting, reset ...string) error { return a.alterSystem(ctx, set, reset...) })
 }
 
 // killHungRestore kills a restore_command that has been running for restoreCommandTimeout. That also shuts

@@ -100,7 +100,7 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	if err := a.runCrashRecovery(ctx); err != nil {
 		return err
 	}
-	a.keepUnarchived(ctx)
+	a.archive.keepUnarchived(ctx)
 	// A dry run reveals missing files and missing privileges before anything is changed.
 	var archive []string
 	err := a.runRewind(ctx, t, source, "--dry-run")

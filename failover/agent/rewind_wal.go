@@ -64,7 +64,7 @@ func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend,
 		from = c.redo
 	}
 	missing, gone, err := a.findMissingWAL(ctx, source, from, timeline, c.segmentSize)
-	return a.missingWALFor(missing, gone) >= archiveRestoreTimeout && gone, err
+	return a.missingWAL.observe(a.postmasterPID.Load(), missing, gone) >= archiveRestoreTimeout && gone, err
 }
 
 // followStarting points a standby that does not accept connections yet at source. The server that it was
@@ -85,13 +85,19 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 	return signal(pid, syscall.SIGHUP)
 }
 
-// missingWALFor returns how long the current postmaster has been waiting at the same position for WAL that
-// its source has removed.
-func (a *Agent) missingWALFor(missing cluster.LSN, gone bool) time.Duration {
-	if by := a.postmasterPID.Load(); !gone || missing != a.missingWAL || by != a.missingWALPostmaster {
-		a.missingWAL, a.missingWALPostmaster, a.missingWALSince = missing, by, time.Now()
+// missingWALWait records since when a rewound server has been waiting for WAL that its source has removed.
+type missingWALWait struct {
+	position   cluster.LSN // WAL position that the server needs next
+	postmaster int64       // process ID of the waiting postmaster
+	since      time.Time
+}
+
+// observe returns how long the given postmaster has been waiting at the same position for removed WAL.
+func (w *missingWALWait) observe(postmaster int64, missing cluster.LSN, gone bool) time.Duration {
+	if !gone || missing != w.position || postmaster != w.postmaster {
+		*w = missingWALWait{missing, postmaster, time.Now()}
 	}
-	return time.Since(a.missingWALSince)
+	return time.Since(w.since)
 }
 
 // findMissingWAL returns the first gap in this server's WAL, searching from the given position, and whether

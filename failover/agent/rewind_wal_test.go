@@ -47,7 +47,6 @@ func TestFirstMissing(t *testing.T) {
 // TestMissedFor checks that the time for restoring WAL from the archive starts over when the server is
 // restarted.
 func TestMissedFor(t *testing.T) {
-	a := idleAgent(t)
 	for _, c := range []struct {
 		name       string
 		postmaster int64
@@ -59,9 +58,8 @@ func TestMissedFor(t *testing.T) {
 		{"it is there", 7, 200, false, false},
 		{"it was started again", 8, 200, true, false},
 	} {
-		a.missingWAL, a.missingWALPostmaster, a.missingWALSince = 200, 7, time.Now().Add(-time.Hour)
-		a.postmasterPID.Store(c.postmaster)
-		if d := a.missingWALFor(c.missing, c.gone); d >= archiveRestoreTimeout != c.long {
+		w := missingWALWait{200, 7, time.Now().Add(-time.Hour)}
+		if d := w.observe(c.postmaster, c.missing, c.gone); d >= archiveRestoreTimeout != c.long {
 			t.Errorf("%s: for %v", c.name, d)
 		}
 	}

@@ -37,48 +37,64 @@ func readSlots(rows [][]string) []plan.Slot {
 	return all
 }
 
-// updateSlots applies the changes that plan.NextSlots returns to the local server. It uses the persistent
+// slotKeeper maintains the replication slots of the local server, and this server's slot on its source. Only
+// the housekeeping goroutine uses its fields.
+type slotKeeper struct {
+	a *Agent
+
+	unused map[string]slotUse // inactive slots of a primary, by slot name
+	// externalInUse lists the replication slots of receivers outside the cluster that were active on the
+	// previous primary when it was last observed. A slot is removed from the list when it becomes active on
+	// this server.
+	externalInUse []string
+	// slotlessReceivers lists the receivers outside the cluster that streamed from the previous primary
+	// without a replication slot. lastStandbyAt is when this server was last seen running as a standby.
+	slotlessReceivers []string
+	lastStandbyAt     time.Time
+}
+
+// update applies the changes that plan.NextSlots returns to the local server. It uses the persistent
 // connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
-func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
-	results, err := a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+func (k *slotKeeper) update(ctx context.Context, last inspection) error {
+	results, err := k.a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("read the replication slots: %w", err)
 	}
 	slots := readSlots(textRows(results[0]))
-	a.trackUnused(slots, last.State == cluster.ServerPrimary)
+	k.trackUnused(slots, last.State == cluster.ServerPrimary)
 	v := plan.SlotView{
-		Backend: a.deps.Backend, State: a.deps.State(), Standby: last.State == cluster.ServerStandby,
-		Timeline: last.Timeline, Slots: slots, MaxRetained: a.deps.Bounds().SlotKeep, Replayed: map[string]cluster.LSN{},
+		Backend: k.a.deps.Backend, State: k.a.deps.State(), Standby: last.State == cluster.ServerStandby,
+		Timeline: last.Timeline, Slots: slots, MaxRetained: k.a.deps.Bounds().SlotKeep, Replayed: map[string]cluster.LSN{},
 	}
-	if v.Mirrored, err = a.files.mirroredSlots(); err != nil {
+	if v.Mirrored, err = k.a.files.mirroredSlots(); err != nil {
 		return err
 	}
 	r := rowReader{row: textRows(results[1])[0]}
 	v.Checkpoint, v.Redo, v.MaxSlots = r.lsn(), r.lsn(), int(r.number())
 	if v.Standby {
-		v.KeepFrom, v.Unarchived, a.lastStandbyAt = r.lsn(), a.archive.keepFrom(), time.Now()
-		for _, o := range a.deps.Observations() {
+		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.lsn(), k.a.archive.keepFrom(), time.Now()
+		for _, o := range k.a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.Timeline && time.Since(o.At) < maxObservationAge {
 				v.Replayed[o.Backend] = o.ReplayLSN
 			}
 			if o.Backend == v.State.Primary && o.Backend != v.Backend && o.Ready && o.Role == cluster.RolePrimary && o.Timeline == v.State.Timeline && time.Since(o.At) < maxObservationAge {
-				v.PrimarySlots = a.externalSlots(o.KeepsLog)
-				v.ActiveOnPrimary, a.slotlessReceivers = a.externalSlotsInUse, slices.Clone(o.Unslotted)
+				v.PrimarySlots = k.externalSlots(o.KeepsLog)
+				v.ActiveOnPrimary, k.slotlessReceivers = k.externalInUse, slices.Clone(o.Unslotted)
 			}
 		}
 	}
 	// Record which slots are copies of the primary's slots before creating them. The agent would never drop a
 	// copy that is missing from that record.
 	if next := v.NextMirrored(); !maps.Equal(next, v.Mirrored) {
-		if err := a.files.setMirroredSlots(next); err != nil {
+		if err := k.a.files.setMirroredSlots(next); err != nil {
 			return err
 		}
 		v.Mirrored = next
 	}
 	var failed error
 	for _, c := range plan.NextSlots(v) {
-		if err := a.changeSlot(ctx, c); err != nil && failed == nil {
+		if err := k.change(ctx, c); err != nil && failed == nil {
 			failed = fmt.Errorf("update replication slot %s: %w", c.Create+c.Drop+c.Advance, err)
 		}
 	}
@@ -87,15 +103,15 @@ func (a *Agent) updateSlots(ctx context.Context, last inspection) error {
 
 // externalSlots returns the restart_lsn of each slot in all that does not belong to pgproxy, by slot name. It
 // also records the active ones in a.externalSlotsInUse.
-func (a *Agent) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
+func (k *slotKeeper) externalSlots(all []cluster.Slot) map[string]cluster.LSN {
 	found := make(map[string]cluster.LSN)
-	a.externalSlotsInUse = nil
+	k.externalInUse = nil
 	for _, s := range all {
 		if !plan.IsExternalSlot(s.Name) {
 			continue
 		}
 		if found[s.Name] = s.Restart; s.Active {
-			a.externalSlotsInUse = append(a.externalSlotsInUse, s.Name)
+			k.externalInUse = append(k.externalInUse, s.Name)
 		}
 	}
 	return found
@@ -108,9 +124,9 @@ const slotlessReportTime = 15 * time.Minute
 
 // lostReceivers returns the WAL receivers outside the cluster that streamed from the previous primary and now
 // stream from no server of the cluster.
-func (a *Agent) lostReceivers() []string {
+func (k *slotKeeper) lostReceivers() []string {
 	elsewhere := make(map[string]bool)
-	for _, o := range a.deps.Observations() {
+	for _, o := range k.a.deps.Observations() {
 		if time.Since(o.At) >= maxObservationAge {
 			continue
 		}
@@ -119,21 +135,21 @@ func (a *Agent) lostReceivers() []string {
 		}
 		// Stop tracking the receivers that have reconnected to this server, so that a later disconnect is not
 		// blamed on the change of primary.
-		if o.Backend == a.deps.Backend {
-			a.slotlessReceivers = slices.DeleteFunc(a.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
+		if o.Backend == k.a.deps.Backend {
+			k.slotlessReceivers = slices.DeleteFunc(k.slotlessReceivers, func(name string) bool { return slices.Contains(o.Unslotted, name) })
 		}
 		for _, name := range o.Unslotted {
 			elsewhere[name] = true
 		}
 	}
 	var lost []string
-	for _, name := range a.externalSlotsInUse {
-		if u, ok := a.unusedSlots[name]; ok && time.Since(u.since) >= plan.SlotGracePeriod && !elsewhere[name] {
+	for _, name := range k.externalInUse {
+		if u, ok := k.unused[name]; ok && time.Since(u.since) >= plan.SlotGracePeriod && !elsewhere[name] {
 			lost = append(lost, "slot "+name)
 		}
 	}
-	for _, name := range a.slotlessReceivers {
-		if since := time.Since(a.lastStandbyAt); since >= plan.SlotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
+	for _, name := range k.slotlessReceivers {
+		if since := time.Since(k.lastStandbyAt); since >= plan.SlotGracePeriod && since < slotlessReportTime && !elsewhere[name] {
 			lost = append(lost, name)
 		}
 	}
@@ -151,9 +167,9 @@ const startingGracePeriod = 10 * time.Second
 // trackUnused sets how long each slot of a primary has been unused. A slot does not count as unused while its
 // standby is starting up: after a rebuild, the standby may replay local WAL for hours, and then needs the WAL
 // that the slot retains. That exemption ends if the standby stops before it finishes starting.
-func (a *Agent) trackUnused(slots []plan.Slot, primary bool) {
+func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 	seen := make(map[string]cluster.Observation)
-	for _, o := range a.deps.Observations() {
+	for _, o := range k.a.deps.Observations() {
 		seen[plan.SlotName(o.Backend)] = o
 	}
 	unused := make(map[string]slotUse, len(slots))
@@ -163,10 +179,10 @@ func (a *Agent) trackUnused(slots []plan.Slot, primary bool) {
 			continue
 		}
 		if s.Active {
-			a.externalSlotsInUse = slices.DeleteFunc(a.externalSlotsInUse, func(name string) bool { return name == s.Name })
+			k.externalInUse = slices.DeleteFunc(k.externalInUse, func(name string) bool { return name == s.Name })
 			continue
 		}
-		now, u, o := time.Now(), a.unusedSlots[s.Name], seen[s.Name]
+		now, u, o := time.Now(), k.unused[s.Name], seen[s.Name]
 		switch {
 		case o.Alive && !o.Ready && stateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
@@ -185,15 +201,15 @@ func (a *Agent) trackUnused(slots []plan.Slot, primary bool) {
 		}
 		unused[s.Name] = u
 	}
-	a.unusedSlots = unused
+	k.unused = unused
 }
 
-func (a *Agent) changeSlot(ctx context.Context, c plan.SlotChange) error {
+func (k *slotKeeper) change(ctx context.Context, c plan.SlotChange) error {
 	if c.Advance != "" {
-		_, err := a.localConn.exec(ctx, slotSQL(c))
+		_, err := k.a.localConn.exec(ctx, slotSQL(c))
 		return err
 	}
-	conn, err := a.connect(ctx)
+	conn, err := k.a.connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -213,33 +229,33 @@ func slotSQL(c plan.SlotChange) string {
 	return fmt.Sprintf("SELECT end_lsn FROM pg_replication_slot_advance(%s, '%s')", sqlquote.Literal(c.Advance), c.To)
 }
 
-// reserveSlot creates this server's replication slot on source, so that source retains WAL for it from now
+// reserve creates this server's replication slot on source, so that source retains WAL for it from now
 // on. The agent of source would also create the slot within seconds. But a standby that finds no slot retries
 // only after wal_retrieve_retry_interval (5 s), and is useless for a failover until then.
-func (a *Agent) reserveSlot(ctx context.Context, source *cluster.Backend) error {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+func (k *slotKeeper) reserve(ctx context.Context, source *cluster.Backend) error {
+	ctx, cancel := context.WithTimeout(ctx, k.a.cfg.Timeout)
 	defer cancel()
-	return a.createSlot(ctx, source)
+	return k.create(ctx, source)
 }
 
-// createSlot creates this server's replication slot on source, unless the slot exists or none is needed. It
+// create creates this server's replication slot on source, unless the slot exists or none is needed. It
 // connects in the same way as a WAL receiver, so a failed login means that the standby could not stream
 // either. It also adopts the application_name under which source lists this server in
 // synchronous_standby_names.
-func (a *Agent) createSlot(ctx context.Context, source *cluster.Backend) error {
-	conn, err := a.connectTo(ctx, source, true)
+func (k *slotKeeper) create(ctx context.Context, source *cluster.Backend) error {
+	conn, err := k.a.connectTo(ctx, source, true)
 	if err != nil {
 		return err
 	}
 	defer closeConn(conn)
 	row, err := query(ctx, conn, "SHOW synchronous_standby_names")
 	if err == nil {
-		err = a.matchSyncList(row[0])
+		err = k.a.matchSyncList(row[0])
 	}
 	if err != nil {
 		return fmt.Errorf("read synchronous_standby_names of the source server: %w", err)
 	}
-	slot := a.slotOn(source)
+	slot := k.a.slotOn(source)
 	if slot == "" {
 		return nil
 	}

@@ -22,7 +22,7 @@ func TestSlotThatIsThere(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1}, "h2")
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	if err := h2.agent.reserveSlot(t.Context(), w.log.State().Backend("h1")); err != nil {
+	if err := h2.agent.slots.reserve(t.Context(), w.log.State().Backend("h1")); err != nil {
 		t.Fatal(err)
 	}
 	log, err := os.ReadFile(h1.server.LogFile)
@@ -41,13 +41,14 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 		State:        func() *cluster.State { return &cluster.State{} },
 		Observations: func() map[string]cluster.Observation { return nil },
 	}}
-	a.trackUnused([]plan.Slot{{Name: "pgproxy_h2"}}, true)
-	a.unusedSlots["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
+	a.slots.a = a
+	a.slots.trackUnused([]plan.Slot{{Name: "pgproxy_h2"}}, true)
+	a.slots.unused["pgproxy_h2"] = slotUse{since: time.Now().Add(-time.Hour)}
 	if _, err := a.housekeeping(t.Context(), inspection{Server: Server{State: cluster.ServerStopped}}, time.Time{}, false); err != nil {
 		t.Fatal(err)
 	}
 	again := []plan.Slot{{Name: "pgproxy_h2"}}
-	if a.trackUnused(again, true); again[0].Unused > time.Minute {
+	if a.slots.trackUnused(again, true); again[0].Unused > time.Minute {
 		t.Errorf("unused for %v, though the server has just come back", again[0].Unused)
 	}
 }
@@ -58,10 +59,11 @@ func TestSlotsOfAServerThatWasDown(t *testing.T) {
 func TestSlotOfAServerThatReplays(t *testing.T) {
 	seen := cluster.Observation{Backend: "h2", Alive: true, Err: &pgconn.PgError{Code: pgerrcode.CannotConnectNow}}
 	a := &Agent{deps: Deps{Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h2": seen} }}}
-	a.unusedSlots = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour)}}
+	a.slots.a = a
+	a.slots.unused = map[string]slotUse{"pgproxy_h2": {since: time.Now().Add(-time.Hour)}}
 	kept := func() bool {
 		slots := []plan.Slot{{Name: "pgproxy_h2", RetainedBytes: 2000}}
-		a.trackUnused(slots, true)
+		a.slots.trackUnused(slots, true)
 		return len(plan.NextSlots(plan.SlotView{
 			Backend: "h1", MaxRetained: 1000, Slots: slots,
 			State: &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2", Status: cluster.StatusRecovering, Rebuild: true}}},
@@ -74,9 +76,9 @@ func TestSlotOfAServerThatReplays(t *testing.T) {
 	if !kept() {
 		t.Error("it was not seen for a moment, and what it needs next goes")
 	}
-	use := a.unusedSlots["pgproxy_h2"]
+	use := a.slots.unused["pgproxy_h2"]
 	use.starting = use.starting.Add(-startingGracePeriod)
-	a.unusedSlots["pgproxy_h2"] = use
+	a.slots.unused["pgproxy_h2"] = use
 	if kept() {
 		t.Error("it ends again and again before it streams, and its slot fills the disk")
 	}
@@ -111,14 +113,17 @@ func TestSlotsWhileCopying(t *testing.T) {
 func TestLostReceivers(t *testing.T) {
 	old := cluster.Observation{Backend: "h1", At: time.Now(), KeepsLog: []cluster.Slot{{Name: "archive", Active: true}, {Name: "report"}}}
 	a := &Agent{
-		deps:               Deps{Backend: "h2", Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
-		externalSlotsInUse: []string{"archive", "report"},
-		unusedSlots:        map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
+		deps: Deps{Backend: "h2", Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h1": old} }},
 	}
-	old.Unslotted, a.slotlessReceivers = []string{"stayed"}, []string{"stayed", "gone"}
+	a.slots = slotKeeper{
+		a:             a,
+		externalInUse: []string{"archive", "report"},
+		unused:        map[string]slotUse{"archive": {since: time.Now().Add(-time.Hour)}, "report": {since: time.Now().Add(-time.Hour)}},
+	}
+	old.Unslotted, a.slots.slotlessReceivers = []string{"stayed"}, []string{"stayed", "gone"}
 	for promoted, want := range map[time.Duration][]string{time.Second: {"slot report"}, 2 * time.Minute: {"slot report", "gone"}, time.Hour: {"slot report"}} {
-		a.lastStandbyAt = time.Now().Add(-promoted)
-		if lost := a.lostReceivers(); !slices.Equal(lost, want) {
+		a.slots.lastStandbyAt = time.Now().Add(-promoted)
+		if lost := a.slots.lostReceivers(); !slices.Equal(lost, want) {
 			t.Errorf("%v after the promotion %q are lost, want %q", promoted, lost, want)
 		}
 	}
@@ -135,15 +140,15 @@ func TestSlotsOfANewPrimary(t *testing.T) {
 	a.localConn.runCtx = t.Context()
 	defer a.localConn.shutdown()
 	last := a.inspect(t.Context())
-	last.State, a.externalSlotsInUse = cluster.ServerStandby, []string{"archive"}
+	last.State, a.slots.externalInUse = cluster.ServerStandby, []string{"archive"}
 	a.deps.Observations = func() map[string]cluster.Observation {
 		return map[string]cluster.Observation{"h1": {Backend: "h1", At: time.Now(), Ready: true, Role: cluster.RolePrimary, Timeline: w.log.State().Timeline}}
 	}
-	if err := a.updateSlots(t.Context(), last); err != nil {
+	if err := a.slots.update(t.Context(), last); err != nil {
 		t.Fatal(err)
 	}
-	if !slices.Equal(a.externalSlotsInUse, []string{"archive"}) {
-		t.Errorf("of the last primary's receivers it knows %q", a.externalSlotsInUse)
+	if !slices.Equal(a.slots.externalInUse, []string{"archive"}) {
+		t.Errorf("of the last primary's receivers it knows %q", a.slots.externalInUse)
 	}
 }
 

@@ -29,10 +29,10 @@ const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHER
 
 // watchSenders sets Stalled for each WAL sender in v whose standby has stopped confirming WAL. It terminates
 // a stalled sender if commits still wait for it after its standby was removed from synchronous_standby_names.
-func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
+func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
-		row, err := query(ctx, &a.localConn, oldestCommitQuery)
+		row, err := query(ctx, &k.a.localConn, oldestCommitQuery)
 		if err != nil {
 			return fmt.Errorf("find commits that wait for a standby: %w", err)
 		}
@@ -52,21 +52,21 @@ func (a *Agent) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeVi
 		// The sender was already stuck at the previous check. A working sender would have reloaded its
 		// configuration by now.
 		if slices.Contains(before, pid) {
-			err = errors.Join(err, a.endStuckSender(pid))
+			err = errors.Join(err, k.endStuckSender(pid))
 		}
 	}
 	return err
 }
 
 // endStuckSender terminates a WAL sender, even if it was stopped by a signal. Its standby then reconnects.
-func (a *Agent) endStuckSender(pid int) error {
-	own, err := pgproc.In(a.dataDir())
+func (k *syncKeeper) endStuckSender(pid int) error {
+	own, err := pgproc.In(k.a.dataDir())
 	// Signal the process only if it belongs to the local server. The ID comes from pg_stat_replication, and
 	// may mean another process here if the server runs in a container.
 	if err != nil || !slices.Contains(own, pid) {
 		return err
 	}
-	a.log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
+	k.a.log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
 	return errors.Join(signal(pid, syscall.SIGTERM), signal(pid, syscall.SIGCONT))
 }
 

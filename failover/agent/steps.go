@@ -83,7 +83,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return nil
 	case ActionStopHard:
-		return errors.Join(a.stopReplaced(ctx), a.markStandby())
+		return errors.Join(a.archive.stopReplaced(ctx), a.markStandby())
 	case ActionKill:
 		return errors.Join(a.kill(ctx), a.markStandby())
 	case ActionEndSenders:
@@ -186,10 +186,10 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 	if err := a.endLingering(ctx, a.cfg.StopTimeout); err != nil {
 		return err
 	}
-	a.keepUnarchived(ctx)
-	a.markOldSegmentsDone()
+	a.archive.keepUnarchived(ctx)
+	a.archive.markOldSegmentsDone()
 	if source != nil {
-		if err := a.reserveSlot(ctx, source); err != nil {
+		if err := a.slots.reserve(ctx, source); err != nil {
 			a.log.Warn("could not create this standby's replication slot on the primary; starting the standby anyway", "err", err)
 		}
 		if err := a.setReplication(a.dataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
@@ -210,7 +210,7 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 	}
 	// Restart only while the primary is reachable. If the primary has failed, the leader needs this standby's
 	// WAL position.
-	if err := a.reserveSlot(ctx, source); err != nil {
+	if err := a.slots.reserve(ctx, source); err != nil {
 		return err
 	}
 	return a.reconnect(ctx, source, func() error {
@@ -234,7 +234,7 @@ func (a *Agent) fence(ctx context.Context) error {
 	// If the fence cannot be recorded, for example on a full disk, the server is only stopped. It then stays
 	// down until the majority is back.
 	markErr := a.files.setFenced(true)
-	if err := a.stopReplaced(ctx); err != nil || markErr != nil {
+	if err := a.archive.stopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
 	}
 	if err := a.setReplication(a.dataDir(), "", ""); err != nil {

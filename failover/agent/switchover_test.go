@@ -285,7 +285,7 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 		}
 		last := a.inspect(t.Context())
 		a.cfg.Connect = "host=" + t.TempDir() // no server listens here
-		if err := a.updateSlots(t.Context(), last); err != nil {
+		if err := a.slots.update(t.Context(), last); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		a.localConn.shutdown()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -24,6 +25,17 @@ const (
 	changeReportTime = 10 * time.Second
 )
 
+// syncKeeper maintains synchronous_standby_names and watches the WAL senders of a primary. Its goroutine
+// writes the fields, and Agent.Local reads them.
+type syncKeeper struct {
+	a *Agent
+
+	reported atomic.Pointer[syncReport] // state of synchronous replication; nil until the first check
+	// impostors lists the replication connections that falsely claim to be one of the standbys. It is nil
+	// until the WAL senders have been checked.
+	impostors atomic.Pointer[[]foundImpostor]
+}
+
 // syncReport is the part of the agent's report that concerns a primary's synchronous replication.
 type syncReport struct {
 	// id identifies the choice of synchronous standbys (cluster.Guarantee) that the primary is known to
@@ -35,7 +47,7 @@ type syncReport struct {
 	changedAt          time.Time // when the outside change was last seen
 }
 
-// replicationWatch is the state that keepGuarantee carries from one check to the next.
+// replicationWatch is the state that syncKeeper.run carries from one check to the next.
 type replicationWatch struct {
 	tested    TestWrite
 	wanted    string // synchronous_standby_names that the cluster state required at the last check
@@ -44,29 +56,29 @@ type replicationWatch struct {
 	impostors impostorWatch
 }
 
-// keepGuarantee keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
+// run keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
 // of a primary. It runs until ctx ends.
-func (a *Agent) keepGuarantee(ctx context.Context) {
+func (k *syncKeeper) run(ctx context.Context) {
 	var watch replicationWatch
 	var before, lastLogged string
 	for {
 		// Get the channel before reading State, so that no change is missed.
-		changed := a.deps.Changed()
-		managing := a.deps.State().Guarantee != nil || a.deps.Bounds().Synchronous || a.files.ownsSyncNames()
+		changed := k.a.deps.Changed()
+		managing := k.a.deps.State().Guarantee != nil || k.a.deps.Bounds().Synchronous || k.a.files.ownsSyncNames()
 		bounded, cancel := context.WithTimeout(ctx, 3*testWriteTimeout)
-		err := a.reconcileGuarantee(bounded, &watch, managing)
+		err := k.reconcile(bounded, &watch, managing)
 		cancel()
 		text := ""
 		if err != nil && ctx.Err() == nil {
 			text = err.Error()
 		}
 		if text != "" && !errors.Is(err, errCommandLine) {
-			a.reportGuarantee(syncReport{})
+			k.publish(syncReport{})
 		}
 		// Log an error only when it repeats, because a single one may mean that the server was just being
 		// stopped.
 		if text != "" && text == before && text != lastLogged {
-			a.log.Warn("could not check or update synchronous_standby_names", "err", err)
+			k.a.log.Warn("could not check or update synchronous_standby_names", "err", err)
 			lastLogged = text
 		}
 		before = text
@@ -83,43 +95,43 @@ func (a *Agent) keepGuarantee(ctx context.Context) {
 	}
 }
 
-// reconcileGuarantee checks synchronous replication once, and performs the step that NextGuarantee returns.
+// reconcile checks synchronous replication once, and performs the step that NextGuarantee returns.
 // If pgproxy does not manage synchronous_standby_names, it only checks for replication connections that
 // falsely claim to be a standby.
-func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch, managing bool) error {
-	v := GuaranteeView{Backend: a.deps.Backend, State: a.deps.State(), Own: a.files.ownsSyncNames()}
+func (k *syncKeeper) reconcile(ctx context.Context, watch *replicationWatch, managing bool) error {
+	v := GuaranteeView{Backend: k.a.deps.Backend, State: k.a.deps.State(), Own: k.a.files.ownsSyncNames()}
 	// Repeat the test commit whenever the required synchronous_standby_names changes. Comparing Guarantee.ID
 	// would not be enough, because the names can change while the ID stays the same.
 	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted {
 		watch.wanted, watch.tested = g.Setting(), TestWrite{}
 	}
 	tested := &watch.tested
-	l := a.local.Load()
+	l := k.a.local.Load()
 	v.Tested, v.Standby = *tested, l.Server == cluster.ServerStandby
 	v.Primary = l.Server == cluster.ServerPrimary && v.State.Primary == v.Backend && l.Timeline == v.State.Timeline
 	if v.State.LastPrimary() != v.Backend {
 		watch.setting, watch.impostors = "", impostorWatch{}
-		a.reportImpostors(&watch.impostors)
+		k.reportImpostors(&watch.impostors)
 	}
-	if !v.Standby && l.Server != cluster.ServerPrimary || !a.deps.Managed || !managing && !v.Primary {
-		a.reportGuarantee(syncReport{})
+	if !v.Standby && l.Server != cluster.ServerPrimary || !k.a.deps.Managed || !managing && !v.Primary {
+		k.publish(syncReport{})
 		return nil
 	}
-	flushed, err := a.readSenders(ctx, &v)
+	flushed, err := k.readSenders(ctx, &v)
 	if err != nil {
 		return err
 	}
 	if v.Primary {
 		watch.setting = v.Setting
-		if err := a.watchImpostors(ctx, &watch.impostors, &v, flushed); err != nil {
+		if err := k.watchImpostors(ctx, &watch.impostors, &v, flushed); err != nil {
 			return err
 		}
 	}
 	if !managing {
-		a.reportGuarantee(syncReport{})
+		k.publish(syncReport{})
 		return nil
 	}
-	if err := a.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
+	if err := k.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
 	step := NextGuarantee(v)
@@ -128,22 +140,22 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
 	}
 	if step.Changed {
-		a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
+		k.a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
 		now.changed, now.changedAt, *tested = v.Setting, time.Now(), TestWrite{}
 	}
-	a.reportGuarantee(now)
+	k.publish(now)
 	switch {
 	case step.HandBack:
-		return a.resetSyncNames(ctx, v.State)
+		return k.resetSyncNames(ctx, v.State)
 	case step.Set != nil:
 		if v.Primary {
-			if err := a.confirmGuarantee(ctx, v.State); err != nil {
+			if err := k.confirmGuarantee(ctx, v.State); err != nil {
 				return err
 			}
 		}
-		return a.setSyncNames(ctx, *step.Set)
+		return k.setSyncNames(ctx, *step.Set)
 	case step.Test:
-		end, err := a.writeTest(ctx)
+		end, err := k.writeTest(ctx)
 		if err == nil {
 			*tested = TestWrite{ID: v.State.Guarantee.ID, End: end}
 		}
@@ -152,23 +164,23 @@ func (a *Agent) reconcileGuarantee(ctx context.Context, watch *replicationWatch,
 	return nil
 }
 
-// reportGuarantee stores the state of synchronous replication for the agent's report, and notifies the leader
+// publish stores the state of synchronous replication for the agent's report, and notifies the leader
 // if it has changed. A change of synchronous_standby_names outside pgproxy is observed only once, so it is
 // carried over into later reports.
-func (a *Agent) reportGuarantee(now syncReport) {
-	before := cmp.Or(a.syncReport.Load(), &syncReport{})
+func (k *syncKeeper) publish(now syncReport) {
+	before := cmp.Or(k.reported.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
-	a.syncReport.Store(&now)
+	k.reported.Store(&now)
 	if before.id != now.id || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
-		a.deps.Nudge()
+		k.a.deps.Nudge()
 	}
 }
 
-// addGuarantee adds the state of synchronous replication to the report l.
-func (a *Agent) addGuarantee(l *cluster.Local) {
-	g := a.syncReport.Load()
+// report adds the state of synchronous replication to the report l.
+func (k *syncKeeper) report(l *cluster.Local) {
+	g := k.reported.Load()
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
@@ -183,13 +195,13 @@ func (a *Agent) addGuarantee(l *cluster.Local) {
 // current state has the same primary and synchronous standbys as seen, the state that the caller is acting
 // on. Acting on a stale state, such as one from before a restart, could disable a synchronous standby that
 // other members rely on.
-func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
+func (k *syncKeeper) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
 	ctx, cancel := context.WithTimeout(ctx, leaseLength)
 	defer cancel()
-	if err := a.deps.Confirm(ctx, "set synchronous_standby_names"); err != nil {
+	if err := k.a.deps.Confirm(ctx, "set synchronous_standby_names"); err != nil {
 		return &unconfirmedError{err}
 	}
-	now := a.deps.State()
+	now := k.a.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
 		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
 		return &unconfirmedError{errStateChanged}
@@ -199,8 +211,8 @@ func (a *Agent) confirmGuarantee(ctx context.Context, seen *cluster.State) error
 
 // readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
 // of a primary.
-func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
+	results, err := k.a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
@@ -225,8 +237,8 @@ func (a *Agent) readSenders(ctx context.Context, v *GuaranteeView) (flushed clus
 var errCommandLine = errors.New("synchronous_standby_names cannot be changed, because it is set on the server's command line")
 
 // setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
-func (a *Agent) setSyncNames(ctx context.Context, value string) error {
-	row, err := query(ctx, &a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
+	row, err := query(ctx, &k.a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
@@ -235,18 +247,18 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 	case row[0] == "t":
 		return errCommandLine
 	}
-	if !a.files.ownsSyncNames() {
-		if err := writeFile(a.files.syncNames(), nil); err != nil {
+	if !k.a.files.ownsSyncNames() {
+		if err := writeFile(k.a.files.syncNames(), nil); err != nil {
 			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
-	if err := a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
+	if err := k.a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	err = pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
+		row, err := query(ctx, &k.a.localConn, "SHOW synchronous_standby_names")
 		return err == nil && row[0] == value, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -257,29 +269,29 @@ func (a *Agent) setSyncNames(ctx context.Context, value string) error {
 
 // resetSyncNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
 // again.
-func (a *Agent) resetSyncNames(ctx context.Context, seen *cluster.State) error {
-	if err := a.confirmGuarantee(ctx, seen); err != nil {
+func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) error {
+	if err := k.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
-	if err := a.alterSystem(ctx, nil, "synchronous_standby_names"); err != nil {
+	if err := k.a.alterSystem(ctx, nil, "synchronous_standby_names"); err != nil {
 		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
-	a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
-	return remove(a.files.syncNames())
+	k.a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
+	return remove(k.a.files.syncNames())
 }
 
 // writeTest commits a transaction that changes no data, verifies that the commit waits for a standby, and
 // returns the flushed WAL position after it. The wait can last less than a millisecond, so a query polls for
 // it in a loop inside the server.
-func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
+func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
 	defer cancel()
-	writer, err := a.connect(ctx)
+	writer, err := k.a.connect(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer closeConn(writer)
-	watcher, err := a.connect(ctx)
+	watcher, err := k.a.connect(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -293,14 +305,14 @@ func (a *Agent) writeTest(ctx context.Context) (cluster.LSN, error) {
 		if ended {
 			return
 		}
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), a.cfg.Timeout)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.a.cfg.Timeout)
 		defer cancel()
-		_, _ = queryRows(ctx, &a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = queryRows(ctx, &k.a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {
 		written := make(chan error, 1)
-		a.background.Go(func() {
+		k.a.background.Go(func() {
 			_, err := queryRows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
 			written <- err
 		})

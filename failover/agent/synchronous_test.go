@@ -57,10 +57,11 @@ func TestHandBackRefused(t *testing.T) {
 // even if the first attempt to undo it fails.
 func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
 	a := &Agent{deps: Deps{Nudge: func() {}}}
-	a.reportGuarantee(syncReport{changed: "mine", changedAt: time.Now()})
-	a.reportGuarantee(syncReport{})
+	a.synchronous.a = a
+	a.synchronous.publish(syncReport{changed: "mine", changedAt: time.Now()})
+	a.synchronous.publish(syncReport{})
 	l := cluster.Local{Server: cluster.ServerPrimary}
-	if a.addGuarantee(&l); len(l.Problems) != 1 || l.Problems[0].Detail != "'mine'" {
+	if a.synchronous.report(&l); len(l.Problems) != 1 || l.Problems[0].Detail != "'mine'" {
 		t.Errorf("the report has %+v", l.Problems)
 	}
 }
@@ -74,7 +75,7 @@ func TestTestCommitDoesNotAwaitStandby(t *testing.T) {
 	w.exec("h1", "SELECT pg_reload_conf()")
 	h1.wait("running", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
 	began := time.Now()
-	end, err := h1.agent.writeTest(t.Context())
+	end, err := h1.agent.synchronous.writeTest(t.Context())
 	if took := time.Since(began); err != nil || end == 0 || took >= testWriteTimeout {
 		t.Errorf("the test commit ended at %v after %v: %v", end, took, err)
 	}

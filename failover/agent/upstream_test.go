@@ -107,7 +107,7 @@ func TestReplacedPassword(t *testing.T) {
 	if lacks := h2.agent.Lacks(t.Context()); len(lacks) != 0 {
 		t.Errorf("missing: %q", lacks)
 	}
-	if err := h2.agent.reserveSlot(t.Context(), h1); err != nil {
+	if err := h2.agent.slots.reserve(t.Context(), h1); err != nil {
 		t.Errorf("reserve slot: %v", err)
 	}
 	if err := h2.agent.checkpointOn(t.Context(), h1, 1); err != nil {
