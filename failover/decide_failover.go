@@ -1,0 +1,260 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// rejoinWait is how long a member may take to find a leader that was elected in its absence.
+const rejoinWait = 3 * time.Second
+
+// agentStartWait is how long an agent may take, in addition to restart_wait, before it restarts a stopped
+// server.
+const agentStartWait = 5 * time.Second
+
+// beginFailover starts a failover if another server can be promoted and the primary is down, cannot serve
+// writes, or has been restarted as a standby.
+func beginFailover(p *pass) {
+	if p.state.Operation != nil {
+		return
+	}
+	old := p.state.Backend(p.state.LastPrimary())
+	if old == nil {
+		return
+	}
+	demoted := false
+	if p.state.Former == old.Name {
+		o, ok := p.readyObservation(old)
+		demoted = ok && o.Role == cluster.RoleStandby
+	}
+	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.whyUnusable(old) == "" {
+		return
+	}
+	if why := p.whyNoFailover(old); why != "" {
+		p.wait("%s is lost; %s", old.Name, why)
+		return
+	}
+	p.propose(cluster.Command{
+		Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Failover, Reason: p.whyLost(old, demoted), Silent: p.silentFor(old),
+		Logs: p.knownWALEnds(),
+	})
+}
+
+// diskHangs reports whether writes to the disk of the recorded primary have hung for disk_wait. The server
+// may still respond to queries from memory, but it cannot commit.
+func (p *pass) diskHangs(old *cluster.Backend) bool {
+	l := p.agentReport(old)
+	// A DRBD disk is exempt. DRBD has its own timeouts, and deliberately suspends I/O until a change of the
+	// disks is recorded in State.Disk.
+	if p.state.OnDisk(old.Name) {
+		return false
+	}
+	return l != nil && old.Name == p.state.Primary && p.in.DiskWait > 0 && l.DiskHangs >= p.in.DiskWait
+}
+
+// sinceRestartAllowed returns the time since a failover was aborted in order to let the lost primary's agent
+// restart it. It returns false if no failover has been aborted since the cluster last had a primary.
+func (p *pass) sinceRestartAllowed() (time.Duration, bool) {
+	if was := p.in.State.Operation; was != nil && was.Kind == cluster.Failover && p.state.Operation == nil {
+		return 0, true // the failover was aborted in this pass
+	}
+	return p.in.Now.Sub(p.in.Known.OldStarts), !p.in.Known.OldStarts.IsZero()
+}
+
+// isRestarting reports whether the agent is restarting the lost primary after an aborted failover, or is
+// about to.
+func (p *pass) isRestarting(old *cluster.Backend) bool {
+	since, ok := p.sinceRestartAllowed()
+	l := p.agentReport(old)
+	switch {
+	case !ok || l == nil || l.Trouble != "":
+		return false
+	case l.Server == cluster.ServerBusy, l.Server == cluster.ServerStarting:
+		return since < p.in.StartWait
+	}
+	return p.canRestart(old) && since < 2*p.in.RestartWait+agentStartWait
+}
+
+// resumesFromFence reports whether the primary was fenced, that is, restarted as a standby because its member
+// had no majority (S7), and its agent is about to make it the primary again. A new leader waits briefly for
+// that agent's first report, because the election may have ended before the agent's member reconnected.
+func (p *pass) resumesFromFence(old *cluster.Backend) bool {
+	if old.Name != p.state.Primary || !p.managed() || !p.voter(old.Agent) {
+		return false
+	}
+	r, reported := p.in.Reports[old.Agent]
+	if !reported {
+		o, ok := p.readyObservation(old)
+		return ok && o.Role == cluster.RoleStandby && p.in.Now.Sub(p.in.Since) < rejoinWait
+	}
+	l := p.agentReport(old)
+	if l == nil || !l.Fenced || l.Server == cluster.ServerPrimary || r.Fault != "" {
+		return false
+	}
+	wait := p.in.RestartWait + agentStartWait
+	// Wait longer for a server that is starting, because it is replaying WAL that may exist on no other
+	// server.
+	if l.Server == cluster.ServerStarting {
+		wait = max(wait, p.in.StartWait)
+	}
+	return p.in.Now.Sub(p.in.Known.Fenced) < wait
+}
+
+// canRestart reports whether the lost primary is stopped and its agent could restart it.
+func (p *pass) canRestart(old *cluster.Backend) bool {
+	l := p.agentReport(old)
+	return l != nil && l.Server == cluster.ServerStopped && !l.Marker && !old.Rebuild && l.SystemID == p.state.SystemID && l.Timeline == p.state.Timeline
+}
+
+// lostFor returns how long a lost server has been down. A server can also be lost without having the status
+// down, for example if only its disk hangs. The result is then the time that the current operation has spent
+// in its phase.
+func (p *pass) lostFor(b *cluster.Backend) time.Duration {
+	if b.Status == cluster.StatusDown {
+		return p.timeInStatus(b)
+	}
+	return p.timeInPhase()
+}
+
+// downBeforeOperation returns how long the lost primary was down before the current failover began. Its agent
+// had only that time to restart it, because an agent keeps the old primary stopped during a failover.
+func (p *pass) downBeforeOperation(old *cluster.Backend) time.Duration {
+	return p.in.Known.Began.Sub(p.in.Known.Status[old.Name])
+}
+
+func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
+	if demoted {
+		return "it is a standby now"
+	}
+	if why := p.storageErrorWhileDown(old); why != "" {
+		return p.views[old.Name].whyDown() + "; " + rowCannotWrite + ": " + why
+	}
+	if l := p.agentReport(old); l != nil && l.CrashedAgain && p.views[old.Name].down {
+		return cluster.CrashedTwice + "; " + p.views[old.Name].whyDown()
+	}
+	if l := p.views[old.Name]; l.down {
+		return l.whyDown()
+	}
+	if !p.diskHangs(old) {
+		return p.whyUnusable(old)
+	}
+	return fmt.Sprintf("disk hangs: neither a test write nor the pending WAL has reached the disk for %v", p.in.DiskWait)
+}
+
+// whyNoFailover returns the reason why the lost primary must not be replaced now, or "" if a failover can
+// begin.
+func (p *pass) whyNoFailover(old *cluster.Backend) string {
+	switch {
+	case !p.managed():
+		return "pgproxy does not manage failover"
+	case p.state.FailoverOff:
+		return "failover is off"
+	}
+	if other := p.otherHost(old); other != nil {
+		return p.whyNotMoved(old, other)
+	}
+	// Give a primary that was shut down cleanly time to come back. Use its agent's last report for this, even
+	// if the agent has since stopped reporting.
+	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean {
+		// A primary whose status is not down yet has used none of its restart_wait.
+		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
+			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
+		}
+		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && p.timeInStatus(old) < p.in.StartWait {
+			return "it is still sending its last WAL, which no standby has yet"
+		}
+	}
+	if p.resumesFromFence(old) {
+		return "it was fenced, and is being started as the primary again"
+	}
+	if p.isRestarting(old) {
+		return "it is being started again"
+	}
+	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) {
+		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
+	}
+	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
+		// The old primary now runs as a standby and can itself be promoted.
+		return ""
+	}
+	var candidates []candidate
+	for i := range p.state.Backends {
+		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.runsWithOldData(b)) {
+			l := p.agentReport(b)
+			candidates = append(candidates, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, rebuilding: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l)})
+		}
+	}
+	best, why := p.choose(candidates, old.Name)
+	if best == nil {
+		return "no standby can be promoted: " + why
+	}
+	if why := p.whyNotReplaced(old, *best, candidates); why != "" {
+		return why
+	}
+	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It
+	// cannot return once the failover has begun, because its agent then keeps it stopped.
+	//
+	// A standby's lag does not postpone the failover in two cases. If the primary is running but unreachable,
+	// a first failover begins immediately, which stops the server and has it restarted. A primary that is not
+	// down, or that an operator has detached, is not expected to return.
+	l := p.agentReport(old)
+	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
+	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
+		return "it is being started again, and the only candidate " + best.name + " is waiting for a rebuild"
+	}
+	_, tried := p.sinceRestartAllowed()
+	runs := l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung)
+	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && (!runs || tried)
+	if lag, _ := p.excessiveLag(*best, candidates, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
+		return fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag)
+	}
+	return ""
+}
+
+// allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power
+// failure. The servers may then be starting too, and the last acknowledged commits may exist only on the
+// primary. Witnesses are ignored because they may have a separate power supply.
+func (p *pass) allStartedRecently() bool {
+	for member, r := range p.in.Reports {
+		if p.in.present(member) && !r.Witness && r.Up >= p.in.StartWait {
+			return false
+		}
+	}
+	return true
+}
+
+// standbyHasAllWAL reports whether the old primary was shut down cleanly and a promotable standby has all of
+// its WAL.
+func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
+	l := p.agentReport(old)
+	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline {
+		return false
+	}
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		standby := p.agentReport(b)
+		return b.Name != old.Name && p.mayBecomePrimary(b) && standby.Timeline == l.Timeline && standby.End >= l.End
+	})
+}
+
+// mayBecomePrimary reports whether b is a working standby that could be promoted, judging by its agent's
+// latest report. The standby may still be receiving WAL.
+func (p *pass) mayBecomePrimary(b *cluster.Backend) bool {
+	l := p.agentReport(b)
+	return l != nil && eligible(b, l) && p.onRecordedHistory(b, l)
+}
+
+// runsWithOldData reports whether b is being rebuilt but is still a working standby on its old data. Such a
+// server can be promoted if no other standby qualifies.
+func (p *pass) runsWithOldData(b *cluster.Backend) bool {
+	l := p.agentReport(b)
+	return l != nil && b.Recovery != nil && !b.Rebuild && !l.Rebuilt && !l.Marker && p.onRecordedHistory(b, l)
+}
+
+// onRecordedHistory reports whether b is a working standby of this cluster whose WAL has not diverged from
+// the cluster's timeline history.
+func (p *pass) onRecordedHistory(b *cluster.Backend, l *cluster.Local) bool {
+	return l.Server == cluster.ServerStandby && l.SystemID == p.state.SystemID && !p.views[b.Name].down && p.state.Continues(l.Timeline, l.End, l.History)
+}

@@ -1,0 +1,177 @@
+package failover
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// finishCheckpointPhase moves a switchover on to draining the primary, once the primary has written a
+// checkpoint and the target has caught up. Clients are not affected until then. The checkpoint only shortens
+// the shutdown. The switchover therefore continues if the checkpoint fails, and does not wait for it if
+// writes are failing anyway.
+func finishCheckpointPhase(p *pass) {
+	o := p.state.Operation
+	if o == nil || o.Phase != cluster.PhaseCheckpoint {
+		return
+	}
+	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
+	seen, ok := p.readyObservation(p.state.Backend(o.Target))
+	far := p.bothAgentsReport(o) && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
+	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
+	case why != "":
+		p.end("%s", why)
+	case far && p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait):
+		p.end("%s lags by more than %d MB", o.Target, maxLag>>20)
+	case far:
+		p.wait("%s: %s lags by more than %d MB", o.Kind, o.Target, maxLag>>20)
+	case p.timeInPhase() < restoreCommandWait && p.standbyRestores():
+		p.wait("%s: the standbys are suspending their restore_command", o.Kind)
+	case p.bothAgentsReport(o) && (l.Operation == o.ID && (l.Flushed || l.Failed != "") || p.state.Outage != nil || p.storageFails(o)):
+		p.advance(cluster.PhaseDrain, "", "")
+	default:
+		p.wait("%s: %s is writing a checkpoint", o.Kind, o.Old)
+	}
+}
+
+// standbyRestores reports whether any standby has a restore_command that its agent has yet to suspend for a
+// switchover.
+func (p *pass) standbyRestores() bool {
+	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
+		l := p.agentReport(b)
+		return l != nil && l.Restores
+	})
+}
+
+// finishDrainPhase ends a switchover's wait for running statements when none is left on the primary, or when
+// hold.drain has expired. The members then stop using the primary (PhaseBarrier). It aborts the switchover
+// instead if whyNoSwitchover gives a reason.
+func finishDrainPhase(p *pass) {
+	o := p.state.Operation
+	if o == nil || o.Phase != cluster.PhaseDrain {
+		return
+	}
+	if why := p.whyNoSwitchover(o, p.in.Drain); why != "" {
+		p.end("%s", why)
+	} else if p.bothAgentsReport(o) && (p.allDrained(o.ID) || p.timeInPhase() >= p.in.Drain) {
+		p.advance(cluster.PhaseBarrier, "", "")
+	}
+}
+
+// bothAgentsReport reports whether the agents of the old primary and of the target of a switchover are both
+// reporting.
+func (p *pass) bothAgentsReport(o *cluster.Operation) bool {
+	return p.agentReport(p.state.Backend(o.Old)) != nil && p.agentReport(p.state.Backend(o.Target)) != nil
+}
+
+// whyNoSwitchover returns the reason to abort a switchover that has not stopped the primary yet, or "" if it
+// can continue. The parameter agents is how long the current phase may last before an agent that is not
+// reporting becomes such a reason.
+func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) string {
+	if p.state.Shares(o.Old, o.Target) {
+		return p.whyNoDiskSwitchover(o, agents)
+	}
+	old, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
+	seen, ready := p.readyObservation(p.state.Backend(o.Target))
+	late := p.timeInPhase() >= agents
+	switch {
+	case p.views[o.Old].down, p.diskHangs(p.state.Backend(o.Old)):
+		return o.Old + " is lost"
+	case p.memberError(o.Old) != "", p.memberError(o.Target) != "":
+		return cmp.Or(p.memberError(o.Old), p.memberError(o.Target))
+	case old != nil && old.Server == cluster.ServerStandby:
+		return o.Old + " runs as a standby"
+	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
+		return o.Target + " is not a reachable standby"
+	case ready && !seen.Streaming && !p.storageFails(o):
+		return o.Target + " does not stream, so it would not receive the last WAL"
+	case late && target == nil:
+		return "the agent of " + o.Target + " does not report"
+	case late && old == nil:
+		return "the agent of " + o.Old + " does not report"
+	}
+	return ""
+}
+
+// memberError returns the reason why the member on a backend's host cannot take part in an operation although
+// it is reporting. It returns "" if there is none.
+func (p *pass) memberError(backend string) string {
+	member := p.state.Backend(backend).Agent
+	if fault := p.in.Reports[member].Fault; fault != "" {
+		return "member " + member + " cannot take part: " + fault
+	}
+	return ""
+}
+
+func (p *pass) allDrained(id uint64) bool {
+	for _, member := range p.members() {
+		if r := p.in.Reports[member]; !r.Witness && p.in.present(member) && r.Drained != id {
+			return false
+		}
+	}
+	return true
+}
+
+// finishStopPhase orders the promotion of a switchover's target once the old primary has shut down cleanly
+// and the target has all of its WAL. If that does not happen, it has the old primary restarted. If the old
+// primary is lost or cannot write its files, a failover follows instead.
+func finishStopPhase(p *pass) {
+	o := p.state.Operation
+	if o == nil || o.Phase != cluster.PhaseStop {
+		return
+	}
+	if p.state.Shares(o.Old, o.Target) {
+		p.finishDiskStopPhase(o)
+		return
+	}
+	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
+	mine := l != nil && l.Operation == o.ID
+	unclean := mine && l.Failed != "" || p.timeInPhase() >= p.in.StopWait && !(mine && l.Stopped)
+	switch {
+	case p.state.Format >= cluster.FourthRelease && l != nil && (o.Forced || unclean && l.Storage != ""):
+		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
+	case mine && l.Failed != "":
+		p.advance(cluster.PhaseRestart, "", l.Failed)
+	case mine && l.Stopped && p.views[o.Target].down:
+		p.advance(cluster.PhaseRestart, "", o.Target+" is lost")
+	case mine && l.Stopped && target != nil && target.Timeline == p.state.Timeline && target.End >= l.End && l.End != 0:
+		p.advance(cluster.PhasePromote, o.Target, "it has received all WAL")
+	case l == nil && p.views[o.Old].down:
+		// End the switchover. beginFailover then replaces the lost primary.
+		p.end("%s is lost", o.Old)
+	case p.timeInPhase() >= p.in.StopWait && mine && l.Stopped:
+		p.advance(cluster.PhaseRestart, "", o.Target+" has not received all WAL in time")
+	case p.timeInPhase() >= p.in.StopWait:
+		p.advance(cluster.PhaseRestart, "", o.Old+" did not stop in time")
+	default:
+		p.wait("%s: %s is being stopped", o.Kind, o.Old)
+	}
+}
+
+// finishRestartPhase ends a failed switchover when the old primary is running as a primary again, or has
+// failed to restart.
+func finishRestartPhase(p *pass) {
+	o := p.state.Operation
+	if o == nil || o.Phase != cluster.PhaseRestart {
+		return
+	}
+	old := p.state.Backend(o.Old)
+	seen, ok := p.readyObservation(old)
+	switch {
+	case ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline == p.state.Timeline && p.restarted(old, o.ID):
+		p.adopt(seen, "the switchover failed")
+	case p.views[old.Name].down && p.timeInPhase() >= p.in.StopWait:
+		p.end("%s did not start again", o.Old)
+	default:
+		p.wait("%s failed: %s is being started again", o.Kind, o.Old)
+	}
+}
+
+// restarted reports whether the agent has restarted the old primary for the operation with the given ID. It
+// uses the agent's report, because a successful health probe may date from before the server was shut down.
+func (p *pass) restarted(old *cluster.Backend, id uint64) bool {
+	l := p.agentReport(old)
+	return l != nil && l.Operation == id && l.Restarted && l.Server == cluster.ServerPrimary
+}
