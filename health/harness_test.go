@@ -206,12 +206,16 @@ func (r *running) next() {
 	r.changed = r.Changed()
 }
 
-// watch starts a Monitor for one backend "h1" and returns it. It must be called in a synctest bubble.
-func watch(t *testing.T, cfg Config, conn ConnConfig) *running {
+// watch starts a Monitor for one backend "h1" and returns it. It applies the changes before the start. It
+// must be called in a synctest bubble.
+func watch(t *testing.T, cfg Config, conn ConnConfig, changes ...func(*Monitor)) *running {
 	primary := func() (string, uint32) { return "h1", 2 }
 	m, err := New(cfg, []Target{{Name: "h1", Address: "h:1"}}, conn, primary, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	if err != nil {
 		t.Fatal(err)
+	}
+	for _, change := range changes {
+		change(m)
 	}
 	r := &running{m, m.Changed()} // get the channel before the first probe can finish
 	ctx, cancel := context.WithCancel(t.Context())

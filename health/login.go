@@ -16,9 +16,10 @@ const (
 	// loginTimeout is how long a login may wait for the server. It is independent of the probe timeout, so
 	// that a slow server can still complete the login.
 	loginTimeout = 10 * time.Second
-	// loginRequestTimeout is how long a prober waits for a request to test a new login. Such requests
-	// normally come from the leader. After that time, the prober assumes that there is no leader or that the
-	// leader runs an older version, and tests a login on its own every unrequestedLoginEvery.
+	// The leader asks one member after the other to test a new login, at intervals of unrequestedLoginEvery.
+	// If a prober's turn has not come for two such rounds, and at least for loginRequestTimeout, it assumes
+	// that there is no leader or that the leader runs an older version. It then logs in once per round on its
+	// own. Either way, the rate of logins on a server does not depend on the number of members.
 	loginRequestTimeout   = time.Minute
 	unrequestedLoginEvery = 10 * time.Second
 )
@@ -111,14 +112,16 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 }
 
 // loginDue reports whether the next probe should log in even if no caller has requested that. This is the
-// case while a login is overdue. It is also the case every unrequestedLoginEvery if the server rejects the
-// monitor role or if no caller has requested a login for loginRequestTimeout.
+// case while a login is overdue. It is also the case periodically if the server rejects the monitor role or
+// if the leader's requests have stopped.
 func (p *prober) loginDue() bool {
+	round := unrequestedLoginEvery * time.Duration(max(p.members(), 1))
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	since := time.Since(p.mu.loggedIn)
 	// A member whose login was refused keeps trying, to notice when the server accepts it again.
-	alone := p.mu.loginRefused != "" || time.Since(p.mu.loginRequestedAt) >= loginRequestTimeout
-	return !p.mu.noLogin.IsZero() || alone && time.Since(p.mu.loggedIn) >= unrequestedLoginEvery
+	return !p.mu.noLogin.IsZero() || p.mu.loginRefused != "" && since >= unrequestedLoginEvery ||
+		time.Since(p.mu.loginRequestedAt) >= max(loginRequestTimeout, 2*round) && since >= round
 }
 
 func (p *prober) loginRefused() string {

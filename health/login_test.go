@@ -104,3 +104,31 @@ func TestWhatIsARefusal(t *testing.T) {
 		}
 	}
 }
+
+// TestLoginsOfManyMembers checks that a server gets one login every ten seconds from all members together,
+// however many there are, both with a leader that gives out the turns and without one.
+func TestLoginsOfManyMembers(t *testing.T) {
+	for _, members := range []int{1, 3, 7, 15} {
+		for _, leader := range []bool{true, false} {
+			bubble(t, func(t *testing.T) {
+				var f fakeServer
+				f.be(answer(primaryRows()...))
+				m := watch(t, Default(), f.config, func(m *Monitor) { m.SetMembers(func() int { return members }) })
+				logins := func(rounds int) int64 {
+					before := f.logins.Load()
+					for range rounds {
+						if pass(time.Duration(members) * unrequestedLoginEvery); leader {
+							_, err := m.ProbeLogin(t.Context(), "h1")
+							check(t, err)
+						}
+					}
+					return f.logins.Load() - before
+				}
+				logins(7) // until a member without a leader has begun to log in on its own
+				if n := logins(5); n < 4 || n > 6 {
+					t.Errorf("one of %d members logged in %d times in 5 rounds (leader: %t)", members, n, leader)
+				}
+			})
+		}
+	}
+}

@@ -39,7 +39,8 @@ type Monitor struct {
 	probers atomic.Pointer[map[string]*prober] // by backend name; the map is immutable
 	conn    ConnConfig
 	primary PrimaryFunc
-	cluster Cluster // nil unless SetCluster was called
+	cluster Cluster    // nil unless SetCluster was called
+	members func() int // returns the number of members that probe the backends
 	sampler *Sampler
 	metrics *metrics
 	log     *slog.Logger
@@ -64,7 +65,7 @@ func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, lo
 	if err != nil {
 		return nil, err
 	}
-	m := &Monitor{conn: conn, primary: primary, metrics: metrics, log: log, begin: time.Now()}
+	m := &Monitor{conn: conn, primary: primary, metrics: metrics, log: log, begin: time.Now(), members: func() int { return 1 }}
 	m.observations.Store(&map[string]cluster.Observation{})
 	m.probers.Store(&map[string]*prober{})
 	m.sampler = newSampler(cfg.Timeout, nil, conn, primary, m.RequestProbe)
@@ -78,6 +79,10 @@ func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, lo
 // it, the Monitor assumes that an unreachable primary writes nothing. It must be called before Run.
 func (m *Monitor) SetCluster(c Cluster) { m.cluster = c }
 
+// SetMembers tells the Monitor how many members take turns to test logins, so that it can wait for its turn.
+// count must not block. SetMembers must be called before Run. Without it, the Monitor assumes one member.
+func (m *Monitor) SetMembers(count func() int) { m.members = count }
+
 // Configure replaces the configuration and the set of monitored backends. A backend whose name and address
 // are unchanged keeps its probe results. Configure must not be called concurrently.
 func (m *Monitor) Configure(cfg Config, backends []Target) error {
@@ -88,7 +93,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 		}
 		p := old[t.Name]
 		if p == nil || p.target != t {
-			p = newProber(t, &m.cfg, m.conn, m.log, m.post)
+			p = newProber(t, &m.cfg, m.conn, m.log, m.post, func() int { return m.members() })
 		}
 		next[t.Name] = p
 	}

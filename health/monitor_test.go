@@ -324,7 +324,7 @@ func TestProbeEnds(t *testing.T) {
 		if err != nil || o.Alive || time.Since(begin) < time.Second {
 			t.Errorf("%+v, %v after %v", o, err, time.Since(begin))
 		}
-		p := newProber(Target{Name: "h1"}, &m.cfg, nil, slog.New(slog.DiscardHandler), nil)
+		p := newProber(Target{Name: "h1"}, &m.cfg, nil, slog.New(slog.DiscardHandler), nil, m.members)
 		stopped := &Monitor{}
 		stopped.probers.Store(&map[string]*prober{"h1": p})
 		ended, end := context.WithCancel(t.Context())

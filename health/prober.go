@@ -35,6 +35,8 @@ type prober struct {
 	conn   ConnConfig
 	log    *slog.Logger
 	post   func(*prober, lastProbe)
+	// members returns the number of members that take turns to test logins.
+	members func() int
 
 	requested chan struct{} // requests an immediate probe; capacity 1
 	stats     atomic.Pointer[Stats]
@@ -83,9 +85,9 @@ type outcome struct {
 	posted        chan struct{} // closed after the result is published; nil if no caller is waiting
 }
 
-func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog.Logger, post func(*prober, lastProbe)) *prober {
+func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog.Logger, post func(*prober, lastProbe), members func() int) *prober {
 	p := &prober{
-		target: t, cfg: cfg, conn: conn, log: log.With("backend", t.Name), post: post,
+		target: t, cfg: cfg, conn: conn, log: log.With("backend", t.Name), post: post, members: members,
 		requested: make(chan struct{}, 1), ended: make(chan struct{}), outcomes: make(chan outcome, maxConcurrentProbes),
 	}
 	p.mu.loginRequestedAt = time.Now()

@@ -189,6 +189,12 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		return nil, err
 	}
 	monitor.SetCluster(s.watchdog)
+	monitor.SetMembers(func() int {
+		if w := s.running.Load().Watchdog; w != nil {
+			return len(w.Members)
+		}
+		return 1
+	})
 	return monitor, nil
 }
 
