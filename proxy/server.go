@@ -89,7 +89,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	s.attached.Store(&[]*Upstream{s.Upstream})
 	s.accepting, s.stopAccepting = context.WithCancelCause(context.Background())
 	s.admitter = admission.New(admitting, s.admitterDeps())
-	s.cancels = cancel.NewRegistry(s.cluster.Cancels, deps.CancelElsewhere, s.log)
+	s.cancels = cancel.NewRegistry(s.cluster.Cancels, deps.CancelElsewhere, deps.ClusterSecret, s.log)
 	s.logins = newLoginLog(s.log, func() bool { return s.cfg.Load().LogConnections })
 	return s, nil
 }

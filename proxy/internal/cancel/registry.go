@@ -4,7 +4,6 @@ package cancel
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/subtle"
 	"log/slog"
 	"net/netip"
@@ -47,6 +46,7 @@ type Registry struct {
 	main *Sender
 	// cancelRemote forwards a cancel request to the other cluster members. It is nil if there are none.
 	cancelRemote func(ctx context.Context, pid uint32, secret []byte) bool
+	keys         keyIssuer
 	unknownKeys  *cancelLimiter
 	refusedLog   logthrottle.Throttle
 	log          *slog.Logger
@@ -71,9 +71,10 @@ type Entry struct {
 func (e *Entry) Secret() []byte { return e.secretBuf[:e.secretLen] }
 
 // NewRegistry returns an empty Registry. Requests that belong to no session are counted in the metrics of main.
-// remote forwards a request to the other members, and is nil if there are none.
-func NewRegistry(main *Sender, remote func(ctx context.Context, pid uint32, secret []byte) bool, log *slog.Logger) *Registry {
-	r := &Registry{main: main, cancelRemote: remote, unknownKeys: newCancelLimiter(), log: log}
+// remote forwards a request to the other members, and is nil if there are none. All members must have the same
+// clusterSecret to recognize each other's keys.
+func NewRegistry(main *Sender, remote func(ctx context.Context, pid uint32, secret []byte) bool, clusterSecret []byte, log *slog.Logger) *Registry {
+	r := &Registry{main: main, cancelRemote: remote, keys: newKeyIssuer(clusterSecret), unknownKeys: newCancelLimiter(), log: log}
 	r.mu.byPID = make(map[uint32]*Entry)
 	return r
 }
@@ -89,7 +90,7 @@ func (r *Registry) Register(pid uint32, long bool, target Target, sender *Sender
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for again := true; again; again = r.find(pid, e.Secret()) != nil {
-		rand.Read(e.Secret()) // crypto/rand.Read never fails
+		r.keys.generate(pid, e.Secret())
 	}
 	e.next = r.mu.byPID[pid]
 	r.mu.byPID[pid] = e
@@ -125,8 +126,11 @@ func (r *Registry) find(pid uint32, secret []byte) *Entry {
 }
 
 // Cancel handles a client's CancelRequest and returns when it has been delivered or dropped. If this member
-// does not know the key, the request is forwarded to the other members, subject to a rate limit. An unknown
-// key or an idle session is not an error.
+// does not know the key, the request is forwarded to the other members. An unknown key or an idle session is
+// not an error.
+//
+// A rate limit applies to forwarding keys that no member can have issued. They are forwarded at all because
+// members of an older release, or with another cluster secret during its rotation, generate other keys.
 func (r *Registry) Cancel(ctx context.Context, from netip.AddrPort, pid uint32, secret []byte) error {
 	if known, err := r.CancelLocal(ctx, pid, secret); known {
 		return err
@@ -135,7 +139,8 @@ func (r *Registry) Cancel(ctx context.Context, from netip.AddrPort, pid uint32, 
 		r.main.count(cancelUnknown)
 		return nil
 	}
-	if !r.unknownKeys.allow(from.Addr()) {
+	guess := !r.keys.issued(pid, secret)
+	if guess && !r.unknownKeys.allow(from.Addr()) {
 		r.main.count(cancelRefused)
 		if n := r.refusedLog.Count(""); n > 0 {
 			r.log.Info("cancel requests refused: this client's network has sent too many unknown cancel keys", "client", admission.AddrName(from), "times", n)
@@ -148,7 +153,9 @@ func (r *Registry) Cancel(ctx context.Context, from netip.AddrPort, pid uint32, 
 		r.main.count(cancelUnknown)
 		return nil
 	}
-	r.unknownKeys.refund(from.Addr())
+	if guess {
+		r.unknownKeys.refund(from.Addr())
+	}
 	r.main.count(cancelElsewhere)
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"log/slog"
 	"net/netip"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -116,6 +117,49 @@ func TestCancelWithGuessedKeys(t *testing.T) {
 	})
 }
 
+// TestValidKeysDuringGuesses checks that valid keys of another member are forwarded, however many arrive at
+// once, while guesses from the same address have used up its limit.
+func TestValidKeysDuringGuesses(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const clients, guesses = 4 * unknownKeyBurst, 1000
+		other := testCancels(nil)
+		r := testCancels(func(ctx context.Context, pid uint32, secret []byte) bool {
+			<-time.After(time.Millisecond)
+			known, _ := other.CancelLocal(ctx, pid, secret)
+			return known
+		})
+		var requests sync.WaitGroup
+		send := func(pid uint32, key []byte) {
+			requests.Go(func() { _ = r.Cancel(t.Context(), netip.MustParseAddrPort("192.0.2.1:1"), pid, key) })
+		}
+		for i := range uint32(guesses) {
+			send(7, binary.BigEndian.AppendUint32(nil, i*65537))
+		}
+		synctest.Wait()
+		for pid := range uint32(clients) {
+			key, _ := registered(other, pid, pid%2 == 0, noTarget{})
+			send(pid, key)
+		}
+		requests.Wait()
+		wantOutcomes(t, r, map[string]int{cancelElsewhere: clients, cancelUnknown: unknownKeyBurst, cancelRefused: guesses - unknownKeyBurst})
+	})
+}
+
+// TestIssuedKeys checks that a key is recognized only unchanged, with its process ID, and in its own cluster.
+func TestIssuedKeys(t *testing.T) {
+	ours, theirs, secret := newKeyIssuer([]byte("ours")), newKeyIssuer([]byte("theirs")), make([]byte, secretLen32)
+	ours.generate(7, secret)
+	if !ours.issued(7, secret) || ours.issued(8, secret) || theirs.issued(7, secret) {
+		t.Errorf("the key %x is not bound to its process ID and cluster", secret)
+	}
+	for i := range secret {
+		changed := bytes.Clone(secret)
+		if changed[i]++; ours.issued(7, changed) {
+			t.Errorf("the key is recognized with byte %d changed", i)
+		}
+	}
+}
+
 func TestCancelLimiterIsBounded(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newCancelLimiter()
@@ -144,7 +188,7 @@ func TestCancelLimiterIsBounded(t *testing.T) {
 // testCancels returns a registry that passes unknown keys to the function elsewhere.
 func testCancels(elsewhere func(ctx context.Context, pid uint32, secret []byte) bool) *Registry {
 	log := slog.New(slog.DiscardHandler)
-	return NewRegistry(NewSender(nil, nil, log), elsewhere, log)
+	return NewRegistry(NewSender(nil, nil, log), elsewhere, []byte("secret of the cluster"), log)
 }
 
 // registered registers target and returns its cancel key, with a function that unregisters it.
