@@ -99,7 +99,7 @@ func TestBadFiles(t *testing.T) {
 			`2:15: backend_tls.mode: want disable | allow | prefer | require | verify-ca | verify-full, got "verify"`,
 			`3:8: pool.mode: want session | transaction, got "statement"`,
 			`4:11: balance.mode: want statement | session | off, got "random"`,
-			`4:25: balance.consistency: want user | session | eventual | primary, got "strong"`,
+			`4:25: balance.consistency: want cluster | user | session | eventual | primary, got "strong"`,
 			`4:46: balance.transactions: want primary | until_write, got "standby"`,
 			`5:12: failover.mode: want managed | external | off, got "auto"`,
 			`6:7: log.level: want debug | info | warn | error, got "trace"`,

@@ -244,6 +244,8 @@ balance:
   # - `off`: Never. All statements go to the primary.
   mode: statement
   # Which writes a read on a standby must see.
+  # - `cluster`: All commits, including those made through other pgproxies or directly on the
+  #   primary. Each read on a standby first waits for the primary's WAL position.
   # - `user`: All writes made through this member, on any connection. A session never sees older
   #   data than it has already seen.
   # - `session`: All writes by the same session.

@@ -281,7 +281,7 @@ func (v validator) limits() {
 func (v validator) balance() {
 	b := v.Balance
 	oneOf(v, "balance.mode", b.Mode, lb.ModeStatement, lb.ModeSession, lb.ModeOff)
-	oneOf(v, "balance.consistency", b.Consistency, lb.ConsistencyUser, lb.ConsistencySession, lb.ConsistencyEventual, lb.ConsistencyPrimary)
+	oneOf(v, "balance.consistency", b.Consistency, lb.ConsistencyCluster, lb.ConsistencyUser, lb.ConsistencySession, lb.ConsistencyEventual, lb.ConsistencyPrimary)
 	v.duration("balance.max_lag", b.MaxLag, 0, 30*day)
 	oneOf(v, "balance.transactions", b.Transactions, lb.TransactionsPrimary, lb.TransactionsUntilWrite)
 	reads := make(map[string]bool)

@@ -3,7 +3,7 @@
 //
 // A probe normally runs a query on a retained connection, which is cheap for the server. It opens a new
 // session if that connection has ended, if a caller wants to know whether clients can log in (ProbeLogin), or
-// if no caller has requested a login for a minute. A query that times out stays outstanding. The member
+// if no caller has requested a login for a minute or more. A query that times out stays outstanding. The member
 // reports to the leader how long the query has been waiting and whether the server's host has acknowledged it
 // at the TCP level.
 //
@@ -11,7 +11,7 @@
 // with the primary. The cluster state determines which server is the primary, never a probe. While this
 // member cannot probe the primary, it measures lag against the probes of other members (lag.go). The
 // [Sampler] reads WAL positions on demand, over its own connections, for sessions that need to read their own
-// writes.
+// writes. It closes them when [Sampler.CloseIdle] finds them unused.
 //
 // The package supports PostgreSQL 13 and later. The functions and views that it uses are described in the
 // PostgreSQL manual under "System Administration Functions", "System Information Functions" (control data)

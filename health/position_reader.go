@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -38,6 +39,7 @@ type positionReader struct {
 	// generation is incremented whenever the reader's connection and published position become invalid. It is
 	// guarded by Sampler.mu.
 	generation uint64
+	connected  atomic.Bool // true while conn is not nil
 
 	conn           *pgconn.PgConn // nil while disconnected
 	connGeneration uint64         // value of generation when conn was opened
@@ -65,7 +67,7 @@ func (a *positionReader) run(ctx context.Context) {
 		if !again {
 			a.waitIdle(ctx)
 		}
-		if !a.pause(ctx, minSampleGap) {
+		if !a.pause(ctx, a.s.gap()) {
 			return
 		}
 		select {
@@ -190,6 +192,7 @@ func (a *positionReader) open(ctx context.Context) error {
 		return err
 	}
 	a.conn, a.connGeneration, a.timeline, a.failed = conn, generation, 0, time.Time{}
+	a.connected.Store(true)
 	return nil
 }
 
@@ -219,6 +222,7 @@ func (a *positionReader) close() {
 	}
 	pgprobe.Disconnect(a.conn)
 	a.conn = nil
+	a.connected.Store(false)
 }
 
 // waitIdle waits until the reader is woken, ctx ends or the connection closes. Watching the idle connection

@@ -15,6 +15,10 @@ const (
 	minSampleGap     = 10 * time.Millisecond  // minimum time between the starts of two samples of a backend
 	samplePollWindow = 2 * time.Second        // how long a lagging standby is polled after the last Request
 	reconnectDelay   = 500 * time.Millisecond // wait after a failed attempt to connect
+
+	// For hurryWindow after a call of Hurry, hurriedSampleGap replaces minSampleGap.
+	hurriedSampleGap = 2 * time.Millisecond
+	hurryWindow      = 30 * time.Millisecond
 )
 
 // Sampler reads WAL positions on demand. All sessions share it. Each sample of the primary is a numbered
@@ -35,6 +39,7 @@ type Sampler struct {
 
 	begin     time.Time
 	requested atomic.Int64  // time of the last Request, in nanoseconds since begin
+	hurried   atomic.Int64  // time of the last Hurry, in nanoseconds since begin
 	round     atomic.Uint64 // number of the last round; incremented before its query is sent
 	samples   atomic.Pointer[cluster.Samples]
 
@@ -50,6 +55,7 @@ func newSampler(timeout time.Duration, backends []Target, conn ConnConfig, prima
 	s := &Sampler{conn: conn, primary: primary, requestProbe: requestProbe, begin: time.Now()}
 	s.samples.Store(&cluster.Samples{})
 	s.requested.Store(int64(-samplePollWindow)) // start without a recent request
+	s.hurried.Store(int64(-hurryWindow))
 	s.readers.Store(new([]*positionReader))
 	s.configure(timeout, backends)
 	return s
@@ -93,6 +99,32 @@ func (s *Sampler) Request() {
 	s.requested.Store(int64(time.Since(s.begin)))
 	for _, a := range *s.readers.Load() {
 		a.notify()
+	}
+}
+
+// Hurry lets the next samples follow each other more closely. It is for callers that make every read wait for
+// a sample, and does not request one.
+func (s *Sampler) Hurry() { s.hurried.Store(int64(time.Since(s.begin))) }
+
+// gap returns the minimum time between the starts of two samples of a backend.
+func (s *Sampler) gap() time.Duration {
+	if time.Since(s.begin)-time.Duration(s.hurried.Load()) < hurryWindow {
+		return hurriedSampleGap
+	}
+	return minSampleGap
+}
+
+// CloseIdle closes the sampler's connections if no sample has been requested for the given time. The next
+// Request opens new ones. The standbys' positions are discarded, because only an open connection shows that a
+// standby has not restarted. CloseIdle does not block.
+func (s *Sampler) CloseIdle(unused time.Duration) {
+	if time.Since(s.begin)-time.Duration(s.requested.Load()) < max(unused, samplePollWindow) {
+		return
+	}
+	for _, a := range *s.readers.Load() {
+		if a.connected.Load() {
+			s.invalidate(a.name)
+		}
 	}
 }
 

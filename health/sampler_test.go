@@ -251,3 +251,45 @@ func TestUnreachableStandbyIsLeftAlone(t *testing.T) {
 		}
 	})
 }
+
+// TestHurry checks that Hurry shortens the time between rounds only for hurryWindow.
+func TestHurry(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w := newPair(t)
+		w.set(100, 100)
+		w.Hurry()
+		for range 1000 {
+			w.Request()
+			pass(time.Millisecond)
+		}
+		want := uint64(hurryWindow/hurriedSampleGap + (time.Second-hurryWindow)/minSampleGap)
+		if n := w.Mark(); n < want || n > want+2 {
+			t.Errorf("%d rounds in a second, want %d", n, want)
+		}
+	})
+}
+
+// TestSamplerClosesIdleConnections checks that CloseIdle closes only unused connections, and discards the
+// standby's position with them.
+func TestSamplerClosesIdleConnections(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		w := newPair(t)
+		w.set(100, 100)
+		for i, idle := range []time.Duration{4 * time.Second, 5 * time.Second, 0} {
+			w.Request()
+			pass(idle)
+			w.CloseIdle(5 * time.Second)
+			pass(time.Second)
+			want := idle < 5*time.Second
+			known := replayed(w.Samples(), "s").Backend != ""
+			for _, a := range *w.readers.Load() {
+				if a.connected.Load() != want || known != want {
+					t.Errorf("step %d: connected to %s: %t, position known: %t, want %t", i, a.name, a.connected.Load(), known, want)
+				}
+			}
+		}
+		if n := w.s.dials.Load(); n != 2 {
+			t.Errorf("%d connections to the standby, want 2", n)
+		}
+	})
+}

@@ -17,6 +17,7 @@ type Consistency string
 
 // The consistency levels.
 const (
+	ConsistencyCluster  Consistency = "cluster"  // Reads see all commits, whichever way they reached the primary.
 	ConsistencyUser     Consistency = "user"     // Reads see the writes made through this pgproxy and never go back in time.
 	ConsistencySession  Consistency = "session"  // Reads see the session's own writes and never go back in time.
 	ConsistencyEventual Consistency = "eventual" // Reads see whatever the standby has replayed.

@@ -55,7 +55,7 @@ type Deps struct {
 	// MonitorPassword is the password of monitor.user.
 	MonitorPassword string
 	// ClusterSecret is shared by all members, so that they send identical mock authentication challenges for
-	// a user that does not exist. If it is empty, a random secret is used.
+	// a user that does not exist, and recognize each other's cancel keys. If it is empty, a random secret is used.
 	ClusterSecret []byte
 	Logger        *slog.Logger
 	Registerer    prometheus.Registerer
@@ -66,7 +66,9 @@ type Sampler interface {
 	Samples() *cluster.Samples
 	Mark() uint64
 	Request()
-	Changed() <-chan struct{} // returns a channel that is closed when Samples has newer results
+	Hurry()                         // makes the next samples follow each other more closely
+	CloseIdle(unused time.Duration) // closes the sampler's connections if they have not been used for that long
+	Changed() <-chan struct{}       // returns a channel that is closed when Samples has newer results
 }
 
 // HealthStats holds the values of SHOW pool_health_check_stats for one backend.

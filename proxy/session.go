@@ -57,7 +57,7 @@ type clientSession struct {
 		// pauseTimer fails the statements that have waited hold.timeout inside the session for a paused or
 		// draining primary. It is nil if none are waiting there.
 		pauseTimer *time.Timer
-		sampling   bool // true while a goroutine (awaitSamples) waits for a standby to catch up
+		sampleWait sampleWait
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
 		// releasing it. It is zero if the session is not doing so.
 		lingerUntil        time.Time

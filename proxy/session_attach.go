@@ -45,13 +45,10 @@ func (s *clientSession) applyRequests() (placed session.Slot) {
 		ctx, from := s.context(), *want.Ended
 		s.spawn(func() { s.checkShutdown(ctx, from) })
 	}
-	if want.Sample && !s.mu.sampling && !s.over() {
-		s.mu.sampling = true
-		ctx, timeout := s.context(), maxSampleWait
-		if s.mu.servers == ([session.Standby + 1]*attachedConn{}) && s.env.LongPoolWait("") {
-			timeout = maxSampleWaitPoolBusy
-		}
-		s.spawn(func() { s.awaitSamples(ctx, timeout) })
+	if want.Sample {
+		s.beginSampleWait()
+	} else if s.mu.sampleWait.since != 0 {
+		s.endSampleWait()
 	}
 	s.limitLinger(want.Linger)
 	if want.Listen != nil {

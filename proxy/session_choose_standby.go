@@ -9,10 +9,27 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 )
 
-// Choose picks the server for a read. It follows the statement's hint or a matching entry of
-// balance.redirects, and otherwise chooses by weight. attached is the standby to which the session is already
-// connected, if any. The result is the name of a standby, or "" for the primary.
+// Choose picks the server for a read. attached is the standby to which the session is already connected, if
+// any. The result is the name of a standby, or "" for the primary.
+//
+// If ReadsAllWrites is true, the read has to wait until the standby is known to be current. Choose returns the
+// primary if that wait would probably be in vain.
 func (e *sessionEnv) Choose(attached string, hint lb.Target) string {
+	name := e.preferred(attached, hint)
+	if !e.ReadsAllWrites() {
+		return name
+	}
+	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent ||
+		r.Primary == upstream.PrimaryOpen && !e.session.mu.draining && e.cluster.LateStandbys.Has(name, e.time()) {
+		name = ""
+	}
+	e.awaitedStandby = name
+	return name
+}
+
+// preferred returns the server that should run a read. It follows the statement's hint or a matching entry of
+// balance.redirects, and otherwise chooses by weight.
+func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 	cfg := &e.cluster.Settings().Balance
 	r := e.cluster.Routing.Load()
 	e.updateRedirect()

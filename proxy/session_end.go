@@ -85,6 +85,7 @@ func (s *clientSession) unregister() {
 	s.env.commit.End()
 	s.upstream.server.cancels.Unregister(s.cancelKey)
 	s.env.database.Listen(s, s.client.Account.Database, nil, "", false)
+	s.env.database.Catalog.Leave()
 	s.upstream.remove(s)
 }
 

@@ -41,6 +41,8 @@ type sessionEnv struct {
 	readBackendSince  int64         // when readBackend was chosen
 	avoided           string        // standby to which the session recently failed to connect
 	avoidedUntil      int64         // time until which the avoided standby is not tried again
+	// awaitedStandby is the standby that was chosen for the current read, if ReadsAllWrites is true.
+	awaitedStandby string
 
 	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
 
@@ -151,11 +153,17 @@ func (e *sessionEnv) ReadsOwnWrites() bool {
 		return false // a read-only session never writes, and uses one server at a time
 	}
 	switch e.cluster.Settings().Balance.Consistency {
-	case lb.ConsistencyUser, lb.ConsistencySession:
+	case lb.ConsistencyCluster, lb.ConsistencyUser, lb.ConsistencySession:
 		return true
 	case lb.ConsistencyEventual, lb.ConsistencyPrimary:
 	}
 	return false
+}
+
+// ReadsAllWrites reports whether the session's reads must reflect all earlier commits, including those that
+// did not pass through this member.
+func (e *sessionEnv) ReadsAllWrites() bool {
+	return e.cluster.Settings().Balance.Consistency == lb.ConsistencyCluster && !e.session.client.readOnly
 }
 
 // MonotonicReads reports whether a read must never return older data than the session has already seen.
@@ -213,11 +221,14 @@ func (e *sessionEnv) startAfterLastWrite(start *session.Start) {
 
 // LastWrite returns how far a standby must have caught up to serve a read of these tables. The result is the
 // number of a round of WAL position sampling, or session.InFlight while a commit to the tables is in
-// progress. A round number is returned only if balance.consistency is "user".
+// progress. A round number is returned only if balance.consistency is "user" or "cluster".
 //
 // It returns 0 if the writes to the tables impose no wait. That includes the time without a primary, because
 // the WAL position of a write cannot be sampled then and reads must continue.
 func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
+	if e.ReadsAllWrites() {
+		return e.lastPossibleWrite(tables)
+	}
 	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent || !e.ReadsOwnWrites() {
 		return 0
 	}
@@ -226,6 +237,17 @@ func (e *sessionEnv) LastWrite(tables lb.Tables) (round uint64) {
 		return 0
 	}
 	return round
+}
+
+// lastPossibleWrite is LastWrite for balance.consistency "cluster". Any commit may have completed just now, so
+// it returns the next round. While this member has no primary, another one may be accepting writes that cannot
+// be sampled, so no standby qualifies.
+func (e *sessionEnv) lastPossibleWrite(tables lb.Tables) (round uint64) {
+	if r := e.cluster.Routing.Load(); r == nil || r.Primary == upstream.PrimaryAbsent {
+		return session.InFlight
+	}
+	e.cluster.Sampler.Hurry()
+	return max(e.Mark()+1, e.database.LastWriteTo(tables))
 }
 
 // SetWritesInFlight records the tables that the session may be committing to; an empty list clears them. They

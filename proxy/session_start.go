@@ -65,6 +65,7 @@ func (s *clientSession) open(l *eventLoop, first startState) {
 		s.mu.core.Begin(start)
 		s.watchClient()
 		u.add(s)
+		s.env.database.Catalog.Enter()
 		s.followRoutes() // a reload misses a session that is not registered yet
 		if first.serverConn != nil {
 			s.fillSlot(first.slot, first.serverConn)
@@ -226,7 +227,7 @@ func (u *Upstream) paramsIfReady(c *client) *pool.InitialParams {
 	state := u.cluster.State()
 	b := state.UpPrimary()
 	if c.readOnly || !c.startsDetached || b == nil || state.PrimaryBlock() == cluster.BlockAll || u.server.addrDrainFor(c) != nil ||
-		u.server.routes.Load().moving(c.requested) || u.cluster.Database(c.Database).Catalog.Current().Catalog == nil {
+		u.server.routes.Load().moving(c.requested) || u.cluster.Database(c.Database).Catalog.NeedsLoad() {
 		return nil
 	}
 	return u.knownParams(*b, c)

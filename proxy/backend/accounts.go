@@ -31,11 +31,13 @@ type accountQueries struct {
 		sync.Mutex
 		waiting         []*accountQuery
 		running, closed bool
+		idleSince       time.Time                         // when running last became false
 		last            map[auth.AccountName]*auth.Access // latest results from the primary; also used while it is unreachable
 		primaryTimedOut time.Time                         // when a query to the primary last timed out
 		changed         time.Time                         // when a client last ran a command that may have changed a role or database
 	}
-	// The following fields are used only by the goroutine that sends the queries (accountQueries.run).
+	// The following fields are used only by the goroutine that sends the queries (accountQueries.run),
+	// or with mu held while that goroutine is not running.
 	conn *monitorSession // nil if no connection is open
 	// authQueryFailure records when the auth query last failed, and under which settings.
 	authQueryFailure struct {
@@ -163,7 +165,7 @@ func (a *accountQueries) run() {
 	for {
 		a.mu.Lock()
 		if len(a.mu.waiting) == 0 {
-			a.mu.running = false
+			a.mu.running, a.mu.idleSince = false, time.Now()
 			a.mu.Unlock()
 			return
 		}
@@ -438,13 +440,24 @@ func (a *accountQueries) closeConn() {
 	a.conn = nil
 }
 
+// closeUnused closes the connection if it has been idle for at least d.
+func (a *accountQueries) closeUnused(d time.Duration) {
+	var conn *monitorSession
+	a.mu.Lock()
+	if !a.mu.running && time.Since(a.mu.idleSince) >= d {
+		conn, a.conn = a.conn, nil
+	}
+	a.mu.Unlock()
+	if conn != nil {
+		conn.Close()
+	}
+}
+
 // close waits for the running query and closes the connection. Later lookups return nil.
 func (a *accountQueries) close() {
 	a.mu.Lock()
 	a.mu.closed = true
 	a.mu.Unlock()
 	a.work.Wait()
-	if a.conn != nil {
-		a.closeConn()
-	}
+	a.closeUnused(0)
 }

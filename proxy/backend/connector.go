@@ -96,6 +96,13 @@ func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth
 // new one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
 
+// CloseIdle closes the persistent connections that have not been used for the given time. Later queries open
+// new ones.
+func (c *Connector) CloseIdle(unused time.Duration) {
+	c.accounts.closeUnused(unused)
+	c.monitor.closeUnused(unused)
+}
+
 // Close waits for running queries and closes the persistent connections. Later lookups fail.
 func (c *Connector) Close() {
 	c.accounts.close()

@@ -162,8 +162,8 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 	if conn.IsClosed() {
 		return err
 	}
-	conn.used = time.Now()
 	m.mu.Lock()
+	conn.used = time.Now()
 	m.mu.kept = append(m.mu.kept, conn)
 	m.mu.Unlock()
 	return err
@@ -379,10 +379,16 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 }
 
 // closeIdle closes all idle connections.
-func (m *monitor) closeIdle() {
+func (m *monitor) closeIdle() { m.closeUnused(0) }
+
+// closeUnused closes the connections that have been idle for at least d.
+func (m *monitor) closeUnused(d time.Duration) {
 	m.mu.Lock()
-	old := m.mu.kept
-	m.mu.kept = nil
+	var old []*MonitorConn
+	for len(m.mu.kept) > 0 && time.Since(m.mu.kept[0].used) >= d {
+		old = append(old, m.mu.kept[0])
+		m.mu.kept = slices.Delete(m.mu.kept, 0, 1)
+	}
 	m.mu.Unlock()
 	closeAll(old...)
 }

@@ -523,8 +523,11 @@ func TestPoolMin(t *testing.T) {
 			t.Errorf("%v on the new primary, before anybody came", n)
 		}
 		w.lc.Close()
+		if !pp.KeepsMin() {
+			t.Error("KeepsMin is false while connections are kept ready")
+		}
 		advance(time.Hour)
-		if n := pp.Counts()["h2"]; n != [4]int{} {
+		if n := pp.Counts()["h2"]; n != [4]int{} || pp.KeepsMin() {
 			t.Errorf("%v although nobody has come for an hour", n)
 		}
 		stop()

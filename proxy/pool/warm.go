@@ -33,6 +33,21 @@ func (p *Pool) warm() {
 	})
 }
 
+// KeepsMin reports whether any database and user has been used recently enough for pool.min to apply.
+func (p *Pool) KeepsMin() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	for _, bp := range p.mu.byName {
+		for _, up := range bp.users {
+			if up.minIdle(now) > 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // mayWarm reports whether connections for pool.min may be opened on bp now.
 func (p *Pool) mayWarm(bp *backendPool) bool {
 	if bp.backoff.active || bp.logins.Len() > 0 || len(bp.queues) > 0 || bp.backend.Status != cluster.StatusUp {

@@ -37,6 +37,10 @@ type Env interface {
 	// seen before it serves a read. If false, the session's earlier statements do not restrict the choice of
 	// a standby.
 	ReadsOwnWrites() bool
+	// ReadsAllWrites reports whether a read must see every commit that preceded it, from any source. LastWrite
+	// then names a new sampling round for each read. A read must wait for that round, or no read would ever run
+	// on a standby.
+	ReadsAllWrites() bool
 	// Sharing returns the current schema version and the properties of the database (lb.Traits). They decide
 	// whether a connection must be reset before another session uses it.
 	Sharing() Sharing

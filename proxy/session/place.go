@@ -28,9 +28,10 @@ type routeFacts struct {
 	timeReported bool // an earlier query used the transaction's start time
 	needsTime    bool // the queued messages depend on the current time
 	standbyLags  bool // the standby could run the messages, but has not replayed other sessions' writes
-	// canDelaySnapshot is true if a REPEATABLE READ transaction has not taken its snapshot yet, and none of
-	// the writes that the standby lacks is still running on the primary. The transaction can then wait
-	// briefly for the standby to catch up.
+	// canDelaySnapshot is true if the transaction should wait briefly for the standby to catch up before it
+	// takes a snapshot. That applies to the first snapshot of a REPEATABLE READ transaction, and to every
+	// snapshot if Env.ReadsAllWrites is true. None of the writes that the standby lacks may still be running
+	// on the primary.
 	canDelaySnapshot bool
 }
 
@@ -117,7 +118,7 @@ func (pl *router) routeFacts() routeFacts {
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
 			f.standbyLags = !pl.tooLarge() && b.fitsStandbyTx && !b.readsOnPrimary && !pl.clockSkewed(s.backend)
-			f.canDelaySnapshot = r.snapshot && !r.answered && b.writesRound != InFlight && !pl.primaryOnlyTx()
+			f.canDelaySnapshot = (r.snapshot && !r.answered || pl.env.ReadsAllWrites()) && b.writesRound != InFlight && !pl.primaryOnlyTx()
 		}
 	case f.kind <= batchShows:
 		// The standby must have caught up even for a batch that reads no data. The core assumes that the

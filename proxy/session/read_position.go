@@ -232,13 +232,14 @@ func replayed(env Env, backend string, round uint64) bool {
 // written means that the standby lacks other sessions' writes to the tables being read. Such writes may never
 // stop, so the read normally does not wait.
 //
-// crowded means that the primary would not respond soon, because it accepts no new work or its pool has a
-// long queue. The read then waits, for two reasons. The sample is likely to arrive sooner. And a response
-// from the primary would advance the read position, so that the next reads would go to the primary too.
-func (position *readPosition) mustWait(written, crowded bool) bool {
+// always makes the read wait in any case. It is set if Env.ReadsAllWrites is true. It is also set if the
+// primary would not respond soon, because it accepts no new work or its pool has a long queue. The sample is
+// then likely to arrive sooner. And a response from the primary would advance the read position, so that the
+// next reads would go to the primary too.
+func (position *readPosition) mustWait(written, always bool) bool {
 	position.maxPrimaryReads, position.waiting = max(position.maxPrimaryReads, minPrimaryReads), false
 	switch {
-	case crowded, position.firstRead:
+	case always, position.firstRead:
 	case written:
 		return false
 	case position.primaryReads < position.maxPrimaryReads:

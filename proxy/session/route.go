@@ -168,7 +168,8 @@ func (pl *router) chooseRead() Slot {
 	}
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name
-		if pl.input.batch.visibilityFailures == 0 && pl.readPosition.mustWait(written, pl.draining || pl.env.LongPoolWait(pl.readPosition.standby)) {
+		always := pl.draining || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
+		if pl.input.batch.visibilityFailures == 0 && pl.readPosition.mustWait(written, always) {
 			return None
 		}
 		return pl.toPrimary()

@@ -521,6 +521,7 @@ func (e *fakeEnv) Mark() uint64                               { return e.mark }
 func (e *fakeEnv) RequestSample()                             { e.event("asks for a sample") }
 func (e *fakeEnv) MonotonicReads() bool                       { return e.confirms }
 func (e *fakeEnv) ReadsOwnWrites() bool                       { return true }
+func (e *fakeEnv) ReadsAllWrites() bool                       { return false }
 func (e *fakeEnv) LongPoolWait(string) bool                   { return e.longWait }
 func (e *fakeEnv) KeepsListening() bool                       { return e.listens }
 func (e *fakeEnv) ParameterStatus(Slot, []byte, []byte, bool) {}

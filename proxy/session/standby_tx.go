@@ -88,7 +88,7 @@ func (pl *router) fitsStandbyTx() bool {
 	case pl.exchange.standbyTx().snapshot && pl.exchange.standbyTx().answered:
 		return true
 	case pl.exchange.standbyTx().answered:
-		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation)
+		return pl.hasOthersWrites(s.backend) || pl.settings.pinned(pinIsolation) && !pl.env.ReadsAllWrites()
 	}
 	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
 }

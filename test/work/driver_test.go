@@ -181,6 +181,7 @@ func (*env) Yield() bool                                    { return false }
 func (*env) LongPoolWait(string) bool                       { return false }
 func (*env) Mark() uint64                                   { return 0 }
 func (*env) RequestSample()                                 {}
+func (*env) ReadsAllWrites() bool                           { return false }
 func (*env) ReadsOwnWrites() bool                           { return false }
 func (*env) HasWaiters(session.Slot) bool                   { return false }
 func (*env) MonotonicReads() bool                           { return false }

@@ -55,6 +55,9 @@ func NewSender(state func() *cluster.State, to *backend.Connector, log *slog.Log
 // Close closes the connection on which the Sender checks for waiting commits.
 func (s *Sender) Close() { s.syncRep.close() }
 
+// CloseIdle closes the connection on which the Sender checks for waiting commits. The next check opens a new one.
+func (s *Sender) CloseIdle() { s.syncRep.closeIdle() }
+
 func (s *Sender) count(outcome string) { s.Outcomes.WithLabelValues(outcome).Inc() }
 
 // Cancel cancels the statement that a server is running for target, if there is one.

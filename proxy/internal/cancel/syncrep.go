@@ -88,6 +88,16 @@ func (w *syncRepChecker) closeConn() {
 	}
 }
 
+// closeIdle closes the monitor connection, unless a check is using it.
+func (w *syncRepChecker) closeIdle() {
+	select {
+	case w.lock <- struct{}{}:
+		w.closeConn()
+		<-w.lock
+	default:
+	}
+}
+
 // close closes the monitor connection. Later checks fail with net.ErrClosed.
 func (w *syncRepChecker) close() {
 	w.lock <- struct{}{}

@@ -33,6 +33,7 @@ type Cache struct {
 	// OnForget is called when a database's catalog is dropped, so that Load can free its own data about that
 	// database.
 	OnForget func(database string)
+	present  presence // sessions of all databases
 
 	mu struct {
 		sync.Mutex
@@ -94,6 +95,14 @@ type Entry struct {
 	lastUsed     atomic.Int64  // monotonic time of the last use, accurate to lastUsedResolution
 	problem      atomic.Uint32 // the watchProblem that was recorded last
 	watching     atomic.Bool   // true while Watch has or is opening a connection to this database
+	// stopWatching ends the watch of this database. It is set before watching becomes true.
+	stopWatching atomic.Pointer[context.CancelFunc]
+
+	present presence      // sessions of this database
+	state   atomic.Uint32 // awake, resting or waking
+	// resumed points to a channel that is closed after the first load attempt that follows a rest. It is nil if
+	// no such attempt is outstanding.
+	resumed atomic.Pointer[chan struct{}]
 
 	attempts atomic.Uint64 // number of load attempts, including failed ones
 	loads    atomic.Uint64 // number of successful loads
@@ -203,10 +212,17 @@ func (d *Entry) Loading() <-chan struct{} {
 	return nil
 }
 
+// NeedsLoad reports whether a new session has to call AwaitFirstLoad.
+func (d *Entry) NeedsLoad() bool { return d.current.Load().Catalog == nil || d.resumed.Load() != nil }
+
 // AwaitFirstLoad waits until the first attempt to load the catalog has ended, for at most catalogWait. If the
 // database can be watched for DDL, it starts listening before the load, so that no schema change can fall
-// between the two.
+// between the two. It does the same, for at most resumeWait, if the database has been resting.
 func (d *Entry) AwaitFirstLoad(ctx context.Context) {
+	if resumed := d.resumed.Load(); resumed != nil {
+		d.awaitResume(ctx, *resumed)
+		return
+	}
 	if d.current.Load().Catalog != nil {
 		return
 	}
@@ -234,6 +250,7 @@ func (d *Entry) Get(now int64) *Schema {
 		refresh = min(refresh, int64(unwatchedRefresh))
 	}
 	if s.Trust.Outdated() || now-d.lastAttempt.Load() > refresh {
+		d.wake()
 		d.RequestLoad()
 	}
 	if now-d.lastUsed.Load() > int64(lastUsedResolution) {
@@ -243,9 +260,10 @@ func (d *Entry) Get(now int64) *Schema {
 	return s
 }
 
-// RequestLoad requests a load of the catalog in the background.
+// RequestLoad requests a load of the catalog in the background. It does nothing until a resting database is
+// awake, because the catalog is loaded then anyway.
 func (d *Entry) RequestLoad() {
-	if d.queued.Load() || d.queued.Swap(true) {
+	if d.state.Load() != awake || d.queued.Load() || d.queued.Swap(true) {
 		return
 	}
 	select {
@@ -273,6 +291,14 @@ func (d *Entry) Replace(cat *lb.Catalog, t Trust) {
 // may have left session state on its connection.
 func (d *Entry) Invalidate(newSettings bool) {
 	d.mu.Lock()
+	d.outdate(newSettings)
+	d.mu.Unlock()
+	d.wake()
+	d.RequestLoad()
+}
+
+// outdate marks the catalog as outdated, and so the result of any load that is running. d.mu must be held.
+func (d *Entry) outdate(newSettings bool) {
 	d.mu.changes++
 	s := *d.current.Load()
 	// The cached catalog may not know about new code that changes session settings. That code can come from
@@ -284,8 +310,6 @@ func (d *Entry) Invalidate(newSettings bool) {
 		s.Trust = TrustChanged
 	}
 	d.publish(s)
-	d.mu.Unlock()
-	d.RequestLoad()
 }
 
 // listenerLost records that the connection that listened for DDL has ended. Schema changes can go unnoticed
@@ -310,12 +334,17 @@ func (d *Entry) setListener(connection uint64) {
 	}
 	news := d.mu.listening != connection
 	d.mu.listening = connection
+	woke := d.state.Swap(awake) != awake
+	if woke {
+		d.outdate(true)
+		d.loadAwaited.Set()
+	}
 	if s := *d.current.Load(); !s.Trust.Outdated() && s.Trust != d.unprovenTrust() {
 		s.Trust = d.unprovenTrust()
 		d.publish(s)
 	}
 	d.mu.Unlock()
-	if news && !d.unused() {
+	if woke || news && !d.unused() {
 		d.RequestLoad()
 	}
 }
@@ -470,6 +499,8 @@ func (c *Cache) update(ctx context.Context, d *Entry) {
 	d.queued.Store(false)
 	if again {
 		d.RequestLoad() // reload now, so that the next statement finds a current catalog
+	} else {
+		d.finishResume()
 	}
 }
 
@@ -485,7 +516,7 @@ func (d *Entry) install(cat *lb.Catalog, behind bool, changes, listening uint64)
 	old := *d.current.Load()
 	now := Schema{Catalog: cat, Version: old.Version, Trust: d.unprovenTrust()}
 	switch {
-	case d.mu.newSettings > changes:
+	case d.mu.newSettings > changes || d.state.Load() != awake:
 		now.Trust = TrustNewSettings
 	case d.mu.changes > changes:
 		now.Trust = TrustChanged

@@ -3,7 +3,8 @@
 //
 // A [Cache] has one [Entry] for each database and reloads it in the background. A [Watch] listens for the
 // notifications of the event triggers ([TriggerSQL]), so that DDL from any source invalidates the entry.
-// [Trust] says how far a session may rely on the copy.
+// [Trust] says how far a session may rely on the copy. [Watch.CloseIdle] closes the connections to databases
+// without sessions, whose copies then count as outdated.
 //
 // # Goroutines
 //

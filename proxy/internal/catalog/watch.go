@@ -109,11 +109,17 @@ func (w *Watch) Run(ctx context.Context) {
 				d.listenerAbsent()
 				continue
 			}
+			watching, stop := context.WithCancel(ctx)
+			d.stopWatching.Store(&stop)
 			d.watching.Store(true)
 			wg.Go(func() {
-				w.watchDatabase(ctx, d)
-				d.watching.Store(false)
-				<-places
+				defer stop()
+				dropped := w.watchDatabase(watching, d)
+				if <-places; dropped {
+					d.watching.Store(false)
+				} else {
+					d.rest()
+				}
 			})
 		}
 	}
@@ -142,15 +148,14 @@ func wasSuspended(err error) bool {
 // errUnused means that no session has used the database for watchIdle.
 var errUnused = errors.New("the database is not in use")
 
-// watchDatabase listens for DDL in one database until the database is dropped or falls out of use. It
-// reconnects after errors, and assumes that the schema may have changed while it was disconnected.
-func (w *Watch) watchDatabase(ctx context.Context, d *Entry) {
+// watchDatabase listens for DDL in one database until the database is dropped or falls out of use, or ctx is
+// canceled. It reconnects after errors, and assumes that the schema may have changed while it was disconnected.
+func (w *Watch) watchDatabase(ctx context.Context, d *Entry) (dropped bool) {
 	for retry := watchRetry; ; retry = min(2*retry, maxWatchRetry) {
 		changed := w.changed()
 		listened, err := w.listen(ctx, d)
 		if ctx.Err() != nil || errors.Is(err, errUnused) || d.unused() {
-			d.listenerAbsent()
-			return
+			return false
 		}
 		d.listenerLost()
 		switch {
@@ -158,7 +163,7 @@ func (w *Watch) watchDatabase(ctx context.Context, d *Entry) {
 			d.problem.Store(uint32(watchUntried))
 			d.listenerAbsent()
 			d.Invalidate(false) // triggers a load, which fails and drops the cached catalog
-			return
+			return true
 		case backend.RefusesRole(err):
 			w.setProblem(d, watchNoConnect)
 			d.listenerAbsent()
@@ -175,6 +180,7 @@ func (w *Watch) watchDatabase(ctx context.Context, d *Entry) {
 		case <-time.After(wait):
 		case <-changed:
 		case <-ctx.Done():
+			return false
 		}
 	}
 }

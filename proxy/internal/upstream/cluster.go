@@ -35,6 +35,8 @@ type Sampler interface {
 	Samples() *cluster.Samples
 	Mark() uint64
 	Request()
+	Hurry()
+	CloseIdle(unused time.Duration)
 	Changed() <-chan struct{}
 }
 
@@ -96,6 +98,7 @@ type Cluster struct {
 	StandbyRoundRobin  lb.WeightedRoundRobin   // picks among the standbys
 	ReadOnlyRoundRobin lb.WeightedRoundRobin   // picks among the standbys that serve read-only sessions
 	Visibility         *consistency.VisibilityChecker
+	LateStandbys       consistency.LateStandbys
 
 	Statements       *session.Statements // prepared statements that sessions share in transaction mode
 	PrimaryOnlyReads Denylist            // first queries of read-only transactions that a standby could not finish
@@ -189,7 +192,7 @@ func (c *Cluster) Use(s *Settings) {
 func (c *Cluster) Run(ctx context.Context) {
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
-	for _, run := range []func(context.Context){c.Pools.Run, c.Catalogs.Run, c.SchemaWatch.Run, c.listeners.Run, c.endStatsPeriods} {
+	for _, run := range []func(context.Context){c.Pools.Run, c.Catalogs.Run, c.SchemaWatch.Run, c.listeners.Run, c.endStatsPeriods, c.closeIdle} {
 		wg.Go(func() { run(background) })
 	}
 	c.followState(ctx)

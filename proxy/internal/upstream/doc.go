@@ -8,5 +8,6 @@
 // # Goroutines
 //
 // Cluster.Run starts those of packages pool, catalog and listen. It also updates the [Routing] whenever the
-// cluster state, the lease, the probe results or the settings change.
+// cluster state, the lease, the probe results or the settings change, and closes the connections for
+// pgproxy's own queries while no client needs them.
 package upstream
