@@ -120,8 +120,10 @@ func (p *taskProgress) get() (float64, string) {
 }
 
 // New returns an Agent. It opens no files or connections.
-func New(cfg Config, deps Deps) (*Agent, error) {
-	if os.Geteuid() == 0 {
+func New(cfg Config, deps Deps) (*Agent, error) { return newAsUser(os.Geteuid(), cfg, deps) }
+
+func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
+	if uid == 0 {
 		return nil, errors.New("the agent must run as the operating system user of the PostgreSQL server (usually postgres), not as root: PostgreSQL refuses to run as root")
 	}
 	if err := cfg.validate(); err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"strings"
 	"sync/atomic"
@@ -378,12 +377,11 @@ func (w *world) adopt(to string) {
 }
 
 func TestRefusesRoot(t *testing.T) {
-	// The tests run as postgres, so this test cannot reach the check for root.
-	if _, err := New(Config{}, Deps{Registerer: prometheus.NewRegistry(), Logger: slog.Default()}); err == nil {
-		t.Error("an empty configuration is taken")
-	}
-	if os.Geteuid() == 0 {
-		t.Error("the tests run as root")
+	for _, uid := range []int{0, 1000} {
+		_, err := newAsUser(uid, Config{}, Deps{Registerer: prometheus.NewRegistry(), Logger: slog.Default()})
+		if err == nil || strings.Contains(err.Error(), "not as root") != (uid == 0) {
+			t.Errorf("user %d with an empty configuration: %v", uid, err)
+		}
 	}
 }
 
