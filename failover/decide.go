@@ -63,6 +63,8 @@ type Decision struct {
 	// Waiting explains why there is no primary, why the primary is down, or what the current operation is
 	// waiting for. It is empty if there is no operation and the State has a primary whose status is not down.
 	Waiting string
+	// Ahead lists the standbys that seem to have more WAL than the primary.
+	Ahead []string
 }
 
 // Decide returns the commands that bring the cluster state in line with the reports. If it is called again
@@ -89,6 +91,9 @@ func Decide(in Input) Decision {
 		}
 		if end, idle := p.idleStandby(b); idle {
 			d.Idle[b.Name] = end
+		}
+		if p.aheadOfPrimary(b) {
+			d.Ahead = append(d.Ahead, b.Name)
 		}
 		if p.stalled(b) {
 			d.Stalled = append(d.Stalled, b.Name)
@@ -134,6 +139,7 @@ var steps = []func(*pass){
 	quarantineFalsePrimaries,
 	markDivergedTimelines,
 	quarantineStandbysAhead,
+	quarantineDivergedStandbys,
 	finishRebuilds,
 	markPrimaryUp,
 	markStandbysUp,

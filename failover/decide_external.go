@@ -19,7 +19,7 @@ const unadoptedWait = 3 * time.Second
 // a rebuild, and the mark that a server needs a rebuild. Such entries remain from an earlier release, or from
 // a time when failover.mode was managed.
 func releaseAgentWork(p *pass) {
-	if p.managed() || p.state.Format < cluster.FourthRelease {
+	if p.agentsMayWork() || p.state.Format < cluster.FourthRelease {
 		return
 	}
 	const why = "pgproxy does not manage the servers"
@@ -34,6 +34,26 @@ func releaseAgentWork(p *pass) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Off: true, Reason: why})
 		}
 	}
+}
+
+// agentsMayWork reports whether agents may rebuild servers, now or later. It is false if no backend has an
+// agent, or if the reachable voters form a majority and all leave the servers to another tool. The leader's
+// mode is not enough, because one member with another configuration must not erase the rebuild marks (S6).
+func (p *pass) agentsMayWork() bool {
+	if !slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent != "" }) {
+		return false
+	}
+	agreeing := 0
+	for _, member := range p.in.Voters {
+		r, reported := p.in.Reports[member]
+		if r.Managed || !reported && p.in.present(member) {
+			return true
+		}
+		if reported {
+			agreeing++
+		}
+	}
+	return p.in.Mode == ModeManaged || p.in.Mode == ModeOff || agreeing < p.majority()
 }
 
 // followsPromotions reports whether pgproxy moves to a primary that another tool has promoted. If pgproxy
@@ -100,6 +120,26 @@ func adoptExternalPromotion(p *pass) {
 	case !contested || former.Timeline != promoted[0].Timeline && p.hasFollower(promoted[0].Timeline):
 		p.adopt(promoted[0], "promoted outside of pgproxy")
 	}
+}
+
+// quarantineDivergedStandbys stops the reads on a standby that does not stream and has more WAL than the
+// primary on the same timeline. That happens after the primary was replaced by restored data, or by another
+// server with the same timeline number. Its WAL position would make such a standby look current.
+func quarantineDivergedStandbys(p *pass) {
+	_, primary, _ := p.recordedPrimary()
+	for _, b := range p.activeBackends() {
+		// The primary's probe may merely be older than the standby's, so a later one must confirm the finding.
+		if since, ok := p.in.Known.Ahead[b.Name]; ok && p.aheadOfPrimary(b) && primary.At.Add(-primary.ProbeDuration).After(since) {
+			p.setStatus(b, cluster.StatusQuarantined, "it has WAL that the primary %s lacks", p.state.Primary)
+		}
+	}
+}
+
+// aheadOfPrimary reports whether b is a standby that is in use, does not stream, and has more WAL than the
+// primary on the same timeline. It returns false if pgproxy manages the servers.
+func (p *pass) aheadOfPrimary(b *cluster.Backend) bool {
+	o, ok := p.readyObservation(b)
+	return !p.managed() && ok && b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && !p.followsPrimary(b, o)
 }
 
 // A backend's address can lead to different servers over time, as a cloud's writer and reader endpoints do.

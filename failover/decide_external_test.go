@@ -122,6 +122,7 @@ func (m *externalModel) disturb() {
 	s, other, name := m.servers[m.index("server")], m.servers[m.index("other")], m.state.Backends[m.index("backend")].Name
 	switch rapid.SampledFrom([]string{
 		"stop", "start", "hang in startup", "promote", "promote", "demote", "follow", "rebuild", "restore", "upgrade", "redirect", "restart pgproxy", "old mark",
+		"detach", "adopt",
 	}).Draw(m.T, "event") {
 	case "stop":
 		s.running = false
@@ -156,6 +157,29 @@ func (m *externalModel) disturb() {
 		if name != m.state.Primary {
 			m.apply(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: name})
 		}
+	case "detach":
+		if name != m.state.Primary || m.state.Backend(name).Status == cluster.StatusDown {
+			m.apply(cluster.Command{Kind: cluster.KindDetach, Backend: name})
+		}
+	case "adopt":
+		if m.leadsTo[name].isPrimary() && m.state.Backend(name).Status != cluster.StatusDetached {
+			m.adopt(name)
+		}
+	}
+}
+
+// adopt does what pgproxy adopt does.
+func (m *externalModel) adopt(name string) {
+	s := m.leadsTo[name]
+	m.apply(cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: name, Timeline: s.timeline, SystemID: s.system, Override: true})
+}
+
+// attachDetached runs the attach commands that status names.
+func (m *externalModel) attachDetached() {
+	for _, p := range m.state.Standing() {
+		if p.Kind == cluster.ProblemDetached {
+			m.apply(cluster.Command{Kind: cluster.KindAttach, Backend: p.Detail})
+		}
 	}
 }
 
@@ -185,6 +209,7 @@ func TestExternalHasNoDeadEnd(t *testing.T) {
 			for _, s := range m.servers {
 				s.running = s.running && (s == only || !s.isPrimary())
 			}
+			m.attachDetached()
 			if m.run(5); m.state.LastPrimary() == "" {
 				m.run(60) // a new cluster waits start_wait for servers that are starting
 			}
@@ -212,7 +237,7 @@ func (m *externalModel) followAdvice(only *modelServer) {
 		if m.writesGoTo(only) || m.leadsTo[name] != only {
 			m.Fatalf("wrong advice to adopt %s: %s", name, show(&m.state))
 		}
-		m.apply(cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: name, Timeline: only.timeline, SystemID: only.system, Override: true})
+		m.adopt(name)
 		m.run(2)
 	}
 	if !m.writesGoTo(only) {

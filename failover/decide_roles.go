@@ -202,7 +202,7 @@ func quarantineForeignSystems(p *pass) {
 
 // quarantineFalsePrimaries quarantines each server that runs as a primary but is not the recorded primary,
 // unless the current failover or switchover expects that. It skips a DRBD host that does not own the disk. If
-// pgproxy manages the servers and another server was the primary of the server's timeline, the server is also
+// agents may rebuild servers and another server was the primary of the server's timeline, the server is also
 // marked to be rebuilt, because pg_rewind cannot detect that divergence (S6). A server on a newer timeline is
 // left to the operator. A backend that leads to the primary's own server is unused, but is not quarantined.
 func quarantineFalsePrimaries(p *pass) {
@@ -220,7 +220,7 @@ func quarantineFalsePrimaries(p *pass) {
 			continue
 		}
 		p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary on timeline %d, but is not the recorded primary; the cluster is on timeline %d", o.Timeline, p.state.Timeline)
-		if p.managed() && p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
+		if p.agentsMayWork() && p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("it ran as a second primary on timeline %d", o.Timeline)})
 		}
 	}

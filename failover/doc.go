@@ -5,8 +5,8 @@
 // specify it by example. Reconciler.Run is level-triggered: it calls Decide on a timer and after every
 // change, so no decision depends on having seen a particular event. The package implements rules S4 to S6 of
 // docs/failover.md, which the comments cite by number. In particular, a server that claims to be a primary is
-// never used unless it is the recorded primary, and the timeline never decreases. "Recorded" means stored in
-// the cluster state.
+// never used unless it is the recorded primary, and only an operator can make the timeline decrease.
+// "Recorded" means stored in the cluster state.
 //
 // The package never starts, stops or promotes a server itself. Its role depends on failover.mode:
 //   - In mode managed, it starts and advances operations (failovers and switchovers) in the cluster state,

@@ -50,6 +50,8 @@ type Known struct {
 	// (Gone), a majority has not reached a synchronous standby (Unreached), or a connected standby has
 	// confirmed no WAL (Stalled).
 	Gone, Unreached, Stalled map[string]time.Time
+	// Ahead holds the time since which each standby has seemed to have more WAL than the primary.
+	Ahead map[string]time.Time
 }
 
 // Idle records since when a standby has received no WAL.
@@ -136,7 +138,7 @@ func (k Known) Decided(d Decision, at time.Time) Known {
 		}
 	}
 	k.Idle, k.Gone, k.Unreached = idle, trackSince(k.Gone, d.Gone, at), trackSince(k.Unreached, d.Unreached, at)
-	k.Stalled = trackSince(k.Stalled, d.Stalled, at)
+	k.Stalled, k.Ahead = trackSince(k.Stalled, d.Stalled, at), trackSince(k.Ahead, d.Ahead, at)
 	if len(d.Troubled) == 0 {
 		return k
 	}
@@ -198,7 +200,7 @@ func lastWALMessage(s *cluster.State, reports map[string]cluster.Reported) (last
 func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since, at time.Time) Known {
 	if !since.Equal(k.Since) {
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
-		k.Fenced, k.Stalled = time.Time{}, nil
+		k.Fenced, k.Stalled, k.Ahead = time.Time{}, nil, nil
 	}
 	k = k.trackFence(s, reports, at).trackPrimaryServer(s, reports)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))

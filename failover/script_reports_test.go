@@ -106,6 +106,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 	case "unreached":
 		a := s.state.Address(w[1])
 		r.Unreached = append(r.Unreached, cluster.Unreached{Address: a.Address, Holder: a.Holder, For: seconds(t, w[2])})
+	case "managed":
+		r.Managed = true
 	case "witness":
 		r.Witness = true
 	case "leaving":

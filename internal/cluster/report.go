@@ -22,6 +22,7 @@ type Report struct {
 	// configuration file.
 	Config  string `json:"config,omitempty"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
+	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before FourthRelease
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
@@ -21,7 +22,7 @@ import (
 func (s *stack) report() cluster.Report {
 	r := cluster.Report{
 		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.running.Load().fingerprint,
-		Version: version.Short(s.member.version),
+		Version: version.Short(s.member.version), Managed: s.cfg.Failover.Mode == failover.ModeManaged,
 	}
 	r.Probes, r.Outcome = s.probeResults(), s.outcome()
 	if !s.cfg.Witness() {
