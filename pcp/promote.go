@@ -132,21 +132,26 @@ const (
 )
 
 // awaitTransactions reports the long transactions on the primary, which a switchover would abort. If wait is
-// positive, it waits for them and fails if some remain after that time.
+// positive, it waits for them, and fails if some remain after that time or a member has not reported its own.
 func (s *Server) awaitTransactions(ctx context.Context, r *request, wait time.Duration) error {
 	tick := time.NewTicker(transactionsInterval)
 	defer tick.Stop()
 	lastText, alive := "", time.Now()
 	for began := time.Now(); ; {
-		running := s.longTransactions(ctx)
+		running, silent := s.longTransactions(ctx)
 		over := time.Since(began) >= wait
-		if len(running) == 0 || over && wait > 0 {
-			if len(running) == 0 {
-				return nil
-			}
+		switch {
+		case len(running) == 0 && (len(silent) == 0 || wait <= 0):
+			return nil
+		case over && wait > 0 && len(running) > 0:
 			return conflict("after %v these sessions still have a running transaction: %s; nothing was changed", wait, strings.Join(running, ", "))
+		case over && wait > 0:
+			return conflict("after %v the transactions of these members are still unknown: %s; nothing was changed", wait, strings.Join(silent, ", "))
 		}
 		names := strings.Join(running, ", ")
+		if len(running) == 0 {
+			names = strings.Join(silent, ", ")
+		}
 		kind, now := "transactions_end", "these transactions will be aborted unless they finish in time: "+names
 		if wait > 0 {
 			kind, now = "transactions_awaited", "waiting for the transactions of "+names
@@ -199,18 +204,23 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 }
 
 // longTransactions returns a description of each session whose transaction or statement has run on the
-// primary for at least longTransaction.
-func (s *Server) longTransactions(ctx context.Context) []string {
+// primary for at least longTransaction. silent describes the members that have not listed their sessions. It
+// omits lost members, which have no lease and thus no transaction on the primary.
+func (s *Server) longTransactions(ctx context.Context) (long, silent []string) {
 	primary := s.deps.Cluster.State().Primary
-	all, _ := s.allSessions(ctx)
-	var long []string
+	all, absent := s.allSessions(ctx)
+	for _, m := range s.deps.Watchdog().Members {
+		if why, ok := absent[m.Name]; ok && (m.State == stateLeader || m.State == stateFollower) {
+			silent = append(silent, fmt.Sprintf("%s (%s)", m.Name, why))
+		}
+	}
 	for _, c := range all {
 		if c.OnPrimary(primary) >= longTransaction {
 			long = append(long, strings.TrimSpace(fmt.Sprintf("%s %s@%s %s", c.Name(), c.User, c.Database, oneLine(c.Application))))
 		}
 	}
 	slices.Sort(long)
-	return long
+	return long, silent
 }
 
 // streamingStandbys returns the standbys that stream from the primary.

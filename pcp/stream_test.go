@@ -2,6 +2,7 @@ package pcp
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -144,6 +145,25 @@ func TestPromoteWaits(t *testing.T) {
 		return nil
 	})
 	if err == nil || err.Error() != "after 1ms these sessions still have a running transaction: h2/8 bob@app; nothing was changed" || f.log.State().Operation != nil {
+		t.Errorf("%v", err)
+	}
+}
+
+// TestPromoteWaitsForSilentMember checks that promote --wait does not take a member that fails to list its
+// sessions for one without transactions. The lost member h3 does not count.
+func TestPromoteWaitsForSilentMember(t *testing.T) {
+	f := newFixture(t)
+	f.deps.Operate = func(context.Context, string, string, json.RawMessage) (json.RawMessage, error) {
+		return nil, errors.New("timeout")
+	}
+	f.start()
+	_, err := f.client().Promote(t.Context(), "h2", time.Millisecond, func(e Event) error {
+		if e.Kind != "transactions_awaited" {
+			return errors.New(e.Text)
+		}
+		return nil
+	})
+	if err == nil || err.Error() != "after 1ms the transactions of these members are still unknown: h2 (timeout); nothing was changed" || f.log.State().Operation != nil {
 		t.Errorf("%v", err)
 	}
 }

@@ -113,6 +113,7 @@ func readOverview(ctx context.Context, client *pcp.Client, names []string) (o ov
 		if o.Clusters[i].clusterStatus, err = readStatus(ctx, client.Cluster(name)); err != nil {
 			return o, fmt.Errorf("cluster %s: %w", name, err)
 		}
+		o.Clusters[i].completeCommands(name)
 	}
 	if !slices.Contains(names, pcp.MainCluster) {
 		members, err := readStatus(ctx, client.Cluster(pcp.MainCluster))

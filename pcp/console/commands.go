@@ -262,8 +262,8 @@ receive all WAL in time, the old primary is restarted and the command fails.
 
 Running transactions have hold.drain (default 1s) to finish and are then aborted. The command
 lists those that have already run for a second or more. With --wait it waits for them first, and
-changes nothing if they do not finish in time. Sessions on NODE that block WAL replay are listed
-and terminated.
+changes nothing if they do not finish in time or a member does not list its sessions. Sessions on
+NODE that block WAL replay are listed and terminated.
 
 With failover.synchronous or a DRBD disk, a lost primary may be the only server that has the
 latest commits. pgproxy then waits for it instead of failing over. Use --accept-loss to promote

@@ -100,27 +100,37 @@ where they apply.`,
 	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events until Ctrl-C; with -o json, print one event per line")
 	cmd.Flags().DurationVar(&f.since, "since", 0, "show only events newer than this duration, such as 12h")
-	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; ignored with --follow")
+	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; with --follow, new events come after them")
 	return cmd
 }
 
 func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 	began := time.Now()
 	return c.stream(ctx, func(ctx context.Context, client *pcp.Client) error {
-		if f.node != "" {
-			all, _ := client.Events(ctx)
-			if err := f.checkNode(ctx, client, all); err != nil {
+		var past []pcp.Event
+		if f.node != "" || f.last > 0 {
+			past, _ = client.Events(ctx)
+		}
+		if err := f.checkNode(ctx, client, past); err != nil {
+			return err
+		}
+		show := func(e pcp.Event) error {
+			if c.json() {
+				return c.printJSON(e, "")
+			}
+			return c.print(eventLine(e))
+		}
+		for _, e := range f.apply(past, began) {
+			if err := show(e); err != nil {
 				return err
 			}
 		}
 		return client.FollowEvents(ctx, func(e pcp.Event) error {
-			switch {
-			case !f.matches(e, began):
+			// The stream begins with the past events again.
+			if len(past) > 0 && e.Epoch <= past[len(past)-1].Epoch || !f.matches(e, began) {
 				return nil
-			case c.json():
-				return c.printJSON(e, "")
 			}
-			return c.print(eventLine(e))
+			return show(e)
 		})
 	})
 }

@@ -124,7 +124,20 @@ func (c *console) readReport(ctx context.Context) (report, error) {
 	if len(names) > 0 {
 		return readOverview(ctx, client, names)
 	}
-	return readStatus(ctx, client)
+	s, err := readStatus(ctx, client)
+	s.completeCommands(c.cluster)
+	return s, err
+}
+
+// completeCommands adds --cluster to the problems whose text ends with a command that brings writes back.
+func (s *clusterStatus) completeCommands(cluster string) {
+	for _, problems := range [][]statusProblem{s.Trouble, s.Notes} {
+		for i := range problems {
+			if p := &problems[i]; cluster != "" && (p.Kind == "not_adopted" || p.Kind == "detached") {
+				p.Reason += " --cluster " + cluster
+			}
+		}
+	}
 }
 
 func (s clusterStatus) text(v view) string { return statusText(s, v) }

@@ -102,3 +102,19 @@ func TestFirstLineFitsTerminal(t *testing.T) {
 		}
 	}
 }
+
+// TestStatusNamesTheCluster checks that the adopt command in the status can be run as it is printed.
+func TestStatusNamesTheCluster(t *testing.T) {
+	socket := fakeAPI{
+		"GET /v1/clusters":               respondWith(`["main"]`),
+		"GET /v1/clusters/main/nodes":    respondWith(`[{"name":"h2"}]`),
+		"GET /v1/clusters/main/health":   respondWith(`[]`),
+		"GET /v1/clusters/main/watchdog": respondWith(`{"problems":[{"kind":"not_adopted","node":"h2","text":"run pgproxy adopt h2"}]}`),
+	}.serve(t)
+	for _, flags := range [][]string{nil, {"--cluster", "main"}} {
+		_, stdout, stderr := operate(t.Context(), append([]string{"--socket", socket, "status"}, flags...)...)
+		if !strings.Contains(stdout, "run pgproxy adopt h2 --cluster main\n") {
+			t.Errorf("status %v: %q, %q", flags, stdout, stderr)
+		}
+	}
+}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net/http"
 	"os"
@@ -209,4 +210,26 @@ func TestProcess(t *testing.T) {
 	<-asked
 	_ = out.Close()
 	end(cmd, 0)
+}
+
+// TestFollowLastEvents checks that --last limits the past events of --follow, but not the new ones.
+func TestFollowLastEvents(t *testing.T) {
+	var events, items []string
+	for i, text := range []string{"one", "two", "three", "four"} {
+		events = append(events, fmt.Sprintf(`{"epoch":%d,"kind":"trouble","text":%q}`, i+1, text))
+		items = append(items, `{"item":`+events[i]+`}`)
+	}
+	socket := fakeAPI{
+		"GET /v1/events":          respondWith("[" + strings.Join(events[:2], ",") + "]"),
+		"GET /v1/events?follow=1": respondWith(items...),
+	}.serve(t)
+	_, stdout, _ := operate(t.Context(), "--socket", socket, "events", "--follow", "--last", "1")
+	var got []string
+	for line := range strings.Lines(stdout) {
+		words := strings.Fields(line)
+		got = append(got, words[len(words)-1])
+	}
+	if strings.Join(got, " ") != "two three four" {
+		t.Errorf("the output is %q", stdout)
+	}
 }
