@@ -1,0 +1,2 @@
+// Package routes tests the configuration section `routes` with the pgproxy binary and real PostgreSQL servers.
+package routes

@@ -1,0 +1,116 @@
+package routes
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/test/proxytest"
+)
+
+// TestMovedRouteNeverWritesToBoth changes the database of a route while clients write through it. Each client
+// reconnects when its session ends. The last write to the old database must precede the first to the new one.
+func TestMovedRouteNeverWritesToBoth(t *testing.T) {
+	for _, mode := range []string{"session", "transaction"} {
+		t.Run(mode, func(t *testing.T) {
+			routes := func(dbname string) string {
+				return fmt.Sprintf("routes: [{database: shop, dbname: %s, pool: {mode: %s}}, {database: app}]\n", dbname, mode)
+			}
+			p := start(t, 0, proxytest.Options{Listen: "tls: {mode: disable}, drain: 1m", Sections: routes("app")})
+			for _, database := range []string{"app", "other"} {
+				must(t, p.pg.Primary().Exec(t.Context(), database, "ALTER TABLE t ADD at timestamptz DEFAULT clock_timestamp()"))
+			}
+			bystander, slow := p.connect("app", "anna"), p.connect("shop", "anna")
+			p.want(slow, "BEGIN; INSERT INTO t VALUES (0)", "")
+
+			var writers sync.WaitGroup
+			var acknowledged, reconnects atomic.Int64
+			const clients = 4
+			for range clients {
+				writers.Go(func() {
+					for database := ""; database != "other"; reconnects.Add(1) {
+						conn, err := p.dial("shop", "bert", "")
+						if err != nil {
+							t.Error(err)
+							return
+						}
+						for database = "app"; database == "app"; {
+							if database = p.run(conn, "INSERT INTO t VALUES (1) RETURNING current_database()"); database == "app" || database == "other" {
+								acknowledged.Add(1)
+							}
+						}
+					}
+				})
+			}
+			p.await("the clients write", func() bool { return acknowledged.Load() > 10*clients })
+			p.reload(routes("other"))
+			p.await("the clients reconnect", func() bool { return reconnects.Load() >= clients })
+			impatient, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+			defer cancel()
+			if _, err := pgconn.Connect(impatient, p.DSN("shop", "bert")); !pgconn.Timeout(err) {
+				t.Errorf("a login during the open transaction returned %v, want it to wait", err)
+			}
+			p.want(slow, "INSERT INTO t VALUES (0)", "")
+			p.want(slow, "COMMIT", "")
+			p.want(slow, "SELECT 1", "57P01")
+			writers.Wait()
+
+			lastOld := p.run(bystander, "SELECT max(at) FROM t")
+			other := p.connect("shop", "anna")
+			p.want(other, "SELECT min(at) > '"+lastOld+"' FROM t", "t")
+			inOld, err := strconv.ParseInt(p.run(bystander, "SELECT sum(n) FROM t"), 10, 64)
+			must(t, err)
+			p.want(other, "SELECT sum(n) FROM t", fmt.Sprint(acknowledged.Load()-inOld))
+		})
+	}
+}
+
+// TestReloadEndsOnlyChangedSessions checks for each key of a route whether its change ends a session.
+func TestReloadEndsOnlyChangedSessions(t *testing.T) {
+	password := secretFile(t, pgtest.Password("reporter"))
+	const before = "unrouted: refuse\nroutes: [{database: shop, dbname: app}, " + harnessRoute + "]\n"
+	p := start(t, 0, proxytest.Options{Listen: "tls: {mode: disable}, drain: 100ms", Sections: before})
+	for routes, ends := range map[string]bool{
+		"{database: shop, dbname: other}":                                                            true,
+		"{database: shop, dbname: app, read_only: true}":                                             true,
+		"{database: shop, dbname: app, user: bert}":                                                  true,
+		"{database: shop, dbname: app, pool: {size: 3}}":                                             false,
+		"{database: a}, {database: 'sh.*', dbname: app}":                                             false,
+		"{database: shop, dbname: app, user: anna, role: anna}":                                      false,
+		"{database: shop, dbname: app, user: anna, role: reporter, password_file: " + password + "}": true,
+	} {
+		idle, busy := p.connect("shop", "anna"), p.connect("shop", "anna")
+		p.want(busy, "BEGIN; SELECT 1", "1")
+		p.reload("unrouted: refuse\nroutes: [" + routes + "]\n")
+		for _, conn := range []*pgconn.PgConn{idle, busy} {
+			if !ends {
+				p.want(conn, "SELECT current_database()", "app")
+			} else if err := conn.WaitForNotification(t.Context()); code(err) != "57P01" {
+				t.Errorf("%s: %v, want 57P01", routes, err)
+			}
+		}
+		p.reload(before)
+	}
+}
+
+// TestNewPasswordOfFixedRole checks that a connected client can open server connections after a password change.
+func TestNewPasswordOfFixedRole(t *testing.T) {
+	password := secretFile(t, pgtest.Password("reporter"))
+	sections := fmt.Sprintf("routes: [{database: app, user: anna, role: reporter, password_file: %q, pool: {mode: transaction}}]\n", password)
+	p := start(t, 0, proxytest.Options{Sections: sections})
+	conn := p.connect("app", "anna")
+	p.want(conn, "SELECT session_user", "reporter")
+	must(t, p.pg.Primary().Exec(t.Context(), "postgres", "ALTER ROLE reporter PASSWORD 'new'"))
+	must(t, os.WriteFile(password, []byte("new\n"), 0o600))
+	p.reload(sections)
+	p.want(p.connect("app", "anna"), "BEGIN; SELECT session_user", "reporter") // occupies the old connection
+	p.want(conn, "SELECT session_user", "reporter")
+}
