@@ -34,6 +34,9 @@ func (s *Server) routeClient(c *admission.ClientInfo) (admission.Gate, error) {
 	g.route, c.Route = s.routes.Load().find(g.requested), g
 	name := auth.AccountName{User: c.User, Database: c.Database}
 	if g.route != nil {
+		if len(s.upstreams()) > 1 {
+			c.Cluster = g.route.Cluster
+		}
 		if g.upstream = s.upstreamNamed(g.route.Cluster); g.upstream == nil {
 			return nil, &pgError{Code: pgerrcode.CannotConnectNow, Message: fmt.Sprintf("pgproxy: cluster %q is not running", g.route.Cluster)}
 		}

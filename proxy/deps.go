@@ -58,7 +58,9 @@ type Deps struct {
 	// a user that does not exist, and recognize each other's cancel keys. If it is empty, a random secret is used.
 	ClusterSecret []byte
 	Logger        *slog.Logger
-	Registerer    prometheus.Registerer
+	// ServerLogger receives the lines that concern the whole Server. If it is nil, they go to Logger.
+	ServerLogger *slog.Logger
+	Registerer   prometheus.Registerer
 }
 
 // Sampler provides the WAL positions that read-your-writes consistency needs. Package health implements it.

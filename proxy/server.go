@@ -1,9 +1,11 @@
 package proxy
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"net"
 	"net/netip"
@@ -11,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/internal/cancel"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -22,12 +25,14 @@ type Server struct {
 	*Upstream
 
 	version  string // pgproxy's version
+	log      *slog.Logger
 	admitter *admission.Admitter
 	loops    []*eventLoop // created by Run before it accepts clients
 	stalls   stallWatch
 	cancels  *cancel.Registry
 	logins   *loginLog
 	consoles consoles
+	builtins lb.Builtins
 
 	routes     atomic.Pointer[routes]
 	attached   atomic.Pointer[[]*Upstream] // see upstreams
@@ -64,10 +69,10 @@ const idRange = 1e6
 
 // New creates a Server. It reads the files that the configuration names, but opens no connections.
 func New(cfg Config, deps Deps) (*Server, error) {
-	s := &Server{version: deps.Version, ready: make(chan struct{})}
+	s := &Server{version: deps.Version, log: cmp.Or(deps.ServerLogger, deps.Logger), ready: make(chan struct{})}
 	s.lastID.Store(idRange * (1 + rand.Uint64N(1e9)))
 	s.clientSockets.Store(int64(descriptorBudget().forClients()))
-	admitting, err := admission.NewRules(cfg.Listen.admission(), deps.Logger)
+	admitting, err := admission.NewRules(cfg.Listen.admission(), s.log)
 	if err != nil {
 		return nil, err
 	}

@@ -22,12 +22,16 @@ func (u *Upstream) Run(ctx context.Context) error {
 		return nil
 	}
 	defer s.detach(u)
+	close(u.reachable)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	defer context.AfterFunc(s.accepting, stop)()
 	u.serve(ctx)
 	return nil
 }
+
+// Reachable returns a channel that is closed when Run has made the cluster available to routes.
+func (u *Upstream) Reachable() <-chan struct{} { return u.reachable }
 
 // attach makes u reachable by routes. It returns false if the Server has stopped.
 func (s *Server) attach(u *Upstream) bool {

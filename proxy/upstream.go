@@ -31,6 +31,8 @@ type Upstream struct {
 	health  func(backend string) HealthStats
 	log     *slog.Logger
 
+	reachable chan struct{} // see Reachable
+
 	// serving is canceled when all sessions must end immediately.
 	serving     context.Context
 	stopServing context.CancelCauseFunc
@@ -72,7 +74,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		return nil, err
 	}
 	u := &Upstream{
-		name: name, server: s, health: deps.HealthStats, log: deps.Logger,
+		name: name, server: s, health: deps.HealthStats, log: deps.Logger, reachable: make(chan struct{}),
 		switchoverDrain: newSwitchoverDrain(deps.Nudge), counts: newClientCounts(), limitsChanged: notify.NewSignal(),
 	}
 	u.serving, u.stopServing = context.WithCancelCause(context.Background())
@@ -87,6 +89,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		}),
 		Dial:           s.dialBackend,
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
+		Builtins:       &s.builtins,
 		CommittingPIDs: u.committingPIDs,
 		StateChanged:   func() { u.announced = u.announcePause(u.announced) },
 	})

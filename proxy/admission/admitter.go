@@ -157,5 +157,9 @@ func (a *Admitter) logFailure(c *Client, err error) {
 		a.deps.Log.Debug("client connection closed before the login was complete", "client", c.Addr(), "error", err)
 		return
 	}
-	a.deps.Log.Info("client refused", "client", c.Addr(), "user", c.User, "database", c.Database, "error", err)
+	about := []any{"client", c.Addr(), "user", c.User, "database", c.Database}
+	if c.Cluster != "" {
+		about = append(about, "cluster", c.Cluster)
+	}
+	a.deps.Log.Info("client refused", append(about, "error", err)...)
 }

@@ -53,6 +53,7 @@ type ClientInfo struct {
 
 	User, Database string // truncated as by PostgreSQL; Database is empty for physical replication
 	ServerName     string // server name that the client sent in the TLS handshake, if any
+	Cluster        string // set by Deps.Route if the log must name the cluster
 	Route          any    // set by Deps.Route; opaque to this package
 	// Params holds the startup parameters in the order in which they were sent, including duplicates. It
 	// omits user, database, replication and the _pq_. options.

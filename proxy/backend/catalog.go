@@ -17,7 +17,7 @@ const CatalogTimeout = 30 * time.Second
 
 // catalogCache keeps the last catalog snapshot of each database, so that a reload is cheap for the server.
 type catalogCache struct {
-	builtins   lb.Builtins
+	builtins   *lb.Builtins
 	byDatabase sync.Map // maps a database name to its *cachedCatalog
 }
 
@@ -86,7 +86,9 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 		return nil, fmt.Errorf("identify server: %w", err)
 	}
 	if server != k.server {
-		k.server, k.snapshot = server, lb.Snapshot{Builtins: &r.builtins, Server: run}
+		// Servers of different clusters can start at the same time, so include the address.
+		to := conn.Config()
+		k.server, k.snapshot = server, lb.Snapshot{Builtins: r.builtins, Server: fmt.Sprintf("%s %d %s", to.Host, to.Port, run)}
 	}
 	// Prepare the query outside the transaction. Parsing it fills the caches of the new server process, which
 	// takes longer than running it.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -39,7 +40,9 @@ type Deps struct {
 	BelowTLS func(raw net.Conn) net.Conn
 	// Dial opens a TCP or Unix connection.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
-	Log  *slog.Logger
+	// Builtins lets the catalogs of several databases and clusters share memory. If it is nil, they share none.
+	Builtins *lb.Builtins
+	Log      *slog.Logger
 }
 
 // Connector connects to the servers. It is safe for concurrent use.
@@ -62,7 +65,7 @@ type Connector struct {
 
 // New returns a Connector. It does not open any connections.
 func New(r *Rules, deps Deps) *Connector {
-	c := &Connector{Patience: time.Second, deps: deps}
+	c := &Connector{Patience: time.Second, deps: deps, catalogs: catalogCache{builtins: deps.Builtins}}
 	c.rules.Store(r)
 	c.monitor = newMonitor(c)
 	c.accounts = newAccountQueries(c.monitor)

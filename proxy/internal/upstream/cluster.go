@@ -58,6 +58,8 @@ type Deps struct {
 	// Dial and BelowTLS provide the sockets of all server connections. See backend.Deps.
 	Dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	BelowTLS func(net.Conn) net.Conn
+	// Builtins is shared by all clusters of the process. See backend.Deps.
+	Builtins *lb.Builtins
 	// CommittingPIDs returns the processes of the primary that may be committing for a session.
 	CommittingPIDs func() []uint32
 	// StateChanged is called before each update of the routing, so that sessions can react to a pause.
@@ -277,6 +279,7 @@ func (c *Cluster) connectorDeps() backend.Deps {
 			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
 		},
 		BelowTLS: c.BelowTLS,
+		Builtins: c.Builtins,
 		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return c.Dial(ctx, network, address)
 		},
