@@ -127,6 +127,7 @@ test-ci: build ## run what continuous integration adds to make test
 	@scripts/install-deps.sh test
 	@scripts/install-deps.sh failover
 	$(SHORT) -p 1 ./test/failover ./test/clients
+	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
 	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done

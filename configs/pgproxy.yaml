@@ -410,7 +410,7 @@ hold:
 # - `refuse`: It is refused with SQLSTATE 3D000 after it has authenticated.
 unrouted: allow
 
-# Further PostgreSQL clusters, to which `routes` send clients. An entry can
+# Further PostgreSQL clusters, to which `routes` send clients. See docs/clusters.md. An entry can
 # also have the sections `auth`, `backend_tls`, `monitor`, `health`, `pool`, `balance`, `hold` and
 # `limits`. Each key that it omits has the value of the top-level section. A list replaces the
 # top-level list as a whole.

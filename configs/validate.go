@@ -411,6 +411,9 @@ func (v validator) addresses() {
 		if prefix, err := netip.ParsePrefix(a.Address); err == nil {
 			v.unique(fmt.Sprintf("vip[%d].address", i), prefix.Addr().String(), seen)
 		}
+		if a.Role == vip.RoleStandby && !v.HasMain() {
+			v.fault(fmt.Sprintf("vip[%d].role", i), "role standby requires the top-level backends, because it follows their standbys")
+		}
 		if a.Role == vip.RoleReplication && !slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" }) {
 			v.fault(fmt.Sprintf("vip[%d].role", i), "role replication requires backends with an agent, to identify the primary's host")
 		}

@@ -42,6 +42,9 @@ func (s *Server) pause(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	if s.deps.HasNoBackends() {
+		return httpErrorf(http.StatusConflict, "the cluster main has no backends, and pausing it would not pause the other clusters")
+	}
 	before := s.deps.Cluster.State().Paused
 	next, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindPause, Until: expected})
 	if err != nil {

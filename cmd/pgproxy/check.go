@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,7 +29,8 @@ const serviceConfigFile = "/etc/pgproxy/pgproxy.yaml"
 // it refers to, and optionally checks the servers' prerequisites for a failover.
 type checkCommand struct {
 	ConfigFile string
-	Servers    bool // also connect to the servers and check them
+	Servers    bool   // also connect to the servers and check them
+	Cluster    string // the only cluster whose servers get warnings; empty for all
 	Stdout     io.Writer
 	Stderr     io.Writer
 }
@@ -63,6 +65,7 @@ be read.`,
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
 	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the servers' prerequisites for a failover; takes at most 5 seconds")
+	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "warn only about the servers of this cluster; the whole file is still validated")
 	return cmd
 }
 
@@ -88,6 +91,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	if len(f.Faults) > 0 {
 		return f.Faults
 	}
+	if _, err := findCluster(f, cmp.Or(c.Cluster, configs.MainCluster)); err != nil {
+		return err
+	}
 	text := c.ConfigFile + ": ok\n"
 	var notices []string
 	running, err := queryRunning(ctx, f.Config)
@@ -99,6 +105,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		notices = running.Notices
 	case c.Servers:
 		notices = member.CheckServers(ctx, f.Config)
+	}
+	if c.Cluster != "" && err == nil {
+		notices = noticesOf(c.Cluster, notices)
 	}
 	for _, notice := range notices {
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))

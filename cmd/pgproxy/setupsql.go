@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -29,6 +30,7 @@ type setupSQLCommand struct {
 
 func newSetupSQLCommand() *cobra.Command {
 	var c setupSQLCommand
+	var configFile, cluster string
 	cmd := &cobra.Command{
 		Use:   "setup-sql",
 		Short: "Print the SQL that creates the roles and functions that pgproxy needs",
@@ -54,13 +56,37 @@ exist in the database postgres.
 The SQL is safe to run again. It sets no passwords, so set them with \password in psql.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdout = cmd.OutOrStdout()
+			if given := cmd.Flags().Changed; given("cluster") || given("config") {
+				if given("user") {
+					return usageError{errors.New("--user cannot be combined with --cluster or --config")}
+				}
+				if err := c.useMonitorOf(configFile, cluster); err != nil {
+					return err
+				}
+			}
 			return c.Run()
 		},
 	}
 	cmd.Flags().StringVar(&c.User, "user", "pgproxy", "name of the monitor role (monitor.user)")
 	cmd.Flags().BoolVar(&c.TriggerOnly, "trigger-only", false, "print only the SQL for an additional database: the event trigger and the CONNECT privilege")
 	cmd.Flags().StringVar(&c.Replication, "replication", "", "also create the replication role with this name (agent.replication.user)")
+	cmd.Flags().StringVar(&cluster, "cluster", configs.MainCluster, "take the name of the monitor role from this cluster of the configuration file")
+	cmd.Flags().StringVarP(&configFile, "config", "c", serviceConfigFile, "path of the configuration file, which is read only if this flag or --cluster is given")
 	return cmd
+}
+
+// useMonitorOf sets User to the monitor role of a cluster. It accepts a file with errors, because the password
+// files may not exist before the roles do.
+func (c *setupSQLCommand) useMonitorOf(configFile, cluster string) error {
+	f, err := readConfig(configFile)
+	if err != nil {
+		return err
+	}
+	cfg, err := findCluster(f, cluster)
+	if err == nil {
+		c.User = cfg.Monitor.User
+	}
+	return err
 }
 
 // Run prints the SQL.

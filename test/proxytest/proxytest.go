@@ -37,10 +37,9 @@ type Proxy struct {
 	Socket  string // Unix socket of the operator API; empty unless Options.Operator is set
 	Config  string // path of the configuration file
 
-	binary string
-	cmd    *exec.Cmd
-	ended  chan error
-	log    *logBuffer
+	cmd   *exec.Cmd
+	ended chan error
+	log   *logBuffer
 }
 
 // Build builds pgproxy in a temporary directory of the test and returns the path of the binary.
@@ -126,7 +125,7 @@ const Patient = "timeout: 20s, retries: 3"
 func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy {
 	t.Helper()
 	port := pgtest.FreePort(t)
-	p := &Proxy{Port: port.Number, binary: binary, ended: make(chan error, 1), log: &logBuffer{}}
+	p := &Proxy{Port: port.Number, ended: make(chan error, 1), log: &logBuffer{}}
 	metrics := ""
 	if o.Metrics {
 		metrics = pgtest.FreePort(t).Address()
@@ -136,15 +135,7 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 	if o.Watched {
 		databases = append(databases, pgtest.AppDatabase)
 	}
-	setup := setupSQL(t, binary)
-	for _, database := range databases {
-		if err := c.Primary().Exec(t.Context(), database, setup); err != nil {
-			t.Fatalf("run setup-sql in %s: %v", database, err)
-		}
-	}
-	if err := c.WaitForCatchup(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	SetUp(t, binary, c, databases...)
 	if o.Operator {
 		dir, err := os.MkdirTemp("", "pcp") // A path from t.TempDir may be too long for a Unix socket.
 		if err != nil {
@@ -154,14 +145,27 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 		p.Socket = filepath.Join(dir, "s")
 	}
 	p.Config = p.writeConfig(t, c, port.Address(), metrics, o)
-	p.start(t, p.Config)
-	t.Cleanup(func() { p.stop(t) })
+	p.start(t, exec.Command(binary, "run", "-c", p.Config))
 	servers := len(c.Servers)
 	if o.Without != nil {
 		servers--
 	}
 	p.awaitReady(t, servers)
 	return p
+}
+
+// SetUp runs the output of setup-sql in the given databases of c, and waits until the standbys have replayed it.
+func SetUp(t *testing.T, binary string, c *pgtest.Cluster, databases ...string) {
+	t.Helper()
+	setup := setupSQL(t, binary)
+	for _, database := range databases {
+		if err := c.Primary().Exec(t.Context(), database, setup); err != nil {
+			t.Fatalf("run setup-sql in %s: %v", database, err)
+		}
+	}
+	if err := c.WaitForCatchup(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // PID returns the process ID of pgproxy.
@@ -269,9 +273,18 @@ log: {level: debug}
 	return config
 }
 
-func (p *Proxy) start(t *testing.T, config string) {
+// Run starts a command that runs pgproxy with a configuration that the test has written, and stops it as
+// StartWith does. It does not wait for pgproxy to become ready. port is the client port in that configuration.
+func Run(t *testing.T, cmd *exec.Cmd, port int) *Proxy {
 	t.Helper()
-	p.cmd = exec.Command(p.binary, "run", "-c", config)
+	p := &Proxy{Port: port, ended: make(chan error, 1), log: &logBuffer{}}
+	p.start(t, cmd)
+	return p
+}
+
+func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
+	t.Helper()
+	p.cmd = cmd
 	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
 	// pgproxy must ignore libpq's environment variables, which a container may set for psql.
 	p.cmd.Env = append(os.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none")
@@ -280,6 +293,7 @@ func (p *Proxy) start(t *testing.T, config string) {
 		t.Fatalf("run pgproxy: %v", err)
 	}
 	go func() { p.ended <- p.cmd.Wait() }()
+	t.Cleanup(func() { p.stop(t) })
 }
 
 // awaitReady waits until SHOW pool_nodes shows every node up and every standby

@@ -19,16 +19,24 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
+// NoticePrefix begins each warning of pgproxy check about an entry of clusters. The name of the cluster follows.
+const NoticePrefix = "cluster "
+
 // CheckServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
 // host's server meets the prerequisites for a failover. It returns the warnings. It is used only if pgproxy
 // is not running, because a running pgproxy reports the same.
 func CheckServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
+	others := make([][]string, len(cfg.Clusters))
 	var asking sync.WaitGroup
 	asking.Go(func() { refusals = monitorRefusals(ctx, cfg) })
+	for i := range cfg.Clusters {
+		c := &cfg.Clusters[i]
+		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, monitorRefusals(ctx, cfg.ForCluster(c))) })
+	}
 	lacks := missingPrerequisites(ctx, cfg)
 	asking.Wait()
-	return append(refusals, lacks...)
+	return slices.Concat(refusals, lacks, slices.Concat(others...))
 }
 
 // monitorRefusals returns a warning for each server that refuses the monitor role's login.

@@ -31,8 +31,8 @@ func ReadConfig(path string) (*ConfigFile, error) {
 	}
 	f := &ConfigFile{File: configs.Parse(path, data), data: data}
 	if f.Config != nil {
-		checkFiles(f.File)
-		f.EachCluster(checkFiles)
+		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
+		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
 	}
 	return f, nil
 }
@@ -48,8 +48,9 @@ func readConfigText(path string) ([]byte, error) {
 }
 
 // checkFiles reads the files that the configuration refers to, and adds their errors and warnings to f. It
-// also fills in the default of monitor.require_auth, which depends on the release that created data_dir.
-func checkFiles(f *configs.File) {
+// also fills in the default of monitor.require_auth, which depends on older. That argument is true if
+// the first release has created data_dir.
+func checkFiles(f *configs.File, older bool) {
 	c := f.Config
 	secret := func(path, file string) {
 		if file == "" {
@@ -62,7 +63,6 @@ func checkFiles(f *configs.File) {
 			f.AddWarning(path, "the password in %s begins or ends with white space; remove it unless it is part of the password", file)
 		}
 	}
-	older := fromFirstRelease(c.DataDir)
 	checkSecret := func(path string, err error) {
 		switch {
 		case err == nil:

@@ -80,7 +80,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Reports: m.main.watchdog.AllReports,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:  func() agent.Bounds { return m.running().agent() },
-		Logger:  m.log, Registerer: registry,
+		Logger:  m.main.log, Registerer: registry,
 	})
 	return err
 }
@@ -193,7 +193,7 @@ func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
 		return
 	}
 	if err := m.main.propose(context.Background(), c); err != nil {
-		m.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
+		m.main.log.Warn("cannot record the discarded WAL in the cluster state", "error", err)
 	}
 }
 

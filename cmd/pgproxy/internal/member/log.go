@@ -1,8 +1,10 @@
 package member
 
 import (
+	"context"
 	"io"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/configs"
 )
@@ -30,4 +32,27 @@ func slogLevel(level configs.LogLevel) slog.Level {
 		return slog.LevelError
 	}
 	panic("BUG: log level " + string(level) + " has passed validation")
+}
+
+// mainHandler handles the log of the cluster main. It adds the field cluster only while named is true, because a
+// reload can add and remove the other clusters.
+type mainHandler struct {
+	slog.Handler
+	named *atomic.Bool
+}
+
+func (h mainHandler) Handle(ctx context.Context, line slog.Record) error {
+	if h.named.Load() {
+		line = line.Clone()
+		line.AddAttrs(slog.String("cluster", configs.MainCluster))
+	}
+	return h.Handler.Handle(ctx, line)
+}
+
+func (h mainHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return mainHandler{h.Handler.WithAttrs(attrs), h.named}
+}
+
+func (h mainHandler) WithGroup(name string) slog.Handler {
+	return mainHandler{h.Handler.WithGroup(name), h.named}
 }

@@ -8,11 +8,11 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"github.com/prometheus/client_golang/prometheus/collectors"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/configs"
@@ -22,8 +22,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
-	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
@@ -63,35 +61,37 @@ type member struct {
 	version string // see Options.Version
 
 	main        *stack        // the cluster of the top-level sections; the agent and the virtual IPs belong to it
+	clusters    clusterSet    // the other clusters
 	proxyServer *proxy.Server // exists even on a witness
 	server      *proxy.Server // same as proxyServer, or nil on a witness, which has no clients
 	agent       *agent.Agent  // nil if the configuration has no agent section
 	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
 	reach       *outcome.Reach
 	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
-	operator    *pcp.Server        // nil if the operator API is disabled
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
-	page        *page.Page         // status page; nil if status is nil
 	reloader    *reloader          // nil if the member has no configuration file
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
 
 	leaving           atomic.Bool
+	namesMain         atomic.Bool // true if main has backends and is not the only cluster
 	lag               lagTracker
 	missing           missingAddresses
-	changes           notify.Notifier // notified when the cluster state or the lease changes
+	changes           notify.Notifier      // notified when the cluster state or the lease changes
+	registry          *prometheus.Registry // metrics of the process
 	reloadSuccess     prometheus.Gauge
 	fileError         atomic.Pointer[string] // error of the last reload; nil if it succeeded
 	restartKeys       atomic.Pointer[string] // changed keys that need a restart, comma-separated
 	fileStatusChanged notify.Notifier        // notified when fileError or restartKeys changes
-	certificates      [2]certfile.Expiry     // expiry of the backend_tls and listen.tls certificates
+	certificate       certfile.Expiry        // expiry of the listen.tls certificate
 	stop              context.CancelFunc
 }
 
 // newMember constructs all components. It opens no connections and no ports.
 func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, linkedVersion string) (*member, error) {
 	m := &member{cfg: cfg, log: log, level: level, began: time.Now(), version: linkedVersion, stop: func() {}, reloadSuccess: newReloadSuccess()}
+	m.registry, m.clusters.member = newRegistry(m.reloadSuccess), m
 	if err := writeReleaseFile(cfg.DataDir, m.version); err != nil {
 		return nil, err
 	}
@@ -102,47 +102,50 @@ func newMember(cfg *configs.Config, log *slog.Logger, level *slog.LevelVar, link
 	if err := m.newMain(); err != nil {
 		return nil, err
 	}
-	registry := m.main.registry
-	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), m.reloadSuccess)
-	if err := m.newAgent(registry); err != nil {
+	if err := m.newAgent(m.main.registry); err != nil {
 		return nil, err
 	}
-	if err := m.newAddresses(registry); err != nil {
+	if err := m.newAddresses(m.main.registry); err != nil {
 		return nil, err
 	}
 	m.reach = &outcome.Reach{Member: cfg.Name, State: m.main.watchdog.State, Connect: m.connectTo}
-	if m.operator, err = m.newOperator(registry); err != nil {
+	if m.main.operator, err = m.newOperator(); err != nil {
 		return nil, err
 	}
 	m.pgpool = m.newPgpool()
-	if cfg.Metrics.Listen != "" {
-		deps := m.main.operatorDeps()
-		deps.Token = m.secrets.token
-		if m.page, err = page.New(page.Deps{Operator: deps, Metrics: registry}); err != nil {
-			return nil, err
-		}
-		ofStatus := prometheus.NewRegistry()
-		ofStatus.MustRegister(m.page.Collector())
-		m.status = newStatusServer(cfg.Metrics.Listen, prometheus.Gatherers{registry, ofStatus}, m.main.checkReady, m.main.problems, m.page.Handle, m.pageCertificate())
+	if err := m.main.newPage(); err != nil {
+		return nil, err
 	}
+	if m.main.page != nil {
+		m.status = newStatusServer(cfg.Metrics.Listen, m, m.readiness, m.main.page.Handle, m.pageCertificate())
+	}
+	first, err := m.clusters.prepare(cfg)
+	if err != nil {
+		return nil, err
+	}
+	first.begin()
 	return m, nil
 }
 
 // newMain creates the stack of the top-level sections, and with it the proxy server. If the configuration has
 // a watchdog section, it derives the member's TLS identity from the secret.
 func (m *member) newMain() (err error) {
-	deps := stackDeps{host: m, newUpstream: func(cfg proxy.Config, deps proxy.Deps) (_ *proxy.Server, err error) {
-		m.proxyServer, err = proxy.New(cfg, deps)
-		return m.proxyServer, err
-	}}
+	deps := stackDeps{name: configs.MainCluster, began: m.began, log: slog.New(mainHandler{m.log.Handler(), &m.namesMain}), host: m}
+	deps.newUpstream = func(cfg proxy.Config, deps proxy.Deps) (_ *proxy.Upstream, err error) {
+		if m.proxyServer, err = proxy.New(cfg, deps); err != nil {
+			return nil, err
+		}
+		return m.proxyServer.Upstream, nil
+	}
 	if m.cfg.Watchdog != nil {
 		deps.secret = []byte(m.secrets.members[0])
+		m.clusters.secret = m.secrets.members[0]
 		if m.identity, err = identity.New(deps.secret, m.cfg.Name, m.secrets.alsoTrusted()...); err != nil {
 			return fmt.Errorf("load watchdog.secret_file: %w", err)
 		}
 		deps.identity = m.identity
 	}
-	if m.main, err = newStack(m, m.cfg, deps); err != nil {
+	if m.main, err = newStack(m, newActiveConfig(m.cfg), deps); err != nil {
 		return err
 	}
 	if !m.cfg.Witness() {
@@ -154,12 +157,14 @@ func (m *member) newMain() (err error) {
 // running returns the configuration that is in effect.
 func (m *member) running() *activeConfig { return m.main.running.Load() }
 
-func newReloadSuccess() prometheus.Gauge {
-	g := prometheus.NewGauge(prometheus.GaugeOpts{
-		Name: "pgproxy_config_reload_success", Help: "1 if the last load of the configuration file succeeded, 0 if it failed.",
-	})
-	g.Set(1)
-	return g
+// namedStacks returns the stacks that outputs must tell apart by name: main if it has backends, and then the
+// others. It returns nil if the member runs only main.
+func (m *member) namedStacks() []*stack {
+	all := m.clusters.stacks()
+	if len(all) > 0 && m.running().HasMain() {
+		all = slices.Insert(all, 0, m.main)
+	}
+	return all
 }
 
 // readSecret returns the password in file, or "" if file is empty. key names the setting in errors.
@@ -189,14 +194,7 @@ func (m *member) run(ctx context.Context) error {
 	background, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
 	parts, background := errgroup.WithContext(background)
-	start := func(name string, run func(context.Context) error) {
-		parts.Go(func() error {
-			if err := run(background); err != nil {
-				return fmt.Errorf("%s: %w", name, err)
-			}
-			return nil
-		})
-	}
+	start := starter(background, parts)
 	holding, release := context.WithCancel(background)
 	released := make(chan struct{})
 	parts.Go(func() error { // start this first, because it removes virtual IPs left by an earlier process
@@ -220,21 +218,22 @@ func (m *member) run(ctx context.Context) error {
 	if m.addresses != nil {
 		start("links", m.nudgeOnLinkChange)
 	}
-	if m.operator != nil {
-		start("pcp", m.operator.Run)
+	if m.main.operator != nil {
+		start("pcp", m.main.operator.Run)
 	}
 	if m.pgpool != nil {
 		start("pgpool", m.pgpool.Run)
 	}
 	if m.status != nil {
 		start("metrics", m.status.Run)
-		start("page", m.page.Run)
+		start("page", m.main.page.Run)
 	}
 
 	defer release()
 	clients, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(background, cancel)()
+	parts.Go(func() error { return m.clusters.Run(clients) })
 	parts.Go(func() error {
 		defer stop()
 		err := m.serve(clients)
@@ -265,18 +264,37 @@ func (m *member) run(ctx context.Context) error {
 	return parts.Wait()
 }
 
+// starter returns a function that runs a named component in parts until ctx is canceled.
+func starter(ctx context.Context, parts *errgroup.Group) func(name string, run func(context.Context) error) {
+	return func(name string, run func(context.Context) error) {
+		parts.Go(func() error {
+			if err := run(ctx); err != nil {
+				return fmt.Errorf("%s: %w", name, err)
+			}
+			return nil
+		})
+	}
+}
+
 // serve serves clients until ctx is canceled. On a witness it only waits.
 func (m *member) serve(ctx context.Context) error {
 	if m.server == nil {
 		<-ctx.Done()
 		return nil
 	}
-	known := time.NewTimer(firstStateWait)
-	defer known.Stop()
-	select {
-	case <-m.main.watchdog.Ready():
-	case <-known.C: // there is no leader yet, so accept clients and queue their statements
-	case <-ctx.Done():
+	known, cancel := context.WithTimeout(ctx, firstStateWait)
+	defer cancel()
+	others := m.clusters.stacks()
+	for _, s := range others {
+		s.awaitStart(known)
+	}
+	if len(others) == 0 || m.cfg.Watchdog == nil { // the other clusters must not wait for a majority of members
+		select {
+		case <-m.main.watchdog.Ready():
+		case <-known.Done(): // there is no leader yet, so accept clients and queue their statements
+		}
+	}
+	if ctx.Err() != nil {
 		return nil
 	}
 	if err := m.server.Run(ctx); err != nil {

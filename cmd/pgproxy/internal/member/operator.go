@@ -19,34 +19,77 @@ import (
 )
 
 // newOperator returns the operator API server, or nil if the configuration has no pcp listener.
-func (m *member) newOperator(registry prometheus.Registerer) (*pcp.Server, error) {
+func (m *member) newOperator() (*pcp.Server, error) {
 	if m.cfg.PCP.Listen == "" && m.cfg.PCP.UnixSocket == "" && m.cfg.PCP.Pgpool.Listen == "" {
 		return nil, nil
 	}
 	deps := m.main.operatorDeps()
-	deps.Token, deps.Registerer = m.secrets.token, registry
+	deps.Token, deps.Registerer = m.secrets.token, m.registry
+	deps.Clusters = func() []*pcp.Server {
+		return mapStacks(m.namedStacks(), func(s *stack) *pcp.Server { return s.operator })
+	}
 	if m.identity != nil {
 		deps.TLS = m.identity.ServerTLS(pcp.Protocol)
 	}
 	return pcp.New(m.cfg.PCP, deps)
 }
 
-// newPgpool returns the server for pgpool-II's pcp_* tools, or nil if pcp.pgpool.listen is not set.
+// newClusterOperator returns the part of the operator API for a cluster other than main, or nil if the API is
+// disabled. The server of main passes requests to it, and counts them.
+func (s *stack) newClusterOperator() (*pcp.Server, error) {
+	if s.member.main.operator == nil {
+		return nil, nil
+	}
+	deps := s.operatorDeps()
+	deps.Registerer = prometheus.NewRegistry()
+	return pcp.New(pcp.Config{}, deps)
+}
+
+// newPage creates the cluster's status page if metrics.listen is set.
+func (s *stack) newPage() (err error) {
+	m := s.member
+	if m.cfg.Metrics.Listen == "" {
+		return nil
+	}
+	deps := page.Deps{Operator: s.operatorDeps(), Metrics: s.registry}
+	if s == m.main {
+		deps.Operator.Token = m.secrets.token
+		deps.Clusters = func() []*page.Page { return mapStacks(m.namedStacks(), func(s *stack) *page.Page { return s.page }) }
+	} else {
+		deps.Main = m.main.page
+	}
+	if s.page, err = page.New(deps); err != nil {
+		return err
+	}
+	return s.statusRegistry.Register(s.page.Collector())
+}
+
+func mapStacks[T any](stacks []*stack, part func(*stack) T) (all []T) {
+	for _, s := range stacks {
+		all = append(all, part(s))
+	}
+	return all
+}
+
+// newPgpool returns the server for pgpool-II's pcp_* tools, or nil if pcp.pgpool.listen is not set. Their
+// protocol cannot name a cluster, so the server uses main.
 func (m *member) newPgpool() *pgpool.Server {
 	if m.cfg.PCP.Pgpool.Listen == "" {
 		return nil
 	}
 	_, port, _ := net.SplitHostPort(m.cfg.Listen.Address) // port is empty if listen.address is not set
-	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: m.operator.Local, Refused: m.operator.CountRefusedLogin, Logger: m.log})
+	local := func(name string) *pcp.Client { return m.main.operator.Local(name).Cluster(pcp.MainCluster) }
+	return pgpool.New(m.cfg.PCP.Pgpool, pgpool.Deps{Member: m.cfg.Name, Port: port, Operator: local, Refused: m.main.operator.CountRefusedLogin, Logger: m.log})
 }
 
 // operatorDeps returns the data and the commands of the cluster for the operator API, without credentials.
 func (s *stack) operatorDeps() pcp.Deps {
 	return pcp.Deps{
 		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged,
+		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
 		Cluster: s.watchdog, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.watchdog.Remove,
-		Outcome: s.outcome, Fault: s.watchdog.DiskFault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
+		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
@@ -99,8 +142,8 @@ func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (ma
 
 // operate handles a request that another member has forwarded, for an operator or for its status page.
 func (s *stack) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
-	if verb == page.LoadVerb && s.member.page != nil {
-		return s.member.page.Answer()
+	if verb == page.LoadVerb && s.page != nil {
+		return s.page.Answer()
 	}
 	deps := s.operatorDeps()
 	return pcp.Answer(&deps, verb, order)
@@ -122,13 +165,21 @@ func (s *stack) kill(id uint64) error {
 	return s.upstream.Kill(id)
 }
 
-// leaseEnd returns when this member's lease expires or expired. It returns the start time of the member if it
-// never had a lease.
+// leaseEnd returns when this member's lease expires or expired. It returns s.began if the stack never had a
+// lease.
 func (s *stack) leaseEnd() time.Time {
 	if end := s.watchdog.LeaseEnd(); !end.IsZero() {
 		return end
 	}
-	return s.member.began
+	return s.began
+}
+
+// fault returns the local error that keeps this member from serving the cluster, or "".
+func (s *stack) fault() string {
+	if failure := s.failure.Load(); failure != nil {
+		return *failure
+	}
+	return s.watchdog.DiskFault()
 }
 
 func (s *stack) watchdogStatus() pcp.WatchdogStatus {

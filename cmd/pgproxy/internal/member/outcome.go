@@ -26,9 +26,10 @@ func (s *stack) newWriteWatcher() *outcome.Watcher {
 	})
 }
 
-// outcome returns this member's observation of writes, or nil for a witness.
+// outcome returns this member's observation of writes, or nil for a witness and for a cluster without
+// backends.
 func (s *stack) outcome() *cluster.Outcome {
-	if s.writes == nil {
+	if s.writes == nil || !s.running.Load().HasMain() {
 		return nil
 	}
 	return s.writes.Outcome()

@@ -36,8 +36,12 @@ type activeConfig struct {
 	*configs.Config
 	specs       []cluster.Spec // backends in the form that the cluster state uses
 	fingerprint string         // text form of specs and the synchronous settings, for comparison between members
-	keys        configs.Keys
-	files       map[string]fileDigest // referenced files that a reload rereads, by configuration key
+	maxClients  int            // limit for the clients of an entry of clusters
+
+	// Only the configuration of main, which is the whole file, has the remaining fields.
+	keys         configs.Keys
+	files        map[string]fileDigest // referenced files that a reload rereads, by configuration key
+	firstRelease bool                  // the first release has created data_dir
 }
 
 // fileDigest records the path and content hash of a file at the time the configuration was loaded.
@@ -46,8 +50,19 @@ type fileDigest struct {
 	content [sha256.Size]byte
 }
 
+// newActiveConfig returns the activeConfig of a whole file.
 func newActiveConfig(cfg *configs.Config) *activeConfig {
-	f := &activeConfig{Config: cfg, keys: configs.KeysOf(cfg), files: digestFiles(cfg)}
+	f := newClusterConfig(cfg)
+	f.keys, f.files, f.firstRelease = configs.KeysOf(cfg), digestFiles(cfg), fromFirstRelease(cfg.DataDir)
+	return f
+}
+
+// newClusterConfig returns an activeConfig with the fields that a stack needs.
+func newClusterConfig(cfg *configs.Config) *activeConfig {
+	f := &activeConfig{Config: cfg}
+	if !cfg.HasMain() {
+		f.specs = []cluster.Spec{} // nil would keep the backends that the cluster state has
+	}
 	for _, b := range cfg.Backends {
 		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
 	}
@@ -63,6 +78,25 @@ func newActiveConfig(cfg *configs.Config) *activeConfig {
 // digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
 // unreadable files, because the code that uses them reports the error.
 func digestFiles(c *configs.Config) map[string]fileDigest {
+	paths := referencedFiles(c)
+	for i := range c.Clusters {
+		for key, path := range referencedFiles(c.ForCluster(&c.Clusters[i])) {
+			if path != paths[key] {
+				paths["clusters["+c.Clusters[i].Name+"]."+key] = path
+			}
+		}
+	}
+	read := make(map[string]fileDigest)
+	for key, path := range paths {
+		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
+			read[key] = fileDigest{path, sha256.Sum256(content)}
+		}
+	}
+	return read
+}
+
+// referencedFiles returns the paths of the files that a reload rereads, by configuration key.
+func referencedFiles(c *configs.Config) map[string]string {
 	paths := map[string]string{
 		"auth.hba_file": c.Auth.HBAFile, "auth.ident_file": c.Auth.IdentFile, "auth.password_file": c.Auth.PasswordFile, "auth.user_file": c.Auth.UserFile,
 		"monitor.password_file": c.Monitor.PasswordFile, "pcp.token_file": c.PCP.TokenFile, "pcp.pgpool.users_file": c.PCP.Pgpool.UsersFile,
@@ -80,13 +114,7 @@ func digestFiles(c *configs.Config) map[string]fileDigest {
 			paths[fmt.Sprintf("routes[%d].password_file", i)] = r.PasswordFile
 		}
 	}
-	read := make(map[string]fileDigest)
-	for key, path := range paths {
-		if content, err := inputlimit.ReadFile(path, inputlimit.MaxFile); err == nil {
-			read[key] = fileDigest{path, sha256.Sum256(content)}
-		}
-	}
-	return read
+	return paths
 }
 
 // managedBackend returns the name of the backend that this member's agent manages, or "" if there is none.
@@ -125,9 +153,9 @@ func (f *activeConfig) proxy() proxy.Config {
 	return proxy.Config{
 		Listen: f.Listen, Auth: f.Auth, BackendTLS: f.BackendTLS, Monitor: f.Monitor,
 		Pool: f.Pool, Balance: f.Balance, Hold: f.Hold, Limits: f.Limits,
-		Routes: f.Routes, Unrouted: f.Unrouted, NoMain: !f.HasMain(),
+		Routes: f.Routes, Unrouted: f.Unrouted, NoMain: !f.HasMain(), MaxClients: f.maxClients,
 		Member: f.Name, ReadAddresses: readAddresses(f.Config),
-		LogConnections: f.Log.Connections, OwnRoles: ownRoles(f.Config), FirstRelease: fromFirstRelease(f.DataDir),
+		LogConnections: f.Log.Connections, OwnRoles: ownRoles(f.Config), FirstRelease: f.firstRelease,
 	}
 }
 
@@ -161,6 +189,8 @@ func (f *activeConfig) agent() agent.Bounds {
 // configure activates a validated configuration. It applies either all of it or nothing, by running every
 // step that can fail first.
 func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
+	m.clusters.reconfiguring.Lock()
+	defer m.clusters.reconfiguring.Unlock()
 	old := m.running()
 	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
 		return pcp.Reloaded{}, fmt.Errorf("backends: a reload cannot rename this host's server from %s to %s; change the files of all members and restart each pgproxy", was, is)
@@ -174,12 +204,19 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
+	clusters, err := m.clusters.prepare(now.Config)
+	if err != nil {
+		return pcp.Reloaded{}, err
+	}
 	useSecrets, err := m.prepareSecrets(held)
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
 
+	clusters.begin()
+	clusters.awaitAdded()
 	useMain()
+	clusters.finish()
 	useSecrets()
 	m.level.Set(slogLevel(now.Log.Level))
 	changed, restart := configs.Differ(old.keys, configs.KeysOf(next))
@@ -342,10 +379,7 @@ func (m *member) runningConfig() pcp.Running {
 	if m.reloader != nil {
 		r.File = m.reloader.path
 	}
-	r.Notices = problemLines(m.main.watchdog.State())
-	if m.server != nil {
-		r.Notices = append(r.Notices, m.server.Notices()...)
-	}
+	r.Notices = m.main.notices()
 	if m.agent != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()
@@ -356,5 +390,20 @@ func (m *member) runningConfig() pcp.Running {
 			}
 		}
 	}
+	for _, s := range m.clusters.stacks() {
+		r.Notices = append(r.Notices, prefixed(NoticePrefix+s.name, s.notices())...)
+	}
 	return r
+}
+
+// notices returns the cluster's problems, and the missing setup that its sessions have revealed.
+func (s *stack) notices() []string {
+	all := problemLines(s.watchdog.State())
+	if failure := s.failure.Load(); failure != nil {
+		all = append(all, *failure)
+	}
+	if !s.cfg.Witness() {
+		all = append(all, s.upstream.Notices()...)
+	}
+	return all
 }

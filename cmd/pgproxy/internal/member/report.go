@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/lb"
@@ -97,12 +98,15 @@ func (m *member) fileProblems() map[cluster.ProblemKind]string {
 	if fault := m.fileError.Load(); fault != nil {
 		all[cluster.ProblemFileFaulty] = *fault
 	}
-	cfg := m.running()
-	for i, path := range []string{cfg.BackendTLS.CertFile, cfg.Listen.TLS.CertFile} {
-		if end, soon := m.certificates[i].Soon(path, time.Now()); soon {
+	check := func(expiry *certfile.Expiry, path string) {
+		if end, soon := expiry.Soon(path, time.Now()); soon {
 			all[cluster.ProblemCertificate] = path + " until " + end.UTC().Format(time.DateTime) + " UTC"
 		}
 	}
+	for _, s := range append(m.clusters.stacks(), m.main) {
+		check(&s.certificate, s.running.Load().BackendTLS.CertFile)
+	}
+	check(&m.certificate, m.running().Listen.TLS.CertFile)
 	return all
 }
 

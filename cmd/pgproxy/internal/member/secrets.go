@@ -122,13 +122,13 @@ func (m *member) prepareSecrets(next secrets) (use func(), err error) {
 			return nil, fmt.Errorf("load watchdog.secret_file: %w", err)
 		}
 	}
-	if old.token != next.token && m.operator != nil && old.token != "" && next.token != "" {
-		if useToken, err = m.operator.PrepareToken(next.token); err != nil {
+	if old.token != next.token && m.main.operator != nil && old.token != "" && next.token != "" {
+		if useToken, err = m.main.operator.PrepareToken(next.token); err != nil {
 			return nil, err
 		}
 	}
-	if old.token != next.token && m.page != nil && old.token != "" && next.token != "" {
-		if usePageToken, err = m.page.PrepareToken(next.token); err != nil {
+	if old.token != next.token && m.main.page != nil && old.token != "" && next.token != "" {
+		if usePageToken, err = m.main.page.PrepareToken(next.token); err != nil {
 			return nil, err
 		}
 	}

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -16,12 +15,14 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/health"
+	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -29,6 +30,7 @@ import (
 // stack holds the components that exist once per PostgreSQL cluster. It reads its settings only from its own
 // cfg and running, never from those of the member.
 type stack struct {
+	name       string
 	member     *member
 	host       host
 	cfg        *configs.Config // configuration at the start; running has the current one
@@ -36,14 +38,24 @@ type stack struct {
 	configured notify.Notifier // notified when running changes
 	log        *slog.Logger
 	registry   *prometheus.Registry
-	registerer prometheus.Registerer // registers the cluster's metrics in registry
+	// statusRegistry has the metrics that mirror pgproxy status. The page must not read them.
+	statusRegistry *prometheus.Registry
+
+	began time.Time // time since which the cluster has had no lease, until it gets the first one
+
+	// The next three fields never change in the stack of main, whose failure ends the process.
+	failure  atomic.Pointer[string] // error that has stopped this stack or its predecessor, or nil
+	stopping chan struct{}          // closed when the components begin to stop
+	retired  chan struct{}          // closed when the stack is replaced or removed
 
 	watchdog   *watchdog.Watchdog
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
-	upstream   *proxy.Server    // exists even on a witness, whose health checks need its login settings
+	upstream   *proxy.Upstream  // exists even on a witness, whose health checks need its login settings
 	writes     *outcome.Watcher // nil on a witness
 	public     pcp.Deps         // data that /readyz and systemctl status may show without authentication
+	operator   *pcp.Server      // nil if the operator API is disabled
+	page       *page.Page       // nil unless metrics.listen is set
 
 	// primary is the primary and timeline that probeResults last saw in the cluster state, and when it first
 	// saw them.
@@ -53,7 +65,8 @@ type stack struct {
 		timeline uint32
 		since    time.Time
 	}
-	noReaders noReadersTracker
+	noReaders   noReadersTracker
+	certificate certfile.Expiry // expiry of the backend_tls certificate
 }
 
 // host is a stack's access to this host's agent, DRBD disk and virtual IPs.
@@ -70,18 +83,24 @@ type host interface {
 
 // stackDeps holds what differs between the stacks, other than their configuration.
 type stackDeps struct {
+	name     string
+	began    time.Time
+	log      *slog.Logger
 	host     host
 	identity *identity.Identity // nil without a watchdog section
-	secret   []byte             // the members' secret; nil without a watchdog section
+	secret   []byte             // see proxy.Deps.ClusterSecret; nil without a watchdog section
 	// newUpstream creates the proxy's handle for the cluster.
-	newUpstream func(proxy.Config, proxy.Deps) (*proxy.Server, error)
+	newUpstream func(proxy.Config, proxy.Deps) (*proxy.Upstream, error)
 }
 
 // newStack constructs the components of one cluster. It opens no connections and no ports.
-func newStack(m *member, cfg *configs.Config, deps stackDeps) (s *stack, err error) {
-	s = &stack{member: m, host: deps.host, cfg: cfg, log: m.log, registry: prometheus.NewRegistry()}
-	s.registerer = s.registry
-	s.running.Store(newActiveConfig(cfg))
+func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error) {
+	s = &stack{
+		name: deps.name, member: m, host: deps.host, cfg: cfg.Config, log: deps.log, began: deps.began,
+		stopping: make(chan struct{}), retired: make(chan struct{}),
+		registry: prometheus.NewRegistry(), statusRegistry: prometheus.NewRegistry(),
+	}
+	s.running.Store(cfg)
 	if s.watchdog, err = s.newWatchdog(deps.identity); err != nil {
 		return nil, err
 	}
@@ -119,7 +138,11 @@ func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	useProxy, err := s.upstream.PrepareReload(now.proxy(), password)
+	prepareProxy := s.upstream.PrepareReload
+	if s == s.member.main { // its configuration also has the listeners and the routes
+		prepareProxy = s.member.proxyServer.PrepareReload
+	}
+	useProxy, err := prepareProxy(now.proxy(), password)
 	if err != nil {
 		return nil, err
 	}
@@ -140,11 +163,11 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 	}
 	return watchdog.New(cfg, watchdog.Deps{
 		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(),
-		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Logger: s.log, Registerer: s.registerer,
+		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Logger: s.log, Registerer: s.registry,
 	})
 }
 
-func (s *stack) newUpstream(deps stackDeps) (*proxy.Server, error) {
+func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 	password, err := readSecret("monitor.password_file", s.cfg.Monitor.PasswordFile)
 	if err != nil {
 		return nil, err
@@ -164,12 +187,13 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Server, error) {
 		Version:             version.Text(s.member.version),
 		MonitorPassword:     password,
 		Logger:              s.log,
-		Registerer:          s.registerer,
+		ServerLogger:        s.member.log,
+		Registerer:          s.registry,
 	})
 }
 
 func (s *stack) newReconciler() (*failover.Reconciler, error) {
-	return failover.New(s.cfg.Failover, s.running.Load().failover(), leader{s.watchdog}, s.log, s.registerer)
+	return failover.New(s.cfg.Failover, s.running.Load().failover(), leader{s.watchdog}, s.log, s.registry)
 }
 
 func (s *stack) newMonitor() (*health.Monitor, error) {
@@ -184,7 +208,7 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		state := s.watchdog.State()
 		return state.Primary, state.Timeline
 	}
-	monitor, err := health.New(s.cfg.Health, s.targets(s.running.Load()), connect, primary, s.log, s.registerer)
+	monitor, err := health.New(s.cfg.Health, s.targets(s.running.Load()), connect, primary, s.log, s.registry)
 	if err != nil {
 		return nil, err
 	}
@@ -219,34 +243,6 @@ func (s *stack) healthStats(backend string) proxy.HealthStats {
 		MaxDuration:  stats.MaxDuration, MinDuration: stats.MinDuration, AverageDuration: stats.AverageDuration(),
 		Last: stats.Last, LastSuccess: stats.LastSuccess, LastSkip: stats.LastSkip, LastFail: stats.LastFail,
 	}
-}
-
-// checkReady returns an error if this member cannot serve clients of the cluster. /readyz shows the error without
-// authentication.
-func (s *stack) checkReady() error {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	if err := s.public.OwnFault(ctx); err != nil {
-		return err
-	}
-	if server := s.member.server; server != nil {
-		if stalled, _ := server.LoopStall(); stalled {
-			return errors.New("an event loop is stalled")
-		}
-	}
-	if since := s.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
-		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
-	}
-	state := s.public.Cluster.State()
-	if state.Primary != "" {
-		return nil
-	}
-	for _, b := range state.Backends {
-		if b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
-			return nil
-		}
-	}
-	return errors.New("no backend is up")
 }
 
 // watchTargets updates the health monitor's targets whenever the configuration or the cluster state changes.

@@ -28,19 +28,23 @@ type statusServer struct {
 	http    http.Server
 }
 
-func newStatusServer(address string, metrics prometheus.Gatherer, usable func() error, problems func() []string, page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
+func newStatusServer(address string, metrics prometheus.Gatherer, readiness func(cluster string) (problems []string, err error), page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
 	mux := http.NewServeMux()
 	page(mux)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") })
-	mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := usable(); err != nil {
+	ready := func(w http.ResponseWriter, r *http.Request) {
+		switch problems, err := readiness(r.PathValue("cluster")); {
+		case errors.Is(err, errUnknownCluster):
+			http.Error(w, err.Error(), http.StatusNotFound)
+		case err != nil:
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
-			return
+		default: // problems elsewhere in the cluster are listed, but this member is still ready
+			fmt.Fprintln(w, strings.Join(append([]string{"ok"}, problems...), "\n"))
 		}
-		// Problems elsewhere in the cluster are listed, but this member is still ready.
-		fmt.Fprintln(w, strings.Join(append([]string{"ok"}, problems()...), "\n"))
-	})
+	}
+	mux.HandleFunc("GET /readyz", ready)
+	mux.HandleFunc("GET /readyz/{cluster}", ready)
 	return &statusServer{address: address, tls: pageTLS(certificate), http: http.Server{
 		Handler:        withTLS(mux),
 		ConnContext:    withConn,

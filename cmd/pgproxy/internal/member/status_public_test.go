@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -135,11 +136,12 @@ func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	running.Go(func() { _ = p.Run(ctx) })
 	metrics := prometheus.NewRegistry()
 	metrics.MustRegister(p.Collector())
-	s := &stack{member: &member{}, public: deps.Public()}
-	server := httptest.NewTLSServer(newStatusServer("", metrics, s.checkReady, s.problems, p.Handle, nil).http.Handler)
+	m := &member{}
+	m.main = &stack{member: m, cfg: &configs.Config{}, public: deps.Public()}
+	server := httptest.NewTLSServer(newStatusServer("", metrics, m.readiness, p.Handle, nil).http.Handler)
 	defer server.Close()
 
-	outputs := map[string]string{"systemd": s.public.Summary(time.Now())}
+	outputs := map[string]string{"systemd": m.summary(time.Now())}
 	for _, path := range []string{"/events", "/", "/readyz", "/healthz", "/metrics", "/clients"} {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, server.URL+path, nil)
 		if err != nil {

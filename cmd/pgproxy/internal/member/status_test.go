@@ -23,7 +23,7 @@ func TestStatusPortIsBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newStatusServer("", prometheus.NewRegistry(), func() error { return nil }, func() []string { return []string{"h1: slow"} }, func(*http.ServeMux) {}, nil)
+	s := newStatusServer("", prometheus.NewRegistry(), nil, func(*http.ServeMux) {}, nil)
 	s.http.ReadTimeout = 0 // the timeout would also close the connections
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
@@ -62,7 +62,7 @@ func TestStatusPortIsBounded(t *testing.T) {
 // problems.
 func TestReadyz(t *testing.T) {
 	var unusable error
-	s := newStatusServer("", prometheus.NewRegistry(), func() error { return unusable }, func() []string { return []string{"h1: slow"} }, func(*http.ServeMux) {}, nil)
+	s := newStatusServer("", prometheus.NewRegistry(), func(string) ([]string, error) { return []string{"h1: slow"}, unusable }, func(*http.ServeMux) {}, nil)
 	for _, want := range []struct {
 		code int
 		body string
@@ -85,7 +85,7 @@ func TestStatusPortTakesBoth(t *testing.T) {
 	page := func(mux *http.ServeMux) {
 		mux.HandleFunc("GET /{$}", func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.TLS != nil) })
 	}
-	s := newStatusServer("", prometheus.NewRegistry(), nil, nil, page, func() (*tls.Certificate, error) { return selfSignedCertificate("h1") })
+	s := newStatusServer("", prometheus.NewRegistry(), nil, page, func() (*tls.Certificate, error) { return selfSignedCertificate("h1") })
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.serve(ctx, listener) }()

@@ -50,7 +50,7 @@ func (m *member) newKeeper() *drbd.Keeper {
 		Rejoin: func(ctx context.Context, term, seen uint64) error {
 			return change(ctx, "", cluster.DiskChange{Term: term, Seen: seen})
 		},
-		Logger: m.log,
+		Logger: m.main.log,
 	})
 }
 

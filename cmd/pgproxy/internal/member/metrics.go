@@ -1,0 +1,59 @@
+package member
+
+import (
+	"slices"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	dto "github.com/prometheus/client_model/go"
+)
+
+// stallMetric covers all clusters, although the proxy server registers it together with the metrics of main.
+const stallMetric = "pgproxy_event_loop_stalls_total"
+
+// newRegistry returns the registry for the metrics of the process.
+func newRegistry(reloadSuccess prometheus.Gauge) *prometheus.Registry {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}), reloadSuccess)
+	return registry
+}
+
+func newReloadSuccess() prometheus.Gauge {
+	g := prometheus.NewGauge(prometheus.GaugeOpts{
+		Name: "pgproxy_config_reload_success", Help: "1 if the last load of the configuration file succeeded, 0 if it failed.",
+	})
+	g.Set(1)
+	return g
+}
+
+// Gather implements prometheus.Gatherer for /metrics. The metrics of a cluster have the label cluster if the
+// configuration has a clusters section. The label is added here because a reload can add that section.
+func (m *member) Gather() ([]*dto.MetricFamily, error) {
+	all := prometheus.Gatherers{m.registry}
+	for _, s := range append(m.clusters.stacks(), m.main) {
+		var own prometheus.Gatherer = prometheus.Gatherers{s.registry, s.statusRegistry}
+		if s != m.main || len(m.running().Clusters) > 0 {
+			own = withClusterLabel(own, s.name)
+		}
+		all = append(all, own)
+	}
+	return all.Gather()
+}
+
+func withClusterLabel(metrics prometheus.Gatherer, name string) prometheus.Gatherer {
+	key := "cluster"
+	label := &dto.LabelPair{Name: &key, Value: &name}
+	return prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) {
+		families, err := metrics.Gather()
+		for _, family := range families {
+			if family.GetName() == stallMetric {
+				continue
+			}
+			for _, metric := range family.GetMetric() {
+				// Copy the labels, because a collector returns the same slice each time.
+				metric.Label = append(slices.Clip(metric.GetLabel()), label)
+			}
+		}
+		return families, err
+	})
+}

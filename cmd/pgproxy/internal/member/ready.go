@@ -1,0 +1,101 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// errUnknownCluster is the result of /readyz/NAME for a name that the configuration does not have.
+var errUnknownCluster = errors.New("unknown cluster")
+
+// readiness returns the result of /readyz: an error if this member cannot serve clients, and otherwise a line
+// for each problem. name selects a cluster. If it is empty, the member is ready while any cluster is, because
+// the outage of one cluster must not make a load balancer drop every member.
+func (m *member) readiness(name string) (problems []string, err error) {
+	all := m.namedStacks()
+	if i := slices.IndexFunc(all, func(s *stack) bool { return s.name == name }); i >= 0 {
+		return all[i].problems(), all[i].checkReady()
+	}
+	switch {
+	case len(all) == 0 && (name == "" || name == configs.MainCluster):
+		return m.main.problems(), m.main.checkReady()
+	case name != "":
+		return nil, errUnknownCluster
+	}
+	ready := false
+	for _, s := range all {
+		if err := s.checkReady(); err != nil {
+			problems = append(problems, s.name+": "+err.Error())
+		} else {
+			ready = true
+			problems = append(problems, prefixed(s.name, s.problems())...)
+		}
+	}
+	if !ready {
+		return nil, errors.New(strings.Join(problems, "\n"))
+	}
+	if !m.running().HasMain() {
+		problems = append(problems, m.main.problems()...)
+	}
+	return problems, nil
+}
+
+// prefixed returns the lines with the name of their cluster in front.
+func prefixed(name string, lines []string) (all []string) {
+	for _, line := range lines {
+		all = append(all, name+": "+line)
+	}
+	return all
+}
+
+// summary returns the line for systemctl status.
+func (m *member) summary(now time.Time) string {
+	all := m.namedStacks()
+	if len(all) == 0 {
+		return m.main.public.Summary(now)
+	}
+	var troubled []string
+	for _, s := range all {
+		if !s.public.WritesAvailable() || len(s.problems()) > 0 {
+			troubled = append(troubled, s.name+": "+s.public.Summary(now))
+		}
+	}
+	healthy := fmt.Sprintf("%d of %d clusters are healthy", len(all)-len(troubled), len(all))
+	return strings.Join(append([]string{healthy}, troubled[:min(len(troubled), 3)]...), "; ")
+}
+
+// checkReady returns an error if this member cannot serve clients of the cluster. /readyz shows the error without
+// authentication.
+func (s *stack) checkReady() error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	if err := s.public.OwnFault(ctx); err != nil {
+		return err
+	}
+	if server := s.member.server; server != nil {
+		if stalled, _ := server.LoopStall(); stalled {
+			return errors.New("an event loop is stalled")
+		}
+	}
+	if since := s.public.LeaseEnd(); time.Since(since) >= pcp.CutOffAfter {
+		return fmt.Errorf("no majority since %s UTC", since.UTC().Format(time.DateTime))
+	}
+	state := s.public.Cluster.State()
+	if state.Primary != "" || s.cfg.Witness() && s.public.HasNoBackends() {
+		return nil
+	}
+	for _, b := range state.Backends {
+		if b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby {
+			return nil
+		}
+	}
+	return errors.New("no backend is up")
+}
