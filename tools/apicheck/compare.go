@@ -2,6 +2,7 @@ package main
 
 import (
 	"go/types"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -17,8 +18,8 @@ func breakingChanges(released, current []*types.Package) []string {
 			lines = append(lines, old.Path()+": package removed")
 			continue
 		}
-		for _, c := range apidiff.Changes(old, current[i]).Changes {
-			if !c.Compatible && !unusableOutside(old, c.Message) {
+		for _, c := range changes(old, current[i]) {
+			if !c.Compatible && !unusableOutside(old, c.Message) && !onlyRenamed(c.Message) {
 				lines = append(lines, old.Path()+": "+c.Message)
 			}
 		}
@@ -27,18 +28,74 @@ func breakingChanges(released, current []*types.Package) []string {
 	return lines
 }
 
-// unusableOutside reports whether the name that a message of apidiff begins with, such as "F", "T.Field" or "(*T).Method",
-// needs an internal type in the released package:
+// changes compares two versions of a package. apidiff reports every type that has moved to another package, although
+// an alias keeps it usable. A name that only forwards to the other package is therefore compared with its target.
+func changes(old, current *types.Package) []apidiff.Change {
+	all := apidiff.Changes(old, current).Changes
+	for _, target := range aliasTargets(old, current) {
+		forwards := func(c apidiff.Change) bool {
+			name, _, _ := subject(c.Message)
+			return sameObject(current.Scope().Lookup(name), target.Scope().Lookup(name))
+		}
+		all = slices.DeleteFunc(all, forwards)
+		for _, c := range apidiff.Changes(old, target).Changes {
+			if forwards(c) {
+				all = append(all, c)
+			}
+		}
+	}
+	return all
+}
+
+// aliasTargets returns the packages to which types of old have moved, leaving an alias in current.
+func aliasTargets(old, current *types.Package) (targets []*types.Package) {
+	for _, name := range old.Scope().Names() {
+		was, _ := old.Scope().Lookup(name).(*types.TypeName)
+		now, _ := current.Scope().Lookup(name).(*types.TypeName)
+		if was == nil || now == nil || was.IsAlias() {
+			continue
+		}
+		if t, ok := types.Unalias(now.Type()).(*types.Named); ok && t.Obj().Pkg() != current && t.Obj().Pkg() != nil && !slices.Contains(targets, t.Obj().Pkg()) {
+			targets = append(targets, t.Obj().Pkg())
+		}
+	}
+	return targets
+}
+
+// sameObject reports whether a and b are of the same kind and type, and have the same value if they are constants.
+func sameObject(a, b types.Object) bool {
+	if a == nil || reflect.TypeOf(a) != reflect.TypeOf(b) || !types.Identical(a.Type(), b.Type()) {
+		return false
+	}
+	c, isConstant := a.(*types.Const)
+	return !isConstant || c.Val().ExactString() == b.(*types.Const).Val().ExactString()
+}
+
+// subject splits the name that a message of apidiff begins with, such as "F", "T.Field" or "(*T).Method".
+func subject(message string) (name, member string, isMember bool) {
+	return strings.Cut(strings.NewReplacer("(", "", "*", "", ")", "").Replace(message[:strings.IndexAny(message, ":,")]), ".")
+}
+
+// renamed maps the released names of internal packages to their current names.
+var renamed = strings.NewReplacer("/internal/holding.", "/internal/diskowner.")
+
+// onlyRenamed reports whether a message of apidiff is about a type that differs only in the name of an internal
+// package. Another module cannot import that package, so it cannot depend on the name.
+func onlyRenamed(message string) bool {
+	_, change, _ := strings.Cut(message, ": changed from ")
+	from, to, ok := strings.Cut(change, " to ")
+	return ok && from != to && renamed.Replace(from) == to
+}
+
+// unusableOutside reports whether the subject of a message of apidiff needs an internal type in the released package:
 //
 //  1. a function or method with a parameter of such a type;
-//  2. a function type with such a parameter, or a field of function type with such a parameter or result, which
-//     another module cannot implement;
+//  2. a function type or a field of function type with such a parameter, which another module cannot implement;
 //  3. a method added to an interface that another module cannot implement.
 //
 // Other fields and results of an internal type do not count: another module can read them without naming the type.
 func unusableOutside(old *types.Package, message string) bool {
-	subject := strings.NewReplacer("(", "", "*", "", ")", "").Replace(message[:strings.IndexAny(message, ":,")])
-	name, member, isMember := strings.Cut(subject, ".")
+	name, member, isMember := subject(message)
 	object := old.Scope().Lookup(name)
 	if object == nil {
 		return false
@@ -51,9 +108,6 @@ func unusableOutside(old *types.Package, message string) bool {
 		}
 	}
 	f, ok := object.Type().Underlying().(*types.Signature)
-	if field, isVar := object.(*types.Var); ok && isVar && field.IsField() {
-		return needsInternal(f)
-	}
 	return ok && anyNeedsInternal(f.Params())
 }
 

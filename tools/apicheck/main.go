@@ -57,20 +57,22 @@ func load() ([]*types.Package, error) {
 	}
 	var paths []string
 	for _, p := range all {
-		if p.Name != "main" && len(p.GoFiles) > 0 && !isInternal(p.PkgPath) {
+		if p.Name != "main" && len(p.GoFiles) > 0 {
 			paths = append(paths, p.PkgPath)
 		}
 	}
-	importable, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedTypes}, paths...)
+	loaded, err := packages.Load(&packages.Config{Mode: packages.NeedName | packages.NeedTypes}, paths...)
 	if err != nil {
 		return nil, fmt.Errorf("load packages: %w", err)
 	}
-	if packages.PrintErrors(importable) > 0 {
+	if packages.PrintErrors(loaded) > 0 {
 		return nil, errors.New("the module does not compile")
 	}
 	var api []*types.Package
-	for _, p := range importable {
-		api = append(api, p.Types)
+	for _, p := range loaded {
+		if !isInternal(p.PkgPath) { // internal packages are loaded only as the targets of aliases
+			api = append(api, p.Types)
+		}
 	}
 	slices.SortFunc(api, func(a, b *types.Package) int { return strings.Compare(a.Path(), b.Path()) })
 	return api, nil

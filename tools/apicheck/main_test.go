@@ -17,11 +17,15 @@ func TakesConstant(in.Role) {}
 func Returns() *in.State { return nil }
 const Port = 1
 type Alias = in.State
-type T struct { Read in.State; Hook func(in.State); Source func() in.State; Count func() int }
+type T struct { Read in.State; Hook func(in.State) }
 func (*T) Plain(int) {}
 func (*T) Takes([]in.State) {}
 type Open interface { A() }
 type Closed interface { A() in.State }
+type Moved struct { Kept Kind; Lost int }
+type Kind int
+const First, Second Kind = 1, 2
+func Uses(Moved) {}
 `
 	t.Chdir(t.TempDir())
 	write := func(path, text string) {
@@ -39,7 +43,14 @@ type Closed interface { A() in.State }
 		t.Fatal(err)
 	}
 
-	write("internal/in/in.go", "package in\ntype State struct{}\ntype Role int\n")
+	write("internal/in/in.go", `package in
+type State struct{}
+type Role int
+type Moved struct { Kept Kind }
+type Kind int
+const First, Second Kind = 1, 3
+func Uses(Moved) {}
+`)
 	write("q/q.go", "package main\nfunc main() {}\n")
 	write("p/p.go", head+`
 func Added() {}
@@ -48,10 +59,14 @@ func Generic[T any](T) {}
 func TakesConstant(in.Role, int) {}
 const Port = 2
 type Alias = in.State
-type T struct { Hook func(); Source func(); Count func() }
+type T struct { Hook func() }
 func (*T) Takes() {}
 type Open interface { A(); B() }
 type Closed interface { A() in.State; B() }
+type Moved = in.Moved
+type Kind = in.Kind
+const First, Second = in.First, in.Second
+func Uses(Moved) {}
 `)
 	err := run("api.gz", false)
 	if err == nil {
@@ -61,7 +76,19 @@ type Closed interface { A() in.State; B() }
 	for _, line := range strings.Split(err.Error(), "\n")[1:] {
 		got = append(got, strings.Split(line, ": ")[1])
 	}
-	if got, want := strings.Join(got, " "), "(*T).Plain Open.B Plain Port Returns T.Count T.Read TakesConstant package removed"; got != want {
+	if got, want := strings.Join(got, " "), "(*T).Plain Moved.Lost Open.B Plain Port Returns Second T.Read TakesConstant package removed"; got != want {
 		t.Errorf("reported %s, want %s\n%v", got, want, err)
+	}
+}
+
+func TestOnlyRenamed(t *testing.T) {
+	for to, want := range map[string]bool{
+		"func() (m/internal/diskowner.Disk, int)":  true,
+		"func() (m/internal/diskowner.Disk, uint)": false,
+		"func() (m/internal/other.Disk, int)":      false,
+	} {
+		if got := onlyRenamed("T.F: changed from func() (m/internal/holding.Disk, int) to " + to); got != want {
+			t.Errorf("%s: %v, want %v", to, got, want)
+		}
 	}
 }
