@@ -162,7 +162,9 @@ func (s *Server) handler() http.Handler {
 		if err != nil {
 			out.fail(err)
 		}
-		s.metrics.count(name, out.status)
+		if name != "clusters" { // the commands send this request before each query
+			s.metrics.count(name, out.status)
+		}
 		if err != nil || r.Method == http.MethodPost && name != "" {
 			s.logRequest(r, name, out, err)
 		}

@@ -106,8 +106,8 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	case c.Servers:
 		notices = member.CheckServers(ctx, f.Config)
 	}
-	if c.Cluster != "" && err == nil {
-		notices = noticesOf(c.Cluster, notices)
+	if err == nil {
+		notices = noticesOf(f.Config, c.Cluster, notices)
 	}
 	for _, notice := range notices {
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
@@ -22,14 +21,20 @@ func findCluster(f *member.ConfigFile, name string) (*configs.Config, error) {
 	return f.Config.ForCluster(f.Config.Cluster(name)), nil
 }
 
-// noticesOf returns the warnings about the named cluster. Those about an entry of clusters begin with
-// member.NoticePrefix and its name, and all others concern main.
-func noticesOf(name string, all []string) []string {
-	return slices.DeleteFunc(all, func(notice string) bool {
-		rest, named := strings.CutPrefix(notice, member.NoticePrefix)
-		if name == configs.MainCluster {
-			return named
+// noticesOf returns the warnings about the named cluster, or all warnings if name is empty. Those about an entry
+// of clusters already begin with member.NoticePrefix and its name. The others concern main, and get that prefix
+// if cfg has several clusters.
+func noticesOf(cfg *configs.Config, name string, all []string) (selected []string) {
+	for _, notice := range all {
+		about := configs.MainCluster
+		if rest, named := strings.CutPrefix(notice, member.NoticePrefix); named {
+			about, _, _ = strings.Cut(rest, ": ")
+		} else if len(cfg.Clusters) > 0 && cfg.HasMain() {
+			notice = member.NoticePrefix + about + ": " + notice
 		}
-		return !named || !strings.HasPrefix(rest, name+": ")
-	})
+		if name == "" || name == about {
+			selected = append(selected, notice)
+		}
+	}
+	return selected
 }

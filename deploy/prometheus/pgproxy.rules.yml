@@ -19,7 +19,7 @@ groups:
           summary: "The primary {{ $labels.backend }} has failed and no standby was promoted"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNotAdopted
-        expr: max by (job, backend) (pgproxy_problem{kind="not_adopted"}) == 1
+        expr: max by (job, cluster, backend) (pgproxy_problem{kind="not_adopted"}) == 1
         for: 1m
         labels: {severity: critical}
         annotations:

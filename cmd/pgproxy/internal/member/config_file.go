@@ -33,8 +33,22 @@ func ReadConfig(path string) (*ConfigFile, error) {
 	if f.Config != nil {
 		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
 		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
+		warnOfUnusedClusters(f.File)
 	}
 	return f, nil
+}
+
+// warnOfUnusedClusters adds a warning for each entry of clusters that no client can reach.
+func warnOfUnusedClusters(f *configs.File) {
+	used := make(map[string]bool)
+	for i := range f.Config.Routes {
+		used[f.Config.Routes[i].Cluster] = true
+	}
+	for i := range f.Config.Clusters {
+		if !used[f.Config.Clusters[i].Name] {
+			f.AddWarning(fmt.Sprintf("clusters[%d].name", i), "no route leads to this cluster, so no client can use it")
+		}
+	}
 }
 
 // readConfigText reads a configuration file. If the file is too long, it returns the beginning without an
