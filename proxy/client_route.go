@@ -61,12 +61,18 @@ func (s *Server) upstreamForUnrouted(name auth.AccountName) *Upstream {
 	if !s.cfg.Load().NoMain {
 		return s.Upstream
 	}
+	// A cluster that has been down since the start cannot check a password, so prefer one that knows the role.
+	var first *Upstream
 	for _, u := range s.clusters() {
-		if u.entersConsole(name) {
+		if !u.entersConsole(name) {
+			continue
+		}
+		if known := u.consoleRoles.get(name.User); known != nil && known.CanLogin {
 			return u
 		}
+		first = cmp.Or(first, u)
 	}
-	return nil
+	return first
 }
 
 // Authenticate implements admission.Gate.

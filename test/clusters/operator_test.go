@@ -21,7 +21,7 @@ func TestOperatorSeesEveryCluster(t *testing.T) {
 	shop, damaged := "{name: shop, "+backends(servers)+"}", "{name: damaged, "+backends(servers)+"}"
 	down := `{name: down, backends: [{name: h1, address: "` + pgtest.FreePort(t).Address() + `"}]}`
 	sections := func(clusters ...string) string {
-		return "health: {timeout: 20s}\nclusters: [" + strings.Join(clusters, ", ") + "]\n"
+		return "health: {timeout: 20s}\nauth: {stats_users: [" + pgtest.AppUser + "]}\nclusters: [" + strings.Join(clusters, ", ") + "]\n"
 	}
 	f := newLocalFront(t)
 	f.write("data/clusters/damaged/raft.db", strings.Repeat("not a database", 10_000))
@@ -51,6 +51,12 @@ func TestOperatorSeesEveryCluster(t *testing.T) {
 	}
 	must(t, compare("the log", f.Log(), 0, 0, `level=ERROR .* cluster=damaged `))
 	must(t, compare("the log", f.Log(), 0, 0, `"client refused" .* cluster=damaged `))
+
+	console := f.session("pgbouncer") // down comes before shop, but cannot check the password
+	if got := mustQuery(t, console, "SHOW POOLS"); got != "shop/"+pgtest.AppDatabase {
+		t.Errorf("the first pool in the console is %q", got)
+	}
+	must(t, console.Close(t.Context()))
 
 	// A failed cluster starts again as soon as the cause is gone.
 	must(t, os.Remove(f.path("data/clusters/damaged/raft.db")))
