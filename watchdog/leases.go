@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/suspend"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -48,7 +49,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 	defer t.Stop()
 	nudge := true
 	for {
-		asked := w.suspendClock.now()
+		asked := w.suspendClock.Now()
 		err := w.requestLease(ctx, nudge, asked)
 		next := interval
 		if err == nil {
@@ -71,7 +72,7 @@ func (w *Watchdog) requestLeases(ctx context.Context) {
 
 // requestLease sends one lease request. It times out after half a lease, which leaves time for a second
 // attempt before the current lease expires. It is canceled if the leader changes.
-func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked instant) error {
+func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.Instant) error {
 	to := w.leaderAddress()
 	if to == "" {
 		return ErrNoLeader
@@ -145,15 +146,15 @@ func (w *Watchdog) report() cluster.Report {
 // acceptGrant extends this member's lease with a grant from the leader. If the grant is based on a cluster
 // state that this member has not applied yet, it is kept until that state is applied. A grant is ignored if
 // the machine was suspended after the request was sent.
-func (w *Watchdog) acceptGrant(g lease.Grant, asked instant) {
-	if w.suspendClock.suspendedSince(asked, time.Now()) {
+func (w *Watchdog) acceptGrant(g lease.Grant, asked suspend.Instant) {
+	if w.suspendClock.SuspendedSince(asked, time.Now()) {
 		return
 	}
 	w.mu.Lock()
 	s := w.state.Load()
 	before := *w.holder.Load()
 	after := before
-	if w.suspendClock.suspendedSince(*w.grantRequestedAt.Load(), time.Now()) {
+	if w.suspendClock.SuspendedSince(*w.grantRequestedAt.Load(), time.Now()) {
 		after = after.Expire()
 	}
 	after = after.Accept(g, asked.Time, s)
@@ -191,7 +192,7 @@ func (w *Watchdog) Left(backend string) time.Duration {
 	primary, timeline := h.Primary()
 	// Read the clock last, and only once, because Left runs for every statement.
 	now := time.Now()
-	if primary != backend || w.suspendClock.suspendedSince(*asked, now) {
+	if primary != backend || w.suspendClock.SuspendedSince(*asked, now) {
 		return 0
 	}
 	return h.Until(backend, timeline).Sub(now)
@@ -204,7 +205,7 @@ func (w *Watchdog) LeaseEnd() time.Time {
 	// machine.
 	asked := w.grantRequestedAt.Load()
 	end := w.holder.Load().End()
-	if w.suspendClock.suspendedSince(*asked, time.Now()) && end.After(asked.Time) {
+	if w.suspendClock.SuspendedSince(*asked, time.Now()) && end.After(asked.Time) {
 		return asked.Time // a suspend of the machine invalidates the lease
 	}
 	return end

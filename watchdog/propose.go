@@ -172,7 +172,7 @@ type Check struct {
 // call, and that the call took less than one lease period. The caller must then take the step that depends on
 // c immediately.
 func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
-	asked := w.suspendClock.now()
+	asked := w.suspendClock.Now()
 	ctx, cancel := context.WithTimeout(ctx, w.cfg.Lease)
 	defer cancel()
 	_, err := callLeader(ctx, w, "confirm", c, func(ctx context.Context, l *leadership) (struct{}, error) {
@@ -182,7 +182,7 @@ func (w *Watchdog) Confirm(ctx context.Context, c Check) error {
 	case err != nil:
 	case took >= w.cfg.Lease:
 		err = fmt.Errorf("the leader's response took %v, which is longer than the lease period, so it is no longer valid", took)
-	case w.suspendClock.suspendedSince(asked, time.Now()):
+	case w.suspendClock.SuspendedSince(asked, time.Now()):
 		err = errors.New("the machine was suspended during the request")
 	}
 	if err != nil {

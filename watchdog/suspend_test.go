@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/suspend"
 )
 
 // TestNoLeaseOutlivesASleep checks that a suspend of the machine ends the lease, although the monotonic clock
@@ -15,10 +17,10 @@ func TestNoLeaseOutlivesASleep(t *testing.T) {
 		var slept atomic.Int64
 		h1 := g.members["h1"]
 		h1.before = func(w *Watchdog) {
-			real := w.suspendClock.totalSuspended
-			w.suspendClock = suspendClock{
-				wallClockJump:  func(_, _ time.Time) time.Duration { return time.Duration(slept.Load()) },
-				totalSuspended: func() time.Duration { return real() + time.Duration(slept.Load()) },
+			real := w.suspendClock.TotalSuspended
+			w.suspendClock = suspend.Clock{
+				WallClockJump:  func(_, _ time.Time) time.Duration { return time.Duration(slept.Load()) },
+				TotalSuspended: func() time.Duration { return real() + time.Duration(slept.Load()) },
 			}
 		}
 		g.start()
@@ -37,29 +39,4 @@ func TestNoLeaseOutlivesASleep(t *testing.T) {
 		g.network.heal()
 		h1.leases("a")
 	})
-}
-
-func TestClockOfThisMachineIsAwake(t *testing.T) {
-	c := newSuspendClock()
-	if before := c.now(); c.suspendedSince(before, time.Now()) || before.totalSuspended < 0 {
-		t.Errorf("it has slept since %+v", before)
-	}
-}
-
-// TestSleepIsSeenWhateverBecomesOfTheTimeOfDay checks that a suspend is detected even if the wall clock is
-// corrected when the machine resumes.
-func TestSleepIsSeenWhateverBecomesOfTheTimeOfDay(t *testing.T) {
-	for _, set := range []time.Duration{-time.Hour, 0, time.Hour} {
-		slept := 5 * time.Second
-		c := suspendClock{
-			wallClockJump:  func(_, _ time.Time) time.Duration { return slept + set },
-			totalSuspended: func() time.Duration { return slept },
-		}
-		if !c.suspendedSince(instant{time.Now(), 0}, time.Now()) {
-			t.Errorf("a sleep of %v is not seen when the time of day is set by %v", slept, set)
-		}
-		if c.suspendedSince(instant{time.Now(), slept}, time.Now()) {
-			t.Errorf("a sleep from before counts when the time of day is set by %v", set)
-		}
-	}
 }

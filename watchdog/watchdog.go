@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/suspend"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
 )
 
@@ -71,14 +72,14 @@ type Watchdog struct {
 	listenPort   func(ctx context.Context, network, address string) (net.Listener, error)
 	raftDial     dialFunc
 	logStore     func(raft.LogStore) raft.LogStore
-	suspendClock suspendClock
+	suspendClock suspend.Clock
 
 	node   atomic.Pointer[node]       // nil until Run has started Raft
 	leader atomic.Pointer[leadership] // nil unless this member is the leader and ready to act
 	state  atomic.Pointer[cluster.State]
 	holder atomic.Pointer[lease.Holder]
 	// grantRequestedAt is when this member sent the request for the last grant that it accepted.
-	grantRequestedAt atomic.Pointer[instant]
+	grantRequestedAt atomic.Pointer[suspend.Instant]
 	hardwareAddrs    atomic.Pointer[[]string]
 	// absentMembers lists the members that a new cluster is still waiting for. It is nil before the first
 	// attempt to join.
@@ -147,8 +148,8 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.caller = newCaller(w.dial)
 	w.state.Store(&cluster.State{})
 	w.holder.Store(&lease.Holder{})
-	w.grantRequestedAt.Store(&instant{})
-	w.suspendClock = newSuspendClock()
+	w.grantRequestedAt.Store(&suspend.Instant{})
+	w.suspendClock = suspend.NewClock()
 	var err error
 	w.metrics, err = newMetrics(deps.Registerer, func() bool { return w.leader.Load() != nil }, w.quorum)
 	return w, err
