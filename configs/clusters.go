@@ -78,7 +78,9 @@ func (c *Config) Cluster(name string) *ClusterConfig {
 
 // HasMain reports whether the top-level sections describe a cluster. Otherwise they only provide the defaults
 // for the entries of clusters.
-func (c *Config) HasMain() bool { return len(c.Backends) > 0 || len(c.Clusters) == 0 }
+func (c *Config) HasMain() bool {
+	return len(c.Backends) > 0 || c.FollowsPatroni() || len(c.Clusters) == 0
+}
 
 // EachCluster calls check with a view of the file for each entry of clusters. The view's Config is the result
 // of ForCluster, and check may complete its sections. The view records errors and warnings in f, under the

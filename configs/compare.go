@@ -93,10 +93,12 @@ func ancestorDiffers(differs map[string]bool, path string) bool {
 func AfterReload(old, next *Config) *Config {
 	c := *next
 	keepRestartValues("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
+	c.Backends = backendsAfterReload(c.Backends, old.Backends, next.Failover, old.Failover)
 	c.Clusters = slices.Clone(c.Clusters)
 	for i := range c.Clusters {
 		if was := old.Cluster(c.Clusters[i].Name); was != nil {
 			keepRestartValues(clusterPath(was.Name), reflect.ValueOf(&c.Clusters[i]).Elem(), reflect.ValueOf(was).Elem())
+			c.Clusters[i].Backends = backendsAfterReload(c.Clusters[i].Backends, was.Backends, next.Clusters[i].Failover, was.Failover)
 		}
 	}
 	return &c

@@ -33,6 +33,8 @@ var atOnce = strings.Fields(`
 	failover.fence_after failover.restart_wait failover.start_wait failover.promote_wait failover.stop_wait
 	failover.disk_wait failover.hung_after failover.slot_keep
 	failover.synchronous failover.synchronous_method failover.synchronous_standbys
+	failover.patroni.urls failover.patroni.backend_urls failover.patroni.user failover.patroni.password_file
+	failover.patroni.ca_file failover.patroni.cert_file failover.patroni.key_file
 	hold.timeout hold.drain hold.max_clients
 	limits[].user limits[].database limits[].max_clients limits[].max_connections limits[].query
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled

@@ -145,6 +145,9 @@ func (c *Config) files() []*string {
 		fields = append(fields, &c.Agent.DataDirectory, &c.Agent.ConfigFile, &c.Agent.BinDirectory,
 			&c.Agent.Replication.PasswordFile, &c.Agent.LogFile)
 	}
+	if p := c.Failover.Patroni; p != nil {
+		fields = append(fields, &p.PasswordFile, &p.CAFile, &p.CertFile, &p.KeyFile)
+	}
 	if c.Watchdog != nil {
 		fields = append(fields, &c.Watchdog.SecretFile)
 	}

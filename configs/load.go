@@ -88,6 +88,7 @@ func (f *File) validate(patterns *inputlimit.Patterns, failed func(path string) 
 			f.AddFault(path, format, args...)
 		}
 	}}
+	f.setPatroniDefaults()
 	v.origins = v.expandHosts()
 	if f.whole != nil {
 		v.unmanaged()

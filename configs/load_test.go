@@ -101,7 +101,7 @@ func TestBadFiles(t *testing.T) {
 			`4:11: balance.mode: want statement | session | off, got "random"`,
 			`4:25: balance.consistency: want cluster | user | session | eventual | primary, got "strong"`,
 			`4:46: balance.transactions: want primary | until_write, got "standby"`,
-			`5:12: failover.mode: want managed | external | off, got "auto"`,
+			`5:12: failover.mode: want managed | external | patroni | off, got "auto"`,
 			`6:7: log.level: want debug | info | warn | error, got "trace"`,
 			`6:21: log.format: want text | json, got "xml"`,
 		},

@@ -291,8 +291,28 @@ failover:
   # - `managed`: pgproxy promotes the best standby. If no server has an agent, this mode behaves
   #   like `external`.
   # - `external`: Another tool promotes a standby, and pgproxy follows the new primary.
+  # - `patroni`: Patroni promotes a standby. pgproxy writes only to the server that Patroni's REST
+  #   API confirms as the leader (docs/patroni.md). `backends` may then be omitted.
   # - `off`: pgproxy never changes its primary.
   mode: managed
+  # Access to Patroni's REST API, for `mode: patroni`.
+  #patroni:
+    # The REST APIs of some or all members of Patroni. pgproxy learns the others from them.
+    #urls: ["https://10.77.0.11:8008"]
+    # A map from a backend's name to the REST API of its Patroni. Use it if pgproxy cannot use the
+    # `restapi.connect_address` that Patroni advertises.
+    #backend_urls: {}
+    # The user for HTTP basic authentication. It requires `password_file`.
+    #user: ""
+    # A secret file with the password of `user`.
+    #password_file: ""
+    # The certificate authorities that sign Patroni's certificates. If it is empty, pgproxy uses
+    # those of the operating system.
+    #ca_file: ""
+    # The client certificate, for Patroni's `restapi.verify_client`. It requires `key_file`.
+    #cert_file: ""
+    # A secret file with the private key of `cert_file`.
+    #key_file: ""
   # How long a member can be without a majority before its agent restarts the local primary as a
   # standby. Right after pgproxy starts, `start_wait` applies if it is longer. Range: 1s to 24h.
   fence_after: 10s
@@ -339,7 +359,7 @@ failover:
 # Queuing of statements while there is no primary.
 hold:
   # How long a statement waits for a primary before it fails with SQLSTATE 57P03. Range: 0 to 24h;
-  # with 0, it fails immediately.
+  # with 0, it fails immediately. With `failover.mode: patroni`, the default is 90s.
   timeout: 30s
   # How long a switchover waits for transactions on the old primary. After that they fail with
   # SQLSTATE 40001, or with 08007 if their outcome is unknown. Range: 0 to 1m.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/patroni"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -71,6 +72,7 @@ func TestReferenceIsComplete(t *testing.T) {
 	}
 	want.Balance.Redirects = []lb.Redirect{{User: "report_.*", To: "standby"}}
 	want.Limits = []proxy.LimitConfig{{}}
+	want.Failover.Patroni = &patroni.Config{URLs: []string{"https://10.77.0.11:8008"}, BackendURLs: map[string]string{}}
 	want.Clusters = []ClusterConfig{want.defaultCluster()}
 	want.Clusters[0].Name, want.Clusters[0].Backends = "billing", []proxy.BackendConfig{{Name: "b1", Address: "10.77.1.11:5432", Weight: 1}}
 	want.Routes = []proxy.RouteConfig{{Pool: pool.RouteConfig{Mode: pool.Session, Size: new(50), Min: new(0), Bounded: new(false)}}}

@@ -140,7 +140,7 @@ func (v validator) auth() {
 }
 
 func (v validator) backends() {
-	if len(v.Backends) == 0 && v.HasMain() {
+	if len(v.Backends) == 0 && v.HasMain() && !v.FollowsPatroni() {
 		v.fault("backends", "at least one backend is needed")
 	}
 	names, addresses, agents := make(map[string]string), make(map[string]string), make(map[string]string)
@@ -321,7 +321,8 @@ func (v validator) balance() {
 
 func (v validator) failover() {
 	f := v.Failover
-	oneOf(v, "failover.mode", f.Mode, failover.ModeManaged, failover.ModeExternal, failover.ModeOff)
+	oneOf(v, "failover.mode", f.Mode, failover.ModeManaged, failover.ModeExternal, failover.ModePatroni, failover.ModeOff)
+	v.patroni()
 	v.duration("failover.fence_after", f.FenceAfter, time.Second, day)
 	v.duration("failover.restart_wait", f.RestartWait, 0, day)
 	v.duration("failover.start_wait", f.StartWait, 0, day)

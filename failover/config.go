@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/patroni"
 )
 
 // Mode is the value of failover.mode. It determines who promotes servers.
@@ -13,6 +14,7 @@ type Mode string
 const (
 	ModeManaged  Mode = "managed"  // pgproxy promotes servers; same as ModeExternal if no backend has an agent
 	ModeExternal Mode = "external" // another tool promotes servers, and pgproxy follows
+	ModePatroni  Mode = "patroni"  // Patroni promotes servers, and pgproxy asks it which one is the leader
 	ModeOff      Mode = "off"      // the first primary that pgproxy finds remains the only primary
 )
 
@@ -39,7 +41,8 @@ const (
 
 // Config is the failover section of the configuration file.
 type Config struct {
-	Mode Mode `yaml:"mode"`
+	Mode    Mode            `yaml:"mode"`
+	Patroni *patroni.Config `yaml:"patroni"` // required by ModePatroni
 	// FenceAfter is how long a member may be without a majority before its agent fences the local primary,
 	// that is, restarts it as a standby. A primary on a DRBD disk is not fenced.
 	FenceAfter  time.Duration `yaml:"fence_after"`

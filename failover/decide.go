@@ -74,6 +74,9 @@ type Decision struct {
 // can adopt a primary, and then the others, which compare the remaining backends with the resulting primary.
 func Decide(in Input) Decision {
 	p := &pass{in: in, state: *in.State}
+	if in.Mode == ModePatroni {
+		p.in.Backends = p.patroniBackends()
+	}
 	p.adoptConfiguration()
 	p.views = p.mergeReports()
 	for _, step := range steps {
@@ -120,19 +123,20 @@ var steps = []func(*pass){
 	finishCheckpointPhase,
 	finishDrainPhase,
 	clearDemotedPrimary,
-	clearPrimaryWithOtherData,
-	adoptNewTimeline,
-	leaveDesertedPrimary,
+	followPatroni,
+	unlessPatroni(clearPrimaryWithOtherData),
+	unlessPatroni(adoptNewTimeline),
+	unlessPatroni(leaveDesertedPrimary),
 	finishBarrierPhase,
 	finishStopPhase,
 	finishRestartPhase,
 	abandonFailedCandidate,
 	adoptPromotedCandidate,
 	finishDetachPhase,
-	adoptFormerPrimary,
-	adoptExternalPromotion,
-	adoptFirstPrimary,
-	followPrimaryAlias,
+	unlessPatroni(adoptFormerPrimary),
+	unlessPatroni(adoptExternalPromotion),
+	unlessPatroni(adoptFirstPrimary),
+	unlessPatroni(followPrimaryAlias),
 	beginFailover,
 	markPassiveHosts,
 	quarantineForeignSystems,

@@ -223,7 +223,7 @@ func reportUnadoptedPrimaries(p *pass) {
 // is false for a server that a running primary on a newer timeline supersedes.
 func (p *pass) needsAdoption(b *cluster.Backend) bool {
 	o, ok := p.readyObservation(b)
-	if p.managed() || !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary {
+	if p.managed() || p.patroniDecides() || !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary {
 		return false
 	}
 	if primary, recorded, ready := p.recordedPrimary(); primary != nil && primary.Status != cluster.StatusDown && (ready || !recorded.Alive) {

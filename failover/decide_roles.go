@@ -219,6 +219,10 @@ func quarantineFalsePrimaries(p *pass) {
 			p.setStatus(b, cluster.StatusWaiting, "it leads to the same server as %s", p.state.Primary)
 			continue
 		}
+		if p.patroniDecides() && p.state.Primary == "" { // the probes often see a promotion before Patroni reports it
+			p.setStatus(b, cluster.StatusWaiting, "it runs as a primary, but Patroni does not confirm it as the only leader")
+			continue
+		}
 		p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary on timeline %d, but is not the recorded primary; the cluster is on timeline %d", o.Timeline, p.state.Timeline)
 		if p.agentsMayWork() && p.sameCluster(o) && (o.Timeline == p.state.Timeline && b.Name != p.state.Former || p.state.WasSplitBrain(o.Timeline, b.Name)) {
 			p.propose(cluster.Command{Kind: cluster.KindMarkRebuild, Backend: b.Name, Reason: fmt.Sprintf("it ran as a second primary on timeline %d", o.Timeline)})

@@ -12,6 +12,7 @@
 //   - In mode managed, it starts and advances operations (failovers and switchovers) in the cluster state,
 //     and the agents carry them out.
 //   - In mode external, it follows the roles that an operator or another tool gives the servers.
+//   - In mode patroni, it records Patroni's leader, even on an older timeline, and Patroni's members.
 //   - In mode off, it keeps the first primary that it found.
 //
 // The caller owns the goroutine of Reconciler.Run. Run starts short-lived goroutines that request probes, and

@@ -101,6 +101,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 		r.Links = append(r.Links, l)
 	case "writes":
 		r.Outcome = s.parseOutcome(t, d, w[1:])
+	case "patroni":
+		r.Patroni = parsePatroni(t, d, w[1:])
 	case "fault":
 		r.Fault = "its data_dir takes no writes"
 	case "unreached":

@@ -3,6 +3,7 @@ package pcp
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -22,6 +23,8 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 	switch {
 	case b == nil:
 		return conflict("%s was removed from the configuration", o.Node)
+	case s.deps.Patroni && !cluster.Reports(reports).PatroniAbstains(time.Now()):
+		return conflict("Patroni determines the primary, unless it is paused and has no leader; see patronictl list")
 	case s.deps.Managed && slices.ContainsFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" }):
 		return s.adoptManaged(ctx, r, b, reports)
 	}

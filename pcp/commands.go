@@ -214,6 +214,9 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 	if o.On == nil {
 		return httpErrorf(http.StatusBadRequest, "the field on is missing")
 	}
+	if s.deps.Patroni && !*o.On {
+		return usePatroni("pause")
+	}
 	word := map[bool]string{false: "off", true: "on"}[*o.On]
 	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindSetFailover, Off: !*o.On})
 	if err != nil {
@@ -222,8 +225,13 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 	if !changed {
 		return r.out.end("failover was already %s", word)
 	}
-	w := Watchdog{Failover: *o.On, External: !s.deps.Managed}
+	w := Watchdog{Failover: *o.On, External: !s.deps.Managed, Patroni: s.deps.Patroni}
 	return r.out.end("failover is %s", w.FailoverText())
+}
+
+// usePatroni returns the error for a command that Patroni must carry out.
+func usePatroni(command string) error {
+	return conflict("Patroni manages the servers: use patronictl %s", command)
 }
 
 func (s *Server) addMember(ctx context.Context, r *request) error {

@@ -113,6 +113,7 @@ func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now ti
 			all = append(all, cluster.Problem{Kind: cluster.ProblemLoopStalled, Member: member, Since: r.At.Add(-r.LoopStall).Round(time.Second)})
 		}
 	}
+	all = append(all, reports.PatroniProblems(now)...)
 	for _, a := range s.Addresses {
 		if since, why := reports.Unavailable(a, now); why != "" && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
 			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why, Since: since.Round(time.Second)})

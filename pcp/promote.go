@@ -76,6 +76,9 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 // acknowledged commits. It waits up to promoteWait for the standby to become the primary, and fails if
 // another primary is up first.
 func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error {
+	if s.deps.Patroni {
+		return usePatroni("failover")
+	}
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")
 	}
@@ -276,6 +279,9 @@ func describeFollowers(servers []string) string {
 // checkPromote rejects a switchover that cannot be carried out, for example because an agent is missing.
 // cluster.Apply performs the remaining checks on the cluster state.
 func (s *Server) checkPromote(ctx context.Context, node string) error {
+	if s.deps.Patroni {
+		return usePatroni("switchover")
+	}
 	if !s.deps.Managed {
 		return conflict("promote requires failover.mode: managed")
 	}

@@ -14,7 +14,7 @@ import (
 // left out. Fields are copied one by one, so a new field of Deps is private by default.
 func (d *Deps) Public() Deps {
 	p := Deps{
-		Member: d.Member, Managed: d.Managed, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,
+		Member: d.Member, Managed: d.Managed, Patroni: d.Patroni, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,
 		Name: d.Name, NoBackends: d.NoBackends, Retired: d.Retired,
 		Watchdog: d.Watchdog, LeaseEnd: d.LeaseEnd, Synchronous: d.Synchronous, Checks: d.Checks,
 		Fault:        func() string { return public.Text(d.fault()) },

@@ -24,6 +24,9 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	if s.deps.Patroni {
+		return usePatroni("reinit")
+	}
 	if !s.deps.Managed {
 		return conflict("recover requires failover.mode: managed")
 	}

@@ -67,6 +67,8 @@ type Deps struct {
 	Member string // name of this member
 	// Managed is true if failover.mode is managed. Otherwise promote and recover are rejected.
 	Managed bool
+	// Patroni is true if failover.mode is patroni. Commands that Patroni must carry out then name its command.
+	Patroni bool
 
 	// Name is the name of the cluster.
 	Name string

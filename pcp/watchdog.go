@@ -16,6 +16,7 @@ type Watchdog struct {
 	Failover bool   `json:"failover"` // false if an operator has disabled automatic failover
 	// External is true if failover.mode is not managed, so pgproxy itself never replaces a lost primary.
 	External bool `json:"external,omitempty"`
+	Patroni  bool `json:"patroni,omitempty"` // true if failover.mode is patroni
 	// NoBackends is true for the cluster main if the configuration has backends only in its clusters section.
 	NoBackends bool     `json:"no_backends,omitempty"`
 	Paused     *Pause   `json:"paused"` // null unless the cluster is paused
@@ -31,6 +32,8 @@ type Watchdog struct {
 // FailoverText describes whether automatic failover is enabled, for display.
 func (w *Watchdog) FailoverText() string {
 	switch {
+	case w.Patroni:
+		return "handled by Patroni"
 	case !w.Failover:
 		return "off"
 	case w.External:
@@ -109,7 +112,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	s = d.withOutage(s, now)
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
-		Failover: !s.FailoverOff, External: !d.Managed, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
+		Failover: !s.FailoverOff, External: !d.Managed, Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
 		Problems: problems(append(s.Standing(), d.derivedProblems(s, reports, now)...), now),
 	}
 	if o := s.Outage; o != nil {

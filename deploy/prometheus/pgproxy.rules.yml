@@ -53,6 +53,20 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot serve clients"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyPatroni
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="patroni"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot reach a Patroni, or finds no leader"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyPatroniPaused
+        expr: max by (job, cluster) (pgproxy_problem{kind="patroni_paused"}) >= 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Patroni has been paused for an hour"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
       - alert: PgproxySynchronousNotInEffect
         expr: max by (job, cluster, backend) (pgproxy_problem{kind="synchronous_not_in_effect"}) == 1
         for: 1m

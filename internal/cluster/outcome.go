@@ -104,7 +104,7 @@ const (
 
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
 // member's own Report.Fault, a lasting rejection of its monitor role, or a lasting failure of its write
-// probes while another member can write.
+// probes or its requests to Patroni while another member can write.
 func (all Reports) CannotServe(member string, now time.Time) string {
 	r, ok := all[member]
 	if !ok || now.Sub(r.At) >= staleReport {
@@ -112,6 +112,9 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	}
 	if r.Fault != "" {
 		return r.Fault
+	}
+	if all.aloneWithoutPatroni(member, now) {
+		return "it cannot confirm Patroni's leader, while other members can"
 	}
 	f := r.Outcome.Failing()
 	switch {

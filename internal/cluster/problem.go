@@ -32,6 +32,7 @@ const (
 	ProblemCommitsWait                    // too few synchronous standbys are connected; Detail is synchronous_standby_names
 	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail has the address and the reason
 	ProblemCannotServe                    // a local error keeps a member from serving clients; Detail is the reason
+	ProblemPatroni                        // a member cannot follow Patroni; Detail is the reason
 	ProblemSplitBrain                     // both DRBD hosts have written independently; Detail has the remedy
 	ProblemDiskBehind                     // the disk of a DRBD host lacks commits
 	ProblemDiskAside                      // a standby has replaced the DRBD server, and this host's disk is kept unchanged
@@ -68,6 +69,7 @@ const (
 	ProblemServerRestart // a server must be restarted to apply the settings in Detail
 	ProblemNoReaders     // the primary gets all reads; Detail has the reason for each standby
 	ProblemSyncChanged   // synchronous_standby_names was changed outside of pgproxy; Detail is the value
+	ProblemPatroniPaused // Patroni is in maintenance mode
 	ProblemSlow          // a backend responds slowly; Detail is the evidence
 
 	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
@@ -90,6 +92,8 @@ var problemForms = []struct {
 	ProblemCommitsWait:        {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back", false},
 	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s", false},
 	ProblemCannotServe:        {"cannot_serve", "the member cannot serve clients: %s", false},
+	ProblemPatroni:            {"patroni", "%s", false},
+	ProblemPatroniPaused:      {"patroni_paused", "Patroni is paused, so a lost primary is not replaced: patronictl resume", true},
 	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
 	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link", false},
 	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back", false},
@@ -127,7 +131,7 @@ var problemForms = []struct {
 // fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
-	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemNotAdopted,
+	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
 }
 
 var problemNames = func() (words []string) {
@@ -284,7 +288,8 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemUnprepared:
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
-		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemUnknown:
+		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
+		ProblemUnknown:
 	}
 	return "responds in time again"
 }

@@ -51,6 +51,8 @@ type Report struct {
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 
+	Patroni *PatroniReport `json:"patroni,omitempty"` // nil unless the member's failover.mode is patroni
+
 	// Pause is non-nil while the member is enforcing a pause, that is, it starts no statement on the primary.
 	// Members of the first release never set it.
 	Pause *PauseReport `json:"pause,omitempty"`

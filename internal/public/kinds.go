@@ -54,6 +54,8 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemCannotServe:        nil,                                 // never in the State
 	cluster.ProblemSyncNotInEffect:    nil,                                 // never in the State
 	cluster.ProblemLoopStalled:        nil,                                 // never in the State
+	cluster.ProblemPatroni:            nil,                                 // never in the State
+	cluster.ProblemPatroniPaused:      nil,                                 // never in the State
 	cluster.ProblemSplitBrain:         Text,
 	cluster.ProblemDiskBehind:         nil,
 	cluster.ProblemDiskAside:          nil,

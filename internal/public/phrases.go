@@ -149,6 +149,12 @@ it streams
 the only primary
 promoted again
 promoted outside of pgproxy
+Patroni's leader
+Patroni's leader, with another system identifier
+Patroni's leader, although the timeline was already NUMBER
+Patroni's leader, although NAME was the primary of this timeline
+Patroni does not confirm it as the leader
+it runs as a primary, but Patroni does not confirm it as the only leader
 pgproxy does not manage the servers
 it leads to the same server as NAME
 NAME is a primary on timeline NUMBER, and no standby follows NAME

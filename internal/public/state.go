@@ -85,9 +85,21 @@ func Reports(reports cluster.Reports) cluster.Reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
 			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
+			Patroni: patroni(r.Patroni),
 		}}
 	}
 	return all
+}
+
+// patroni hides the trouble, which contains URLs and network errors.
+func patroni(r *cluster.PatroniReport) *cluster.PatroniReport {
+	if r == nil {
+		return nil
+	}
+	return &cluster.PatroniReport{
+		Leader: r.Leader, Paused: r.Paused, PausedFor: r.PausedFor,
+		Trouble: always("the member has trouble with Patroni " + Hidden).apply(r.Trouble), TroubleFor: r.TroubleFor,
+	}
 }
 
 func differs(text string) string {

@@ -182,6 +182,8 @@ func changeReason(c pcp.Change) string {
 	switch {
 	case c.By != "":
 		return c.Kind + " by " + c.By
+	case c.Reason != "" && c.Kind == "unknown": // another tool has changed the primary
+		return pcp.Brief(c.Reason)
 	case c.Reason != "":
 		return c.Kind + ": " + pcp.Brief(c.Reason)
 	}

@@ -29,14 +29,22 @@ func CheckServers(ctx context.Context, cfg *configs.Config) []string {
 	var refusals []string
 	others := make([][]string, len(cfg.Clusters))
 	var asking sync.WaitGroup
-	asking.Go(func() { refusals = monitorRefusals(ctx, cfg) })
+	asking.Go(func() { refusals = clusterWarnings(ctx, cfg) })
 	for i := range cfg.Clusters {
 		c := &cfg.Clusters[i]
-		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, monitorRefusals(ctx, cfg.ForCluster(c))) })
+		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, clusterWarnings(ctx, cfg.ForCluster(c))) })
 	}
 	lacks := missingPrerequisites(ctx, cfg)
 	asking.Wait()
 	return slices.Concat(refusals, lacks, slices.Concat(others...))
+}
+
+// clusterWarnings returns the warnings about one cluster's Patroni and servers.
+func clusterWarnings(ctx context.Context, cfg *configs.Config) []string {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	cfg, notices := checkPatroni(ctx, cfg)
+	return append(notices, monitorRefusals(ctx, cfg)...)
 }
 
 // monitorRefusals returns a warning for each server that refuses the monitor role's login.

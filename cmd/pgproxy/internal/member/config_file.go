@@ -90,6 +90,7 @@ func checkFiles(f *configs.File, older bool) {
 	for i, r := range c.Routes {
 		secret(fmt.Sprintf("routes[%d].password_file", i), r.PasswordFile)
 	}
+	checkPatroniFiles(f, secret)
 	if c.Monitor.RequireAuth == "" {
 		c.Monitor.RequireAuth = backend.RequireSCRAM
 		if older {

@@ -85,7 +85,7 @@ func (m *member) newPgpool() *pgpool.Server {
 // operatorDeps returns the data and the commands of the cluster for the operator API, without credentials.
 func (s *stack) operatorDeps() pcp.Deps {
 	return pcp.Deps{
-		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged,
+		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged, Patroni: s.cfg.FollowsPatroni(),
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
 		Cluster: s.watchdog, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.watchdog.Remove,

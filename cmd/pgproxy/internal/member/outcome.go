@@ -19,7 +19,7 @@ func (s *stack) newWriteWatcher() *outcome.Watcher {
 	return outcome.New(outcome.Deps{
 		State: s.watchdog.State, Traffic: s.upstream.Traffic, Suspect: s.suspectsWrites, Probe: s.upstream.ProbeWrite,
 		Leased: func(primary string) (lease, usable bool) {
-			return time.Now().Before(s.watchdog.LeaseEnd()), s.watchdog.Left(primary) > 0
+			return time.Now().Before(s.watchdog.LeaseEnd()), s.lease().Left(primary) > 0
 		},
 		Responds: func(primary string) bool { return s.monitor.Observations()[primary].Alive },
 		Changed:  s.watchdog.Nudge, LastWorked: s.watchdog.LastMajority(), Logger: s.log,

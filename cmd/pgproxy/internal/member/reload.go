@@ -103,6 +103,9 @@ func referencedFiles(c *configs.Config) map[string]string {
 		"listen.tls.cert_file": c.Listen.TLS.CertFile, "listen.tls.key_file": c.Listen.TLS.KeyFile, "listen.tls.client_ca_file": c.Listen.TLS.ClientCAFile,
 		"backend_tls.cert_file": c.BackendTLS.CertFile, "backend_tls.key_file": c.BackendTLS.KeyFile, "backend_tls.ca_file": c.BackendTLS.CAFile,
 	}
+	if p := c.Failover.Patroni; p != nil {
+		paths["failover.patroni.password_file"] = p.PasswordFile
+	}
 	if c.Watchdog != nil {
 		paths["watchdog.secret_file"] = c.Watchdog.SecretFile
 	}
@@ -398,7 +401,7 @@ func (m *member) runningConfig() pcp.Running {
 
 // notices returns the cluster's problems, and the missing setup that its sessions have revealed.
 func (s *stack) notices() []string {
-	all := problemLines(s.watchdog.State())
+	all := append(problemLines(s.watchdog.State()), s.patroniNotices()...)
 	if failure := s.failure.Load(); failure != nil {
 		all = append(all, *failure)
 	}

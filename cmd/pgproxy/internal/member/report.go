@@ -25,7 +25,7 @@ func (s *stack) report() cluster.Report {
 		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.running.Load().fingerprint,
 		Version: version.Short(s.member.version), Managed: s.cfg.Failover.Mode == failover.ModeManaged,
 	}
-	r.Probes, r.Outcome = s.probeResults(), s.outcome()
+	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
 	if !s.cfg.Witness() {
 		r.Drained, r.BarrierAcknowledged = s.upstream.Drained(), s.upstream.BarrierAcknowledged()
 		r.NoReaders = s.noReaders.reason(lb.WhyNoReaders(s.watchdog.State(), s.monitor.Observations(), &s.running.Load().Balance))
@@ -160,6 +160,9 @@ func (s *stack) backendsDiffer() string {
 	}
 	var all []string
 	specs := s.running.Load().specs
+	if s.patroni != nil && len(specs) == 0 {
+		return "" // the backends come from Patroni
+	}
 	for _, spec := range specs {
 		b := state.Backend(spec.Name)
 		switch {
@@ -168,6 +171,9 @@ func (s *stack) backendsDiffer() string {
 		case b.Address != spec.Address:
 			all = append(all, fmt.Sprintf("backend %s has address %s in the file, not %s", spec.Name, spec.Address, b.Address))
 		default:
+			if s.patroni != nil && b.Weight == 0 {
+				spec.Weight = 0 // the server may have Patroni's tag noloadbalance
+			}
 			for _, d := range b.Spec().Differences(spec) {
 				all = append(all, fmt.Sprintf("%s of %s is %v in the file, not %v", d.Key, b.Name, d.Is, d.Was))
 			}

@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
+	"github.com/pgproxy/pgproxy/internal/patroni"
 	"github.com/pgproxy/pgproxy/internal/version"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
@@ -53,6 +54,7 @@ type stack struct {
 	reconciler *failover.Reconciler
 	upstream   *proxy.Upstream  // exists even on a witness, whose health checks need its login settings
 	writes     *outcome.Watcher // nil on a witness
+	patroni    *patroni.Tracker // nil unless failover.mode is patroni
 	public     pcp.Deps         // data that /readyz and systemctl status may show without authentication
 	operator   *pcp.Server      // nil if the operator API is disabled
 	page       *page.Page       // nil unless metrics.listen is set
@@ -104,6 +106,9 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 	if s.watchdog, err = s.newWatchdog(deps.identity); err != nil {
 		return nil, err
 	}
+	if err := s.addPatroni(); err != nil {
+		return nil, err
+	}
 	if s.monitor, err = s.newMonitor(); err != nil {
 		return nil, err
 	}
@@ -126,6 +131,9 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("backends", s.watchTargets)
 	start("failover", s.reconciler.Run)
 	start("report", s.nudgeOnProbeChange)
+	if s.patroni != nil {
+		start("patroni", s.patroni.Run)
+	}
 	if s.writes != nil {
 		start("writes", s.writes.Run)
 	}
@@ -135,6 +143,10 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 // fail.
 func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 	password, err := readSecret("monitor.password_file", now.Monitor.PasswordFile)
+	if err != nil {
+		return nil, err
+	}
+	usePatroni, err := s.preparePatroni(now)
 	if err != nil {
 		return nil, err
 	}
@@ -148,6 +160,7 @@ func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 	}
 	return func() {
 		useProxy()
+		usePatroni()
 		s.reconciler.Configure(now.Failover, now.failover())
 		s.running.Store(now)
 		s.configured.Notify()
@@ -174,7 +187,7 @@ func (s *stack) newUpstream(deps stackDeps) (*proxy.Upstream, error) {
 	}
 	return deps.newUpstream(s.running.Load().proxy(), proxy.Deps{
 		Cluster:             s.watchdog,
-		Lease:               lease{s.watchdog},
+		Lease:               s.lease(),
 		Nudge:               s.watchdog.Nudge,
 		CancelElsewhere:     s.watchdog.CancelElsewhere,
 		ClusterSecret:       deps.secret,

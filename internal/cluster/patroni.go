@@ -1,0 +1,94 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+	"time"
+)
+
+// PatroniReport is what a member has heard from Patroni, with failover.mode: patroni.
+type PatroniReport struct {
+	// Starting is true until the member has found the leader or has asked the Patroni of every backend.
+	Starting bool `json:"starting,omitempty"`
+	// Leader is the backend whose Patroni is known to hold the leader key. It is empty if there is none.
+	Leader    string        `json:"leader,omitempty"`
+	Paused    bool          `json:"paused,omitempty"`     // Patroni is in maintenance mode and promotes no server
+	PausedFor time.Duration `json:"paused_for,omitempty"` // how long the member has known that
+
+	Members []PatroniMember `json:"members,omitempty"` // Patroni's list of members; nil if it is unknown
+	ListAge time.Duration   `json:"list_age"`          // time since Members was read
+
+	Trouble    string        `json:"trouble,omitempty"` // what keeps the member from following Patroni
+	TroubleFor time.Duration `json:"trouble_for,omitempty"`
+}
+
+// PatroniMember is a server that Patroni manages.
+type PatroniMember struct {
+	Name          string `json:"name"`
+	Address       string `json:"address"` // host:port of PostgreSQL
+	NoLoadBalance bool   `json:"noloadbalance,omitempty"`
+}
+
+// Spec returns the backend for a member of Patroni, with the default weight.
+func (m PatroniMember) Spec() Spec { return Spec{Name: m.Name, Address: m.Address, Weight: 1} }
+
+// PatroniMemberOf returns the index of the member that has the address of b, or else its name. It returns -1
+// if there is none.
+func PatroniMemberOf(all []PatroniMember, b Spec) int {
+	if i := slices.IndexFunc(all, func(m PatroniMember) bool { return m.Address == b.Address }); i >= 0 {
+		return i
+	}
+	return slices.IndexFunc(all, func(m PatroniMember) bool { return m.Name == b.Name })
+}
+
+// PatroniProblems returns the members' troubles with Patroni, and a note if Patroni is paused.
+func (all Reports) PatroniProblems(now time.Time) (problems []Problem) {
+	var pausedSince time.Time
+	for _, member := range slices.Sorted(maps.Keys(all)) {
+		r := all[member]
+		if r.Patroni == nil || now.Sub(r.At) >= staleReport {
+			continue
+		}
+		if r.Patroni.Trouble != "" {
+			problems = append(problems, Problem{Kind: ProblemPatroni, Member: member, Detail: r.Patroni.Trouble, Since: r.At.Add(-r.Patroni.TroubleFor).Round(time.Second)})
+		}
+		if r.Patroni.Paused && pausedSince.IsZero() {
+			pausedSince = r.At.Add(-r.Patroni.PausedFor).Round(time.Second)
+		}
+	}
+	if !pausedSince.IsZero() {
+		problems = append(problems, Problem{Kind: ProblemPatroniPaused, Since: pausedSince})
+	}
+	return problems
+}
+
+// PatroniAbstains reports whether Patroni is paused and has no leader, so that an operator manages the servers.
+func (all Reports) PatroniAbstains(now time.Time) (paused bool) {
+	for _, r := range all {
+		if r.Patroni == nil || now.Sub(r.At) >= staleReport {
+			continue
+		}
+		if r.Patroni.Leader != "" {
+			return false
+		}
+		paused = paused || r.Patroni.Paused
+	}
+	return paused
+}
+
+// aloneWithoutPatroni reports whether a member has been unable to confirm Patroni's leader for some time,
+// while another member can.
+func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
+	r := all[member]
+	f := r.Outcome.Failing()
+	if p := r.Patroni; p == nil || p.Leader != "" || p.Trouble == "" || f == nil || f.Step != StepNoPrimary {
+		return false
+	}
+	for _, other := range all {
+		o := other.Outcome
+		if p := other.Patroni; p != nil && p.Leader != "" && now.Sub(other.At) < staleReport && o != nil && (o.Failure == nil || o.Failure.Ended >= settleTime) {
+			return true
+		}
+	}
+	return false
+}
