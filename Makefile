@@ -30,7 +30,7 @@ SERVERS = $$(go list ./proxy ./proxy/session ./test/... | grep -v $(ALONE:.%=-e 
 UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
 # These packages run with nothing else in parallel. The distribution of reads depends on how fast standbys replay
 # WAL, and a member that gets no CPU time looks dead.
-ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages
+ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/patroni
 
 .PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench chaos docs fuzz clean
 
@@ -105,6 +105,7 @@ test-all: test test-races test-parser test-epoll packages-deps pacemaker-deps ##
 	$(RACE) ./failover/agent
 	$(RACE) -skip '^TestReal' $(SERVERS)
 	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need all CPUs
+	@scripts/install-deps.sh patroni
 	$(RACE) -p 1 $(ALONE)
 	$(GOTEST) ./test/differential -run TestRandom -random 5m -seed 0 -restarts
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
@@ -126,7 +127,8 @@ OTHERS = 13 18
 test-ci: build ## run what continuous integration adds to make test
 	@scripts/install-deps.sh test
 	@scripts/install-deps.sh failover
-	$(SHORT) -p 1 ./test/failover ./test/clients
+	@scripts/install-deps.sh patroni
+	$(SHORT) -p 1 ./test/failover ./test/clients ./test/patroni
 	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
@@ -181,12 +183,14 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 #   OF=proxy     pgbench through pgproxy and other proxies: 90 minutes, or 5 with BENCH=-quick
 #   OF=failover  how long each kind of failure interrupts writes; it needs root
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
+#   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root
 OF ?= proxy
 bench.proxy    = scripts/install-deps.sh bench && go run ./bench -pgproxy bin/pgproxy
 bench.failover = scripts/install-deps.sh failover && go run ./test/failover/measure -bin bin
 bench.clients  = scripts/install-deps.sh clients && go run ./test/clients/measure -bin bin
-bench: build ## run a benchmark: OF=proxy (the default), OF=failover or OF=clients
-	$(or $(bench.$(OF)),$(error OF must be proxy, failover or clients)) $(BENCH)
+bench.patroni  = scripts/install-deps.sh patroni && go run ./test/patroni/measure -bin bin
+bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients or OF=patroni
+	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients or patroni)) $(BENCH)
 
 # CHAOS passes flags (CHAOS=-h lists them). docs/dev/testing.md has examples. It needs root.
 CHAOS ?= -singles 30 -pairs 12 -for 10m

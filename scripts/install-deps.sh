@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages that a make target needs. With CI=true, it also upgrades the installed
 # PostgreSQL to its latest minor release.
-# usage: scripts/install-deps.sh demo|test|bench|failover|clients|frameworks|regress|packages|release
+# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|frameworks|regress|packages|release
 set -euo pipefail
 
 # Succeeds if PostgreSQL 15 or newer is installed with its tools, in a standard package location or in PATH.
@@ -46,9 +46,9 @@ need_newest_postgres() {
 }
 
 case ${1:-} in
-demo | test | bench | failover | clients | frameworks | regress | packages | release) ;;
+demo | test | bench | failover | clients | patroni | frameworks | regress | packages | release) ;;
 *)
-	echo "usage: $0 demo|test|bench|failover|clients|frameworks|regress|packages|release" >&2
+	echo "usage: $0 demo|test|bench|failover|clients|patroni|frameworks|regress|packages|release" >&2
 	exit 2
 	;;
 esac
@@ -57,7 +57,7 @@ want_postgres=false
 have_postgres || want_postgres=true
 need "have psql" postgresql-client
 case $1 in
-demo | test | failover | clients | packages) # hosts in network namespaces
+demo | test | failover | clients | patroni | packages) # hosts in network namespaces
 	need "have nsenter" util-linux
 	need "have ip" iproute2
 	;;
@@ -71,7 +71,7 @@ test | clients) # drivers
 	;;
 esac
 case $1 in
-failover | test) need "have nft" nftables ;; # to partition the network between two hosts
+failover | patroni | test) need "have nft" nftables ;; # to partition the network between two hosts
 esac
 case $1 in
 failover) need "have mkfs.ext4" e2fsprogs ;;
@@ -86,6 +86,12 @@ test)
 	;;
 clients)
 	need "have pgpool" pgpool2
+	;;
+patroni)
+	need "have patroni" patroni
+	need "have_python etcd" python3-etcd
+	need "have etcd" etcd-server
+	need "have haproxy" haproxy
 	;;
 frameworks)
 	need have_psycopg python3-psycopg # for the soak test

@@ -33,6 +33,10 @@ type reaper struct {
 // orphans is shared by all clusters, because being a subreaper is an attribute of the process.
 var orphans reaper
 
+// AdoptOrphans makes this process reap the orphaned servers of a rig other than Cluster, until release is
+// called. The caller must start its own children in this process's session.
+func AdoptOrphans() (release func(), err error) { return orphans.release, orphans.acquire() }
+
 // acquire adds a user of the reaper, and starts the reaper if this is the first.
 func (r *reaper) acquire() error {
 	r.life.Lock()

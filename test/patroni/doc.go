@@ -1,0 +1,5 @@
+// Package patroni tests failover.mode: patroni against Debian's Patroni and etcd, in network namespaces. The
+// tests need root. With -short, only the scenario for continuous integration runs.
+//
+// The command in the directory measure compares pgproxy with HAProxy in front of the same clusters.
+package patroni
