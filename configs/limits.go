@@ -13,7 +13,7 @@ import (
 // for each token, stores the whole path in each node, and takes quadratic time in the number of keys of one
 // mapping.
 const (
-	maxMarks   = 150_000 // characters that can begin a token
+	maxMarks   = 160_000 // characters that can begin a token
 	maxGap     = 1000    // consecutive empty lines; the lexer trims them in quadratic time
 	maxNesting = 16
 	maxPath    = 256  // total length of the keys in one path, in bytes
@@ -35,7 +35,7 @@ func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 	case gap > maxGap:
 		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d empty lines in a row", maxGap)}
 	case marks > maxMarks:
-		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d lines and YAML punctuation marks", maxMarks)}
+		return nil, &Fault{File: name, Message: fmt.Sprintf("the file has more than %d YAML punctuation marks and pairs of lines", maxMarks)}
 	}
 	tokens := lexer.Tokenize(string(data))
 	var s shape
@@ -49,14 +49,15 @@ func tokenize(name string, data []byte) (token.Tokens, *Fault) {
 
 // countMarks returns the number of characters that can begin a token (marks) and the longest run of empty
 // lines (gap). On a line that looks like a comment, punctuation is counted only from the first quote on. Such
-// a line may really be part of a quoted value, which that quote would end.
+// a line may really be part of a quoted value, which that quote would end. Punctuation yields up to two tokens
+// and a line break only one, so two line breaks count as one mark.
 func countMarks(data []byte) (marks, gap int) {
-	empty, blank, comment := 0, true, false
+	lines, empty, blank, comment := 0, 0, true, false
 	for i, c := range data {
 		switch c {
 		case '\n', '\r':
 			if c == '\r' || i == 0 || data[i-1] != '\r' {
-				if marks++; blank {
+				if lines++; blank {
 					empty++
 				}
 			}
@@ -73,7 +74,7 @@ func countMarks(data []byte) (marks, gap int) {
 		}
 		empty, blank = 0, false
 	}
-	return marks, gap
+	return marks + lines/2, gap
 }
 
 // shape tracks the nesting of a YAML text token by token.
