@@ -40,8 +40,8 @@ files that belong to them: pool_hba.conf, pool_passwd and pgpool_node_id for pgp
 userlist.txt, the HBA file and included files for PgBouncer.
 
 For a cluster, the output has one directory per host, with the files for /etc/pgproxy on that
-host. New secrets are generated. The summary and the comments in pgproxy.yaml explain what
-happened to each setting that differed from its default.
+host. New secrets are generated. The summary begins with the differences in behavior, and the
+comments in pgproxy.yaml name the original settings.
 
 If an output file already exists and --force is not given, nothing is written and the exit
 status is 1.`,
@@ -62,7 +62,7 @@ status is 1.`,
 }
 
 // companions are the names of files that accompany a pgpool.conf or pgbouncer.ini. The importer finds them in
-// the same directory, or they can be given on the command line.
+// the same directory, or they can be given on the command line. So can a user list with another name in .txt.
 var companions = []string{"pool_hba.conf", "pool_passwd", "pcp.conf", "pgpool_node_id", "userlist.txt", "pg_hba.conf", "hba.conf"}
 
 // parseArgs splits the command line's files into the main configuration file and its companions.
@@ -70,7 +70,7 @@ func (c *importCommand) parseArgs(files []string) error {
 	c.Source, c.Others = "", make(map[string]string)
 	for _, file := range files {
 		switch name := filepath.Base(file); {
-		case slices.Contains(companions, name):
+		case slices.Contains(companions, name), len(files) > 1 && filepath.Ext(name) == ".txt":
 			c.Others[name] = file
 		case c.Source != "":
 			return usageError{fmt.Errorf("%s and %s are separate configurations; import one at a time", c.Source, file)}
@@ -93,6 +93,9 @@ func (c *importCommand) Run() error {
 		return err
 	}
 	files := map[string]importer.File{filepath.Join(c.Output, result.Roles.Name): result.Roles}
+	for _, file := range result.ClusterRoles {
+		files[filepath.Join(c.Output, file.Name)] = file
+	}
 	for _, host := range result.Hosts {
 		for _, file := range host.Files {
 			files[filepath.Join(c.Output, host.Name, file.Name)] = file
@@ -173,6 +176,9 @@ func (c *importCommand) summary(r *importer.Result) string {
 	}
 	fmt.Fprintf(&b, "\nWritten to %s:\n", c.Output)
 	fmt.Fprintf(&b, "  %-24s run on the primary, after %s\n", r.Roles.Name, setup)
+	for _, name := range slices.Sorted(maps.Keys(r.ClusterRoles)) {
+		fmt.Fprintf(&b, "  %-24s run on the primary of the cluster %s, after %s\n", r.ClusterRoles[name].Name, name, setup)
+	}
 	for _, host := range r.Hosts {
 		where := "copy to /etc/pgproxy"
 		if host.Name != "" {

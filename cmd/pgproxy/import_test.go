@@ -96,6 +96,7 @@ func TestImportFiles(t *testing.T) {
 		{[]string{elsewhere}, exitUsage, "no input file given"},
 		{[]string{config, filepath.Join(dir, "pgbouncer.ini")}, exitUsage, "import one at a time"},
 		{[]string{filepath.Join(dir, "none.conf")}, exitFailure, "no such file"},
+		{[]string{config, filepath.Join(dir, "users.txt"), "-o", t.TempDir()}, exitOK, "imported"},
 		{[]string{elsewhere, config}, exitOK, "copy to /etc/pgproxy on node1, which is this host"},
 	} {
 		status, stdout, stderr := pgproxy(t, append([]string{"import", "-o", filepath.Join(dir, "new")}, c.args...)...)

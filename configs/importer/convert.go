@@ -2,28 +2,36 @@ package importer
 
 import (
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 )
 
-// duration returns a rule.convert function that stores the setting as a duration under the given key. number,
-// boolean and path do the same for other types.
-
+// duration returns a rule.convert function that stores the setting as a duration under the given key.
 func duration(path string) func(*translation, setting) {
 	return func(t *translation, s setting) { t.doc.set(path, t.durationValue(s), s, "") }
 }
 
-func number(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.intValue(s), s, "") }
-}
-
+// boolean is like duration, for a Boolean value.
 func boolean(path string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(path, t.boolValue(s.name), s, "") }
+	return func(t *translation, s setting) {
+		on, ok := parseBool(s.value)
+		t.doc.set(path, on || !ok && t.intValue(s) != 0, s, "") // PgBouncer's switches are integers
+	}
 }
 
-func path(key string) func(*translation, setting) {
-	return func(t *translation, s setting) { t.doc.set(key, t.absolute(s.value), s, "") }
+// loginTimeout converts the time limit for authentication, in which 0 means no limit.
+func loginTimeout(t *translation, s setting) {
+	t.setLimited("listen.startup.timeout", s, 10*time.Minute)
+}
+
+// setLimited stores a time limit for which 0 means no limit. pgproxy's key accepts at most longest.
+func (t *translation) setLimited(path string, s setting, longest time.Duration) {
+	d := t.durationValue(s)
+	if d == 0 || d > longest {
+		d = longest
+		t.addNote(Unsupported, s, path+" is set to its maximum, "+shortDuration(longest))
+	}
+	t.doc.set(path, d, s, "")
 }
 
 // idleLimit converts client_idle_limit to an idle timeout for all users, both inside and outside
@@ -45,22 +53,6 @@ func keepalive(key string) func(*translation, setting) {
 			t.doc.set("listen.keepalive."+key, time.Duration(n)*time.Second, s, "")
 		}
 	}
-}
-
-// unixSocket converts a list of socket directories. pgproxy has only one socket, so it uses the first
-// directory.
-func unixSocket(t *translation, s setting) {
-	first, rest, _ := strings.Cut(s.value, ",")
-	switch first = strings.TrimSpace(first); {
-	case first == "":
-		return
-	case first[0] == '@':
-		t.addNote(Unsupported, s, "abstract Unix sockets are not supported; set listen.unix_socket_dir to a directory")
-		return
-	case strings.TrimSpace(rest) != "":
-		t.addNote(Unsupported, s, "pgproxy has only one Unix socket, so all clients must use the one in "+first)
-	}
-	t.doc.set("listen.unix_socket_dir", t.absolute(first), s, "")
 }
 
 // functionName matches a function name with an optional schema. It captures only the name, because
@@ -109,7 +101,7 @@ func balancing(t *translation, s setting) {
 
 // clustering warns if the servers use a replication mode other than PostgreSQL's streaming replication.
 func clustering(t *translation, s setting) {
-	if s.value == "raw" || s.name == "replication_mode" && !t.boolValue(s.name) {
+	if strings.EqualFold(s.value, "raw") || s.name == "replication_mode" && !t.boolValue(s.name) {
 		return
 	}
 	t.addFirstNote(s, "pgproxy requires PostgreSQL's streaming replication between the servers; set it up before you migrate (docs/installation.md)")
@@ -121,23 +113,6 @@ func logLevel(t *translation, s setting) {
 		t.doc.set("log.level", "debug", s, "")
 	case level == "error" || level == "log" || level == "fatal" || level == "panic":
 		t.doc.set("log.level", "error", s, "")
-	}
-}
-
-// consoleUsers merges PgBouncer's admin_users and stats_users into auth.stats_users. In pgproxy's console,
-// these roles can run only SHOW commands.
-func consoleUsers(t *translation, s setting) {
-	var names []string
-	for _, name := range strings.Split(t.get("admin_users").value+","+t.get("stats_users").value, ",") {
-		if name = strings.Trim(strings.TrimSpace(name), `"`); name != "" && !slices.Contains(names, name) {
-			names = append(names, name)
-		}
-	}
-	if len(names) > 0 {
-		t.doc.set("auth.stats_users", names, s, "PostgreSQL roles that may run SHOW commands in the database pgbouncer")
-	}
-	if s.name == "admin_users" && s.value != "" {
-		t.addNote(Unsupported, s, `the console supports only SHOW commands; for administration, run "pgproxy" as root, as pgproxy's user, or with a token (pcp.token_file)`)
 	}
 }
 

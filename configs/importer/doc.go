@@ -4,16 +4,18 @@
 //
 // The steps are the same for both products:
 //
-//  1. The file is parsed as the product parses it. For example, if a key occurs twice, the last value
+//  1. The files are parsed as the product parses them. For example, if a key occurs twice, the last value
 //     applies.
 //  2. The tables in pgpool_parameters.go and pgbouncer_parameters.go give each parameter's equivalent key, or
 //     the reason why it has none.
-//  3. pgpool.go and pgbouncer.go convert values that depend on several parameters, such as the list of
-//     servers.
-//  4. Package configs validates the result. Values that it rejects are omitted and reported.
+//  3. The other files of each product convert values that depend on several parameters, such as servers,
+//     routes, limits and HBA rules. The product's defaults count like written values.
+//  4. Package configs validates the result. A rejected value is omitted and reported if pgproxy's default is
+//     a safe replacement. Any other one makes the import fail.
 //
-// A parameter that has the product's default value is not treated as a choice of the operator. pgproxy's own
-// default then applies, unless clients would notice the difference.
+// Two rules hold for every conversion, and package test/migration checks them against the real products. A
+// difference in behavior gets a note with the verdict Unsupported. Where pgproxy cannot express who may log
+// in, it admits fewer clients than the product did.
 //
 // The package writes no files, and reads files only through Options.ReadFile.
 package importer

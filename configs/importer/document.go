@@ -12,30 +12,46 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 )
 
-// document is a pgproxy.yaml under construction.
-type document struct{ entries []entry }
+// document is a pgproxy.yaml under construction. The zero value is an empty document.
+type document struct {
+	entries []entry
+	byPath  map[string]int // index into entries
+}
 
 // entry is one value of pgproxy.yaml with its key path, such as backends[0].address.
 type entry struct {
 	path    string
-	value   any     // string, int, bool, time.Duration or []string
+	value   any     // string, int, bool, time.Duration or []string; nil if the entry was removed
 	from    setting // the original setting; zero if the value has no single source
 	comment string  // comment for the value; if empty, the comment quotes from
 }
 
 // set stores a value under a key path, replacing any previous value.
 func (d *document) set(path string, value any, from setting, comment string) {
-	e := entry{path, value, from, comment}
-	if i := slices.IndexFunc(d.entries, func(old entry) bool { return old.path == path }); i >= 0 {
-		d.entries[i] = e
-		return
+	i, exists := d.byPath[path]
+	if !exists {
+		if d.byPath == nil {
+			d.byPath = make(map[string]int)
+		}
+		i, d.entries = len(d.entries), append(d.entries, entry{})
+		d.byPath[path] = i
 	}
-	d.entries = append(d.entries, e)
+	d.entries[i] = entry{path, value, from, comment}
+}
+
+// get returns the value under a key path, or nil if there is none.
+func (d *document) get(path string) any {
+	if i, exists := d.byPath[path]; exists {
+		return d.entries[i].value
+	}
+	return nil
 }
 
 // headings contains the comments that are written above the sections whose purpose is not obvious.
 var headings = map[string]string{
-	"auth":     "Clients log in with their PostgreSQL passwords. The HBA file controls who may connect from where.",
+	"auth":     "The HBA file controls who may connect from where, and how clients authenticate.",
+	"routes":   "The databases that clients can ask for. The first matching route applies.",
+	"clusters": "The servers besides those in backends, which form the cluster main.",
 	"backends": "The PostgreSQL servers. pgproxy detects which one is the primary.",
 	"monitor":  "The role that pgproxy uses for its own queries.",
 	"agent":    "The PostgreSQL server on this host.",
@@ -44,78 +60,92 @@ var headings = map[string]string{
 	"limits":   "Limits for users and databases. Only the first matching entry applies.",
 }
 
-// text formats the document as YAML, with the sections in the same order as in configs/pgproxy.yaml.
+// node is a key or a list item in the tree of a document. It has either a value or children.
+type node struct {
+	key      string // a list item has a key such as [0]
+	entry    entry
+	children []*node
+}
+
+// tree arranges the entries by their paths, and returns every node by its path.
+func (d *document) tree() map[string]*node {
+	nodes := map[string]*node{"": {}}
+	var find func(path string) *node
+	find = func(path string) *node {
+		n := nodes[path]
+		if n == nil {
+			start := max(strings.LastIndexAny(path, ".["), 0)
+			n = &node{key: strings.TrimPrefix(path[start:], ".")}
+			parent := find(path[:start])
+			nodes[path], parent.children = n, append(parent.children, n)
+		}
+		return n
+	}
+	for _, e := range d.entries {
+		if e.value != nil {
+			find(e.path).entry = e
+		}
+	}
+	return nodes
+}
+
+// text formats the document as YAML. The sections follow the order of the fields of configs.Config.
 func (d *document) text() string {
 	var b strings.Builder
+	nodes := d.tree()
 	for field := range reflect.TypeFor[configs.Config]().Fields() {
-		section := field.Tag.Get("yaml")
-		var within []entry
-		for _, e := range d.entries {
-			if e.path == section {
-				writeValue(&b, "", section, e)
-				b.WriteString("\n")
-			}
-			// Treat a list index as a path element of its own, as in backends.[0].name.
-			if rest, ok := strings.CutPrefix(strings.ReplaceAll(e.path, "[", ".["), section+"."); ok {
-				e.path = rest
-				within = append(within, e)
-			}
+		name := field.Tag.Get("yaml")
+		if section := nodes[name]; section != nil && name != "" {
+			writeComment(&b, "", headings[name])
+			section.write(&b, "", false)
+			b.WriteString("\n")
 		}
-		if len(within) == 0 {
-			continue
-		}
-		if heading := headings[section]; heading != "" {
-			fmt.Fprintf(&b, "# %s\n", heading)
-		}
-		writeSection(&b, "", section, within)
-		b.WriteString("\n")
 	}
 	return b.String()
 }
 
-// writeSection writes key and the entries nested below it.
-func writeSection(b *strings.Builder, indent, key string, entries []entry) {
-	fmt.Fprintf(b, "%s%s:\n", indent, key)
-	indent += "  "
-	for len(entries) > 0 {
-		first := entries[0]
-		key, _, nested := strings.Cut(first.path, ".")
-		if !nested {
-			writeValue(b, indent, key, first)
-			entries = entries[1:]
-			continue
+// longList is the length from which the items of a list are written in block style. That style has fewer
+// punctuation marks, whose number package configs limits.
+const longList = 1000
+
+// write writes the node and its children. A list item takes one line, unless it contains a list or block is true.
+func (n *node) write(b *strings.Builder, indent string, block bool) {
+	switch {
+	case n.children == nil:
+		writeValue(b, indent, n.key, n.entry)
+	case !n.isItem():
+		fmt.Fprintf(b, "%s%s:\n", indent, n.key)
+		for _, child := range n.children {
+			child.write(b, indent+"  ", len(n.children) >= longList)
 		}
-		// Collect all entries below this key, which need not be adjacent.
-		var within, others []entry
-		for _, e := range entries {
-			if rest, ok := strings.CutPrefix(e.path, key+"."); ok {
-				e.path = rest
-				within = append(within, e)
-			} else {
-				others = append(others, e)
-			}
+	case block || slices.ContainsFunc(n.children, func(c *node) bool { return slices.ContainsFunc(c.children, (*node).isItem) }):
+		writeValue(b, indent, "- "+n.children[0].key, n.children[0].entry)
+		for _, child := range n.children[1:] {
+			child.write(b, indent+"  ", false)
 		}
-		if entries = others; key[0] == '[' {
-			writeItem(b, indent, within)
-		} else {
-			writeSection(b, indent, key, within)
-		}
+	default:
+		var comments []string
+		line := n.flow(&comments)
+		writeComment(b, indent, strings.Join(comments, "; "))
+		fmt.Fprintf(b, "%s- %s\n", indent, line)
 	}
 }
 
-// writeItem writes a list item on one line, preceded by the comments of its entries.
-func writeItem(b *strings.Builder, indent string, entries []entry) {
-	var pairs, comments []string
-	for _, e := range entries {
-		pairs = append(pairs, e.path+": "+encode(e.value))
-		if text := e.commentText(); text != "" && !slices.Contains(comments, text) {
-			comments = append(comments, text)
+func (n *node) isItem() bool { return n.key[0] == '[' }
+
+// flow returns the node's value in YAML's flow style, and adds the comments of its entries to comments.
+func (n *node) flow(comments *[]string) string {
+	if n.children == nil {
+		if text := n.entry.commentText(); text != "" && !slices.Contains(*comments, text) {
+			*comments = append(*comments, text)
 		}
+		return encode(n.entry.value)
 	}
-	if len(comments) > 0 {
-		writeComment(b, indent, strings.Join(comments, "; "))
+	pairs := make([]string, len(n.children))
+	for i, child := range n.children {
+		pairs[i] = child.key + ": " + child.flow(comments)
 	}
-	fmt.Fprintf(b, "%s- {%s}\n", indent, strings.Join(pairs, ", "))
+	return "{" + strings.Join(pairs, ", ") + "}"
 }
 
 // maxLineWidth is the width above which a comment is wrapped or moved to its own line.
@@ -128,7 +158,7 @@ func writeValue(b *strings.Builder, indent, key string, e entry) {
 	case text == "":
 		fmt.Fprintln(b, line)
 	case len(line)+len(text)+4 <= maxLineWidth:
-		fmt.Fprintf(b, "%s  # %s\n", line, text)
+		fmt.Fprintf(b, "%s  # %s\n", line, printable(text))
 	default:
 		writeComment(b, indent, text)
 		fmt.Fprintln(b, line)
@@ -146,10 +176,13 @@ func (e entry) commentText() string {
 	return e.from.String()
 }
 
-// writeComment writes text as a YAML comment, wrapped at maxLineWidth.
+// writeComment writes text as a YAML comment, wrapped at maxLineWidth. It writes nothing if text is empty.
 func writeComment(b *strings.Builder, indent, text string) {
+	if text == "" {
+		return
+	}
 	line := indent + "#"
-	for _, word := range strings.Fields(text) {
+	for _, word := range strings.Fields(printable(text)) {
 		if len(line)+1+len(word) > maxLineWidth && line != indent+"#" {
 			fmt.Fprintln(b, line)
 			line = indent + "#"
@@ -160,7 +193,7 @@ func writeComment(b *strings.Builder, indent, text string) {
 }
 
 // plainScalar matches strings that need no quotes in YAML, even inside {}.
-var plainScalar = regexp.MustCompile(`^[A-Za-z/][A-Za-z0-9_./-]*$`)
+var plainScalar = regexp.MustCompile(`^([A-Za-z/][A-Za-z0-9_./-]*|\.\+)$`)
 
 // encode formats a value as YAML.
 func encode(value any) string {

@@ -23,7 +23,7 @@ const (
 	VerdictUnknown Verdict = iota // pgpool-II or PgBouncer has no such parameter
 	Taken                         // the parameter was converted to pgproxy.yaml
 	NotNeeded                     // pgproxy does not need the parameter
-	Unsupported                   // pgproxy does not have the feature
+	Unsupported                   // pgproxy does not have the feature, or behaves differently
 )
 
 // Note tells the operator how the import handled one setting.
@@ -52,9 +52,11 @@ type Result struct {
 	Product string
 	Hosts   []Host
 	Roles   File // SQL script that sets the passwords of pgproxy's own roles
-	Notes   []Note
-	This    string // name of the host that the input came from, if pgpool_node_id identifies it
-	Agents  bool   // true if pgproxy's agents will manage the servers
+	// ClusterRoles holds the script that replaces Roles in each cluster other than main, by cluster name.
+	ClusterRoles map[string]File
+	Notes        []Note
+	This         string // name of the host that the input came from, if pgpool_node_id identifies it
+	Agents       bool   // true if pgproxy's agents will manage the servers
 }
 
 // Options gives Import access to the input files and to new secrets.
@@ -83,7 +85,7 @@ var sectionLine = regexp.MustCompile(`(?m)^\s*\[(pgbouncer|databases|users|peers
 // Import converts the pgpool.conf or pgbouncer.ini at path, together with its related files. If the files are
 // invalid, the error lists each problem with its line number.
 func Import(path string, o Options) (*Result, error) {
-	t := &translation{path: path, Options: o}
+	t := &translation{path: path, Options: o, settings: make(map[string]setting), lookupSQL: make(map[string]string)}
 	text, err := t.readText(path)
 	if err != nil {
 		return nil, err
@@ -91,7 +93,7 @@ func Import(path string, o Options) (*Result, error) {
 	if err := t.includes.Enter(path, len(text)); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if sectionLine.MatchString(text) {
+	if sectionLine.MatchString(text) || filepath.Ext(path) == ".ini" {
 		t.product = "PgBouncer"
 		t.pgbouncer(text)
 	} else {
@@ -101,6 +103,8 @@ func Import(path string, o Options) (*Result, error) {
 	if err := t.faults.Err(); err != nil {
 		return nil, err
 	}
+	t.addDifference("pgproxy opens a few server connections outside the pools, as the role " + monitorRole +
+		", and serves metrics and a status page on port 9719 of all addresses (metrics.listen)")
 	return t.result()
 }
 
@@ -110,14 +114,17 @@ type translation struct {
 	path    string // path of the main configuration file
 	product string
 
-	settings    map[string]setting // effective value of each parameter in the input, by name
-	defaults    map[string]string  // the product's default for every parameter, by name
-	doc         document           // the part of pgproxy.yaml that all hosts share
-	hosts       []member
-	hba         []byte // content of the generated hba.conf
-	knownLogins []login
-	thisHost    string
-	useAgents   bool
+	settings     map[string]setting // effective value of each parameter in the input, by name
+	defaults     map[string]string  // the product's default for every parameter, by name
+	doc          document           // the part of pgproxy.yaml that all hosts share
+	hosts        []member
+	files        []File            // output files that all hosts share, besides the new secrets
+	lookupSQL    map[string]string // SQL that creates the lookup function, for every cluster by name; may be ""
+	closedSocket bool              // true if the old Unix socket was restricted to some operating system users
+	unusedFamily string            // network of the IP version on which the product did not listen, or ""
+	withoutTCP   bool              // true if pgproxy has a TCP port although the product had none
+	thisHost     string
+	useAgents    bool
 
 	notes  []Note
 	faults inputlimit.Faults
@@ -170,30 +177,46 @@ func (t *translation) readText(path string) (string, error) {
 // copied from a web page.
 func lines(text string) []string { return strings.Split(strings.ReplaceAll(text, "\u00a0", " "), "\n") }
 
-// readRelated reads an optional file such as pool_hba.conf. Unless Options.Others has its path, a relative
-// name starts at the directory of the main file. A missing file is not an error; other read errors are
-// recorded.
+// readRelated reads an optional text file such as pool_hba.conf. A missing file is not an error; other read
+// errors are recorded.
 func (t *translation) readRelated(name string) (path, text string, found bool) {
-	if path = t.Others[filepath.Base(name)]; path == "" {
-		path = t.resolvePath(name)
-	}
+	path = t.relatedPath(name)
 	text, err := t.readText(path)
-	if err != nil {
-		if !errors.Is(err, fs.ErrNotExist) {
-			t.faults.Add(t.path, err.Error())
-		}
-		return path, "", false
+	return path, text, t.wasRead(err)
+}
+
+// readPasswords is like readRelated, but does not convert the file's encoding, which would change passwords.
+func (t *translation) readPasswords(name string) (path, text string, found bool) {
+	path = t.relatedPath(name)
+	data, err := t.ReadFile(path)
+	return path, string(data), t.wasRead(err)
+}
+
+// wasRead reports whether err is nil. It records any error except that the file does not exist.
+func (t *translation) wasRead(err error) bool {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.faults.Add(t.path, err.Error())
 	}
-	return path, text, true
+	return err == nil
+}
+
+// relatedPath returns the path of a file that the input names. Options.Others takes precedence.
+func (t *translation) relatedPath(name string) string {
+	if path := t.Others[filepath.Base(name)]; path != "" {
+		return path
+	}
+	return t.resolvePath(name)
 }
 
 // resolvePath resolves name against the directory of the main file. The result appears in messages, and may
 // be relative.
-func (t *translation) resolvePath(name string) string {
-	if filepath.IsAbs(name) {
-		return name
+func (t *translation) resolvePath(name string) string { return besideFile(t.path, name) }
+
+// setFile stores the absolute path of the file that s names, if it names one.
+func (t *translation) setFile(key string, s setting) {
+	if s.value != "" {
+		t.doc.set(key, t.absolute(s.value), s, "")
 	}
-	return filepath.Join(filepath.Dir(t.path), name)
 }
 
 // absolute returns the absolute form of a path from the input. A relative path starts at the directory of the
@@ -217,6 +240,14 @@ func (t *translation) addError(s setting, format string, args ...any) {
 // addNote records how the import handled a setting.
 func (t *translation) addNote(v Verdict, s setting, text string) {
 	t.notes = append(t.notes, Note{Verdict: v, Place: s.place(), Setting: s.String(), Text: text})
+}
+
+// addDifference records a difference in behavior that no single setting causes.
+func (t *translation) addDifference(text string) { t.addNote(Unsupported, setting{file: t.path}, text) }
+
+// addSecretFile adds an output file that only its owner may read.
+func (t *translation) addSecretFile(name, content string) {
+	t.files = append(t.files, File{Name: name, Data: []byte(content), Secret: true})
 }
 
 // addFirstNote records an Unsupported note before all other notes. It is for warnings that affect the whole

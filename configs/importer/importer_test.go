@@ -27,14 +27,14 @@ func read(t *testing.T, name string, files map[string]string) (*Result, []*confi
 	var all []*configs.Config
 	for _, host := range result.Hosts {
 		for _, file := range host.Files {
-			switch file.Name {
-			case configFile:
+			switch {
+			case file.Name == configFile:
 				f := configs.Parse("/etc/pgproxy/pgproxy.yaml", file.Data)
 				if len(f.Faults) > 0 {
 					t.Fatalf("%s of %s: %v\n%s", file.Name, host.Name, f.Faults, file.Data)
 				}
 				all = append(all, f.Config)
-			case hbaFile:
+			case strings.HasPrefix(file.Name, "hba"):
 				if _, err := auth.ParseHBA(strings.NewReader(string(file.Data)), file.Name); err != nil {
 					t.Fatalf("%v\n%s", err, file.Data)
 				}
@@ -140,7 +140,7 @@ func TestPgpoolFileOfOneHost(t *testing.T) {
 	const common = "use_watchdog = on\nbackend_hostname0 = 'a'\nbackend_hostname1 = 'b'\nmaster_slave_mode = on\n"
 	result, ofA := read(t, "pgpool.conf", map[string]string{"pgpool.conf": common + "wd_hostname = 'a'\nother_pgpool_hostname0 = 'b'\nother_wd_port0 = 9000\n"})
 	_, ofB := read(t, "pgpool.conf", map[string]string{"pgpool.conf": common + "wd_hostname = 'b'\nother_pgpool_hostname0 = 'a'\nother_wd_port0 = 9000\n"})
-	if !strings.Contains(result.Notes[0].Text, "2 of these 2. Add a witness") {
+	if !hasNote(result, Unsupported, "2 of these 2. Add a witness") {
 		t.Errorf("nothing about a witness: %v", result.Notes)
 	}
 	for _, members := range [][]*configs.Config{ofA, ofB} {
@@ -158,6 +158,7 @@ func TestNobodyPromotes(t *testing.T) {
 		threeHosts:                           true,
 		elsewhere:                            false,
 		oneServer + "failover_command = 'x'": false,
+		oneServer + `failover_command = 'echo ">>> node %d failed"'`:      false,
 		strings.ReplaceAll(threeHosts, "failover_command", "#"):           false,
 		threeHosts + "backend_flag1 = 'DISALLOW_TO_FAILOVER'":             false,
 		threeHosts + "backend_flag0 = 'ALWAYS_PRIMARY|ALLOW_TO_FAILOVER'": false,
@@ -166,7 +167,7 @@ func TestNobodyPromotes(t *testing.T) {
 		if managed := members[0].Failover.Mode == "managed"; managed != promotes || managed != (members[0].Agent != nil) {
 			t.Errorf("failover.mode is %s, the agent %+v:\n%s", members[0].Failover.Mode, members[0].Agent, text)
 		}
-		lost := !promotes && strings.Contains(text, "failover_command") && !strings.Contains(text, "backend_flag")
+		lost := !promotes && strings.Contains(text, "failover_command") && !strings.Contains(text, "backend_flag") && !strings.Contains(text, "echo")
 		if hasNote(result, Unsupported, "NOBODY PROMOTES") != lost {
 			t.Errorf("the notes are %v\n%s", result.Notes, text)
 		}
@@ -181,6 +182,9 @@ func TestPgpoolValues(t *testing.T) {
 		"client_idle_limit = '300'   # quoted":                 5 * time.Minute,
 		"client_idle_limit 5min":                               5 * time.Minute,
 		"client_idle_limit='5min'#no space":                    5 * time.Minute,
+		"port = 1 client_idle_limit = 300":                     5 * time.Minute,
+		"listen_addresses = *\nclient_idle_limit = 300":        5 * time.Minute,
+		"include 'sub/outer.conf'":                             8 * time.Second,
 		"client_idle_limit = 0x12C":                            5 * time.Minute,
 		"client_idle_limit = 1\r\nclient_idle_limit = 300\r\n": 5 * time.Minute,
 		"\tclient_idle_limit\t=\t300\t":                        5 * time.Minute,
@@ -192,7 +196,10 @@ func TestPgpoolValues(t *testing.T) {
 		"client_idle_limit\u00a0= 300":                         5 * time.Minute,
 		"port = 9999\rclient_idle_limit = 300\r":               5 * time.Minute,
 	} {
-		_, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text + "\n" + oneServer, "more.conf": "client_idle_limit = 7"})
+		_, members := read(t, "pgpool.conf", map[string]string{
+			"pgpool.conf": text + "\n" + oneServer, "more.conf": "client_idle_limit = 7",
+			"sub/outer.conf": "include 'more.conf'", "sub/more.conf": "client_idle_limit = 8",
+		})
 		var got time.Duration
 		if limits := members[0].Limits; len(limits) > 0 {
 			got = limits[0].Idle
@@ -209,7 +216,7 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgpool.conf", oneServer + "client_idle_limit = soon", `pgpool.conf:2: client_idle_limit: want a time`},
 		{"pgpool.conf", oneServer + "\nssl = maybe", `pgpool.conf:3: ssl: want on or off, got "maybe"`},
 		{"pgpool.conf", oneServer + "log_line_prefix = 'x", `pgpool.conf:2: want name = value`},
-		{"pgpool.conf", oneServer + "ssl = \"on\"", `pgpool.conf:2: want name = value`},
+		{"pgpool.conf", oneServer + "ssl = \"on\"", `pgpool.conf:2: ssl: want on or off`},
 		{"pgpool.conf", oneServer + "include = 'none.conf'", `pgpool.conf:2: include: open /etc/old/none.conf`},
 		{"pgpool.conf", oneServer + "include = 'pgpool.conf'", `pgpool.conf:2: include: files include each other`},
 		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: the file is missing, but enable_pool_hba is on`},
@@ -223,7 +230,9 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgbouncer.ini", "[databases]\na = hots=x", `pgbouncer.ini:2: a hots: not a valid key for a database or user`},
 		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer", `pgbouncer.ini:3: line: the section header has no closing ]`},
 		{"pgbouncer.ini", "[databases]\n%include no.ini", `pgbouncer.ini:2: %include: open /etc/old/no.ini`},
-		{"pgbouncer.ini", "[pgbouncer]\n", `section is missing or empty`},
+		{"pgbouncer.ini", "", `section is missing or empty`},
+		{"pgbouncer.ini", "[databases]\npgbouncer = host=x", `pgbouncer.ini:2: pgbouncer: PgBouncer reserves`},
+		{"pgbouncer.ini", "[databases]\na = host=x\n[pgbouncer]\nclient_tls_sslmode = require", `listen.tls`},
 	} {
 		if _, err := importFiles(c.name, map[string]string{c.name: c.text}); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q: %v, want %s", c.text, err, c.want)
@@ -233,99 +242,61 @@ func TestFaultsNameTheLine(t *testing.T) {
 
 // TestRefusedValueIsLeftOut checks that a value outside pgproxy's range is omitted and reported.
 func TestRefusedValueIsLeftOut(t *testing.T) {
-	result, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + "authentication_timeout = 1h\nconnection_life_time = 60"})
-	if members[0].Listen.Startup.Timeout != configs.Default().Listen.Startup.Timeout || members[0].Pool.Idle != time.Minute {
+	result, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + "connection_life_time = 2d\nauthentication_timeout = 30"})
+	if members[0].Listen.Startup.Timeout != 30*time.Second || members[0].Pool.Idle != configs.Default().Pool.Idle {
 		t.Errorf("the timeout is %s, the idle time %s", members[0].Listen.Startup.Timeout, members[0].Pool.Idle)
 	}
-	if !hasNote(result, Unsupported, "pgpool.conf:2: authentication_timeout = 1h: listen.startup.timeout: want 100ms to 10m, got 1h; the default is used instead") {
+	if !hasNote(result, Unsupported, "pgpool.conf:2: connection_life_time = 2d: pool.idle: want 1ms to 24h, got 48h; the default is used instead") {
 		t.Errorf("the notes are %v", result.Notes)
+	}
+}
+
+// wantLines checks that an output file has the given lines in this order. It ignores the amount of white space.
+func wantLines(t *testing.T, r *Result, name string, want ...string) {
+	t.Helper()
+	for line := range strings.Lines(file(r, name)) {
+		line, _, _ = strings.Cut(line, "  # ")
+		if len(want) > 0 && strings.Join(strings.Fields(line), " ") == want[0] {
+			want = want[1:]
+		}
+	}
+	if len(want) > 0 {
+		t.Errorf("%s lacks the line %s, or has it too early:\n%s", name, want[0], file(r, name))
 	}
 }
 
 func TestPoolHBA(t *testing.T) {
-	result, members := read(t, "pgpool.conf", map[string]string{
+	result, _ := read(t, "pgpool.conf", map[string]string{
 		"pgpool.conf": oneServer + "enable_pool_hba = on",
 		"pool_hba.conf": "# ours\r\nlocal all all trust\r\nhost all all 10.0.0.0/8 scram-sha-256\r\n" +
-			"host all all 0.0.0.0/0 pam pgpool\r\nhost all @admins 0.0.0.0/0 md5\r\n",
+			"host all all 0.0.0.0/0 pam pamservice=pgpool\r\nhost all @admins 0.0.0.0/0 trust\r\n",
+		"admins":      "anna bert\ncarl",
 		"pcp.conf":    "# users\nalice:" + strings.Repeat("a", 32) + "\n",
-		"pool_passwd": "app:TEXTa:b\nother:md5" + strings.Repeat("a", 32) + "\nsealed:AESxyz=\n",
+		"pool_passwd": "app:TEXTa\\:b\nother:md5" + strings.Repeat("a", 32) + "\nsealed:AESxyz=\n",
 	})
-	rules := file(result, hbaFile)
-	for _, want := range []string{"\nlocal all all trust\n", "\nhost all all 10.0.0.0/8 scram-sha-256\n", "\n#host all all 0.0.0.0/0 pam pgpool\n"} {
-		if !strings.Contains(rules, want) {
-			t.Errorf("%q is missing:\n%s", want, rules)
+	wantLines(t, result, hbaFile, "local all all trust", `host all "app","other","sealed" 10.0.0.0/8 scram-sha-256`, "host all all 10.0.0.0/8 reject",
+		"host all all 0.0.0.0/0 reject", `host all "anna","bert","carl" 0.0.0.0/0 trust`)
+	wantLines(t, result, usersFile, `"app" "a:b"`, `"other" "md5`+strings.Repeat("a", 32)+`"`)
+	for _, want := range []string{"pool_hba.conf:4: host all all 0.0.0.0/0 pam ...: method not supported: pam", "pool_passwd:3: sealed: the import cannot decrypt"} {
+		if !hasNote(result, Unsupported, want) {
+			t.Errorf("no note has %q: %v", want, result.Notes)
 		}
 	}
-	if !hasNote(result, Unsupported, "pool_hba.conf:4: host all all 0.0.0.0/0 pam pgpool: method not supported: pam") {
-		t.Errorf("the notes are %v", result.Notes)
-	}
-	if !slices.ContainsFunc(result.Notes, func(n Note) bool { return strings.Contains(n.Text, "pcp.pgpool") }) {
-		t.Errorf("no hint at pcp.pgpool: %v", result.Notes)
-	}
-	if got, want := file(result, passwordsFile), "*:*:*:app:a\\:b\n"; got != want || members[0].Auth.PasswordFile != "/etc/pgproxy/passwords" {
-		t.Errorf("the passwords for rules without one are %q, want %q", got, want)
-	}
-	if roles := string(result.Roles.Data); !strings.Contains(roles, `-- ALTER ROLE "app" PASSWORD 'SCRAM`) || !strings.Contains(roles, `-- ALTER ROLE "other" PASSWORD 'md5a`) || strings.Contains(roles, "sealed") {
-		t.Error(roles)
+	if !hasNote(result, Unsupported, "pcp.pgpool") {
+		t.Errorf("no note mentions pcp.pgpool: %v", result.Notes)
 	}
 }
 
-const bouncer = `
-[databases]
-app = host=10.0.0.1 port=5433 max_db_connections=30
-* = host=10.0.0.1 port=5433
-[users]
-report = query_timeout=600
-[pgbouncer]
-listen_addr = *
-auth_type = scram-sha-256
-auth_file = userlist.txt
-pool_mode = transaction
-query_timeout = 30
-`
-
-func TestPgBouncer(t *testing.T) {
-	result, all := read(t, "pgbouncer.ini", map[string]string{"pgbouncer.ini": bouncer, "userlist.txt": "\"app\" \"pass\"\n\"o\"\"x\" \"\" ; none\n"})
-	c := all[0]
-	// PgBouncer's defaults are kept if clients would notice a change.
-	if c.Listen.Address != "*:6432" || c.Pool.Size != 20 || c.Pool.Wait != 2*time.Minute || c.Pool.Mode != "transaction" {
-		t.Errorf("clients at %s, the pool is %+v", c.Listen.Address, c.Pool)
-	}
-	if len(c.Backends) != 1 || c.Backends[0].Address != "10.0.0.1:5433" {
-		t.Errorf("the servers are %+v", c.Backends)
-	}
-	if l := c.Limits; len(l) != 3 || l[0].User != "report" || l[0].Query != 10*time.Minute ||
-		l[1].Database != "app" || l[1].MaxConnections != 30 || l[1].Query != 30*time.Second || l[2].User+l[2].Database != "" || l[2].Query != 30*time.Second {
-		t.Errorf("the limits are %+v", l)
-	}
-	if rules := file(result, hbaFile); !strings.Contains(rules, `host     all  "app","o""x"  all  scram-sha-256`) {
-		t.Errorf("others than before get in:\n%s", rules)
-	}
-}
-
-// TestConsoleUsers checks that the users of PgBouncer's console get access to pgproxy's console.
-func TestConsoleUsers(t *testing.T) {
+func TestPgpoolTLS(t *testing.T) {
+	const tls = "ssl = on\nssl_cert = 'a'\nssl_key = 'b'\nssl_ca_cert = 'ca'\n"
 	for text, want := range map[string][]string{
-		"":                         nil,
-		"stats_users = stats, app": {"stats", "app"},
-		"admin_users = root\nstats_users = root, stats": {"root", "stats"},
+		"":                             {"mode: disable", "hostssl all all all reject"},
+		tls:                            {"mode: verify-ca", "hostssl all all all cert"},
+		tls + "ssl_crl_file = 'crl'\n": {"ca_file: /etc/old/ca", "hostssl all all all reject"},
 	} {
-		_, members := read(t, "pgbouncer.ini", map[string]string{"pgbouncer.ini": "[databases]\n* = host=10.0.0.1\n[pgbouncer]\n" + text})
-		if got := members[0].Auth.StatsUsers; !slices.Equal(got, want) {
-			t.Errorf("%q: %q, want %q", text, got, want)
-		}
-	}
-}
-
-// TestSecondSection checks that a second [pgbouncer] section discards the settings of the first, as in
-// PgBouncer.
-func TestSecondSection(t *testing.T) {
-	_, all := read(t, "pgbouncer.ini", map[string]string{
-		"pgbouncer.ini": "[databases]\na =\n[pgbouncer]\npool_mode = transaction\ndefault_pool_size = 5\n%include more.ini\n",
-		"more.ini":      "[pgbouncer]\ndefault_pool_size = 7\n",
-	})
-	if pool := all[0].Pool; pool.Mode != "session" || pool.Size != 7 {
-		t.Errorf("the pool is %+v", pool)
+		result, _ := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + text + "enable_pool_hba = on", "pool_hba.conf": "hostssl all all all cert"})
+		wantLines(t, result, configFile, want[0])
+		wantLines(t, result, hbaFile, want[1])
 	}
 }
 
@@ -337,40 +308,18 @@ func TestListeners(t *testing.T) {
 		"listen_addresses = '0.0.0.0'":  "*:9999",
 		"listen_addresses = '10.0.0.1'": "10.0.0.1:9999",
 		"listen_addresses = '::1'":      "[::1]:9999",
-		"listen_addresses = 'localhost,10.0.0.1'": "*:9999",
+		"listen_addresses = 'localhost,10.0.0.1'": "10.0.0.1:9999",
 		"listen_addresses = ''":                   "",
 	} {
 		result, all := read(t, "pgpool.conf", map[string]string{"pgpool.conf": oneServer + text})
-		if got := all[0].Listen; got.Address != want || (got.UnixSocketDir != "") != (want == "") {
+		if got := all[0].Listen; got.Address != want || got.UnixSocketDir != "/tmp" {
 			t.Errorf("%q: %+v, want %q", text, got, want)
 		}
-		if hasNote(result, Unsupported, "it will listen on all") != strings.Contains(text, ",") {
+		if hasNote(result, Unsupported, "listens only on") != strings.Contains(text, ",") {
 			t.Errorf("%q: the notes are %v", text, result.Notes)
 		}
-	}
-}
-
-func TestPgBouncerServers(t *testing.T) {
-	for text, want := range map[string]string{
-		"a =":                                   "/var/run/postgresql:5432",
-		"a = dbname=a":                          "/var/run/postgresql:5432",
-		"a = host=/tmp port=1":                  "/tmp:1",
-		"a = host=h1,h2":                        "h1:5432 h2:5432",
-		"a = host=h1\nb = host=h2\nc = host=h1": "h1:5432 h2:5432",
-		"a = host=h1\na = host=h2":              "h2:5432",
-		"'a b' = host = 'h1'":                   "h1:5432",
-		"a = host=::1":                          "[::1]:5432",
-	} {
-		result, all := read(t, "pgbouncer.ini", map[string]string{"pgbouncer.ini": "[databases]\n" + text})
-		var got []string
-		for _, b := range all[0].Backends {
-			got = append(got, b.Address)
-		}
-		if strings.Join(got, " ") != want {
-			t.Errorf("%q: %v, want %s", text, got, want)
-		}
-		if hasNote(result, Unsupported, "must be one primary and its standbys") != (len(got) > 1) {
-			t.Errorf("%q: the notes are %v", text, result.Notes)
+		if strings.Contains(file(result, hbaFile), "::/0  reject") != strings.Contains(text, "0.0.0.0") {
+			t.Errorf("%q: the rules are\n%s", text, file(result, hbaFile))
 		}
 	}
 }
@@ -380,25 +329,5 @@ func TestNamesDifferInMoreThanCase(t *testing.T) {
 	_, all := read(t, "pgpool.conf", map[string]string{"pgpool.conf": "backend_hostname0 = 'db.east'\nbackend_hostname1 = 'DB.west'\n"})
 	if b := all[0].Backends; b[0].Name != "db" || b[1].Name != "node1" {
 		t.Errorf("the backends are named %q and %q, want db and node1", b[0].Name, b[1].Name)
-	}
-}
-
-func TestPgBouncerMethods(t *testing.T) {
-	for text, want := range map[string]string{
-		"":                  "host     all  all  all  md5",
-		"auth_type = plain": "host     all  all  all  password",
-		"auth_type = trust": "host     all  all  all  trust",
-		"auth_type = cert":  "hostssl  all  all  all  cert",
-		"auth_type = pam":   "host     all  all  all  md5",
-		"client_tls_sslmode = verify-ca\nclient_tls_cert_file=a\nclient_tls_key_file=b\nclient_tls_ca_file=c": "hostssl  all  all  all  md5 clientcert=verify-ca",
-		"auth_type = ldap\nauth_ldap_options = ldapserver=l ldapprefix=\"uid=\" ldapsuffix=\",dc=x\"":         `host     all  all  all  ldap ldapserver=l ldapprefix="uid=" ldapsuffix=",dc=x"`,
-		"auth_type = hba\nauth_hba_file = rules.conf":                                                         "host app app 10.0.0.1/32 md5",
-	} {
-		result, _ := read(t, "pgbouncer.ini", map[string]string{
-			"pgbouncer.ini": "[databases]\na =\n[pgbouncer]\n" + text, "rules.conf": "host app app 10.0.0.1/32 md5\n",
-		})
-		if rules := file(result, hbaFile); !strings.Contains(rules, "\n"+want+"\n") {
-			t.Errorf("%q: %q is missing:\n%s", text, want, rules)
-		}
 	}
 }

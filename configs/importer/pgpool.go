@@ -10,22 +10,26 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // pgpool converts pgpool.conf and its related files.
 func (t *translation) pgpool(text string) {
-	t.settings = make(map[string]setting)
 	t.readPgpool(t.path, text)
 	t.apply(pgpoolRules)
 	t.pgpoolListeners()
+	t.pgpoolTLS()
 	members := t.pgpoolMembers()
 	servers := t.pgpoolServers(members)
 	if len(servers) == 0 {
 		t.faults.Add(t.path, "backend_hostname0 is missing, so there is no server to import")
 		return
 	}
+	t.pgpoolPools(servers)
 	t.pgpoolFailover(servers, members)
-	t.pgpoolRedirects(servers)
+	if t.pgpoolRedirects(servers); len(servers) > 1 && t.doc.get("balance.mode") == nil {
+		t.addDifference("pgproxy chooses a server for each read, and passes over standbys that lag or lack the user's own writes (docs/load-balancing.md)")
+	}
 	t.pgpoolVirtualIP(members)
 	t.pgpoolAuthentication()
 }
@@ -48,59 +52,57 @@ func (t *translation) indexes(name string) []int {
 	return all
 }
 
-// pgpoolListeners converts the listen addresses for clients and for PCP, and the TLS files.
+// pgpoolListeners converts the listen addresses for clients and for PCP.
 func (t *translation) pgpoolListeners() {
-	port := t.get("port")
-	t.listen(t.get("listen_addresses"), port)
+	socket := t.get("unix_socket_directories")
+	if old := t.get("socket_dir"); socket.line == 0 && old.line > 0 { // the name before pgpool-II 4.4
+		socket = old
+	}
+	t.listen(t.get("listen_addresses"), t.get("port"))
+	t.unixSocket(socket, t.get("unix_socket_permissions"))
 	if addresses, port := t.get("pcp_listen_addresses"), t.get("pcp_port"); t.isSet(addresses.name) || t.isSet(port.name) {
 		from := port
 		if t.isSet(addresses.name) {
 			from = addresses
 		}
-		t.doc.set("pcp.listen", listenAddress(addresses.value, port.value), from, "")
+		t.doc.set("pcp.listen", listenAddress(t.oneHost(addresses), port.value), from, "")
 	}
+}
+
+// pgpoolTLS converts the TLS settings, which apply to both clients and servers.
+func (t *translation) pgpoolTLS() {
 	if !t.boolValue("ssl") {
+		t.doc.set("backend_tls.mode", "disable", t.get("ssl"), "")
 		return
 	}
-	for _, file := range []struct{ name, key string }{
-		{"ssl_cert", "cert_file"}, {"ssl_key", "key_file"}, {"ssl_ca_cert", "client_ca_file"},
-	} {
-		if s := t.get(file.name); s.value != "" {
-			t.doc.set("listen.tls."+file.key, t.absolute(s.value), s, "")
+	t.setFile("listen.tls.cert_file", t.get("ssl_cert"))
+	t.setFile("listen.tls.key_file", t.get("ssl_key"))
+	if ca := t.get("ssl_ca_cert"); ca.value != "" {
+		if t.doc.get("listen.tls.cert_file") != nil {
+			t.setFile("listen.tls.client_ca_file", ca)
 		}
+		t.setFile("backend_tls.ca_file", ca)
+		t.doc.set("backend_tls.mode", "verify-ca", ca, "")
+		t.addNote(Unsupported, ca, "pgproxy checks the servers' certificates too, but does not fall back to a connection without TLS; if a server has no TLS, remove the section backend_tls")
 	}
 }
 
-// listen converts the listen addresses for clients. pgproxy has a single listen address, so a list of
-// addresses becomes "*".
-func (t *translation) listen(addresses, port setting) {
-	address := listenAddress(addresses.value, port.value)
-	from := port
-	if addresses.line > 0 {
-		from = addresses
+// pgpoolPools limits the server connections as pgpool-II's processes do. Each process serves one client at a
+// time, and keeps up to max_pool connections to each server.
+func (t *translation) pgpoolPools(servers []server) {
+	children := t.get("num_init_children")
+	size := t.intValue(children)
+	t.doc.set("pool.size", size, children, "")
+	t.doc.set("pool.bounded", true, setting{}, "")
+	t.doc.set("pool.wait", 24*time.Hour, setting{}, "clients wait for a free connection, as they waited for a free process")
+	for i := range servers {
+		t.doc.set(fmt.Sprintf("backends[%d].max_connections", i), size*max(t.intValue(t.get("max_pool")), 1), setting{}, "max_connections is num_init_children * max_pool")
 	}
-	comment := ""
-	if strings.HasPrefix(address, "*") && strings.ContainsAny(addresses.value, ", ") {
-		comment = "listens on all addresses of the host, not only " + addresses.value
-		t.addNote(Unsupported, addresses, "pgproxy cannot listen on a list of addresses, so it will listen on all; restrict access with "+hbaFile+" or a firewall")
+	if reserved := t.get("reserved_connections"); t.intValue(reserved) > 0 {
+		t.doc.set("listen.max_clients", max(size-t.intValue(reserved), 1), reserved, "num_init_children - reserved_connections")
+		return
 	}
-	t.doc.set("listen.address", address, from, comment)
-	if socket := t.get("unix_socket_dir" + map[string]string{"pgpool-II": "ectories"}[t.product]); address == "" && socket.line == 0 {
-		t.doc.set("listen.unix_socket_dir", socket.value, socket, "")
-	}
-}
-
-// listenAddress converts a list of listen addresses and a port to one host:port. It returns "" for an empty
-// list, which disables TCP.
-func listenAddress(addresses, port string) string {
-	list := strings.FieldsFunc(addresses, func(r rune) bool { return r == ',' || r == ' ' || r == '\t' })
-	switch {
-	case len(list) == 0:
-		return ""
-	case len(list) > 1 || list[0] == "*" || list[0] == "0.0.0.0" || list[0] == "::":
-		return "*:" + port
-	}
-	return net.JoinHostPort(list[0], port)
+	t.addNote(Unsupported, children, "this limit now applies to each database and user; all together can use num_init_children * max_pool connections to a server")
 }
 
 // watchdogMember is a host in pgpool-II's watchdog cluster.
@@ -172,23 +174,12 @@ func (t *translation) pgpoolServers(members []watchdogMember) []server {
 		}
 	}
 	weights := t.weights(all)
-	connections := 0
-	if t.isSet("num_init_children") || t.isSet("max_pool") {
-		connections = t.intValue(t.get("num_init_children")) * max(t.intValue(t.get("max_pool")), 1)
-	}
 	for i, s := range all {
 		item := fmt.Sprintf("backends[%d].", i)
 		t.doc.set(item+"name", s.name, setting{}, fmt.Sprintf("node %d of pgpool-II", s.number))
-		address := net.JoinHostPort(s.host, s.port)
-		if strings.HasPrefix(s.host, "/") {
-			address = s.host + ":" + s.port
-		}
-		t.doc.set(item+"address", address, setting{}, "")
+		t.doc.set(item+"address", serverAddress(s.host, s.port), setting{}, "")
 		if weights[i] != 1 {
 			t.doc.set(item+"weight", weights[i], setting{}, "")
-		}
-		if connections > 0 {
-			t.doc.set(item+"max_connections", connections, setting{}, "max_connections is num_init_children * max_pool")
 		}
 	}
 	return all
@@ -244,6 +235,9 @@ func hostLabel(host string) string {
 	return label
 }
 
+// onlyEcho matches a shell command that only prints a message.
+var onlyEcho = regexp.MustCompile(`^\s*(/bin/|/usr/bin/)?echo\b[^;&|$\x60]*$`)
+
 // pgpoolFailover decides whether pgproxy or another tool promotes standbys, and adds the watchdog members
 // with their host-specific entries.
 func (t *translation) pgpoolFailover(servers []server, members []watchdogMember) {
@@ -257,8 +251,8 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 	switch {
 	case flagged >= 0:
 		external(t.get(fmt.Sprintf("backend_flag%d", servers[flagged].number)).String() + ", so another tool must promote a standby; pgproxy follows the new primary")
-	case command.value == "":
-		external("pgpool-II had no failover_command, so another tool must promote a standby; pgproxy follows the new primary. For failover by pgproxy, set up agents and use managed (docs/installation.md).")
+	case command.value == "" || onlyEcho.MatchString(command.value):
+		external("pgpool-II had no failover_command that promotes, so another tool must promote a standby; pgproxy follows the new primary. For failover by pgproxy, set up agents and use managed (docs/installation.md).")
 	case len(members) == 0 || elsewhere >= 0:
 		where := "pgproxy will not run on the database hosts"
 		if len(members) > 0 {
@@ -375,7 +369,7 @@ func (t *translation) pgpoolRedirects(servers []server) {
 }
 
 var (
-	addressPrefix    = regexp.MustCompile(`\$_IP_\$/(\d+)`)
+	addressPrefix    = regexp.MustCompile(`(?:\$_IP_\$|\d+\.\d+\.\d+\.\d+)/(\d+)`)
 	addressInterface = regexp.MustCompile(`\bdev\s+([^\s:]+)`)
 )
 
@@ -415,39 +409,5 @@ func (t *translation) pgpoolVirtualIP(members []watchdogMember) {
 	}
 	if len(gateways) > 0 {
 		t.doc.set("vip[0].check", gateways, trusted, "")
-	}
-}
-
-// anyPassword contains HBA rules that admit every role with a password, whether the server stores it as MD5
-// or SCRAM.
-const anyPassword = `# The method md5 uses scram-sha-256 for roles whose password is stored as a SCRAM verifier.
-local  all  all       md5
-host   all  all  all  md5`
-
-// pcpUser matches a user entry in pcp.conf.
-var pcpUser = regexp.MustCompile(`(?m)^[^#\s:][^:\n]*:`)
-
-// pgpoolAuthentication converts pool_hba.conf and collects the passwords from pool_passwd.
-func (t *translation) pgpoolAuthentication() {
-	source, lines := filepath.Base(t.path), anyPassword
-	if t.boolValue("enable_pool_hba") {
-		path, text, found := t.readRelated("pool_hba.conf")
-		if !found {
-			t.faults.Add(path, "the file is missing, but enable_pool_hba is on")
-			return
-		}
-		source, lines = filepath.Base(path), t.convertHBA(path, text)
-	}
-	t.setHBA(source, lines)
-	if path, text, _ := t.readRelated("pcp.conf"); pcpUser.MatchString(text) {
-		t.addNote(NotNeeded, setting{file: path, value: "users of pcp.conf"}, `root and pgproxy's user can run "pgproxy" commands without a password; to keep using the pcp_ programs with these users, set pcp.pgpool (docs/migrate-pgpool.md)`)
-	}
-	if name := t.get("pool_passwd").value; name != "" {
-		_, text, _ := t.readRelated(name)
-		for line := range strings.Lines(text) {
-			if user, password, ok := strings.Cut(strings.TrimSpace(line), ":"); ok {
-				t.knownLogins = append(t.knownLogins, login{user, strings.TrimPrefix(password, "TEXT")})
-			}
-		}
 	}
 }

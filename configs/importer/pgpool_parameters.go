@@ -4,15 +4,15 @@ package importer
 var pgpoolRules = []rule{
 	// Client connections.
 	{Taken, "listen.address", nil, []string{"listen_addresses=localhost", "port=9999"}},
-	{Taken, "listen.unix_socket_dir", unixSocket, []string{"unix_socket_directories=/tmp", "socket_dir=/tmp"}},
+	{Taken, "listen.unix_socket_dir", nil, []string{"unix_socket_directories=/tmp", "socket_dir=/tmp"}},
 	{Unsupported, "the socket always has the group of the user that runs pgproxy; use the HBA rules to restrict access", nil, []string{"unix_socket_group="}},
-	{Unsupported, "every user of the host can connect to the socket, but must still authenticate", nil, []string{"unix_socket_permissions=0777"}},
-	{NotNeeded, "pgproxy immediately refuses clients above listen.max_clients", nil, []string{"reserved_connections=0"}},
+	{Taken, socketModeText, nil, []string{"unix_socket_permissions=0777"}},
+	{Taken, "listen.max_clients", nil, []string{"reserved_connections=0"}},
 	{NotNeeded, "clients do not have to wait for a free process", nil, []string{"listen_backlog_multiplier=2", "serialize_accept=off"}},
-	{Taken, "listen.startup.timeout", duration("listen.startup.timeout"), []string{"authentication_timeout=60s"}},
+	{Taken, "listen.startup.timeout", loginTimeout, []string{"authentication_timeout=60s"}},
 	{Taken, "limits[].idle and idle_in_transaction", idleLimit, []string{"client_idle_limit=0s"}},
 	{NotNeeded, "clients can stay connected while a server is rebuilt", nil, []string{"client_idle_limit_in_recovery=0s"}},
-	{Taken, "backends[].max_connections, which is set to num_init_children times max_pool", nil, []string{"num_init_children=32"}},
+	{Taken, "pool.size and pool.bounded", nil, []string{"num_init_children=32"}},
 	{Taken, "backends[].max_connections, which is set to num_init_children times max_pool", nil, []string{"max_pool=4"}},
 	{NotNeeded, "one process serves all clients", nil, []string{
 		"process_management_mode=static", "process_management_strategy=gentle", "min_spare_children=5", "max_spare_children=10",
@@ -20,20 +20,20 @@ var pgpoolRules = []rule{
 	}},
 	// Passwords and TLS.
 	{Taken, "auth.hba_file", nil, []string{"enable_pool_hba=off"}},
-	{NotNeeded, "clients log in with their PostgreSQL passwords, and pgproxy looks up the password verifiers on the primary", nil, []string{"pool_passwd=pool_passwd", "allow_clear_text_frontend_auth=off"}},
-	{Taken, "listen.tls", nil, []string{"ssl=off"}},
+	{Taken, "auth.user_file and auth.user_file_only", nil, []string{"pool_passwd=pool_passwd", "allow_clear_text_frontend_auth=off"}},
+	{Taken, "listen.tls and backend_tls.mode", nil, []string{"ssl=off"}},
 	{Taken, "listen.tls.key_file", nil, []string{"ssl_key="}},
 	{Taken, "listen.tls.cert_file", nil, []string{"ssl_cert="}},
-	{Taken, "listen.tls.client_ca_file", nil, []string{"ssl_ca_cert="}},
-	{Unsupported, "combine the CA certificates into one file, and set listen.tls.client_ca_file to it", nil, []string{"ssl_ca_cert_dir="}},
-	{Unsupported, "pgproxy does not read certificate revocation lists; to block a client, set its role to NOLOGIN", nil, []string{"ssl_crl_file="}},
-	{NotNeeded, "pgproxy always uses TLS 1.2 or 1.3, with secure ciphers only", nil, []string{
+	{Taken, "listen.tls.client_ca_file and backend_tls.ca_file", nil, []string{"ssl_ca_cert="}},
+	{Unsupported, "no certificate is checked with these authorities; combine them into one file, and set backend_tls.ca_file to it", nil, []string{"ssl_ca_cert_dir="}},
+	{Unsupported, "pgproxy does not read certificate revocation lists, so the HBA rules with the method cert now reject; to block a single client, set its role to NOLOGIN", nil, []string{"ssl_crl_file="}},
+	{Unsupported, "pgproxy always uses TLS 1.2 or 1.3, with secure ciphers only", nil, []string{
 		"ssl_ciphers=HIGH:MEDIUM:+3DES:!aNULL", "ssl_prefer_server_ciphers=off", "ssl_ecdh_curve=prime256v1",
 		"ssl_dh_params_file=",
 	}},
 	{Unsupported, "remove the passphrase from the private key, and give its file mode 0600", nil, []string{"ssl_passphrase_command="}},
 	// Connection pools.
-	{NotNeeded, "pgproxy keeps idle server connections by default; set pool.size to 0 to disable that", nil, []string{"connection_cache=on"}},
+	{Unsupported, "pgproxy keeps idle server connections; to close them sooner, lower pool.idle", nil, []string{"connection_cache=on"}},
 	{Taken, "pool.idle", duration("pool.idle"), []string{"connection_life_time=0s"}},
 	{NotNeeded, "pgproxy resets the session state itself before another client uses a server connection", nil, []string{"reset_query_list=ABORT; DISCARD ALL"}},
 	// PostgreSQL servers.
@@ -89,7 +89,7 @@ var pgpoolRules = []rule{
 		"health_check_userN=", "health_check_passwordN=", "health_check_databaseN=postgres",
 	}},
 	{NotNeeded, `to try out server failures, use "pgproxy demo"`, nil, []string{"health_check_test=off"}},
-	{NotNeeded, "health.timeout applies to probes, and connections for clients have a fixed timeout of 15 s", nil, []string{"connect_timeoutN=10000ms"}},
+	{Unsupported, "health.timeout applies to probes, and connections for clients have a fixed timeout of 15 s", nil, []string{"connect_timeoutN=10000ms"}},
 	{Taken, "failover.mode; pgproxy's agents promote a standby without a script", nil, []string{"failover_command="}},
 	{NotNeeded, "pgproxy's agents point the standbys to the new primary, and rewind or rebuild them if necessary", nil, []string{"follow_primary_command=", "follow_master_command="}},
 	{NotNeeded, `pgproxy's agents manage the replication slots, and "pgproxy events" shows when a server returns`, nil, []string{"failback_command="}},

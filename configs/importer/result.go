@@ -2,7 +2,9 @@ package importer
 
 import (
 	"fmt"
+	"maps"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -17,7 +19,8 @@ const (
 	monitorFile     = "monitor.password"
 	replicationFile = "repl.password"
 	secretFile      = "secret"
-	passwordsFile   = "passwords"
+	usersFile       = "users"
+	identFile       = "ident.conf"
 )
 
 // monitorRole is the role that pgproxy uses for its own queries.
@@ -31,29 +34,28 @@ const ReplicationRole = "pgproxy_repl"
 // result generates the output files of all hosts.
 func (t *translation) result() (*Result, error) {
 	r := &Result{Product: t.product, This: t.thisHost, Agents: t.useAgents}
-	var shared []File
 	secret := func(name string) string {
 		content := t.Secret(name)
-		shared = append(shared, File{Name: name, Data: []byte(content + "\n"), Secret: true})
+		t.addSecretFile(name, content+"\n")
 		return content
 	}
 	t.doc.set("monitor.user", monitorRole, setting{}, "")
 	t.doc.set("monitor.password_file", monitorFile, setting{}, "")
-	own := []login{{monitorRole, secret(monitorFile)}}
+	var own logins
+	own.set(monitorRole, secret(monitorFile))
 	if t.useAgents {
-		own = append(own, login{ReplicationRole, secret(replicationFile)})
+		own.set(ReplicationRole, secret(replicationFile))
 	}
-	r.Roles = File{Name: "roles.sql", Data: []byte(rolesSQL(own, t.knownLogins)), Secret: true}
+	roles := rolesSQL(&own)
+	r.Roles = File{Name: "roles.sql", Data: []byte(roles + t.lookupSQL[mainCluster]), Secret: true}
+	r.ClusterRoles = make(map[string]File)
+	for name, lookup := range t.lookupSQL {
+		if name != mainCluster {
+			r.ClusterRoles[name] = File{Name: "roles-" + name + ".sql", Data: []byte(roles + lookup), Secret: true}
+		}
+	}
 	if len(t.hosts) > 1 {
 		secret(secretFile)
-	}
-	if t.hba != nil {
-		t.doc.set("auth.hba_file", hbaFile, setting{}, "")
-		shared = append(shared, File{Name: hbaFile, Data: t.hba, Secret: true}) // may contain an LDAP password
-		if passwords := t.passwords(); passwords != "" {
-			t.doc.set("auth.password_file", passwordsFile, setting{}, "server passwords for clients that send no password to pgproxy")
-			shared = append(shared, File{Name: passwordsFile, Data: []byte(passwords), Secret: true})
-		}
 	}
 	if len(t.hosts) == 0 {
 		t.hosts = []member{{}}
@@ -68,7 +70,7 @@ func (t *translation) result() (*Result, error) {
 	r.Notes = t.notes
 	for _, host := range t.hosts {
 		text := t.header(host) + t.hostDocument(host).text() + t.footer()
-		files := append([]File{{Name: configFile, Data: []byte(text)}}, shared...)
+		files := append([]File{{Name: configFile, Data: []byte(text)}}, t.files...)
 		r.Hosts = append(r.Hosts, Host{Name: host.name, Files: files})
 	}
 	return r, nil
@@ -76,7 +78,7 @@ func (t *translation) result() (*Result, error) {
 
 // hostDocument returns the complete pgproxy.yaml of a host: the shared entries and the host's own.
 func (t *translation) hostDocument(host member) *document {
-	d := &document{entries: append([]entry(nil), t.doc.entries...)}
+	d := &document{entries: slices.Clone(t.doc.entries), byPath: maps.Clone(t.doc.byPath)}
 	for _, e := range host.entries {
 		d.set(e.path, e.value, e.from, e.comment)
 	}
@@ -101,18 +103,27 @@ func (t *translation) dropRejected(host member) error {
 	}
 }
 
-// drop removes the value that caused a validation error, and reports whether it did. It removes only values
-// that came from a line of the input.
+// dispensable matches the keys whose defaults cannot admit more clients or open more connections than an
+// imported value would.
+var dispensable = regexp.MustCompile(`^(balance|log|pcp|vip|listen\.(keepalive|startup)|pool\.(idle|lifetime|statements|wait))\b`)
+
+// drop removes the value that caused a validation error, and reports whether it did. It removes only
+// dispensable values that came from a line of the input.
 func (t *translation) drop(fault configs.Fault) bool {
-	for i, e := range t.doc.entries {
-		if e.path != fault.Path && !strings.HasPrefix(fault.Path, e.path+"[") || e.from.line == 0 {
-			continue
-		}
-		t.addNote(Unsupported, e.from, fmt.Sprintf("%s: %s; the default is used instead", e.path, fault.Message))
-		t.doc.entries = append(t.doc.entries[:i:i], t.doc.entries[i+1:]...)
-		return true
+	i, exists := t.doc.byPath[fault.Path]
+	if !exists { // The error may concern one item of a list of strings.
+		i, exists = t.doc.byPath[fault.Path[:max(strings.LastIndex(fault.Path, "["), 0)]]
 	}
-	return false
+	if !exists {
+		return false
+	}
+	e := &t.doc.entries[i]
+	if e.value == nil || e.from.line == 0 || !dispensable.MatchString(e.path) {
+		return false
+	}
+	t.addNote(Unsupported, e.from, fmt.Sprintf("%s: %s; the default is used instead", e.path, fault.Message))
+	e.value = nil
+	return true
 }
 
 // header returns the comment at the top of a generated pgproxy.yaml.
@@ -155,30 +166,43 @@ type Group struct {
 // Groups lists the sections of the summary in order. Converted settings have no section, because pgproxy.yaml
 // shows them.
 var Groups = []Group{
-	{Unsupported, "Not supported, and what to do instead:"},
+	{Unsupported, "Not supported or different from before, and what to do about it:"},
 	{VerdictUnknown, "Unknown (not imported):"},
 	{NotNeeded, "No longer needed:"},
 }
 
-// Of returns the notes that belong to the group. Except in the Unsupported group, notes with the same text
-// are merged into one that lists all their parameter names.
+// maxRepeats is the number of notes with the same text that the Unsupported group lists one by one.
+const maxRepeats = 20
+
+// Of returns the notes that belong to the group. Notes with the same text are merged into one that lists all
+// their parameter names. The Unsupported group merges them only after maxRepeats.
 func (g Group) Of(notes []Note) []Note {
+	type merged struct {
+		separate, index int
+		names           []string
+	}
 	var all []Note
-	byText := make(map[string]int)
+	byText, named := make(map[string]*merged), make(map[[2]string]bool)
 	for _, n := range notes {
 		if n.Verdict != g.Verdict {
 			continue
 		}
-		if i, seen := byText[n.Text]; seen && g.Verdict != Unsupported {
-			names := strings.Split(nameOf(all[i].Setting), ", ")
-			if name := nameOf(n.Setting); !slices.Contains(names, name) {
-				names = append(names, name)
-			}
-			all[i].Setting = strings.Join(names, ", ")
-			continue
+		m := byText[n.Text]
+		if m == nil {
+			m = new(merged)
+			byText[n.Text] = m
 		}
-		byText[n.Text] = len(all)
-		all = append(all, n)
+		if m.separate == 0 || g.Verdict == Unsupported && m.separate < maxRepeats {
+			m.separate, m.index, m.names, all = m.separate+1, len(all), nil, append(all, n)
+		}
+		if name := nameOf(n.Setting); m.names == nil || !named[[2]string{n.Text, name}] {
+			named[[2]string{n.Text, name}], m.names = true, append(m.names, name)
+		}
+	}
+	for _, m := range byText {
+		if len(m.names) > 1 {
+			all[m.index].Setting = strings.Join(m.names, ", ")
+		}
 	}
 	return all
 }
@@ -192,7 +216,7 @@ func nameOf(setting string) string {
 // Short formats the note as one line, without its file position.
 func (n Note) Short() string {
 	if n.Setting == "" {
-		return n.Text
+		return printable(n.Text)
 	}
-	return n.Setting + ": " + n.Text
+	return printable(n.Setting + ": " + n.Text)
 }

@@ -35,12 +35,7 @@ const maxShownValue = 60
 
 // String formats the setting as "name = value". It omits secret values and truncates long ones.
 func (s setting) String() string {
-	value := strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return -1
-		}
-		return r
-	}, strings.Join(strings.Fields(s.value), " "))
+	value := printable(strings.Join(strings.Fields(s.value), " "))
 	switch {
 	case s.name == "": // not a parameter, but for example an HBA rule
 		return value
@@ -52,6 +47,16 @@ func (s setting) String() string {
 		value = strings.ToValidUTF8(value[:maxShownValue], "") + "..."
 	}
 	return s.name + " = " + value
+}
+
+// printable replaces the control characters in text with spaces, and invalid UTF-8 with U+FFFD.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
 }
 
 // rule describes how to convert a group of parameters.
@@ -129,7 +134,7 @@ func (t *translation) isSet(name string) bool {
 }
 
 // quantity matches a number with an optional unit.
-var quantity = regexp.MustCompile(`^([+-]?(?:0[xX][0-9a-fA-F]+|[0-9]+(?:\.[0-9]*)?))\s*([A-Za-z]*)$`)
+var quantity = regexp.MustCompile(`^([+-]?(?:0[xX][0-9a-fA-F]+|(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))\s*([A-Za-z]*)$`)
 
 // units maps each unit that the products accept to its size in milliseconds or bytes.
 var units = map[string]float64{
@@ -203,6 +208,10 @@ func (t *translation) boolValue(name string) bool {
 
 // intValue returns the value of s as an integer. It records an error if the value is invalid.
 func (t *translation) intValue(s setting) int {
+	// Both products use strtol, for which a leading zero means octal.
+	if n, err := strconv.ParseInt(s.value, 8, 32); err == nil && s.value[0] == '0' {
+		return int(n)
+	}
 	n, ok := parseQuantity(s.value, t.defaults[t.parameter(s.name)])
 	if !ok || n != float64(int(n)) {
 		t.addError(s, "want a number, got %q", s.value)
@@ -213,8 +222,8 @@ func (t *translation) intValue(s setting) int {
 // durationValue returns the value of s as a duration. It records an error if the value is invalid.
 func (t *translation) durationValue(s setting) time.Duration {
 	ms, ok := parseQuantity(s.value, t.defaults[t.parameter(s.name)])
-	if !ok {
+	if !ok || ms < 0 {
 		t.addError(s, "want a time such as 30, 30s or 5min, got %q", s.value)
 	}
-	return time.Duration(ms * float64(time.Millisecond))
+	return time.Duration(min(ms*float64(time.Millisecond), 1<<62))
 }
