@@ -30,9 +30,9 @@ SERVERS = $$(go list ./proxy ./proxy/session ./test/... | grep -v $(ALONE:.%=-e 
 UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
 # These packages run with nothing else in parallel. The distribution of reads depends on how fast standbys replay
 # WAL, and a member that gets no CPU time looks dead.
-ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/patroni
+ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/patroni ./test/migration
 
-.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
 all: build
 
@@ -102,6 +102,7 @@ lint-aside:
 	nice -n 19 $(MAKE) lint
 
 test-all: test test-races test-parser test-epoll packages-deps pacemaker-deps ## run everything that a release must pass (about two hours)
+	@scripts/install-deps.sh migration
 	$(RACE) ./failover/agent
 	$(RACE) -skip '^TestReal' $(SERVERS)
 	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need all CPUs
@@ -149,6 +150,10 @@ packages-deps: $(TOOLS)/nfpm
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:
 	scripts/clean-debian.sh bin/debian-pacemaker iproute2 procps corosync resource-agents pacemaker pacemaker-cli-utils pacemaker-resource-agents
+
+test-migration: build ## compare imported configurations with real PgBouncer and pgpool-II
+	@scripts/install-deps.sh migration
+	$(GOTEST) -timeout 30m ./test/migration
 
 test-frameworks: build ## compare Django, SQLAlchemy, ActiveRecord and others with direct connections
 	@scripts/install-deps.sh frameworks

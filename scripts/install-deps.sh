@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages that a make target needs. With CI=true, it also upgrades the installed
 # PostgreSQL to its latest minor release.
-# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|frameworks|regress|packages|release
+# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|migration|frameworks|regress|packages|release
 set -euo pipefail
 
 # Succeeds if PostgreSQL 15 or newer is installed with its tools, in a standard package location or in PATH.
@@ -22,7 +22,7 @@ have_python() { /usr/bin/python3 -c "import $1" 2>/dev/null; }
 have_gem() { /usr/bin/ruby -e "require '$1'" 2>/dev/null; }
 have_headers() { [ -e /usr/include/stdlib.h ]; }
 
-peers=$(dirname "$0")/../bin/peers # the proxies that the benchmark compares pgproxy with
+peers=$(dirname "$0")/../bin/peers # the proxies that the benchmark and the migration tests compare pgproxy with
 packages=()
 need() { # need CHECK PACKAGE...
 	local check=$1
@@ -46,9 +46,9 @@ need_newest_postgres() {
 }
 
 case ${1:-} in
-demo | test | bench | failover | clients | patroni | frameworks | regress | packages | release) ;;
+demo | test | bench | failover | clients | patroni | migration | frameworks | regress | packages | release) ;;
 *)
-	echo "usage: $0 demo|test|bench|failover|clients|patroni|frameworks|regress|packages|release" >&2
+	echo "usage: $0 demo|test|bench|failover|clients|patroni|migration|frameworks|regress|packages|release" >&2
 	exit 2
 	;;
 esac
@@ -111,8 +111,10 @@ regress)
 	need have_headers libc6-dev
 	need "have bzip2" bzip2
 	;;
-bench)
-	need "have haproxy" haproxy
+bench) need "have haproxy" haproxy ;;
+esac
+case $1 in
+bench | migration)
 	# Use Debian's newest versions, including a pgbench that supports \syncpipeline. Remove $peers to update them.
 	if [ ! -e "$peers/bin" ]; then
 		"$(dirname "$0")/debian-programs.sh" sid "$peers" \
