@@ -39,7 +39,11 @@ func TestReload(t *testing.T) {
 		t.Error("the log of a single cluster has the field cluster")
 	}
 
-	for range 2 { // the second time, the cluster finds its old data directory
+	rounds := 2 // the second time, the cluster finds its old data directory
+	if testing.Short() {
+		rounds = 1
+	}
+	for range rounds {
 		must(t, compare("reload", f.reload(both(""), 0), 0, 0, `clusters\[billing\] added`))
 		conn, err := f.connect(t.Context(), "billing") // no retry: the cluster must work when the reload returns
 		must(t, err)

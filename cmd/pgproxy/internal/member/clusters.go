@@ -90,7 +90,7 @@ func (c *clusterChange) include(name string, now *activeConfig) error {
 		c.entries, c.reloads, c.removed = append(c.entries, e), append(c.reloads, use), slices.Delete(c.removed, i, i+1)
 		return err
 	}
-	s, err := c.set.newStack(name, now, time.Now())
+	s, err := c.set.newStack(now, stackDeps{name: name, began: time.Now(), byReload: c.set.entries.Load() != nil})
 	e := &clusterEntry{name: name, stopped: make(chan struct{})}
 	e.listed, e.remove = context.WithCancel(context.Background())
 	e.stack.Store(s)
@@ -134,11 +134,10 @@ func (c *clusterChange) finish() {
 	}
 }
 
-// newStack constructs a stack for an entry. began is the time since which the cluster has been unable to serve
-// clients.
-func (c *clusterSet) newStack(name string, cfg *activeConfig, began time.Time) (*stack, error) {
-	m := c.member
-	deps := stackDeps{name: name, began: began, log: m.log.With("cluster", name), host: noHost{}}
+// newStack constructs a stack for an entry. The caller sets name, began and byReload in deps.
+func (c *clusterSet) newStack(cfg *activeConfig, deps stackDeps) (*stack, error) {
+	m, name := c.member, deps.name
+	deps.log, deps.host = m.log.With("cluster", name), noHost{}
 	deps.newUpstream = func(cfg proxy.Config, deps proxy.Deps) (*proxy.Upstream, error) {
 		return m.proxyServer.AddCluster(name, cfg, deps)
 	}
@@ -237,7 +236,7 @@ func (c *clusterSet) replace(e *clusterEntry) error {
 	c.reconfiguring.Lock()
 	defer c.reconfiguring.Unlock()
 	failed := e.stack.Load()
-	s, err := c.newStack(e.name, failed.running.Load(), failed.leaseEnd())
+	s, err := c.newStack(failed.running.Load(), stackDeps{name: e.name, began: failed.leaseEnd()})
 	if err != nil {
 		return err
 	}

@@ -11,10 +11,15 @@ import (
 	"github.com/pgproxy/pgproxy/internal/outcome"
 )
 
-// newWriteWatcher returns the component that observes whether clients can write, or nil on a witness.
-func (s *stack) newWriteWatcher() *outcome.Watcher {
+// newWriteWatcher returns the component that observes whether clients can write, or nil on a witness. For
+// byReload, see stackDeps.
+func (s *stack) newWriteWatcher(byReload bool) *outcome.Watcher {
 	if s.cfg.Witness() {
 		return nil
+	}
+	var lastWorked time.Time
+	if !byReload {
+		lastWorked = s.watchdog.LastMajority()
 	}
 	return outcome.New(outcome.Deps{
 		State: s.watchdog.State, Traffic: s.upstream.Traffic, Suspect: s.suspectsWrites, Probe: s.upstream.ProbeWrite,
@@ -22,7 +27,7 @@ func (s *stack) newWriteWatcher() *outcome.Watcher {
 			return time.Now().Before(s.watchdog.LeaseEnd()), s.lease().Left(primary) > 0
 		},
 		Responds: func(primary string) bool { return s.monitor.Observations()[primary].Alive },
-		Changed:  s.watchdog.Nudge, LastWorked: s.watchdog.LastMajority(), Logger: s.log,
+		Changed:  s.watchdog.Nudge, LastWorked: lastWorked, Logger: s.log,
 	})
 }
 

@@ -86,11 +86,13 @@ type host interface {
 // stackDeps holds what differs between the stacks, other than their configuration.
 type stackDeps struct {
 	name     string
-	began    time.Time
+	began    time.Time // see stack.began
 	log      *slog.Logger
 	host     host
 	identity *identity.Identity // nil without a watchdog section
 	secret   []byte             // see proxy.Deps.ClusterSecret; nil without a watchdog section
+	// byReload is true if a reload adds the cluster. The time since an earlier reload removed it was then no outage.
+	byReload bool
 	// newUpstream creates the proxy's handle for the cluster.
 	newUpstream func(proxy.Config, proxy.Deps) (*proxy.Upstream, error)
 }
@@ -118,7 +120,7 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 	if s.upstream, err = s.newUpstream(deps); err != nil {
 		return nil, err
 	}
-	s.writes = s.newWriteWatcher()
+	s.writes = s.newWriteWatcher(deps.byReload)
 	full := s.operatorDeps()
 	s.public = full.Public()
 	return s, nil

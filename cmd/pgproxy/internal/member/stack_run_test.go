@@ -24,6 +24,7 @@ func TestDeadClustersDoNotDelayTheStart(t *testing.T) {
 health: {timeout: 1m}
 clusters:
   - {name: silent, backends: [{name: h1, address: %[1]q}]}
+  - {name: patroni, failover: {mode: patroni, patroni: {urls: ["http://%[1]s"]}}}
   - {name: damaged, backends: [{name: h1, address: %[1]q}]}
 `, silent.Addr())})
 	damaged := filepath.Join(dir, "data/clusters/damaged")
