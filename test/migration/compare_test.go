@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 // transport is the way by which a client reaches a proxy.
@@ -229,6 +231,11 @@ func (s *stage) gather(ctx context.Context, wg *sync.WaitGroup, p proxy, c clien
 // compareCrowds checks that both proxies serve the same number of equal clients at once. Clients in a
 // transaction show the number of server connections, and idle clients show the pool mode.
 func (x comparison) compareCrowds(t *testing.T, c client) {
+	// Idle connections of earlier clients count toward PgBouncer's max_user_connections, and it does not close
+	// them for a forced user.
+	for _, server := range []*pgtest.Server{x.strict, x.trusting} {
+		check(t, server.Exec(t.Context(), "postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename IN ('service', 'anna')"))
+	}
 	// The counts only rise, so a slow machine can delay their agreement but not prevent it.
 	const steady = 300 * time.Millisecond
 	for _, begin := range []string{"BEGIN; ", ""} {
