@@ -16,7 +16,7 @@ import (
 )
 
 // TestFiftyIdleClusters checks the memory and the CPU time of a pgproxy with 50 clusters of two servers, each
-// with an idle client. All entries name the same servers, which makes no difference to pgproxy.
+// with an idle client. All entries name the same servers, so they share one catalog.
 func TestFiftyIdleClusters(t *testing.T) {
 	pgtest.Long(t)
 	const (
