@@ -54,6 +54,23 @@ func (p *Pool) KeepRoom(backend string, slots, free int) {
 	})
 }
 
+// Starved reports whether clients are waiting because the backend has no free connection slot, while the pool has
+// no connection there that could become free.
+func (p *Pool) Starved(backend string) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	bp := p.mu.byName[backend]
+	if bp == nil || len(bp.conns) > 0 {
+		return false
+	}
+	for _, up := range bp.queues {
+		if r := up.refusal; r != nil && r.scope == limitServer {
+			return true
+		}
+	}
+	return false
+}
+
 // unused returns the connection to close first among those that have been idle for at least age and are not
 // required by pool.min. It returns nil if there is none.
 func (bp *backendPool) unused(now time.Time, age time.Duration) *BackendConn {

@@ -4,6 +4,8 @@ import (
 	"strconv"
 	"testing"
 
+	"github.com/jackc/pgx/v5/pgconn"
+
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -60,4 +62,27 @@ func TestOneConnectionWithoutClients(t *testing.T) {
 		value(t, conn, "SELECT abs(a) FROM t")
 		return value(t, conn, "SHOW pgproxy_route") != "primary"
 	})
+}
+
+// TestLastSlotGoesToClient checks that a client is served if the primary has only one free slot, which pgproxy's own
+// connections take first.
+func TestLastSlotGoesToClient(t *testing.T) {
+	t.Parallel()
+	c := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_connections": "12"}})
+	p := proxytest.StartWith(t, binary, c, proxytest.Options{Watched: true, Sections: "pool: {mode: transaction, wait: 1m}\n"})
+	var others []*pgconn.PgConn
+	await(t, "other clients and the health check fill the primary", func() bool {
+		if conn, err := dial(t, c.Primary().Port, "127.0.0.1", ""); err == nil {
+			others = append(others, conn)
+		}
+		return len(others) > 0 && value(t, others[0], `SELECT count(*) FILTER (WHERE usename = current_user) + 1 =
+			current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int FROM pg_stat_activity`) == "t"
+	})
+	must(t, others[0].Close(t.Context()))
+	await(t, "the slot is free", func() bool {
+		return value(t, others[1], "SELECT count(*) FROM pg_stat_activity WHERE usename = current_user") == strconv.Itoa(len(others)-1)
+	})
+	conn := connect(t, p.Port, "127.0.0.1", "")
+	value(t, conn, "CREATE TABLE t (n int)")
+	value(t, conn, "INSERT INTO t VALUES (abs(1))")
 }

@@ -18,8 +18,8 @@ const (
 // clients, only the health checks keep a connection, so many pgproxies can share the same servers.
 //
 // While there are clients, only the schema watches of databases without any are closed. The other connections
-// are kept, because a full server would refuse to open them again. Nothing is closed while pool.min keeps
-// connections ready, because on a full server those would be closed to make room for pgproxy's own.
+// are kept, because a full server would refuse to open them again. Unused connections also stay open while
+// pool.min keeps connections ready, because on a full server those would be closed to make room for pgproxy's own.
 func (c *Cluster) closeIdle(ctx context.Context) {
 	tick := time.NewTicker(idleCheckInterval)
 	defer tick.Stop()
@@ -29,20 +29,34 @@ func (c *Cluster) closeIdle(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		if c.Pools.KeepsMin() {
-			continue
+		primary := c.State().Primary
+		switch o := c.Observations()[primary]; {
+		case c.Pools.Starved(primary):
+			// pgproxy's own connections may have taken the last slots, and are of no use without a pooled one.
+			c.SchemaWatch.Suspend()
+			c.closeLookups(0)
+		case c.Pools.KeepsMin():
+		case o.Slots > 0 && o.FreeSlots <= o.Slots/10:
+			c.closeUnused(keepIdleCrowded)
+		default:
+			c.closeUnused(keepIdle)
 		}
-		unused := keepIdle
-		if o := c.Observations()[c.State().Primary]; o.Slots > 0 && o.FreeSlots <= o.Slots/10 {
-			unused = keepIdleCrowded
-		}
-		c.SchemaWatch.CloseIdle(unused)
-		if c.Catalogs.Idle(unused) {
-			c.Connector.CloseIdle(unused)
-			c.Cancels.CloseIdle()
-			if c.Sampler != nil { // a Server that sends no reads to standbys needs none
-				c.Sampler.CloseIdle(unused)
-			}
-		}
+	}
+}
+
+// closeUnused closes the connections that no client has needed for the given time.
+func (c *Cluster) closeUnused(unused time.Duration) {
+	c.SchemaWatch.CloseIdle(unused)
+	if c.Catalogs.Idle(unused) {
+		c.closeLookups(unused)
+	}
+}
+
+// closeLookups closes the connections for lookups, checks and WAL positions that have been idle for the given time.
+func (c *Cluster) closeLookups(unused time.Duration) {
+	c.Connector.CloseIdle(unused)
+	c.Cancels.CloseIdle()
+	if c.Sampler != nil { // a Server that sends no reads to standbys needs none
+		c.Sampler.CloseIdle(unused)
 	}
 }
