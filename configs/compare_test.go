@@ -40,7 +40,7 @@ var atOnce = strings.Fields(`
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
 	clusters[].max_clients unrouted
 	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
-	routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
+	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
 	log.level log.connections`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a

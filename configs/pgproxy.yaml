@@ -410,6 +410,9 @@ hold:
     # The server name that the client sends with TLS, as such a regular expression. Case is ignored.
     # Empty also matches clients that send none.
     #server_name: ""
+    # If true, the clients are refused, as with `unrouted: refuse`. The following keys must then be
+    # omitted.
+    #refuse: false
     # The name of an entry of `clusters`. Empty means `main`.
     #cluster: ""
     # The name of the database on the servers. Empty keeps the name that the client asked for.

@@ -33,7 +33,11 @@ func (v validator) routes() {
 		} else {
 			earlier[[3]string{r.Database, r.User, r.ServerName}] = path
 		}
-		v.destination(path, r)
+		if !r.Refuse {
+			v.destination(path, r)
+		} else if *r != (proxy.RouteConfig{Database: r.Database, User: r.User, ServerName: r.ServerName, Refuse: true}) {
+			v.fault(path+".refuse", "allows only the keys database, user and server_name beside it")
+		}
 	}
 }
 

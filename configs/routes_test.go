@@ -12,6 +12,7 @@ func TestRouteErrorsNameThePlace(t *testing.T) {
 		"routes: [{database: '('}]\n" + main:                           "1:11: routes[0].database: ",
 		"routes: [{role: app}]\n" + main:                               "1:11: routes[0].role: needs user",
 		"routes: [{password_file: p}]\n" + main:                        "1:11: routes[0].password_file: needs role",
+		"routes: [{refuse: true, dbname: a}]\n" + main:                 "1:11: routes[0].refuse: allows only the keys",
 		"routes: [{cluster: x}]\n" + main:                              `1:11: routes[0].cluster: clusters has no entry with the name "x"`,
 		"routes: [{database: a}]\n" + other:                            "1:10: routes[0].cluster: must name an entry of clusters",
 		"routes: [{dbname: " + strings.Repeat("x", 64) + "}]\n" + main: "1:11: routes[0].dbname: want a name of at most 63 bytes",

@@ -147,17 +147,17 @@ func (u *Upstream) loginsStuck() bool {
 // poolFor returns the pool settings of a route to this cluster.
 func (u *Upstream) poolFor(r *route.Route) pool.Config { return u.cfg.Load().Pool.For(r.Pool) }
 
-// noRoute returns the error for an authenticated client that no route matches.
+// noRoute returns the error for an authenticated client that the routes refuse.
 func noRoute(l route.Login) error {
 	return &pgError{
 		Code:    pgerrcode.InvalidCatalogName,
 		Message: fmt.Sprintf("pgproxy: no route for database %q and user %q", l.Database, l.User),
-		Hint:    "Add an entry to routes in pgproxy.yaml.",
+		Hint:    "See routes in pgproxy.yaml.",
 	}
 }
 
 // closedGate is the admission.Gate for a client that no cluster could authenticate. It runs a SCRAM exchange that
-// ends like one with a wrong password, so that the client cannot tell which routes exist.
+// ends like one with a wrong password, so that the error does not reveal which routes exist.
 type closedGate struct{ auth *auth.Authenticator }
 
 func newClosedGate(secret []byte) (closedGate, error) {

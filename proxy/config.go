@@ -143,6 +143,9 @@ type RouteConfig struct {
 	User       string `yaml:"user"`
 	ServerName string `yaml:"server_name"`
 
+	// Refuse is true if the matching clients are refused. The following fields are then unused.
+	Refuse bool `yaml:"refuse"`
+
 	Cluster      string           `yaml:"cluster"`       // empty means MainCluster
 	DBName       string           `yaml:"dbname"`        // name of the database on the servers; empty keeps the client's
 	Role         string           `yaml:"role"`          // role on the servers; empty keeps the client's

@@ -122,6 +122,7 @@ func loadRoutes(cfg *Config) (*routes, error) {
 		all[i] = &route.Route{
 			Match:       route.Login{Database: r.Database, User: r.User, ServerName: r.ServerName},
 			Destination: route.Destination{Cluster: cmp.Or(r.Cluster, MainCluster), DBName: r.DBName, Role: r.Role, ReadOnly: r.ReadOnly},
+			Refuse:      r.Refuse,
 			Pool:        r.Pool,
 		}
 		if r.PasswordFile != "" {

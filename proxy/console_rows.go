@@ -335,7 +335,7 @@ func (s *Server) consoleDatabases() (rows [][]any) {
 	}
 	// List the names that routes define, and then the other databases in use.
 	for _, r := range s.routes.Load().table.All() {
-		if alias, ok := r.Alias(); ok {
+		if alias, ok := r.Alias(); ok && !r.Refuse {
 			if u := s.upstreamNamed(r.Cluster); u != nil {
 				add(u, u.consoleName(alias), cmp.Or(r.DBName, alias), r)
 			}

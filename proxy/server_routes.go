@@ -25,10 +25,14 @@ var mainRoute = &route.Route{Destination: route.Destination{Cluster: MainCluster
 
 // find returns the route of a login, or nil if the login is refused.
 func (r *routes) find(l route.Login) *route.Route {
-	if found := r.table.Find(l); found != nil || r.refusesUnrouted {
+	switch found := r.table.Find(l); {
+	case found == nil && !r.refusesUnrouted:
+		return mainRoute
+	case found == nil || found.Refuse:
+		return nil
+	default:
 		return found
 	}
-	return mainRoute
 }
 
 // destinationOf returns the destination of a login on route r, with the client's names filled in. It returns the

@@ -18,8 +18,7 @@ type aliases struct {
 	general []int            // indexes of the rules with all or sameuser
 	// sameUser is true if a rule compares the database with the user name, so that every alias matters.
 	sameUser bool
-	refuses  bool // true if a route must refuse some users
-	work     int  // number of rules examined
+	work     int // number of rules examined
 }
 
 // maxAliasWork limits the time that the translation takes.
@@ -147,7 +146,7 @@ func (a *aliases) merge(entries []*database) []hbaRule {
 		if slices.Contains(refused[i], "") {
 			allowed = setOf(admitted[i])
 		}
-		db.admits, a.refuses = db.admits.intersect(allowed), a.refuses || !allowed.finite && len(allowed.names) > 0
+		db.admits = db.admits.intersect(allowed)
 	}
 	return out
 }

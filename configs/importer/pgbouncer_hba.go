@@ -162,11 +162,7 @@ func (b *bouncer) writeHBA(rules []hbaRule) {
 	names := newAliases(b, rules)
 	files := make(map[string]string) // file names by content
 	for _, c := range b.clusters {
-		own := names.rulesFor(c)
-		if b.fallback != nil || names.refuses {
-			own = append(everywhere(only(refusedDatabase), anyName, reject), own...)
-		}
-		text := b.hbaText(own)
+		text := b.hbaText(names.rulesFor(c))
 		if files[text] == "" {
 			if files[text] = "hba-" + c.name + ".conf"; c.name == mainCluster {
 				files[text] = hbaFile

@@ -11,9 +11,6 @@ import (
 const (
 	maxPoolSize = 100_000 // the largest pool.size
 	maxRoutes   = 50_000
-	// refusedDatabase is the name on the servers for clients that must not reach the wildcard's route. The HBA
-	// rules reject it.
-	refusedDatabase = "refused_by_import"
 	// anyUser is the pattern for all users. Unlike .*, it needs no quotes in YAML.
 	anyUser = ".+"
 )
@@ -177,7 +174,7 @@ func (r *router) add(db *database, users userSet, pool poolSettings) string {
 	if !users.finite {
 		users.names = nil
 	}
-	item := r.match(db, users.names, "")
+	item := r.match(db, users.names)
 	if db.cluster.name != mainCluster {
 		r.doc.set(item+"cluster", db.cluster.name, setting{}, "")
 	}
@@ -200,18 +197,17 @@ func (r *router) add(db *database, users userSet, pool poolSettings) string {
 
 // refuse writes a route that refuses the given users, or all users if there are none.
 func (r *router) refuse(db *database, users []string) {
-	item := r.match(db, users, "the HBA rules reject these clients")
-	r.doc.set(item+"dbname", refusedDatabase, setting{}, "")
+	r.doc.set(r.match(db, users)+"refuse", true, setting{}, "")
 }
 
 // match begins a route for the given users, or for all users if there are none. It returns the prefix of the
 // route's keys.
-func (r *router) match(db *database, users []string, comment string) string {
+func (r *router) match(db *database, users []string) string {
 	item, pattern := fmt.Sprintf("routes[%d].", r.count), regexp.QuoteMeta(db.name)
 	if r.count++; db.name == wildcard {
 		pattern = ".*"
 	}
-	r.doc.set(item+"database", pattern, setting{}, comment)
+	r.doc.set(item+"database", pattern, setting{}, "")
 	if len(users) > 0 {
 		users = slices.Clone(users)
 		for i, name := range users {

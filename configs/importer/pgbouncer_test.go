@@ -47,7 +47,7 @@ func TestPgBouncerConversion(t *testing.T) {
 		},
 		{
 			"auth_user for the wildcard only", "a =\n* = auth_user=anna",
-			[]string{`- {database: a, user: "anna|bert"}`, "- {database: a, dbname: refused_by_import}", `- {database: ".*"}`},
+			[]string{`- {database: a, user: "anna|bert"}`, "- {database: a, refuse: true}", `- {database: ".*"}`},
 			"",
 		},
 		{"password of a forced user", "a = user=x password=y", []string{"- {database: a, user: .+, role: x, password_file: role1.password}"}, ""},

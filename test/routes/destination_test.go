@@ -79,6 +79,7 @@ routes:
   - {database: gone, dbname: missing}
   - {database: orphan, user: anna, dbname: app, role: missing}
   - {database: stale, user: anna, dbname: app, role: reporter, password_file: %q}
+  - {database: app, user: reporter, refuse: true}
   - {database: "ap+"}
 `, secretFile(t, "host other bert all reject\nhost all all all scram-sha-256"), secretFile(t, "wrong")),
 	})
@@ -94,6 +95,7 @@ routes:
 		{database: "stale", user: "anna", want: "28P01"},
 		// The errors must not tell a database without a route from one that does not exist.
 		{database: "postgres", user: "anna", want: "no route"},
+		{database: "app", user: "reporter", want: "no route"},
 		{database: "missing", user: "anna", want: "no route"},
 		{database: "postgres", user: "anna", password: "wrong", want: "28P01"},
 		{database: "pgbouncer", user: "anna", want: "no route"},

@@ -27,6 +27,8 @@ type Destination struct {
 type Route struct {
 	// Match holds regular expressions for whole names. An empty one matches every name.
 	Match Login
+	// Refuse is true if the clients are refused. The route then has no destination.
+	Refuse bool
 	Destination
 	Password *auth.Credential // password of Role; nil if the route has none
 	Pool     pool.RouteConfig
