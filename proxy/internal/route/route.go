@@ -42,6 +42,9 @@ type Route struct {
 func (r *Route) Alias() (name string, ok bool) { return r.database.literal, r.database.literal != "" }
 
 func (r *Route) matches(l Login) bool {
+	if l.Database == "" && r.Match.Database != "" {
+		return false // physical replication copies the whole cluster, so a pattern such as .* must not admit it
+	}
 	return r.database.matches(l.Database) && r.user.matches(l.User) && r.serverName.matches(l.ServerName)
 }
 

@@ -32,7 +32,9 @@ func TestFindReturnsTheFirstMatch(t *testing.T) {
 		}
 		for _, l := range rapid.SliceOfN(logins(names), 10, 10).Draw(t, "logins") {
 			want := slices.IndexFunc(routes, func(r *Route) bool {
-				return matches("", r.Match.Database, l.Database) && matches("", r.Match.User, l.User) && matches("i", r.Match.ServerName, l.ServerName)
+				physicalReplication := l.Database == ""
+				return (!physicalReplication || r.Match.Database == "") &&
+					matches("", r.Match.Database, l.Database) && matches("", r.Match.User, l.User) && matches("i", r.Match.ServerName, l.ServerName)
 			})
 			if got := slices.Index(routes, table.Find(l)); got != want {
 				t.Fatalf("%q matches route %d, want %d", l, got, want)
