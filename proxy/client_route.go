@@ -33,6 +33,12 @@ func (s *Server) routeClient(c *admission.ClientInfo) (admission.Gate, error) {
 	g := &gate{requested: route.Login{Database: c.Database, User: c.User, ServerName: c.ServerName}}
 	g.route, c.Route = s.routes.Load().find(g.requested), g
 	name := auth.AccountName{User: c.User, Database: c.Database}
+	if g.route != nil && name.Database == consoleDatabase {
+		// The console shows all clusters, so a client must not choose by its route which one checks the password.
+		if u := s.upstreamForUnrouted(name); u != nil && u.entersConsole(name) && u.name != g.route.Cluster {
+			g.route = nil
+		}
+	}
 	if g.route != nil {
 		if len(s.upstreams()) > 1 {
 			c.Cluster = g.route.Cluster

@@ -25,7 +25,7 @@ func TestOperatorSeesEveryCluster(t *testing.T) {
 	}
 	f := newLocalFront(t)
 	f.write("data/clusters/damaged/raft.db", strings.Repeat("not a database", 10_000))
-	f.start(exec.CommandContext, sections(shop, down, damaged)+"routes: ["+route("shop")+", "+route("damaged")+"]\n")
+	f.start(exec.CommandContext, sections(shop, down, damaged)+"routes: ["+route("shop")+", "+route("damaged")+", {user: "+pgtest.AppUser+", cluster: down}]\n")
 	expectServer(t, f.session("shop"), servers.Primary())
 
 	if _, err := f.connect(t.Context(), "damaged"); err == nil || !strings.Contains(err.Error(), "57P03") {
@@ -52,7 +52,7 @@ func TestOperatorSeesEveryCluster(t *testing.T) {
 	must(t, compare("the log", f.Log(), 0, 0, `level=ERROR .* cluster=damaged `))
 	must(t, compare("the log", f.Log(), 0, 0, `"client refused" .* cluster=damaged `))
 
-	console := f.session("pgbouncer") // down comes before shop, but cannot check the password
+	console := f.session("pgbouncer") // down comes before shop and has a matching route, but must not check the password
 	if got := mustQuery(t, console, "SHOW POOLS"); got != "shop/"+pgtest.AppDatabase {
 		t.Errorf("the first pool in the console is %q", got)
 	}
