@@ -53,10 +53,11 @@ func (c *Config) readAddress(by *client) *ReadAddress {
 	return &c.ReadAddresses[i]
 }
 
-// standbysOnly reports whether the port or address of a read-only client forbids falling back to the primary.
+// standbysOnly reports whether the port, address or route of a read-only client forbids falling back to the
+// primary.
 func (c *Config) standbysOnly(by *client) bool {
 	address := c.readAddress(by)
-	return address != nil && address.StandbysOnly || by.byReadOnlyPort && c.Listen.ReadOnlyFallback == FallbackNone
+	return address != nil && address.StandbysOnly || (by.byReadOnlyPort || by.currentRoute().ReadOnly) && c.Listen.ReadOnlyFallback == FallbackNone
 }
 
 // readOnlyServer chooses the server for a read-only session. It returns nil if none is available. s.mu must

@@ -2,6 +2,7 @@ package admission
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -336,7 +337,7 @@ func (x *exchange) proceed(ctx context.Context) (need, error) {
 		x.Credential, x.Method = x.step.Done, x.auth.Rule.Method
 		if x.access != nil && x.Replication != pgwire.ReplicationPhysical {
 			x.Console = x.access.Entry == auth.EntryNoDatabase && x.gate.EntersConsole(x.account())
-			if err := x.access.OnServers().LoginError(x.Database); err != nil && !x.Console {
+			if err := cmp.Or(x.access.FixedRoleError(), x.access.OnServers().LoginError(x.Database)); err != nil && !x.Console {
 				x.Unsent = pgwire.AppendAuthentication(x.Unsent, pgwire.AuthOK, nil)
 				return needBytes, err
 			}

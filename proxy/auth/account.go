@@ -87,6 +87,18 @@ func (a *Access) Present() Present {
 // Admits reports whether PostgreSQL would allow this role to log in to this database.
 func (a *Access) Admits() bool { return a.Known() && a.CanLogin && a.Entry == EntryAllowed }
 
+// FixedRoleError returns the error that PostgreSQL would send if the fixed role of the client's route has NOLOGIN,
+// and otherwise nil. Pooled connections of that role would still accept the client.
+func (a *Access) FixedRoleError() error {
+	if a.As == nil || !a.As.Known() || a.As.CanLogin {
+		return nil
+	}
+	return &Error{
+		Code: pgerrcode.InvalidAuthorizationSpecification, Message: fmt.Sprintf("role \"%s\" is not permitted to log in", a.As.User),
+		Routine: "InitializeSessionUserId",
+	}
+}
+
 // consoleHints maps the database names under which clients expect an admin console to a hint for the "does
 // not exist" error.
 var consoleHints = map[string]string{

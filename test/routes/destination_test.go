@@ -130,3 +130,22 @@ routes: [{database: jobs, user: anna, dbname: app, role: reporter, password_file
 	p.want(p.connect("app", "bert"), "NOTIFY work", "")
 	must(t, listener.WaitForNotification(t.Context()))
 }
+
+// TestRefusalsWithOpenPool checks two refusals that a connection to the primary must not override.
+func TestRefusalsWithOpenPool(t *testing.T) {
+	p := start(t, 0, proxytest.Options{Listen: "tls: {mode: disable}, drain: 1s, read_only_fallback: none", Sections: fmt.Sprintf(`hold: {timeout: 300ms}
+routes:
+  - {database: reports, dbname: app, read_only: true}
+  - {database: jobs, user: anna, dbname: app, role: reporter, password_file: %q, pool: {mode: transaction}}
+`, secretFile(t, pgtest.Password("reporter")))})
+	if _, err := p.dial("reports", "anna", ""); code(err) != "57P03" {
+		t.Errorf("a read-only route without a standby or a fallback: %v, want 57P03", err)
+	}
+
+	p.want(p.connect("jobs", "anna"), "SELECT session_user", "reporter")
+	must(t, p.pg.Primary().Exec(t.Context(), "postgres", "ALTER ROLE reporter NOLOGIN"))
+	must(t, p.pg.Primary().Exec(t.Context(), "postgres", "SELECT pg_sleep(0.2)")) // logins may use role data of this age
+	if _, err := p.dial("jobs", "anna", ""); code(err) != "28000" {
+		t.Errorf("a fixed role with NOLOGIN: %v, want 28000", err)
+	}
+}
