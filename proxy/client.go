@@ -61,6 +61,9 @@ type client struct {
 	}
 }
 
+// inBoundedSession reports whether the client logged in to a session pool with pool.bounded.
+func (c *client) inBoundedSession() bool { return c.startsDetached && !c.transactionMode }
+
 // addHost appends the client's IP address to its application_name. It leaves replication clients alone,
 // because the primary identifies synchronous standbys by that name.
 func (c *client) addHost() {

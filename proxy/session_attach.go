@@ -7,6 +7,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -264,6 +265,11 @@ func (s *clientSession) acquireStandby(ctx context.Context, backend string) (*po
 	b := s.cluster.State().UpStandby(backend)
 	if b == nil {
 		return nil, pool.ErrRetryable
+	}
+	// In a bounded session pool, room appears only when a client disconnects. That client may itself be waiting for
+	// this session's connection to the primary, so read from the primary instead of waiting.
+	if r := s.cluster.Routing.Load(); s.client.inBoundedSession() && r != nil && r.Primary == upstream.PrimaryOpen {
+		return s.cluster.Pools.AcquireUnlessFull(ctx, *b, s.client.request())
 	}
 	return s.cluster.Pools.Acquire(ctx, *b, s.client.request())
 }

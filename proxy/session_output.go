@@ -79,6 +79,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 		s.mu.core.Shutdown(errRouteChanged.Encode(pgwire.SeverityFatal))
 	}
 	s.applyPrimaryBlock()
+	s.releasePromotedStandby()
 	// Call the state machine's Settle method before collecting the output, because it may produce a query
 	// that has to be sent before a connection is released.
 	s.mu.core.Settle()

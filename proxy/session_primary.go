@@ -65,6 +65,15 @@ func (s *clientSession) applyPrimaryBlock() {
 	}
 }
 
+// releasePromotedStandby releases the standby connection of a bounded session if that server has become the
+// primary. The connection counts toward the pool's size there, and would leave no room for writes. s.mu must be
+// held.
+func (s *clientSession) releasePromotedStandby() {
+	if sv := s.mu.servers[session.Standby]; sv != nil && s.client.inBoundedSession() && sv.serverConn.Backend == s.cluster.State().Primary {
+		s.mu.core.ReleaseStandby()
+	}
+}
+
 // limitQueuedWait starts or stops the timer that fails statements after they have waited hold.timeout for a
 // paused or draining primary. It covers statements that wait inside the session, for example because the
 // session is pinned to its connection. Those that wait in the pool are timed by the pool. s.mu must be held.

@@ -1,16 +1,17 @@
 package proxy
 
-// primaryPause holds the reasons why sessions must not start new work on the primary.
+// primaryPause holds the primary's name, and the reasons why sessions must not start new work there.
 type primaryPause struct {
-	drain  uint64 // ID of the switchover that is draining the primary; 0 if none
-	paused bool
+	primary string
+	drain   uint64 // ID of the switchover that is draining the primary; 0 if none
+	paused  bool
 }
 
 // announcePause makes all sessions recheck the cluster state when a pause or a switchover drain starts or
-// ends. before is the result of the previous call.
+// ends, and when the primary changes. before is the result of the previous call.
 func (u *Upstream) announcePause(before primaryPause) primaryPause {
 	state := u.cluster.State()
-	now := primaryPause{paused: state.Paused != nil}
+	now := primaryPause{primary: state.Primary, paused: state.Paused != nil}
 	if o := drainingSwitchover(state); o != nil {
 		now.drain = o.ID
 	}

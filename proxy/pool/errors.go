@@ -25,6 +25,8 @@ var (
 	errDraining = fmt.Errorf("the primary is paused or being replaced: %w", ErrRetryable)
 	// errBackoff means that the primary is currently not accepting logins.
 	errBackoff = fmt.Errorf("a recent login on the primary failed: %w", ErrRetryable)
+	// errFull means that the limits allow no further connection, and the request does not want to wait.
+	errFull = fmt.Errorf("the pool is full: %w", ErrRetryable)
 	// ErrNoLease means that this member holds no lease and so may not use the primary.
 	ErrNoLease = fmt.Errorf("this member holds no lease on the primary: %w", ErrRetryable)
 )

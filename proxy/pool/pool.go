@@ -162,6 +162,13 @@ func (p *Pool) AcquireFirst(ctx context.Context, b cluster.Backend, r *Request) 
 	return w.Wait(ctx)
 }
 
+// AcquireUnlessFull is like Acquire, but fails with ErrRetryable instead of waiting for room under the limits.
+func (p *Pool) AcquireUnlessFull(ctx context.Context, b cluster.Backend, r *Request) (*LeasedConn, error) {
+	w := p.waiterFor(b, r)
+	w.unlessFull = true
+	return w.Wait(ctx)
+}
+
 // waitAndConnect waits until w is given an idle connection or permission to open one, and returns that
 // connection checked out. It waits again if the connection turns out to be unusable.
 func (p *Pool) waitAndConnect(ctx context.Context, w *Waiter) (*LeasedConn, error) {

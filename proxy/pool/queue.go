@@ -40,7 +40,12 @@ func (p *Pool) join(w *Waiter) ([]*BackendConn, error) {
 		return nil, fmt.Errorf("connect to backend %q: %w", w.backend.Name, err)
 	}
 	bp.enqueue(w)
-	return bp.dispatch(), nil
+	out := bp.dispatch()
+	if w.unlessFull && w.state == awaitsConn {
+		bp.dequeue(w)
+		return out, fmt.Errorf("connect to backend %q: %w", w.backend.Name, errFull)
+	}
+	return out, nil
 }
 
 // enqueue inserts w into the queue of its user pool, in order of arrival.

@@ -27,6 +27,8 @@ type Waiter struct {
 	// timer enforces the deadline if no goroutine is blocked on the waiter. It is guarded by Pool.mu.
 	timer *time.Timer
 	seq   uint64 // position in the order of arrival, or 0 if unassigned; kept when the request waits again
+	// unlessFull is true if the request fails instead of entering the state awaitsConn.
+	unlessFull bool
 
 	// The following fields are guarded by Pool.mu while the request is waiting. After it has been served,
 	// they belong to the caller.

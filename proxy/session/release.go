@@ -7,6 +7,13 @@ func (c *Core) Leave(slot Slot) Detachment {
 	return Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
 }
 
+// ReleaseStandby releases the session's standby connection, unless the session is using it.
+func (c *Core) ReleaseStandby() {
+	if c.phase == sessionOpen && c.releasable(Standby) {
+		c.releaseConn(Standby)
+	}
+}
+
 // releaseState returns whether the connection in slot can return to the pool, and in what state.
 func (x *exchange) releaseState(slot Slot, clientLeft bool) ReleaseState {
 	s := x.server[slot]

@@ -1,8 +1,10 @@
 package routes
 
 import (
+	"context"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -89,4 +91,36 @@ func TestReloadChangesPoolMode(t *testing.T) {
 			t.Errorf("after %s: two sessions share a connection in session mode", sections)
 		}
 	}
+}
+
+// TestBoundedSessionPoolWithStandby checks that connections to a standby never keep a client from working.
+func TestBoundedSessionPoolWithStandby(t *testing.T) {
+	p := start(t, 1, proxytest.Options{Sections: "pool: {wait: 1m}\nroutes: [{database: app, user: anna, pool: {size: 1, bounded: true}}]\n"})
+	const write, read = "INSERT INTO t VALUES (1)", "SELECT pg_is_in_recovery()"
+	must(t, p.pg.WaitForCatchup(t.Context()))
+	reader, writer := p.connect("app", "anna"), p.connect("app", "anna")
+	p.want(reader, "/* pgproxy: standby */ "+read, "t")
+	p.want(writer, write, "")
+	must(t, p.pg.WaitForCatchup(t.Context()))
+
+	// The reader fills the standby's pool, so the writer reads from the primary without waiting.
+	soon, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	if _, err := writer.Exec(soon, "/* pgproxy: standby */ "+read).ReadAll(); err != nil {
+		t.Errorf("the read of a client that has the primary's connection: %v", err)
+	}
+	_ = writer.Close(t.Context())
+
+	// After a promotion, the idle reader's connection must not fill the pool of the new primary.
+	standby := p.pg.Standbys()[0]
+	must(t, p.pg.Primary().Kill(t.Context()))
+	must(t, p.pg.Promote(t.Context(), standby.Name))
+	p.await("pgproxy follows the promotion", func() bool {
+		conn, err := p.dial("app", "bert", "")
+		return err == nil && p.run(conn, write) == ""
+	})
+	writer = p.connect("app", "anna")
+	p.want(writer, write, "")
+	must(t, writer.Close(t.Context()))
+	p.want(reader, write, "")
 }
