@@ -65,6 +65,19 @@ func (c *Conn) PID() int { return int(c.pg.PID()) }
 // RemoteAddr returns the address of the server.
 func (c *Conn) RemoteAddr() net.Addr { return c.raw.RemoteAddr() }
 
+// Movable is implemented by a connection whose address was looked up in DNS.
+type Movable interface {
+	// Moved reports whether the host name no longer resolves to the connection's address. It does not wait long
+	// for the name server, and returns false without an answer.
+	Moved(ctx context.Context) bool
+}
+
+// Moved reports whether a new connection would go to another address than this one did.
+func (c *Conn) Moved(ctx context.Context) bool {
+	m, ok := c.raw.(Movable)
+	return ok && m.Moved(ctx)
+}
+
 // Ended reports whether the connection has been closed or lost.
 func (c *Conn) Ended() bool {
 	select {

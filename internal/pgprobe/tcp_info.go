@@ -11,7 +11,7 @@ import (
 // (tcp(7), TCP_INFO). A live kernel acknowledges data within a round trip, even if the receiving process is
 // stopped. known is false if the information is unavailable, as for a Unix socket.
 func unacknowledged(raw net.Conn) (pending, known bool) {
-	tcp, ok := raw.(*net.TCPConn)
+	tcp, ok := raw.(syscall.Conn)
 	if !ok {
 		return false, false
 	}

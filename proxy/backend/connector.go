@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"net/netip"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -61,11 +63,14 @@ type Connector struct {
 	defaults *defaultsQueries
 	catalogs catalogCache
 	groups   groupQueries
+	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
+	names      sync.Map
+	lookupHost func(ctx context.Context, network, host string) ([]netip.Addr, error)
 }
 
 // New returns a Connector. It does not open any connections.
 func New(r *Rules, deps Deps) *Connector {
-	c := &Connector{Patience: time.Second, deps: deps, catalogs: catalogCache{builtins: deps.Builtins}}
+	c := &Connector{Patience: time.Second, deps: deps, lookupHost: lookupHost, catalogs: catalogCache{builtins: deps.Builtins}}
 	c.rules.Store(r)
 	c.monitor = newMonitor(c)
 	c.accounts = newAccountQueries(c.monitor)

@@ -41,7 +41,7 @@ func (c *Connector) open(ctx context.Context, address string, t Term) (net.Conn,
 	}
 	ctx, release := within(ctx, t)
 	defer release()
-	raw, err := c.deps.Dial(ctx, to.Network, to.Target)
+	raw, err := c.dial(ctx, to)
 	if err != nil || t == nil {
 		return raw, err
 	}

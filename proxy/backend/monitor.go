@@ -362,7 +362,7 @@ func (c *Connector) ProbeConfig(address string) (*pgconn.Config, error) {
 		return nil, err
 	}
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return c.open(ctx, address, nil)
+		return c.dialProbe(ctx, address)
 	}
 	config.AfterNetConnect = func(ctx context.Context, config *pgconn.Config, raw net.Conn) (net.Conn, error) {
 		route := c.route(address, nil)

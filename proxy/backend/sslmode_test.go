@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"math/big"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -155,6 +156,9 @@ func byPgproxy(t *testing.T, server *pgtest.Server, c sslCase) map[string]string
 	to := newTest(t, Config{TLS: TLSConfig{Mode: c.mode, CAFile: c.ca}, Monitor: MonitorConfig{User: c.role, Database: "postgres"}, MonitorPassword: "secret"})
 	to.deps.Dial = func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, server.Address())
+	}
+	to.lookupHost = func(context.Context, string, string) ([]netip.Addr, error) {
+		return []netip.Addr{netip.MustParseAddrPort(server.Address()).Addr()}, nil
 	}
 	b := cluster.Backend{Name: "h1", Address: net.JoinHostPort(c.host, strconv.Itoa(server.Port))}
 	outcomes := map[string]string{"client": "refused", "monitor": "refused", "probe": "refused"}

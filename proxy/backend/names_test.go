@@ -1,0 +1,90 @@
+package backend
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestHostNames runs scripts in which each step is "answer>address". The name server's answer is a list of final
+// digits of addresses, or a kind of failure. The address is the one that the next connection must reach, or "-"
+// if it must fail. Address 9 never responds.
+func TestHostNames(t *testing.T) {
+	for _, test := range []struct {
+		name    string
+		standby bool
+		script  string
+	}{
+		{"outage", false, "1>1 silent>1 silent>1 failing>1 silent>1 1>1 2>2"},
+		{"never resolved", false, "silent>- failing>- 1>1"},
+		{"removed name", false, "1>1 unknown>- silent>- 2>2"},
+		{"writer endpoint", false, "1>1 2>2 1>1 2>2"},
+		{"reader endpoint", true, "1>1 2>2 1>2 3>2 silent>2 2>2 1>2 later 1>1"},
+		{"several addresses", false, "12>1 21>1 23>2 32>2"},
+		{"dead address", false, "91>1 91>1 9>-"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var answer atomic.Value
+				c := withTLS(t, DefaultTLS())
+				role := cluster.RolePrimary
+				if test.standby {
+					role = cluster.RoleStandby
+				}
+				c.deps.State = func() *cluster.State {
+					return &cluster.State{Primary: "p", Backends: []cluster.Backend{
+						{Name: "p", Status: cluster.StatusUp}, {Name: "b", Address: "db.test:5432", Role: role, Status: cluster.StatusUp},
+					}}
+				}
+				c.lookupHost = func(ctx context.Context, _, _ string) (all []netip.Addr, err error) {
+					text := answer.Load().(string)
+					switch text {
+					case "silent":
+						<-ctx.Done()
+						return nil, &net.DNSError{IsTimeout: true}
+					case "failing", "unknown":
+						return nil, &net.DNSError{IsNotFound: text == "unknown"}
+					}
+					for _, digit := range text {
+						all = append(all, netip.MustParseAddr("::ffff:192.0.2."+string(digit)))
+					}
+					return all, nil
+				}
+				var reached string
+				c.deps.Dial = func(ctx context.Context, _, address string) (net.Conn, error) {
+					if address == "192.0.2.9:5432" {
+						<-ctx.Done()
+						return nil, ctx.Err()
+					}
+					reached = strings.TrimSuffix(strings.TrimPrefix(address, "192.0.2."), ":5432")
+					return nil, nil
+				}
+				for i, step := range strings.Fields(test.script) {
+					if step == "later" {
+						<-time.After(rotationMemory)
+						continue
+					}
+					text, want, _ := strings.Cut(step, ">")
+					answer.Store(text)
+					reached = "-"
+					began := time.Now()
+					ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+					_, err := c.open(ctx, "db.test:5432", nil)
+					cancel()
+					if slow := time.Since(began) > lookupWait; reached != want || (err != nil) != (want == "-") || slow && want != "-" && i > 0 {
+						t.Errorf("step %d, %s: reached %s after %v: %v", i, step, reached, time.Since(began), err)
+					}
+					<-time.After(lookupRepeat)
+				}
+				<-time.After(lookupTimeout)
+			})
+		})
+	}
+}
