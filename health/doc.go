@@ -11,7 +11,8 @@
 // with the primary. The cluster state determines which server is the primary, never a probe. While this
 // member cannot probe the primary, it measures lag against the probes of other members (lag.go). The
 // [Sampler] reads WAL positions on demand, over its own connections, for sessions that need to read their own
-// writes. It closes them when [Sampler.CloseIdle] finds them unused.
+// writes. It closes them when [Sampler.CloseIdle] finds them unused. An address may lead to different servers;
+// moves.go describes how they are told apart.
 //
 // The package supports PostgreSQL 13 and later. The functions and views that it uses are described in the
 // PostgreSQL manual under "System Administration Functions", "System Information Functions" (control data)

@@ -112,15 +112,15 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 }
 
 // loginDue reports whether the next probe should log in even if no caller has requested that. This is the
-// case while a login is overdue. It is also the case periodically if the server rejects the monitor role or
-// if the leader's requests have stopped.
+// case while a login is overdue or the address is expected to move. It is also the case periodically if the
+// server rejects the monitor role or if the leader's requests have stopped.
 func (p *prober) loginDue() bool {
 	round := unrequestedLoginEvery * time.Duration(max(p.members(), 1))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	since := time.Since(p.mu.loggedIn)
 	// A member whose login was refused keeps trying, to notice when the server accepts it again.
-	return !p.mu.noLogin.IsZero() || p.mu.loginRefused != "" && since >= unrequestedLoginEvery ||
+	return !p.mu.noLogin.IsZero() || time.Now().Before(p.mu.movesUntil) || p.mu.loginRefused != "" && since >= unrequestedLoginEvery ||
 		time.Since(p.mu.loginRequestedAt) >= max(loginRequestTimeout, 2*round) && since >= round
 }
 

@@ -273,8 +273,15 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	i := m.mu.index[s.obs.Backend]
 	before := m.mu.lastProbes[i]
 	s.clock, s.caughtUp = before.clock, before.caughtUp
+	if s.obs.Ready && before.info != nil && s.info.replayed < before.info.replayed && s.info.server() != before.info.server() {
+		s.caughtUp = caughtUp{} // the address leads to a standby that has less WAL than the last one had
+	}
 	if f := s.info; f != nil && f != before.info && f.clock != 0 {
 		s.clock = s.clock.withSample(time.Duration(f.clock)*time.Microsecond, f.queriedAt.Sub(m.begin), f.respondedAt.Sub(m.begin))
+	}
+	if s.obs.Ready {
+		// Tell the sampler first, because the new observation lets sessions use the server.
+		m.sampler.follow(s.obs.Backend, s.info.server())
 	}
 	m.mu.lastProbes[i] = s
 	if s.obs.Backend == primary && s.obs.Ready && s.obs.Role == cluster.RolePrimary {
@@ -294,8 +301,11 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	m.mu.Unlock()
 	m.changed.Notify()
 
-	if !s.obs.Ready || restarted(before.info, s.info) {
+	if !s.obs.Ready {
 		m.sampler.invalidate(s.obs.Backend)
+	}
+	if suggestsFailover(before, s) {
+		m.expectMoves()
 	}
 	for name, o := range now {
 		if was := old[name].Incompatible; o.Incompatible != was && o.Incompatible != "" {
@@ -304,9 +314,4 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 			m.log.Info("standby is compatible with the primary again and may serve reads", "backend", name)
 		}
 	}
-}
-
-// restarted reports whether the server was restarted between two probes.
-func restarted(a, b *serverInfo) bool {
-	return a != nil && b != nil && !a.startedAt.Equal(b.startedAt)
 }

@@ -27,6 +27,9 @@ const (
 // reconnectDelay ago.
 var errReconnectBackoff = errors.New("the WAL position was not read, because the last connection attempt failed a moment ago")
 
+// errNotStandby means that a backend other than the cluster's primary leads to a server that is not in recovery.
+var errNotStandby = errors.New("the server has no replay position, because it is a primary")
+
 // positionReader keeps a connection to one backend and reads its WAL position: the insert position if the
 // backend is currently the cluster's primary, and the replay position otherwise. The fields from conn onward
 // belong to the reader's own goroutine.
@@ -39,10 +42,14 @@ type positionReader struct {
 	// generation is incremented whenever the reader's connection and published position become invalid. It is
 	// guarded by Sampler.mu.
 	generation uint64
-	connected  atomic.Bool // true while conn is not nil
+	connected  atomic.Bool   // true while conn is not nil
+	probed     atomic.Uint64 // ID of the server that the prober last reached, or 0 (see moves.go)
 
 	conn           *pgconn.PgConn // nil while disconnected
 	connGeneration uint64         // value of generation when conn was opened
+	server         uint64         // ID of the server behind conn
+	missed         uint64         // ID of the server that a new connection failed to reach at missedAt
+	missedAt       time.Time
 	// timeline is the highest timeline seen on conn. It is remembered because a later sample may get an
 	// outdated one from the control file.
 	timeline uint32
@@ -95,7 +102,7 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 	primary, _ := a.s.primary()
 	connected := a.conn != nil
 	if err := a.read(ctx, a.name == primary); err != nil {
-		if errors.Is(err, errReconnectBackoff) || errors.Is(ctx.Err(), context.Canceled) {
+		if errors.Is(err, errReconnectBackoff) || errors.Is(err, errNotStandby) || errors.Is(ctx.Err(), context.Canceled) {
 			return false
 		}
 		if a.conn == nil || a.conn.IsClosed() {
@@ -134,6 +141,10 @@ func (a *positionReader) readPrimary(ctx context.Context) error {
 	if r.err != nil {
 		return fmt.Errorf("sample primary: %w", r.err)
 	}
+	if a.connGeneration != a.s.generationOf(a) {
+		a.notify() // writes may already go to another server, so take the sample again on a new connection
+		return nil
+	}
 	a.s.publishPrimary(a.name, round, timeline, lsn)
 	return nil
 }
@@ -148,11 +159,11 @@ func (a *positionReader) readStandby(ctx context.Context) error {
 		return fmt.Errorf("sample standby: %w", r.err)
 	}
 	if recovery != "t" {
-		a.s.drop(a) // the standby was promoted, so its replay position no longer applies
-		return nil
+		a.s.withdraw(a.name) // the standby was promoted, so its replay position no longer applies
+		return errNotStandby
 	}
 	a.timeline = max(a.timeline, timeline)
-	a.s.publishReplayed(a, a.connGeneration, cluster.Replayed{Backend: a.name, Timeline: a.timeline, LSN: lsn})
+	a.s.publishReplayed(a, a.connGeneration, cluster.Replayed{Backend: a.name, Server: a.server, Timeline: a.timeline, LSN: lsn})
 	return nil
 }
 
@@ -186,13 +197,14 @@ func (a *positionReader) open(ctx context.Context) error {
 	// Read the generation before connecting. If the reader is invalidated during the attempt, the new
 	// connection then counts as stale too.
 	generation := a.s.generationOf(a)
-	conn, err := a.connect(ctx)
+	conn, server, err := a.connectToProbed(ctx)
 	if err != nil {
 		a.failed = time.Now()
 		return err
 	}
 	a.conn, a.connGeneration, a.timeline, a.failed = conn, generation, 0, time.Time{}
 	a.connected.Store(true)
+	a.server = server
 	return nil
 }
 

@@ -53,6 +53,7 @@ type prober struct {
 		posted           chan struct{}
 		forceLogin       bool      // true if the next probe must log in
 		loginRequestedAt time.Time // when a caller last requested a login
+		movesUntil       time.Time // until when every probe logs in; see moveWindow
 
 		login         *login    // most recent login if it is still in progress, or nil
 		logins        int       // number of logins in progress
@@ -279,6 +280,9 @@ func (p *prober) observation(a outcome) cluster.Observation {
 // is kept open between probes. If a query there gets no response, the next probe waits for the same query,
 // because another session would only add load.
 func (p *prober) query(ctx context.Context, last *serverInfo, forceLogin bool) (*serverInfo, error) {
+	if c := p.retained.Load(); c != nil && c.Moved(ctx) && p.retained.CompareAndSwap(c, nil) {
+		c.Close() // its server no longer stands for this backend, however well it responds
+	}
 	timeout := p.cfg.Load().Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

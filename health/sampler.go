@@ -29,7 +29,7 @@ const (
 // on any standby that has replayed that LSN on the same timeline.
 //
 // A standby's position is discarded when a closed connection or a probe shows that the standby may have
-// restarted.
+// restarted, or that the address leads to another server.
 type Sampler struct {
 	timeout      atomic.Int64 // time.Duration that limits one sample
 	conn         ConnConfig
@@ -156,6 +156,13 @@ func (s *Sampler) drop(a *positionReader) {
 	defer s.mu.Unlock()
 	a.generation++
 	s.update(func(n *cluster.Samples) { n.Replayed = without(n.Replayed, a.name) })
+}
+
+// withdraw discards the replay position of a backend, but lets its reader keep the connection.
+func (s *Sampler) withdraw(backend string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.update(func(n *cluster.Samples) { n.Replayed = without(n.Replayed, backend) })
 }
 
 // update applies change to a copy of the samples and publishes the copy. The caller holds s.mu.

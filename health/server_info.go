@@ -104,7 +104,7 @@ var prepareInfoSQL = `PREPARE facts AS SELECT
 	extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()),
 	(SELECT system_identifier FROM pg_control_system()),
 	current_setting('server_version_num'),
-	(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,
+	` + startedSQL + `,
 	pg_size_bytes(current_setting('wal_segment_size')),
 	current_setting('wal_block_size'),
 	CASE WHEN NOT pg_is_in_recovery() THEN current_setting('synchronous_standby_names') END,
@@ -131,6 +131,9 @@ PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.s
 		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false)
 	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
 `
+
+// startedSQL is an SQL expression for the server's start time in microseconds since 1970.
+const startedSQL = `(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint`
 
 // standbyTimeline is an SQL expression for a standby's timeline. It reads the control file only if there is
 // no WAL receiver or the role may not see it.

@@ -160,7 +160,10 @@ type Samples struct {
 
 // Replayed is the replay position of one standby when it was last queried.
 type Replayed struct {
-	Backend  string
+	Backend string
+	// Server is the start time of the standby in microseconds since 1970, or 0 if unknown. The position says
+	// nothing about a connection to the same address that leads to another server.
+	Server   uint64
 	Timeline uint32
 	LSN      LSN
 	// Round is the newest sampling round (see Samples) whose primary WAL position the standby has replayed,

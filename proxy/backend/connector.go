@@ -37,6 +37,9 @@ type Deps struct {
 	// MakeRoom is called when a server has refused a monitor login with the given SQLSTATE and routine. It
 	// reports whether it has freed a connection slot, so that a retry may succeed.
 	MakeRoom func(backend string, as auth.AccountName, code, routine string) bool
+	// CheckServer is called after each login of a client or of a shared LISTEN connection. If it returns an
+	// error, the connection is closed. It may be nil.
+	CheckServer func(ctx context.Context, b cluster.Backend, t Term, s Server) error
 	// BelowTLS wraps raw before the TLS handshake. The owner of the connection can retrieve the wrapper with
 	// tls.Conn.NetConn.
 	BelowTLS func(raw net.Conn) net.Conn

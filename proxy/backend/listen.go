@@ -30,6 +30,9 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	return c.monitor.connectTo(ctx, b, t, now.Database, oid)
 }
 
+// listenerSQL identifies the server and the database of a new connection.
+const listenerSQL = startedSQL + ", pg_is_in_recovery(), oid FROM pg_database WHERE datname = current_database()"
+
 // connectTo opens a connection to a database as the monitor role or, failing that, as a client. If oid is not
 // 0 and the named database has a different OID, it reports that the database does not exist.
 func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, database string, oid uint32) (*MonitorConn, error) {
@@ -38,9 +41,14 @@ func (m *monitor) connectTo(ctx context.Context, b cluster.Backend, t Term, data
 		return conn, err
 	}
 	var is uint32
-	if err := conn.QueryRow(ctx, "SELECT oid FROM pg_database WHERE datname = current_database()").Scan(&is); err != nil {
+	s := Server{conn: conn}
+	if err := conn.QueryRow(ctx, listenerSQL).Scan(&s.Started, &s.InRecovery, &is); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("query database OID: %w", err)
+	}
+	if err := m.connector.checkServer(ctx, b, t, s); err != nil {
+		conn.Close()
+		return nil, err
 	}
 	if is != oid {
 		conn.Close()

@@ -91,7 +91,10 @@ func (c *Connector) logInOnce(ctx context.Context, b cluster.Backend, t Term, wh
 		if err == nil && who.Replication == pgwire.ReplicationNone {
 			err = c.identify(ctx, conn, as, before)
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		return c.checkServer(ctx, b, t, Server{Started: conn.Started, InRecovery: conn.inRecovery, conn: conn})
 	})
 	if err != nil {
 		if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
@@ -211,6 +214,12 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 // queryIdentity runs sql and stores the start time, role and database from its result row in c. If the server
 // reports an error, failed is its SQLSTATE.
 func (c *Conn) queryIdentity(sql string) (failed string, err error) {
+	return c.queryAfterLogin(sql, c.noteLogin)
+}
+
+// queryAfterLogin runs sql and passes the body of each DataRow to row. If the server reports an error, failed is
+// its SQLSTATE.
+func (c *Conn) queryAfterLogin(sql string, row func(body []byte)) (failed string, err error) {
 	if _, err := c.Write(pgwire.AppendQuery(nil, sql)); err != nil {
 		return "", fmt.Errorf("query session identity after login: %w", err)
 	}
@@ -222,7 +231,7 @@ func (c *Conn) queryIdentity(sql string) (failed string, err error) {
 		}
 		switch typ {
 		case pgwire.DataRow:
-			c.noteLogin(body)
+			row(body)
 		case pgwire.ErrorResponse:
 			failed = string(pgwire.ErrorField(body, 'C'))
 		case pgwire.ParameterStatus:

@@ -42,6 +42,8 @@
 // The pool discovers the server's own limits from refused logins (server_refusal.go). When the server is
 // short of slots, the pool closes idle connections for the benefit of the server's other clients (slots.go).
 //
+// An address may lead to different servers over time, or for each connection (servers.go).
+//
 // # The lease on the primary
 //
 // Every connection to the primary belongs to a [PrimaryTerm]. A term is a period in which the cluster state

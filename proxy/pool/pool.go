@@ -94,6 +94,11 @@ type backendPool struct {
 	parent  *Pool
 	backend cluster.Backend
 	primary bool
+	// server is the server that the address was last found to lead to, or 0. probed holds when each standby
+	// behind the address was last found, and moved is when the last new one was. See servers.go.
+	server uint64
+	probed map[uint64]time.Time
+	moved  time.Time
 	// gen is the pool's generation, a counter that is incremented when the existing connections must not be
 	// reused. Except in CloseIdle, genCtx is canceled at the same time, which aborts running logins.
 	gen    uint64

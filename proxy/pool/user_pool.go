@@ -108,12 +108,17 @@ func (up *userPool) takeExact(r *Request, id, uses uint64) *BackendConn {
 //  3. is served by the client's own worker, which avoids contention between workers,
 //  4. was used most recently.
 //
-// Criteria 2 and 3 rank only the connections that meet criterion 1.
+// Criteria 2 and 3 rank only the connections that meet criterion 1. A connection to another standby than the
+// probed one is the last resort.
 func (up *userPool) best(r *Request) int {
-	best, most := -1, 0
+	best, most, elsewhere := -1, 0, false
 	for i := len(up.idle) - 1; i >= 0; i-- {
 		c := up.idle[i]
 		if !r.accepts(c) {
+			continue
+		}
+		if up.pool.elsewhere(c) {
+			elsewhere = true
 			continue
 		}
 		points := 1
@@ -129,6 +134,9 @@ func (up *userPool) best(r *Request) int {
 		if points > most {
 			best, most = i, points
 		}
+	}
+	if best < 0 && elsewhere {
+		return up.bestElsewhere(r)
 	}
 	return best
 }

@@ -48,6 +48,8 @@ type batch struct {
 	// the batch is routed again because the standby may have restarted, so that this happens only once per
 	// restart.
 	standbyRun uint64
+	// sampledRun is the run ID of the standby whose sampled position was checked to route the batch, or 0.
+	sampledRun uint64
 }
 
 // maxConnectFailures limits the attempts to acquire a standby connection for one batch while the primary is

@@ -38,6 +38,7 @@ func (c *Core) routeQueued(base []byte) sendStep {
 	case c.exchange.queuedCopy():
 		c.input.batch.slot = c.exchange.busy()
 	default:
+		c.input.batch.sampledRun = 0
 		where := place(c.router.routeFacts())
 		if where == placeNowhere {
 			c.exchange.failStandbyTx()

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"math"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -131,7 +132,7 @@ func (pl *router) caughtUp(backend string, run uint64) bool {
 	if !position.set || (run != 0 && run == position.answeredBy) || !pl.env.ReadsOwnWrites() {
 		return true
 	}
-	return replayed(pl.env, backend, position.round+1)
+	return pl.replayed(backend, position.round+1)
 }
 
 // InFlight stands in for the WAL sampling round of a write that has not completed. It is higher than any real
@@ -161,7 +162,7 @@ func (pl *router) hasOthersWrites(backend string) bool {
 			}
 		}
 	}
-	return replayed(pl.env, backend, b.writesRound)
+	return pl.replayed(backend, b.writesRound)
 }
 
 // clockSkewed reports whether the queued messages depend on the current time and the standby's clock is
@@ -209,21 +210,35 @@ func dependsOnTime(queued []message) bool {
 
 // replayed reports whether the standby has replayed the WAL position sampled in the given round or a later
 // one. If not, it requests a new sample, unless round is InFlight. It returns true for round 0.
-func replayed(env Env, backend string, round uint64) bool {
+//
+// The standby's address may lead to several servers. A sample of one does not count for the session's connection
+// to another.
+func (pl *router) replayed(backend string, round uint64) bool {
 	if round == 0 {
 		return true
 	}
-	if s := env.Samples(); s != nil {
+	if s := pl.env.Samples(); s != nil {
 		for i := range s.Replayed {
-			if r := &s.Replayed[i]; r.Backend == backend && r.Round >= round {
-				return true
+			if r := &s.Replayed[i]; r.Backend == backend {
+				b := &pl.input.batch
+				b.sampledRun = cmp.Or(b.sampledRun, r.Server) // all checks for a batch must concern one server
+				if r.Round >= round && r.Server == b.sampledRun && !pl.sampledElsewhere(backend) {
+					return true
+				}
 			}
 		}
 	}
 	if round != InFlight {
-		env.RequestSample()
+		pl.env.RequestSample()
 	}
 	return false
+}
+
+// sampledElsewhere reports whether the session has a connection to the named standby, and the position that was
+// checked for the batch is that of another server behind the same address.
+func (pl *router) sampledElsewhere(backend string) bool {
+	s, sampled := pl.exchange.conn(Standby), pl.input.batch.sampledRun
+	return sampled != 0 && sampled != s.run && s.attached() && s.backend == backend
 }
 
 // mustWait decides what a read does when its standby is not known to have caught up. It returns true to wait
@@ -259,9 +274,11 @@ func (position *readPosition) standbyCaughtUp() {
 
 // standbyMayHaveRestarted reports whether the standby may have restarted since it was chosen for the batch. A
 // restart can move its replay position backward, so the batch must be routed again. In session mode this
-// matters only if the standby sent the session's last response.
+// matters only if the standby sent the session's last response. It also returns true if the standby was chosen by
+// the position of another server than the one that the connection leads to.
 func (pl *router) standbyMayHaveRestarted() bool {
 	position, b, s := &pl.readPosition, &pl.input.batch, pl.exchange.conn(Standby)
 	relies := pl.exchange.pooled() || s.backend == position.standby && position.standbyRun == position.answeredBy
-	return b.slot == Standby && relies && pl.exchange.busy() != Standby && !pl.exchange.inStandbyTx() && !b.begun() && s.run != position.answeredBy && b.standbyRun != s.run
+	return b.slot == Standby && (relies && s.run != position.answeredBy && b.standbyRun != s.run || pl.sampledElsewhere(s.backend)) &&
+		pl.exchange.busy() != Standby && !pl.exchange.inStandbyTx() && !b.begun()
 }

@@ -169,7 +169,8 @@ func (pl *router) chooseRead() Slot {
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name
 		always := pl.draining || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
-		if pl.input.batch.visibilityFailures == 0 && pl.readPosition.mustWait(written, always) {
+		// Waiting cannot help a connection to a server that is not sampled.
+		if pl.input.batch.visibilityFailures == 0 && !pl.sampledElsewhere(name) && pl.readPosition.mustWait(written, always) {
 			return None
 		}
 		return pl.toPrimary()

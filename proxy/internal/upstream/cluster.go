@@ -217,7 +217,7 @@ func (c *Cluster) followState(ctx context.Context) {
 			seen = c.ObservationsChanged()
 		}
 		c.StateChanged()
-		c.reportFreeSlots(probed)
+		c.reportProbes(probed)
 		if remaining := c.UpdateRouting(); remaining > 0 {
 			lapse.Reset(remaining)
 		} else {
@@ -278,8 +278,9 @@ func (c *Cluster) connectorDeps() backend.Deps {
 		MakeRoom: func(backend string, as auth.AccountName, code, routine string) bool {
 			return c.Pools.MakeRoom(backend, pool.User{Database: as.Database, Name: as.User}, code, routine)
 		},
-		BelowTLS: c.BelowTLS,
-		Builtins: c.Builtins,
+		Builtins:    c.Builtins,
+		CheckServer: c.checkServer,
+		BelowTLS:    c.BelowTLS,
 		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return c.Dial(ctx, network, address)
 		},

@@ -3,7 +3,7 @@
 // A [Cluster] is one primary with its standbys, and owns everything that exists once for them: the pools, the
 // connector, the authentication rules, the catalogs and the routing. A [Database] is what the sessions of one
 // database of that cluster share. Neither knows about clients, listeners or event loops, nor that other
-// clusters exist.
+// clusters exist. The Cluster also checks which server each new connection has reached (servers.go).
 //
 // # Goroutines
 //

@@ -57,13 +57,16 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	return remaining
 }
 
-// reportFreeSlots tells the pool how many connection slots each server has, in total and free, according to
-// its latest health probe. probed holds the time of each server's last reported probe, so that none is
-// reported twice.
-func (c *Cluster) reportFreeSlots(probed map[string]time.Time) {
+// reportProbes tells the pool which server the latest probe of each backend has reached, and how many connection
+// slots that server has, in total and free. probed holds the time of each backend's last reported probe, so that
+// none is reported twice.
+func (c *Cluster) reportProbes(probed map[string]time.Time) {
 	for name, o := range c.Observations() {
 		if o.Slots > 0 && o.At.After(probed[name]) {
 			probed[name] = o.At
+			if server := serverOf(&o); server != 0 && mayMove(c.State().Backend(name)) {
+				c.Pools.NoteServer(name, server)
+			}
 			c.Pools.KeepRoom(name, o.Slots, o.FreeSlots)
 		}
 	}
