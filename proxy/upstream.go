@@ -151,6 +151,10 @@ func (u *Upstream) Notices() []string {
 	return append(u.cluster.SchemaWatch.Notices(), u.cluster.Auth.Notices()...)
 }
 
+// AuthQueryFault returns the server's error if no client can log in because the auth query is unusable, and ""
+// otherwise.
+func (u *Upstream) AuthQueryFault() string { return u.cluster.Connector.AuthQueryFault() }
+
 // shutDown makes every session end as soon as it is idle. raw is the ErrorResponse for the clients.
 func (u *Upstream) shutDown(raw []byte) {
 	u.shutdown.Store(&raw)

@@ -47,8 +47,8 @@ If a pgproxy with the same pcp settings is running on this host, the command als
 that differ from the active configuration, and whether each needs a reload or a restart. It then
 also warns about missing setup on the servers and in the databases in use.
 
-If pgproxy is not running, use --servers to check that the servers accept the monitor role and,
-with failover.mode: managed, that they meet the prerequisites for a failover.
+Use --servers to check that the servers accept the monitor role, that it has the privileges that
+pgproxy needs and, with failover.mode: managed, that they meet the prerequisites for a failover.
 
 The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
 be read.`,
@@ -64,8 +64,8 @@ be read.`,
 		},
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
-	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the servers' prerequisites for a failover; takes at most 5 seconds")
 	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "warn only about the servers of this cluster; the whole file is still validated")
+	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the monitor role and the prerequisites for a failover; takes at most 5 seconds")
 	return cmd
 }
 
@@ -103,8 +103,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	case running != nil:
 		text += describeDifferences(running, f.Config)
 		notices = running.Notices
-	case c.Servers:
-		notices = member.CheckServers(ctx, f.Config)
+	}
+	if c.Servers {
+		notices = append(notices, member.CheckServers(ctx, f.Config, running != nil)...)
 	}
 	if err == nil {
 		notices = noticesOf(f.Config, c.Cluster, notices)

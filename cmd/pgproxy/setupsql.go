@@ -13,14 +13,15 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
 // maxRoleName is the maximum length of a role name in bytes (NAMEDATALEN - 1). PostgreSQL truncates longer
 // names.
 const maxRoleName = 63
 
-// setupSQLCommand implements pgproxy setup-sql. It prints SQL that a superuser runs once on the primary, in
-// the database monitor.database.
+// setupSQLCommand implements pgproxy setup-sql. It prints SQL that an administrator runs once on the primary,
+// in the database monitor.database.
 type setupSQLCommand struct {
 	User        string // name of the monitor role (monitor.user)
 	Replication string // name of the replication role (agent.replication.user); empty to omit it
@@ -48,6 +49,10 @@ Create the trigger in every other database that clients use:
 The pgproxy log and "pgproxy check" list the databases in which the trigger is missing. In a
 database with the trigger, PostgreSQL rejects PREPARE TRANSACTION for a transaction that has
 changed the schema.
+
+On a cloud database without a superuser, run the SQL as a role with CREATEROLE. It skips the steps
+that this role may not take, and prints a warning for each that says what is lost. Without the
+function that looks up password verifiers, list the users in auth.user_file.
 
 With --replication, the SQL also creates the role for standbys, base backups and rewinds
 (agent.replication.user), and grants the privileges that pg_rewind needs. These grants must
@@ -115,22 +120,85 @@ func (c *setupSQLCommand) Run() error {
 }
 
 // setupSQL returns the SQL that sets up the monitor role. It is idempotent and works on PostgreSQL 13 to 18.
-//
-// The lookup function is dropped and recreated each time. This guarantees that the superuser who runs the SQL
-// owns it and that it is granted only to the monitor role.
 func setupSQL(role string) string {
-	return fmt.Sprintf(`-- Creates pgproxy's monitor role and its privileges, the function that looks up password
+	return `-- Creates pgproxy's monitor role and its privileges, the function that looks up password
 -- verifiers, and the event trigger that reports schema changes.
--- Run this as a superuser on the primary, in the database monitor.database.
+-- Run this on the primary, in the database monitor.database, as a superuser or a role with CREATEROLE.
+-- A step that the role may not take is skipped with a warning.
 -- It is safe to run again. It sets no password.
-%[1]s
-GRANT pg_monitor TO %[2]s;
--- The monitor role runs queries every second, so keep them out of the server log.
-%[4]s
+` + beginSQL(role) + statisticsSQL(role) + quietSQL(role) + lookupSQL(role) + eventTriggerSQL() + "COMMIT;\n"
+}
+
+// triggerSQL returns the part of setupSQL that is needed in every database that clients use.
+func triggerSQL(role string) string {
+	return `-- Lets pgproxy's monitor role connect to this database, and creates the event trigger that reports
+-- schema changes. Run this on the primary, as a superuser if there is one. It is safe to run again.
+` + beginSQL(role) + eventTriggerSQL() + "COMMIT;\n"
+}
+
+// optionalStep is a part of the setup that an administrator who is no superuser may lack the privileges for.
+// Cloud providers allow different parts, so the SQL tries each one instead of checking the role's attributes.
+type optionalStep struct {
+	sql string
+	// unless is an SQL condition that is true if the step's result is there although the step was refused.
+	unless string
+	// warning and hint tell the administrator what is lost without the step, and what to do.
+	warning, hint string
+}
+
+// String returns SQL that runs the step. If a privilege is missing, it undoes the step and raises a warning.
+func (s optionalStep) String() string {
+	return "\nDO " + dollarQuote(fmt.Sprintf(`
+BEGIN
+  EXECUTE %s;
+EXCEPTION WHEN insufficient_privilege THEN
+  IF NOT (%s) THEN
+    RAISE WARNING USING MESSAGE = %s,
+      DETAIL = SQLERRM, HINT = %s;
+  END IF;
+END
+`, dollarQuote("\n"+s.sql), s.unless, sqlquote.Literal(s.warning), sqlquote.Literal(s.hint))) + ";\n"
+}
+
+// statisticsSQL returns SQL that lets the monitor role see replication and the sessions of other roles.
+func statisticsSQL(role string) string {
+	return optionalStep{
+		sql:     fmt.Sprintf("GRANT pg_monitor TO %s;\n", pgx.Identifier{role}.Sanitize()),
+		unless:  fmt.Sprintf("pg_has_role(%s, 'pg_read_all_stats', 'USAGE')", sqlquote.Literal(role)),
+		warning: "pg_monitor was not granted: " + backend.WithoutStatistics,
+		hint:    "Grant pg_monitor to the monitor role with the provider's tools, if it has any.",
+	}.String()
+}
+
+// quietSQL returns SQL that keeps the monitor role's statements out of the server log. It leaves a superuser
+// unchanged, because people are likely to use that role too.
+func quietSQL(role string) string {
+	return optionalStep{
+		sql: "-- The monitor role runs queries every second, so keep them out of the server log.\nDO " + dollarQuote(fmt.Sprintf(`
+BEGIN
+  IF NOT (SELECT rolsuper FROM pg_roles WHERE rolname = %[1]s) THEN
+    ALTER ROLE %[2]s SET log_statement = 'none';
+    ALTER ROLE %[2]s SET log_duration = off;
+    ALTER ROLE %[2]s SET log_min_duration_statement = -1;
+    ALTER ROLE %[2]s SET log_min_duration_sample = -1;
+  END IF;
+END
+`, sqlquote.Literal(role), pgx.Identifier{role}.Sanitize())) + ";\n",
+		unless:  "current_setting('log_statement') <> 'all' AND NOT current_setting('log_duration')::boolean AND current_setting('log_min_duration_statement') <> '0'",
+		warning: "the monitor role's log settings were not changed: the server log will show its queries, several each second",
+		hint:    "Log statements for the applications' roles or databases instead of the whole server.",
+	}.String()
+}
+
+// lookupSQL returns SQL that creates the function for the auth query. The function is dropped and recreated each
+// time. This guarantees that the role that runs the SQL owns it and that it is granted only to the monitor role.
+func lookupSQL(role string) string {
+	return optionalStep{
+		sql: fmt.Sprintf(`SELECT rolpassword FROM pg_authid LIMIT 0; -- fails if the function's owner could not read it
 CREATE SCHEMA IF NOT EXISTS pgproxy;
 ALTER SCHEMA pgproxy OWNER TO CURRENT_USER;
 REVOKE ALL ON SCHEMA pgproxy FROM PUBLIC;
-GRANT USAGE ON SCHEMA pgproxy TO %[2]s;
+GRANT USAGE ON SCHEMA pgproxy TO %[1]s;
 
 DROP FUNCTION IF EXISTS pgproxy.user_lookup(text);
 CREATE FUNCTION pgproxy.user_lookup(name text)
@@ -143,49 +211,43 @@ AS $$
   WHERE a.rolname = $1
 $$;
 REVOKE ALL ON FUNCTION pgproxy.user_lookup(text) FROM PUBLIC;
-GRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO %[2]s;
-
-%[3]sCOMMIT;
-`, beginSQL(role), pgx.Identifier{role}.Sanitize(), proxy.DDLTriggerSQL, quietSQL(role))
+GRANT EXECUTE ON FUNCTION pgproxy.user_lookup(text) TO %[1]s;
+`, pgx.Identifier{role}.Sanitize()),
+		unless: fmt.Sprintf(`EXISTS (SELECT FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace
+      WHERE n.nspname = 'pgproxy' AND p.proname = 'user_lookup' AND has_function_privilege(%s, p.oid, 'EXECUTE'))`, sqlquote.Literal(role)),
+		warning: "the function for the auth query was not created: pgproxy cannot look up passwords, so only the users in auth.user_file can log in",
+		hint:    "List the users in auth.user_file, and set auth.user_file_only. See docs/cloud.md.",
+	}.String()
 }
 
-// quietSQL returns SQL that keeps the monitor role's statements out of the server log. It leaves a superuser
-// unchanged, because people are likely to use that role too.
-func quietSQL(role string) string {
-	name := pgx.Identifier{role}.Sanitize()
-	return "DO " + dollarQuote(fmt.Sprintf(`
-BEGIN
-  IF NOT (SELECT rolsuper FROM pg_roles WHERE rolname = %[1]s) THEN
-    ALTER ROLE %[2]s SET log_statement = 'none';
-    ALTER ROLE %[2]s SET log_duration = off;
-    ALTER ROLE %[2]s SET log_min_duration_statement = -1;
-    ALTER ROLE %[2]s SET log_min_duration_sample = -1;
-  END IF;
-END
-`, sqlquote.Literal(role), name)) + ";\n"
+// eventTriggerSQL returns SQL that creates the event triggers in the current database.
+func eventTriggerSQL() string {
+	return optionalStep{
+		sql:    proxy.DDLTriggerSQL,
+		unless: "(SELECT count(*) = 2 FROM pg_event_trigger WHERE evtname IN ('pgproxy_ddl', 'pgproxy_drop') AND evtenabled = 'A')",
+		warning: "the event trigger was not created: pgproxy needs up to 10 s to notice a schema change that does not pass through it, " +
+			"and in transaction mode it resets the server connection after each write",
+		hint: "pgproxy works without the trigger. Run schema changes through pgproxy, or lower balance.catalog_refresh.",
+	}.String()
 }
 
-// triggerSQL returns the part of setupSQL that is needed in every database that clients use.
-func triggerSQL(role string) string {
-	return fmt.Sprintf(`-- Lets pgproxy's monitor role connect to this database, and creates the event trigger that reports
--- schema changes. Run this as a superuser on the primary. It is safe to run again.
-%s
-%sCOMMIT;
-`, beginSQL(role), proxy.DDLTriggerSQL)
-}
-
-// beginSQL returns SQL that begins a transaction, verifies that a superuser runs it, creates the role if
+// beginSQL returns SQL that begins a transaction, verifies that an administrator runs it, creates the role if
 // necessary and grants it CONNECT.
 func beginSQL(role string) string {
-	check := fmt.Sprintf(`
+	create := fmt.Sprintf(`
 BEGIN
-  IF NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user) THEN
-    RAISE EXCEPTION 'this must be run by a superuser, not by %%', current_user;
+  IF NOT (SELECT rolsuper OR rolcreaterole FROM pg_roles WHERE rolname = current_user) THEN
+    RAISE EXCEPTION 'this must be run by a superuser or a role with CREATEROLE, not by %%', current_user;
   END IF;
   IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %[1]s) THEN
     CREATE ROLE %[2]s LOGIN;
   END IF;
-  EXECUTE format('GRANT CONNECT ON DATABASE %%I TO %%I', current_database(), %[1]s);
+  IF has_database_privilege(current_database(), 'CONNECT WITH GRANT OPTION') THEN
+    EXECUTE format('GRANT CONNECT ON DATABASE %%I TO %%I', current_database(), %[1]s);
+  ELSIF NOT has_database_privilege(%[1]s, current_database(), 'CONNECT') THEN
+    RAISE WARNING 'CONNECT was not granted: the monitor role cannot connect to this database'
+      USING HINT = 'Grant it as the owner of the database. It is required for monitor.database.';
+  END IF;
 END
 `, sqlquote.Literal(role), pgx.Identifier{role}.Sanitize())
 	return fmt.Sprintf(`BEGIN;
@@ -193,15 +255,18 @@ SET LOCAL search_path = pg_catalog, pg_temp;
 SET LOCAL client_min_messages = warning;
 
 DO %s;
-`, dollarQuote(check))
+`, dollarQuote(create))
 }
 
 // replicationSQL returns the SQL that sets up the role with which standbys and agents connect to other
-// servers. It is idempotent and works on PostgreSQL 13 to 18. It must follow setupSQL, which checks for a
-// superuser.
+// servers. It is idempotent and works on PostgreSQL 13 to 18. It needs a superuser.
 func replicationSQL(role string) string {
 	do := fmt.Sprintf(`
 BEGIN
+  IF NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user) THEN
+    RAISE EXCEPTION 'the replication role must be set up by a superuser, not by %%', current_user
+      USING HINT = 'Leave out --replication unless pgproxy manages the servers.';
+  END IF;
   IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = %[1]s) THEN
     CREATE ROLE %[2]s LOGIN REPLICATION;
   END IF;

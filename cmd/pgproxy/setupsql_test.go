@@ -123,7 +123,7 @@ func TestSetupSQL(t *testing.T) {
 			t.Errorf("lookup by another role: got %v", err)
 		}
 		_, err = app.PgConn().Exec(ctx, setupSQL("other")).ReadAll()
-		if err == nil || !strings.Contains(err.Error(), "this must be run by a superuser, not by app") {
+		if err == nil || !strings.Contains(err.Error(), "this must be run by a superuser or a role with CREATEROLE, not by app") {
 			t.Errorf("setup by another role: got %v", err)
 		}
 		if got := value(super, "select count(*)::text from pg_roles where rolname = 'other'"); got != "0" {

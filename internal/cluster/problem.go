@@ -48,6 +48,7 @@ const (
 	ProblemRecoveryWaits  // the rebuild of a backend is not making progress; Detail is the reason
 	ProblemFileFaulty     // a member's configuration file has an error; Detail is the error
 	ProblemLoginRefused   // a backend rejects the monitor role; Detail has the affected members and the error
+	ProblemNoAuthQuery    // a member cannot run the auth query and has no user file; Detail is the server's error
 	ProblemAgentLockedOut // a backend is running, but its agent cannot query it; Detail is the reason
 	ProblemNotStreaming   // a standby receives no WAL; Detail is the name of the primary
 	ProblemNotReplaying   // a standby receives WAL but does not replay it; Detail is the reason
@@ -105,6 +106,7 @@ var problemForms = []struct {
 	ProblemRecoveryWaits:      {"recovery_waits", "the rebuild of the server is not making progress: %s", false},
 	ProblemFileFaulty:         {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s", false},
 	ProblemLoginRefused:       {"login_refused", "the server refuses the login of the monitor role from %s", false},
+	ProblemNoAuthQuery:        {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file", false},
 	ProblemAgentLockedOut:     {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s", false},
 	ProblemNotStreaming:       {"not_streaming", "the standby does not stream from %s; check its server log", false},
 	ProblemNotReplaying:       {"not_replaying", "the standby is not replaying WAL: %s", false},
@@ -132,6 +134,7 @@ var problemForms = []struct {
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
+	ProblemNoAuthQuery,
 }
 
 var problemNames = func() (words []string) {
@@ -243,6 +246,8 @@ func (k ProblemKind) resolvedText() string {
 		return "streams again"
 	case ProblemLoginRefused:
 		return "accepts the login of the monitor role again"
+	case ProblemNoAuthQuery:
+		return "the auth query no longer keeps clients from logging in"
 	case ProblemAgentLockedOut:
 		return "accepts queries from its agent again"
 	case ProblemNotReplaying:

@@ -69,6 +69,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         errorLocation,
 	cluster.ProblemLoginRefused:       refusedMembers,
+	cluster.ProblemNoAuthQuery:        nil, // contains the server's error
 	cluster.ProblemAgentLockedOut:     nil, // contains the driver's error
 	cluster.ProblemNotStreaming:       oneOf("NAME"),
 	cluster.ProblemNotReplaying:       Text,

@@ -192,8 +192,14 @@ func (x *Exchange) authQueryError(ctx context.Context, err error) *Error {
 	} else if refused, ok := errors.AsType[*MonitorRefusedError](err); ok {
 		reason = refused.Error()
 	}
+	hint := ""
+	if _, ok := errors.AsType[*NoAuthQueryError](err); ok {
+		// The client is not authenticated, so the server's message goes only to the log.
+		reason, hint = "the monitor role cannot run the auth query", "Run the output of pgproxy setup-sql as a superuser, or list the user in auth.user_file."
+	}
 	return &Error{
 		Code:    pgerrcode.CannotConnectNow,
+		Hint:    hint,
 		Message: fmt.Sprintf("pgproxy: cannot look up role \"%s\": %s", x.conn.User, reason),
 		Err:     err,
 	}

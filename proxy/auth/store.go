@@ -24,6 +24,14 @@ func (e *MonitorRefusedError) Error() string {
 	return "the servers refuse pgproxy's monitor role: " + e.Why
 }
 
+// NoAuthQueryError means that the auth query cannot work until an operator acts, for example because its function
+// does not exist. Why is the server's message.
+type NoAuthQueryError struct{ Why string }
+
+func (e *NoAuthQueryError) Error() string {
+	return "the monitor role cannot run the auth query: " + e.Why
+}
+
 const (
 	defaultQueryTimeout = 5 * time.Second
 	defaultMaxEntries   = 10000

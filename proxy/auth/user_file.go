@@ -171,8 +171,11 @@ func (f *UserFile) find(user string) *listedUser {
 	return f.users[user]
 }
 
+// Only reports whether users that are not listed are refused, so that the auth query is never needed.
+func (f *UserFile) Only() bool { return f != nil && f.only }
+
 // Decides reports whether the file, and not the auth query, decides if user can log in.
-func (f *UserFile) Decides(user string) bool { return f != nil && (f.only || f.users[user] != nil) }
+func (f *UserFile) Decides(user string) bool { return f.Only() || f.find(user) != nil }
 
 // Candidates returns c.Candidates, plus the user's plaintext password or md5 hash from the file if that is
 // different. Sessions that began before a reload can thus use a changed password at once.

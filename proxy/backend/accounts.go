@@ -300,6 +300,9 @@ func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([
 	short, cancel := context.WithTimeout(ctx, a.monitor.connector.Patience/4)
 	found, err := a.queryWith(short, names, users)
 	cancel()
+	if err == nil {
+		rules.noteAuthQuery(nil)
+	}
 	if err == nil || errors.Is(err, errRenamed) {
 		return found, err
 	}

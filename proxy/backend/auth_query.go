@@ -21,8 +21,12 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	}
 	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
+		conn.rules.noteAuthQuery(err)
 		return err
 	})
+	if unusable := authQueryUnusable(err); unusable != nil {
+		err = unusable
+	}
 	if err != nil {
 		return auth.Role{}, fmt.Errorf("look up role: %w", err)
 	}

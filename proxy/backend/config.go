@@ -2,6 +2,7 @@ package backend
 
 import (
 	"fmt"
+	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -75,8 +76,8 @@ type Config struct {
 	UserFileOnly    bool
 }
 
-// Rules is a Config together with the contents of the files that it names. It is immutable, except that the
-// TLS certificate files are read again when they change.
+// Rules is a Config together with the contents of the files that it names. The settings are immutable,
+// except that the TLS certificate files are read again when they change.
 type Rules struct {
 	tls        *serverTLS
 	passfile   *auth.Passfile // passwords from auth.password_file and auth.user_file; nil if neither is set
@@ -84,6 +85,8 @@ type Rules struct {
 	monitor    MonitorConfig
 	credential *auth.Credential // the monitor's password; caches the derived SCRAM keys
 	authQuery  string
+	// noAuthQuery is not nil while the auth query is known to be unusable with these settings.
+	noAuthQuery atomic.Pointer[auth.NoAuthQueryError]
 }
 
 // NewRules reads the files named in cfg and returns the resulting Rules.

@@ -29,6 +29,15 @@ func writeFile(t *testing.T, path, content string) string {
 	return path
 }
 
+func editConfig(t *testing.T, p *proxytest.Proxy, old, next string) {
+	t.Helper()
+	config, err := os.ReadFile(p.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	writeFile(t, p.Config, strings.Replace(string(config), old, next, 1))
+}
+
 func execOn(t *testing.T, s *pgtest.Server, database, sql string) {
 	t.Helper()
 	if err := s.Exec(t.Context(), database, sql); err != nil {
@@ -146,11 +155,7 @@ func TestUserFile(t *testing.T) {
 		t.Errorf("reload with a malformed line: %v: %s", err, out)
 	}
 	writeFile(t, file, users.String()+fmt.Sprintf("%q \"changed\"\n", user))
-	config, err := os.ReadFile(p.Config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	writeFile(t, p.Config, strings.Replace(string(config), "user_file_only: false", "user_file_only: true", 1))
+	editConfig(t, p, "user_file_only: false", "user_file_only: true")
 	if out, err := reload(); err != nil {
 		t.Fatalf("reload: %v: %s", err, out)
 	}

@@ -71,7 +71,8 @@ ALTER EVENT TRIGGER pgproxy_drop ENABLE ALWAYS;
 `
 
 // ddlTriggerQuery checks that the event triggers report all DDL: both exist, are enabled always, have no tag
-// filter, and call a function that a superuser owns.
+// filter, and call a function that belongs to a superuser or to the trigger's owner. Cloud providers let their
+// administrator role create event triggers although it is no superuser.
 const ddlTriggerQuery = `
 SELECT count(*) = 2 AND coalesce(pg_catalog.current_setting('event_triggers', true), 'on') = 'on'
 FROM pg_catalog.pg_event_trigger t
@@ -80,4 +81,4 @@ JOIN pg_catalog.pg_namespace n ON n.oid = p.pronamespace
 WHERE (t.evtname, t.evtevent) IN (('pgproxy_ddl', 'ddl_command_end'), ('pgproxy_drop', 'sql_drop'))
   AND t.evtenabled = 'A' AND t.evttags IS NULL
   AND p.proname = 'notify_ddl' AND n.nspname = 'pgproxy'
-  AND (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.oid = p.proowner)`
+  AND (p.proowner = t.evtowner OR (SELECT r.rolsuper FROM pg_catalog.pg_roles r WHERE r.oid = p.proowner))`

@@ -23,37 +23,47 @@ import (
 const NoticePrefix = "cluster "
 
 // CheckServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
-// host's server meets the prerequisites for a failover. It returns the warnings. It is used only if pgproxy
-// is not running, because a running pgproxy reports the same.
-func CheckServers(ctx context.Context, cfg *configs.Config) []string {
+// host's server meets the prerequisites for a failover. It returns the warnings. If pgproxy is running, it
+// checks only the monitor role's privileges, because a running pgproxy reports the rest.
+func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []string {
 	var refusals []string
 	others := make([][]string, len(cfg.Clusters))
 	var asking sync.WaitGroup
-	asking.Go(func() { refusals = clusterWarnings(ctx, cfg) })
+	asking.Go(func() { refusals = clusterWarnings(ctx, cfg, running) })
 	for i := range cfg.Clusters {
 		c := &cfg.Clusters[i]
-		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, clusterWarnings(ctx, cfg.ForCluster(c))) })
+		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, clusterWarnings(ctx, cfg.ForCluster(c), running)) })
 	}
-	lacks := missingPrerequisites(ctx, cfg)
+	var lacks []string
+	if !running {
+		lacks = missingPrerequisites(ctx, cfg)
+	}
 	asking.Wait()
 	return slices.Concat(refusals, lacks, slices.Concat(others...))
 }
 
 // clusterWarnings returns the warnings about one cluster's Patroni and servers.
-func clusterWarnings(ctx context.Context, cfg *configs.Config) []string {
+func clusterWarnings(ctx context.Context, cfg *configs.Config, running bool) []string {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	cfg, notices := checkPatroni(ctx, cfg)
-	return append(notices, monitorRefusals(ctx, cfg)...)
+	if running {
+		notices = nil
+	}
+	return append(notices, monitorRefusals(ctx, cfg, running)...)
 }
 
-// monitorRefusals returns a warning for each server that refuses the monitor role's login.
-func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
+// monitorRefusals returns a warning for each privilege that the monitor role lacks and, unless pgproxy is running,
+// for each server that refuses its login.
+func monitorRefusals(ctx context.Context, cfg *configs.Config, running bool) []string {
 	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
 	if err != nil {
 		return []string{err.Error()}
 	}
-	rules, err := backend.NewRules(backend.Config{TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password})
+	rules, err := backend.NewRules(backend.Config{
+		TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password,
+		AuthQuery: cfg.Auth.Query, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
+	})
 	if err != nil {
 		return []string{err.Error()}
 	}
@@ -62,24 +72,19 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config) []string {
 	})
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	all := make([]string, len(cfg.Backends))
+	all := make([][]string, len(cfg.Backends))
 	var asking sync.WaitGroup
 	for i, b := range cfg.Backends {
 		asking.Go(func() {
-			config, err := servers.ProbeConfig(b.Address)
-			if err == nil {
-				var conn *pgconn.PgConn
-				if conn, err = pgconn.ConnectConfig(ctx, config); err == nil {
-					err = conn.Close(ctx)
-				}
-			}
-			if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
-				all[i] = fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message)
+			var err error
+			all[i], err = servers.MissingPrivileges(ctx, b.Address)
+			if refused, ok := errors.AsType[*pgconn.PgError](err); ok && !running {
+				all[i] = append(all[i], fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message))
 			}
 		})
 	}
 	asking.Wait()
-	return slices.DeleteFunc(all, func(s string) bool { return s == "" })
+	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...))))
 }
 
 func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {

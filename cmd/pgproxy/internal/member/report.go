@@ -111,7 +111,7 @@ func (m *member) fileProblems() map[cluster.ProblemKind]string {
 }
 
 // reportFileProblems records the results of fileProblems in the cluster state, and clears them when they are
-// resolved. It runs until ctx is canceled.
+// resolved. It does the same for each cluster's auth query. It runs until ctx is canceled.
 func (m *member) reportFileProblems(ctx context.Context) error {
 	select { // wait for the cluster state, which holds the problems reported before a restart
 	case <-m.main.watchdog.Ready():
@@ -123,14 +123,11 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 	for {
 		changed := m.fileStatusChanged.Next()
 		for kind, now := range m.fileProblems() {
-			c := cluster.Command{Kind: cluster.KindFault, Member: m.cfg.Name, Reason: now}
-			// Leave Problem empty for ProblemFileFaulty. Up to cluster.SecondRelease that was the only kind
-			// of problem in this command, so the command did not name it.
-			if kind != cluster.ProblemFileFaulty {
-				c.Problem = kind
-			}
-			if s := m.main.watchdog.State(); c.Known(s) && s.Fault(m.cfg.Name, kind) != now {
-				_ = m.main.propose(ctx, c) // a failed proposal is retried in a later iteration
+			m.main.recordFault(ctx, kind, now)
+		}
+		for _, s := range append(m.clusters.stacks(), m.main) {
+			if s.upstream != nil {
+				s.recordFault(ctx, cluster.ProblemNoAuthQuery, s.upstream.AuthQueryFault())
 			}
 		}
 		select {
@@ -139,6 +136,19 @@ func (m *member) reportFileProblems(ctx context.Context) error {
 		case <-changed:
 		case <-retry.C: // retry in case there was no leader or a member still ran an earlier release
 		}
+	}
+}
+
+// recordFault records a problem of this member in the cluster state, or clears it if detail is empty.
+func (s *stack) recordFault(ctx context.Context, kind cluster.ProblemKind, detail string) {
+	c := cluster.Command{Kind: cluster.KindFault, Member: s.member.cfg.Name, Reason: detail}
+	// Leave Problem empty for ProblemFileFaulty. Up to cluster.SecondRelease that was the only kind of problem in
+	// this command, so the command did not name it.
+	if kind != cluster.ProblemFileFaulty {
+		c.Problem = kind
+	}
+	if state := s.watchdog.State(); c.Known(state) && state.Fault(c.Member, kind) != detail {
+		_ = s.propose(ctx, c) // the caller repeats a failed proposal
 	}
 }
 
