@@ -211,6 +211,13 @@ func TestCheck(t *testing.T) {
 			status: 1,
 		},
 		{
+			name:   "an md5 hash with the built-in rules",
+			files:  map[string]string{"pgproxy.yaml": backends + "auth: {user_file: users}\n", "users": "\n\"a\" \"md5" + strings.Repeat("0", 32) + "\"\n"},
+			stdout: "DIR/pgproxy.yaml: ok\n",
+			stderr: "warning: DIR/pgproxy.yaml:4:8: auth.user_file: DIR/users:2: users with an md5 hash cannot log in, because the built-in rules require SCRAM; " +
+				"use the method md5 in auth.hba_file, or list plaintext passwords\n",
+		},
+		{
 			name:   "a malformed user file",
 			files:  map[string]string{"pgproxy.yaml": backends + "auth: {user_file: users}\n", "users": "\"a\" \"s3cret\"\nb s3cret\n"},
 			stderr: `DIR/pgproxy.yaml:4:8: auth.user_file: DIR/users:2: the line must have the form "user" "password", or begin with a semicolon if it is a comment` + "\n",

@@ -164,6 +164,19 @@ func (f *UserFile) Warnings() []error {
 	return f.warnings
 }
 
+// FirstMD5Line returns the number of the first line that has an md5 hash, or 0 if there is none.
+func (f *UserFile) FirstMD5Line() (line int) {
+	if f == nil {
+		return 0
+	}
+	for _, u := range f.users {
+		if u.role.role.Verifier.Kind == VerifierMD5 && (line == 0 || u.line < line) {
+			line = u.line
+		}
+	}
+	return line
+}
+
 func (f *UserFile) find(user string) *listedUser {
 	if f == nil {
 		return nil

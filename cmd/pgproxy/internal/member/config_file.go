@@ -139,6 +139,10 @@ func checkFiles(f *configs.File, older bool) {
 	for _, warning := range users.Warnings() {
 		f.AddWarning("auth.user_file", "%v", warning)
 	}
+	if line := users.FirstMD5Line(); line != 0 && c.Auth.HBAFile == "" {
+		f.AddWarning("auth.user_file", "%s:%d: users with an md5 hash cannot log in, because the built-in rules require SCRAM; "+
+			"use the method md5 in auth.hba_file, or list plaintext passwords", c.Auth.UserFile, line)
+	}
 	var passwords *auth.Passfile
 	if c.Auth.PasswordFile != "" {
 		if passwords, err = auth.LoadPassfile(c.Auth.PasswordFile); err != nil {
