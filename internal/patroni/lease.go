@@ -74,6 +74,7 @@ type knowledge struct {
 	// earlier limits the lease until earlierUntil, because the leader key keeps its old ttl until it is renewed.
 	earlier      timers
 	earlierUntil time.Time
+	lastPause    lease // result of pause after the last request
 }
 
 // setTimers records Patroni's timers.
@@ -105,6 +106,7 @@ func (k *knowledge) pollInterval() time.Duration { return min(pollEvery, k.reque
 
 // hear records the result of a request to the Patroni of s.
 func (k *knowledge) hear(s *server, sent suspend.Instant, got status, err error) {
+	defer func() { k.lastPause = k.pause() }()
 	if err == nil {
 		err = k.checkScope(s.url, got)
 	}
@@ -191,7 +193,8 @@ func (k *knowledge) leaders(now time.Time) []string {
 //  2. The cluster was paused when a member last responded, and all hosts now refuse the connection. No
 //     Patroni is running then. A timeout is not enough, because it may hide a member that has resumed.
 //
-// The lease is counted from the oldest of the requests that this knowledge rests on.
+// The lease is counted from the oldest of the requests that this knowledge rests on. If neither case applies
+// and no member denies the pause, the previous lease runs out, so that one failed request does not end it.
 func (k *knowledge) pause() lease {
 	var from suspend.Instant
 	said, stopped := false, k.Paused
@@ -209,7 +212,7 @@ func (k *knowledge) pause() lease {
 		}
 	}
 	if from.IsZero() || !said && !stopped {
-		return lease{}
+		return k.lastPause
 	}
 	return lease{from, from.Add(k.timersAt(from.Time).lease())}
 }

@@ -105,6 +105,8 @@ func TestLeases(t *testing.T) {
 		{"paused, leader's Patroni stopped", []string{"paused-leader paused paused", "refused paused paused"}, 60, "h1", ""},
 		{"paused, key expired", []string{"paused-primary paused paused"}, 0, "h1", ""},
 		{"paused, all stopped", []string{"paused-leader paused paused", "refused refused refused"}, 60, "h1 h2 h3", ""},
+		{"paused, one request fails", []string{"refused refused paused", "refused refused silent"}, 0, "h1 h2 h3", "the Patroni of h3"},
+		{"resumed, then silent", []string{"refused refused paused", "refused refused replica", "refused refused silent"}, 0, "", "the Patroni of h3"},
 		{"paused, then cut off", []string{"paused-leader paused paused", "silent silent silent"}, 7, "", "the Patroni of h1"},
 		{"resumed", []string{"refused paused paused", "refused replica paused"}, 0, "", "the Patroni of h1"},
 		{"all stopped without a pause", []string{"leader replica replica", "refused refused refused"}, 7, "", "the Patroni of h1"},

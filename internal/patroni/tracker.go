@@ -318,7 +318,7 @@ func (t *Tracker) readMembers(ctx context.Context) {
 			return
 		}
 		if scope != k.Scope && k.Scope != "" {
-			k.stored, k.servers = stored{}, make(map[string]*server)
+			*k = knowledge{servers: make(map[string]*server)}
 		}
 		t.mu.listed, t.mu.listErr = sent, mixed
 		k.Scope, k.Paused = scope, l.paused
