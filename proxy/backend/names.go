@@ -88,7 +88,9 @@ func (n *hostName) addresses(ctx context.Context, standby bool) ([]netip.Addr, e
 	case <-l.done:
 	case <-impatient:
 	case <-ctx.Done():
-		return nil, ctx.Err()
+		if !known { // Moved needs the last answer even if its own timeout comes first
+			return nil, ctx.Err()
+		}
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()

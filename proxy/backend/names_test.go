@@ -2,15 +2,18 @@ package backend
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"net/netip"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
 // TestHostNames runs scripts in which each step is "answer>address". The name server's answer is a list of final
@@ -86,5 +89,41 @@ func TestHostNames(t *testing.T) {
 				<-time.After(lookupTimeout)
 			})
 		})
+	}
+}
+
+// TestMovedWithSlowNameServer checks that a probe's connection is compared with the last answer if the current lookup
+// takes longer than lookupWait.
+func TestMovedWithSlowNameServer(t *testing.T) {
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+	tcp, err := net.DialTCP("tcp", nil, listener.Addr().(*net.TCPAddr))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tcp.Close()
+	// This test uses the real clock, on which two timers of the same length fire in either order.
+	c := withTLS(t, DefaultTLS())
+	c.lookupHost = func(context.Context, string, string) ([]netip.Addr, error) {
+		<-t.Context().Done()
+		return []netip.Addr{netip.MustParseAddr("192.0.2.2")}, nil
+	}
+	var probes sync.WaitGroup
+	var missed atomic.Int32
+	for i := range 200 {
+		to, _ := pgaddr.Parse(fmt.Sprintf("db%d.test:5432", i))
+		conn := &namedConn{TCPConn: tcp, name: c.nameOf(to), to: to}
+		conn.name.record(&lookup{began: time.Now()}, []netip.Addr{netip.MustParseAddr("192.0.2.2")}, nil)
+		probes.Go(func() {
+			if !conn.Moved(t.Context()) {
+				missed.Add(1)
+			}
+		})
+	}
+	if probes.Wait(); missed.Load() > 0 {
+		t.Errorf("%d probes ignored the last answer", missed.Load())
 	}
 }
