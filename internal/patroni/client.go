@@ -24,6 +24,10 @@ import (
 const (
 	maxResponse = 1 << 20 // bytes
 	maxMembers  = 100
+	// maxName limits the names of members, hosts and clusters, and maxURL the advertised URLs. Both are repeated
+	// in the reports to the watchdog's leader, whose size is limited.
+	maxName = 255
+	maxURL  = 1024
 )
 
 // Client sends requests to Patroni's REST API. It is safe for concurrent use.
@@ -164,7 +168,7 @@ func (s status) runsPrimary() bool { return s.Role == "primary" || s.Role == "ma
 
 func (c *Client) status(ctx context.Context, timeout time.Duration, base string) (s status, err error) {
 	code, err := c.get(ctx, timeout, base, "/primary", &s, http.StatusServiceUnavailable)
-	if err == nil && s.State == "" && s.Role == "" {
+	if err == nil && (s.State == "" && s.Role == "" || len(s.Patroni.Scope) > maxName) {
 		err = notPatroni(base, "/primary")
 	}
 	s.Leader = code == http.StatusOK
@@ -202,6 +206,9 @@ func (c *Client) members(ctx context.Context, timeout time.Duration, base string
 		return nil, false, fmt.Errorf("%s lists more than %d members", base, maxMembers)
 	}
 	for _, m := range list.Members {
+		if len(m.Name) > maxName || len(m.Host) > maxName || len(m.URL) > maxURL {
+			continue
+		}
 		name := notInName.ReplaceAllString(m.Name, "_")
 		api, err := baseURL(m.URL)
 		if m.Port == 0 {
@@ -218,7 +225,7 @@ func (c *Client) members(ctx context.Context, timeout time.Duration, base string
 		})
 	}
 	if len(all) == 0 {
-		return nil, false, fmt.Errorf("%s lists no member with a valid connect_address", base)
+		return nil, false, fmt.Errorf("%s lists no member with a valid name and connect_address", base)
 	}
 	return all, list.Pause, nil
 }

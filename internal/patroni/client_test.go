@@ -92,13 +92,18 @@ func TestTLSAndPassword(t *testing.T) {
 }
 
 func TestUnexpectedResponses(t *testing.T) {
+	long := strings.Repeat("a", 2000)
 	for _, test := range []struct{ path, body, want string }{
 		{"/primary", "<html>", "does not respond to GET /primary as Patroni does"},
 		{"/primary", "{}", "does not respond to GET /primary as Patroni does"},
+		{"/primary", `{"role": "master", "patroni": {"scope": "` + long + `"}}`, "does not respond to GET /primary as Patroni does"},
 		{"/config", `{"ttl": -1}`, "does not respond to GET /config as Patroni does"},
 		{"/config", `{"ttl": 20}`, "ttl must exceed loop_wait + retry_timeout"},
 		{"/cluster", `{"members": []}`, "lists no member"},
 		{"/cluster", `{"members": [{"name": "h1", "host": "a b", "api_url": "API"}]}`, "lists no member"},
+		{"/cluster", `{"members": [{"name": "` + long + `", "host": "127.0.0.1", "api_url": "API"}]}`, "lists no member"},
+		{"/cluster", `{"members": [{"name": "h1", "host": "` + long + `", "api_url": "API"}]}`, "lists no member"},
+		{"/cluster", `{"members": [{"name": "h1", "host": "127.0.0.1", "api_url": "API/` + long + `"}]}`, "lists no member"},
 		{"/cluster", `{"members": [{"name": "h9", "role": "leader", "host": "127.0.0.9", "api_url": "API"}]}`, "Patroni's leader h9 (127.0.0.9:5432) is not in backends"},
 		{"/cluster", `{"members": [{"name": "other name", "host": "127.0.0.1", "api_url": "API"}]}`, ""},
 	} {
