@@ -32,15 +32,20 @@ type cachedCatalog struct {
 // ForgetCatalog drops the cached catalog snapshot of a database.
 func (c *Connector) ForgetCatalog(database string) { c.catalogs.byDatabase.Delete(database) }
 
-// Catalog loads the catalog of a database from the primary or, if that fails, from a standby. behind is true
-// if it came from a standby. If nothing has changed, Catalog returns the same pointer as before. It must not
-// be called concurrently for the same database.
+// Catalog loads the catalog of a database from the primary or, if that is down or fails, from a standby. behind
+// is true if it came from a standby. If nothing has changed, Catalog returns the same pointer as before. It must
+// not be called concurrently for the same database.
 func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catalog, behind bool, err error) {
 	found, _ := c.catalogs.byDatabase.LoadOrStore(database, new(cachedCatalog))
 	k, _ := found.(*cachedCatalog)
 	state := c.deps.State()
 	err = noServer(state)
-	for _, b := range usable(state) {
+	servers := usable(state)
+	if len(servers) > 1 && servers[0].Status == cluster.StatusDown {
+		// Try this primary last. Its host may be silent, and reads cannot use the standbys without the catalog.
+		servers = append(servers[1:], servers[0])
+	}
+	for _, b := range servers {
 		if cat, err = c.catalogOn(ctx, b, database, k); err == nil {
 			return cat, b.Name != state.Primary, nil
 		}

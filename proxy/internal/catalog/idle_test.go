@@ -3,13 +3,16 @@ package catalog
 import (
 	"context"
 	"math/rand/v2"
+	"net"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
+	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 )
 
@@ -100,5 +103,24 @@ func TestNoStaleCatalogAfterRest(t *testing.T) {
 				t.Fatalf("seed %d: the database has not woken: %+v", seed, d.Current())
 			}
 		})
+	}
+}
+
+// TestNoListenerOnDownPrimary checks that a waking database does not wait for a host that may be silent.
+func TestNoListenerOnDownPrimary(t *testing.T) {
+	rules, err := backend.NewRules(backend.Config{TLS: backend.DefaultTLS(), Monitor: backend.MonitorConfig{User: "pgproxy"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for status, want := range map[cluster.Status]bool{cluster.StatusUp: true, cluster.StatusDown: false} {
+		dialed := false
+		to := backend.New(rules, backend.Deps{Dial: func(context.Context, string, string) (net.Conn, error) {
+			dialed = true
+			return nil, net.ErrClosed
+		}})
+		b := cluster.Backend{Name: "p", Address: "127.0.0.1:5432", Status: status}
+		if _, err := OpenListener(t.Context(), to, b, nil, "app"); err == nil || dialed != want {
+			t.Errorf("with a primary that is %s, dialed is %v: %v", status, dialed, err)
+		}
 	}
 }

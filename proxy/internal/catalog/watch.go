@@ -237,8 +237,14 @@ func (w *Watch) listen(ctx context.Context, d *Entry) (listened bool, err error)
 	}
 }
 
-// OpenListener connects to the primary as the monitor role and starts listening for DDL.
+var errPrimaryDown = errors.New("the primary is down")
+
+// OpenListener connects to the primary as the monitor role and starts listening for DDL. It fails at once if the
+// primary is down, because the catalog of a waking database is not loaded until this attempt has ended.
 func OpenListener(ctx context.Context, to *backend.Connector, b cluster.Backend, t backend.Term, database string) (*Listener, error) {
+	if b.Status == cluster.StatusDown {
+		return nil, errPrimaryDown
+	}
 	conn, err := to.OpenMonitor(ctx, b, t, database, watchQueryTimeout)
 	if err != nil {
 		return nil, err
