@@ -63,6 +63,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="address_unavailable", backend=""}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="cannot_serve", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="patroni", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="no_auth_query", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="patroni_paused", backend=""}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_not_in_effect", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="member_lost", backend="", member="h2"}', values: 1x90}
@@ -106,6 +107,7 @@ tests:
           - {labels: '{alertname="PgproxyNotAdopted", backend="h2", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyCannotServe", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyPatroni", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyNoAuthQuery", member="h2", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyPatroniPaused", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyLoopStalled", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyNeedsAttention", member="h2", severity="warning"}', value: 1}

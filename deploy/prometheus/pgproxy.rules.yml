@@ -60,6 +60,13 @@ groups:
         annotations:
           summary: "{{ $labels.member }} cannot reach a Patroni, or finds no leader"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyNoAuthQuery
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="no_auth_query"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No client can log in through {{ $labels.member }}, because the auth query fails"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyPatroniPaused
         expr: max by (job, cluster) (pgproxy_problem{kind="patroni_paused"}) >= 0
         for: 1h
