@@ -41,6 +41,7 @@ func (p *Pool) NoteServer(backend string, started uint64) (ended bool) {
 		if t := p.mu.term; t != nil && before != 0 && before != started {
 			out = append(out, p.endTerm()...)
 			t.expired, ended = false, true
+			bp.endBackoff() // the new server has just accepted a login
 			out = append(out, p.reconcile()...)
 		}
 		return out
