@@ -149,5 +149,8 @@ func (v validator) unmanaged() {
 		if b.Agent != "" {
 			v.fault(v.origins.path(i, "agent"), "is not possible here: "+onlyMain)
 		}
+		if b.ReplicationAddress != "" {
+			v.fault(v.origins.path(i, "replication_address"), "is not possible here: "+onlyMain)
+		}
 	}
 }

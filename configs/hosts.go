@@ -15,7 +15,7 @@ type origin struct{ entry, host string } // key paths; host is empty for an entr
 // path returns the key path at which the file sets key for backend i.
 func (o origins) path(i int, key string) string {
 	switch {
-	case o[i].host == "" || key != "name" && key != "agent" && key != "address":
+	case o[i].host == "" || key != "name" && key != "agent" && key != "address" && key != "replication_address":
 		return join(o[i].entry, key)
 	case key == "name":
 		return join(o[i].host, "agent")
@@ -37,6 +37,9 @@ func (v validator) expandHosts() (from origins) {
 		if b.Address != "" {
 			v.fault(entry+".address", "must be set in each entry of hosts instead")
 		}
+		if b.ReplicationAddress != "" {
+			v.fault(entry+".replication_address", "must be set in each entry of hosts instead")
+		}
 		if b.Agent != "" {
 			v.fault(entry+".agent", "must be set in each entry of hosts instead")
 		}
@@ -46,6 +49,7 @@ func (v validator) expandHosts() (from origins) {
 		for j, h := range b.Hosts {
 			one := b
 			one.Name, one.Agent, one.Address, one.Hosts = h.Agent, h.Agent, h.Address, nil
+			one.ReplicationAddress = h.ReplicationAddress
 			all, from = append(all, one), append(from, origin{entry, fmt.Sprintf("%s.hosts[%d]", entry, j)})
 		}
 	}

@@ -47,6 +47,11 @@ func TestBadFiles(t *testing.T) {
 			"12:17: backends[2].hosts: requires storage: drbd; list servers with separate disks as separate backends",
 			`12:67: backends[2].hosts[1].agent: "h6" is already used by backends[2].hosts[0]`,
 		},
+		"replication-address": {
+			`4:44: backends[1].replication_address: "10.78.0.11:5432" is already used by backends[0]`,
+			`5:44: backends[2].replication_address: "10.77.0.11:5432" is already used by backends[0]`,
+			`6:44: backends[3].replication_address: want host:port, got "10.78.0.14": missing port in address`,
+		},
 		"proxy-protocol": {`2:10: listen.proxy_protocol: "lb.example.com" is not an IP network such as 10.0.0.0/24`},
 		"root":           {"3:9: agent.data_directory: want a directory that only the server uses, not /"},
 		"anchor": {

@@ -137,6 +137,9 @@ auth:
 #   with a letter or digit. `primary` and `standby` are reserved. Names that differ only in case
 #   are an error with `failover.synchronous`, and a warning otherwise.
 # - `address`: A unique `host:port`. The host can be the directory of a Unix socket.
+# - `replication_address`: A unique `host:port` of the same server on a network for replication.
+#   The agents of the other servers use it for streaming, pg_rewind and pg_basebackup. Clients and
+#   health checks always use `address`, which is also the default.
 # - `weight`: This server's share of the reads, relative to the other servers. A server with
 #   weight 0 gets only the reads that no other server can answer. Range: 0 to 1000000; default 1.
 # - `max_connections`: The maximum number of connections from this member to the server, for all
@@ -145,16 +148,17 @@ auth:
 #   server.
 # - `storage`: Set it to `drbd` if the server can run on either of two hosts that share a DRBD
 #   disk.
-# - `hosts`: With `storage`, the `address` and `agent` of each of the two hosts. Commands and
-#   metrics refer to such a host by the name of its agent.
+# - `hosts`: With `storage`, the `address`, `replication_address` and `agent` of each of the two
+#   hosts. Commands and metrics refer to such a host by the name of its agent.
 backends:
   - {name: h1, address: "127.0.0.1:5432", weight: 1}
-  #- {name: h3, address: "10.77.0.13:5432", weight: 1, max_connections: 200, agent: h3}
+  #- {name: h3, address: "10.77.0.13:5432", weight: 1, max_connections: 200, agent: h3,
+     #replication_address: "10.78.0.13:5432"}
   #- name: db
     #storage: drbd
     #hosts:
       #- {agent: h2, address: "10.77.0.12:5432"}
-      #- {agent: h4, address: "10.77.0.14:5432"}
+      #- {agent: h4, address: "10.77.0.14:5432", replication_address: "10.78.0.14:5432"}
 
 # TLS between pgproxy and the servers.
 backend_tls:

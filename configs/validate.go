@@ -157,6 +157,12 @@ func (v validator) backends() {
 		} else if err := checkServer(b.Address); err != nil {
 			v.fault(path("address"), "%v", err)
 		}
+		if b.ReplicationAddress != "" && b.ReplicationAddress != b.Address {
+			v.unique(path("replication_address"), b.ReplicationAddress, addresses)
+			if err := checkServer(b.ReplicationAddress); err != nil {
+				v.fault(path("replication_address"), "%v", err)
+			}
+		}
 		v.between(path("weight"), b.Weight, 0, 1_000_000)
 		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // PostgreSQL's upper limit for max_connections
 		if b.Agent != "" {

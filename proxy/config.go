@@ -124,12 +124,17 @@ type BackendConfig struct {
 	// Hosts is a shorthand for a server whose data directory is replicated between two hosts with DRBD.
 	// Loading the configuration expands it into one backend per host.
 	Hosts []HostConfig `yaml:"hosts"`
+	// ReplicationAddress is the host:port that the agents of other servers use for streaming, pg_rewind and
+	// pg_basebackup. Empty means Address. The proxy never connects to it.
+	ReplicationAddress string `yaml:"replication_address"`
 }
 
 // HostConfig is one of the two hosts of a server on a DRBD disk.
 type HostConfig struct {
 	Agent   string `yaml:"agent"`
 	Address string `yaml:"address"`
+	// ReplicationAddress is the same as in BackendConfig.
+	ReplicationAddress string `yaml:"replication_address"`
 }
 
 // MainCluster is the name of the cluster that New creates.

@@ -146,6 +146,10 @@ type Deps struct {
 	// Observations returns the results of this member's own probes, by backend name.
 	Observations func() map[string]cluster.Observation
 
+	// ReplicationAddress returns the replication_address of a backend in this member's configuration file, or
+	// "" if it has none. It may be nil.
+	ReplicationAddress func(backend string) string
+
 	// Reports returns the last report that the leader received from each member.
 	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
 

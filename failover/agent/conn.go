@@ -106,9 +106,9 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 // conninfo returns the primary_conninfo with which the local server replicates from b. A WAL receiver needs
 // no dbname, but PostgreSQL 17 and later need it to synchronize logical replication slots.
 func (a *Agent) conninfo(b *cluster.Backend) string {
-	address, err := pgaddr.Parse(b.Address)
+	address, err := pgaddr.Parse(a.addressOf(b))
 	if err != nil {
-		address.Host, address.Port = b.Address, "5432"
+		address.Host, address.Port = a.addressOf(b), "5432"
 	}
 	words := []string{
 		"host=" + quoteConninfo(address.Host), "port=" + quoteConninfo(address.Port), "user=" + quoteConninfo(a.cfg.Replication.User),

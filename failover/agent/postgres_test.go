@@ -44,6 +44,8 @@ type world struct {
 
 // host is one server and its agent.
 type host struct {
+	replicationAddress func(backend string) string // set it before run
+
 	w            *world
 	name         string
 	server       *pgtest.Server
@@ -153,6 +155,8 @@ func (h *host) run() {
 		Observations: h.w.observations,
 		Reports:      h.w.reports,
 		Managed:      true,
+
+		ReplicationAddress: h.replicationAddress,
 		Bounds: func() Bounds {
 			return Bounds{FenceAfter: 500 * time.Millisecond, RestartWait: time.Hour, SlotKeep: 64 << 20, Synchronous: h.w.synchronous.Load()}
 		},

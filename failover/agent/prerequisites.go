@@ -80,26 +80,36 @@ func (a *Agent) Lacks(ctx context.Context) []string {
 	if !a.deps.Managed || state.Backend(a.deps.Backend) == nil {
 		return nil
 	}
-	all, err := a.checkPrerequisites(ctx, state.Backends)
+	all, err := a.checkPrerequisites(ctx, state.Backends, a.deps.Observations)
 	if err != nil {
 		return nil
 	}
 	return all
 }
 
+// Servers describes the servers of a cluster to Missing.
+type Servers struct {
+	Backends []cluster.Backend
+	// ReplicationAddress is the same as in Deps.
+	ReplicationAddress func(backend string) string
+	// Identified returns the results of Identify at the backends' addresses. It may block until they are
+	// known. It is called only if a backend has a replication address.
+	Identified func() map[string]cluster.Observation
+}
+
 // Missing returns the missing prerequisites and the unsafe settings of a server whose agent is not running.
 // It also reports unreachable servers, because no health checks are running that would do so. If the local
 // server cannot be queried, Missing returns an error together with the results from the other servers.
-func Missing(ctx context.Context, cfg Config, backend, password string, backends []cluster.Backend, bounds Bounds) ([]string, error) {
-	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }}}
+func Missing(ctx context.Context, cfg Config, backend, password string, servers Servers, bounds Bounds) ([]string, error) {
+	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }, ReplicationAddress: servers.ReplicationAddress}}
 	a.password.Store(&password)
 	a.savedLayout.Store(&layout{})
-	all, err := a.checkPrerequisites(ctx, backends)
+	all, err := a.checkPrerequisites(ctx, servers.Backends, servers.Identified)
 	return append(all, a.Weaknesses(ctx)...), err
 }
 
 // checkPrerequisites checks all servers concurrently, so that it takes no longer than the slowest one.
-func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, error) {
+func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backend, probed func() map[string]cluster.Observation) ([]string, error) {
 	// Skip the other DRBD host. It stands for the same server, so there is no streaming replication between
 	// the two.
 	if a.cfg.Storage != nil {
@@ -111,15 +121,31 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 	var err error
 	asked.Go(func() { all, own, err = a.checkLocalPrerequisites(ctx, backends) })
 	refusals, theirs := make([]string, 2*len(backends)), make([]limits, len(backends))
+	found := make([]cluster.Observation, len(backends)) // the servers at the replication addresses
 	for i := range backends {
 		b := &backends[i]
 		if b.Name == a.deps.Backend || b.Status == cluster.StatusDetached {
 			continue
 		}
 		asked.Go(func() { refusals[2*i] = a.loginError(ctx, b, "replication", nil) })
-		asked.Go(func() { refusals[2*i+1] = a.loginError(ctx, b, "database postgres, for pg_rewind", &theirs[i]) })
+		asked.Go(func() {
+			refusals[2*i+1] = a.loginError(ctx, b, "database postgres, for pg_rewind", func(ctx context.Context, conn connection) {
+				// A result stays zero if its query fails.
+				theirs[i], _ = queryLimits(ctx, conn)
+				if a.addressOf(b) != b.Address {
+					found[i], _ = Identify(ctx, conn.PgConn)
+				}
+			})
+		})
 	}
 	asked.Wait()
+	for i := range backends {
+		if b := &backends[i]; found[i].Ready && probed()[b.Name].Ready {
+			if err := a.compareServers(b, found[i], probed()[b.Name]); err != nil {
+				refusals = append(refusals, err.Error())
+			}
+		}
+	}
 	if err == nil {
 		all = append(all, a.lowLimits(own, backends, theirs)...)
 	}
@@ -297,36 +323,36 @@ func releaseWithSyncFix(version uint64) (newer string) {
 	return ""
 }
 
-// loginError logs in to b as the replication role and describes why that fails. If theirs is nil, it opens a
-// replication connection. Otherwise it opens an SQL connection and reads settings such as max_connections
-// into theirs.
+// loginError logs in to b as the replication role and describes why that fails. If use is nil, it opens a
+// replication connection. Otherwise it opens an SQL connection and passes it to use.
 //
 // It returns "" on success, and for these failures:
 //   - a transient error;
 //   - invalid connection options, which Config.Lacks reports;
-//   - an unreachable server while health checks are running, because they report it;
+//   - an unreachable server while health checks are running, because they report it, unless they reach the
+//     server and only its replication address is unreachable;
 //   - an unreachable DRBD host, because only one of the two hosts runs a server.
-func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, theirs *limits) string {
+func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, use func(context.Context, connection)) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
-	conn, err := a.connectTo(ctx, b, theirs == nil)
+	conn, err := a.connectTo(ctx, b, use == nil)
 	if err == nil {
 		defer closeConn(conn)
-		if theirs != nil {
-			// The limits stay zero if the query fails.
-			*theirs, _ = queryLimits(ctx, conn)
+		if use != nil {
+			use(ctx, conn)
 		}
 	}
+	reportedByProbes := a.deps.Observations != nil && (a.addressOf(b) == b.Address || !a.deps.Observations()[b.Name].Ready)
 	pg, refused := errors.AsType[*pgconn.PgError](err)
 	_, unreadable := errors.AsType[*pgconn.ParseConfigError](err)
 	switch {
-	case err == nil, unreadable, refused && isTransient(pg.Code), (a.deps.Observations != nil || b.Storage != "") && isUnreachable(err):
+	case err == nil, unreadable, refused && isTransient(pg.Code), (reportedByProbes || b.Storage != "") && isUnreachable(err):
 		return ""
 	case refused:
 		return fmt.Sprintf("%s rejects the role %s from %s (%s): %s", b.Name, a.cfg.Replication.User, a.deps.Backend, purpose, pg.Message)
 	}
 	why := strings.Join(strings.Fields(errors.Unwrap(err).Error()), " ")
-	return fmt.Sprintf("%s cannot connect to %s (%s): %s", a.deps.Backend, b.Name, b.Address, why)
+	return fmt.Sprintf("%s cannot connect to %s (%s): %s", a.deps.Backend, b.Name, a.addressOf(b), why)
 }
 
 // isUnreachable reports whether err means that the server was not reached or closed the connection. It

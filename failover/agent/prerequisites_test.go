@@ -37,7 +37,7 @@ func TestFollowRefused(t *testing.T) {
 	if len(lacks) != 1 || !strings.HasPrefix(lacks[0], "h1 rejects the role repl from h2 (replication): pg_hba.conf rejects") {
 		t.Errorf("missing: %q", lacks)
 	}
-	if before, err := Missing(t.Context(), h2.cfg, "h2", h2.agent.deps.Password, h2.agent.deps.State().Backends, Bounds{}); err != nil || !slices.Equal(before, lacks) {
+	if before, err := Missing(t.Context(), h2.cfg, "h2", h2.agent.deps.Password, Servers{Backends: h2.agent.deps.State().Backends}, Bounds{}); err != nil || !slices.Equal(before, lacks) {
 		t.Errorf("without an agent: %q, %v", before, err)
 	}
 	h1.setHBA(t, others)
@@ -58,14 +58,14 @@ func TestUnreachableServers(t *testing.T) {
 	backends := []cluster.Backend{{Name: "h1", Address: "127.0.0.1:1"}, {Name: "h2", Address: plain.Address}, {Name: "h3", Address: closed.Address()}}
 	cfg := Default()
 	cfg.Connect, cfg.Timeout, cfg.Replication.Options = "host="+t.TempDir(), time.Minute, "sslmode=require"
-	got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{})
+	got, err := Missing(t.Context(), cfg, "h1", "", Servers{Backends: backends}, Bounds{})
 	if err == nil || len(got) != 2 || !strings.HasPrefix(got[0], "h1 cannot connect to h2 (") || !strings.HasSuffix(got[0], "server refused TLS connection") ||
 		!strings.HasPrefix(got[1], "h1 cannot connect to h3 (") || !strings.HasSuffix(got[1], "connection refused") {
 		t.Errorf("before the start: %q, %v", got, err)
 	}
 	a := &Agent{cfg: cfg, deps: Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}}
 	a.password.Store(new(string))
-	if probed, _ := a.checkPrerequisites(t.Context(), backends); !slices.Equal(probed, got[:1]) {
+	if probed, _ := a.checkPrerequisites(t.Context(), backends, a.deps.Observations); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}
 }
@@ -84,16 +84,16 @@ func TestLacksOfOneServerOnTwoHosts(t *testing.T) {
 		t.Errorf("without programs: %q", got)
 	}
 	backends := []cluster.Backend{{Name: "h1", Address: own, Storage: "drbd"}, {Name: "h2", Address: own, Storage: "drbd"}}
-	if got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{}); err != nil || len(got) != 1 || !strings.Contains(got[0], "fsync = off") {
+	if got, err := Missing(t.Context(), cfg, "h1", "", Servers{Backends: backends}, Bounds{}); err != nil || len(got) != 1 || !strings.Contains(got[0], "fsync = off") {
 		t.Errorf("without a standby: %q, %v", got, err)
 	}
 	backends = append(backends, cluster.Backend{Name: "h3", Address: own})
-	got, err := Missing(t.Context(), cfg, "h1", "", backends, Bounds{})
+	got, err := Missing(t.Context(), cfg, "h1", "", Servers{Backends: backends}, Bounds{})
 	if text := strings.Join(got, "\n"); err != nil || !strings.Contains(text, `there is no role "nobody"`) || strings.Contains(text, "h2") {
 		t.Errorf("with a standby: %q, %v", got, err)
 	}
 	backends[1].Address = closed.Address()
-	if got, err := Missing(t.Context(), h1.cfg, "h3", h1.agent.deps.Password, backends, Bounds{}); err != nil || len(got) != 0 {
+	if got, err := Missing(t.Context(), h1.cfg, "h3", h1.agent.deps.Password, Servers{Backends: backends}, Bounds{}); err != nil || len(got) != 0 {
 		t.Errorf("on the standby: %q, %v", got, err)
 	}
 }

@@ -54,6 +54,9 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 		return a.finishMove(ctx, t, source, old)
 	}
 	a.preventPrimaryStart()
+	if err := a.checkSameServer(ctx, source); err != nil {
+		return err
+	}
 	p, err := a.planRebuild(ctx, source)
 	if err != nil {
 		return err

@@ -34,6 +34,9 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		}
 		return err
 	}
+	if err := a.checkSameServer(ctx, source); err != nil {
+		return err
+	}
 	if err := a.checkChecksums(ctx, source); err != nil {
 		return err
 	}

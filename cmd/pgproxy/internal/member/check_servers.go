@@ -26,53 +26,63 @@ const NoticePrefix = "cluster "
 // host's server meets the prerequisites for a failover. It returns the warnings. If pgproxy is running, it
 // checks only the monitor role's privileges, because a running pgproxy reports the rest.
 func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []string {
-	var refusals []string
+	main := sync.OnceValue(func() monitorLogins { return checkCluster(ctx, cfg, running) })
 	others := make([][]string, len(cfg.Clusters))
 	var asking sync.WaitGroup
-	asking.Go(func() { refusals = clusterWarnings(ctx, cfg, running) })
+	asking.Go(func() { main() })
 	for i := range cfg.Clusters {
 		c := &cfg.Clusters[i]
-		asking.Go(func() { others[i] = prefixed(NoticePrefix+c.Name, clusterWarnings(ctx, cfg.ForCluster(c), running)) })
+		asking.Go(func() {
+			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), running).warnings)
+		})
 	}
 	var lacks []string
 	if !running {
-		lacks = missingPrerequisites(ctx, cfg)
+		lacks = missingPrerequisites(ctx, cfg, func() map[string]cluster.Observation { return main().identified })
 	}
 	asking.Wait()
-	return slices.Concat(refusals, lacks, slices.Concat(others...))
+	return slices.Concat(main().warnings, lacks, slices.Concat(others...))
 }
 
-// clusterWarnings returns the warnings about one cluster's Patroni and servers.
-func clusterWarnings(ctx context.Context, cfg *configs.Config, running bool) []string {
+// checkCluster checks one cluster's Patroni and servers.
+func checkCluster(ctx context.Context, cfg *configs.Config, running bool) monitorLogins {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	cfg, notices := checkPatroni(ctx, cfg)
 	if running {
 		notices = nil
 	}
-	return append(notices, monitorRefusals(ctx, cfg, running)...)
+	logins := logInAsMonitor(ctx, cfg, running)
+	logins.warnings = append(notices, logins.warnings...)
+	return logins
 }
 
-// monitorRefusals returns a warning for each privilege that the monitor role lacks and, unless pgproxy is running,
+// monitorLogins is the result of the monitor role's logins to the servers of one cluster.
+type monitorLogins struct {
+	warnings   []string
+	identified map[string]cluster.Observation // the backends that have a replication_address, by name
+}
+
+// logInAsMonitor returns a warning for each privilege that the monitor role lacks and, unless pgproxy is running,
 // for each server that refuses its login.
-func monitorRefusals(ctx context.Context, cfg *configs.Config, running bool) []string {
+func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) monitorLogins {
 	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
 	if err != nil {
-		return []string{err.Error()}
+		return monitorLogins{warnings: []string{err.Error()}}
 	}
 	rules, err := backend.NewRules(backend.Config{
 		TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password,
 		AuthQuery: cfg.Auth.Query, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
 	})
 	if err != nil {
-		return []string{err.Error()}
+		return monitorLogins{warnings: []string{err.Error()}}
 	}
 	servers := backend.New(rules, backend.Deps{
 		Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }, Log: slog.New(slog.DiscardHandler),
 	})
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	all := make([][]string, len(cfg.Backends))
+	all, found := make([][]string, len(cfg.Backends)), make([]cluster.Observation, len(cfg.Backends))
 	var asking sync.WaitGroup
 	for i, b := range cfg.Backends {
 		asking.Go(func() {
@@ -81,13 +91,29 @@ func monitorRefusals(ctx context.Context, cfg *configs.Config, running bool) []s
 			if refused, ok := errors.AsType[*pgconn.PgError](err); ok && !running {
 				all[i] = append(all[i], fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message))
 			}
+			config, err := servers.ProbeConfig(b.Address)
+			if err != nil {
+				return
+			}
+			conn, err := pgconn.ConnectConfig(ctx, config)
+			if err != nil {
+				return // the first login has failed in the same way
+			}
+			defer conn.Close(ctx)
+			if b.ReplicationAddress != "" {
+				found[i], _ = agent.Identify(ctx, conn) // after an error, the addresses are not compared
+			}
 		})
 	}
 	asking.Wait()
-	return slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...))))
+	logins := monitorLogins{warnings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...)))), identified: map[string]cluster.Observation{}}
+	for i, b := range cfg.Backends {
+		logins.identified[b.Name] = found[i]
+	}
+	return logins
 }
 
-func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {
+func missingPrerequisites(ctx context.Context, cfg *configs.Config, identified func() map[string]cluster.Observation) []string {
 	local := slices.IndexFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == cfg.Name })
 	if cfg.Agent == nil || cfg.Failover.Mode != failover.ModeManaged || local < 0 {
 		return nil
@@ -102,7 +128,9 @@ func missingPrerequisites(ctx context.Context, cfg *configs.Config) []string {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, backends, newActiveConfig(cfg).agent())
+	active := newActiveConfig(cfg)
+	servers := agent.Servers{Backends: backends, ReplicationAddress: active.replicationAddress, Identified: identified}
+	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, servers, active.agent())
 	if err != nil {
 		notices = append(notices, fmt.Sprintf("cannot check the failover prerequisites of the local server: %v", err))
 	}

@@ -77,10 +77,11 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		State: m.caughtUpState, Changed: m.main.watchdog.Changed, QuorumUntil: m.main.watchdog.QuorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
 		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
-		Reports: m.main.watchdog.AllReports,
-		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
-		Bounds:  func() agent.Bounds { return m.running().agent() },
-		Logger:  m.main.log, Registerer: registry,
+		Reports:            m.main.watchdog.AllReports,
+		ReplicationAddress: func(backend string) string { return m.running().replicationAddress(backend) },
+		Managed:            m.cfg.Failover.Mode == failover.ModeManaged,
+		Bounds:             func() agent.Bounds { return m.running().agent() },
+		Logger:             m.main.log, Registerer: registry,
 	})
 	return err
 }

@@ -130,6 +130,14 @@ func (f *activeConfig) managedBackend() string {
 	return f.specs[i].Name
 }
 
+// replicationAddress returns the replication_address of a backend, or "" if it has none.
+func (f *activeConfig) replicationAddress(backend string) string {
+	if i := slices.IndexFunc(f.Backends, func(b proxy.BackendConfig) bool { return b.Name == backend }); i >= 0 {
+		return f.Backends[i].ReplicationAddress
+	}
+	return ""
+}
+
 // rewritten returns the keys whose files have the same path as in old but different content.
 func (f *activeConfig) rewritten(old *activeConfig) []string {
 	var keys []string
