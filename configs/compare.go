@@ -5,6 +5,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -18,11 +19,14 @@ var restarts = []string{
 	"agent", "watchdog", "vip", "pcp", "metrics", "log.format",
 }
 
+// memberAddress matches the keys of the watchdog section that a reload applies nevertheless.
+var memberAddress = regexp.MustCompile(`^watchdog\.members\[\d*\]\.(?:address|other_addresses)$`)
+
 // needsRestart reports whether a change at path takes effect only after a restart. For a section or list, it
 // reports whether that is true of any key in it.
 func needsRestart(path string) bool {
 	path = inCluster(path)
-	return slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
+	return !memberAddress.MatchString(path) && slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
 }
 
 // covers reports whether path is key itself or lies inside key.
@@ -94,6 +98,9 @@ func AfterReload(old, next *Config) *Config {
 	c := *next
 	keepRestartValues("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
 	c.Backends = backendsAfterReload(c.Backends, old.Backends, next.Failover, old.Failover)
+	if old.Watchdog != nil && next.Watchdog != nil {
+		c.Watchdog = old.Watchdog.WithAddresses(next.Watchdog.Members)
+	}
 	c.Clusters = slices.Clone(c.Clusters)
 	for i := range c.Clusters {
 		if was := old.Cluster(c.Clusters[i].Name); was != nil {

@@ -41,6 +41,7 @@ var atOnce = strings.Fields(`
 	clusters[].max_clients unrouted
 	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
 	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
+	watchdog.members[].address watchdog.members[].other_addresses
 	log.level log.connections`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
@@ -107,6 +108,8 @@ func TestCompare(t *testing.T) {
 		{[]string{"  read_functions: []", "  read_functions: [a, b]"}, "balance.read_functions", ""},
 		{[]string{"interface: eth0", "interface: eth1"}, "vip[0].interface", "vip[0].interface"},
 		{[]string{"lease: 1s", "lease: 2s"}, "watchdog.lease", "watchdog.lease"},
+		{[]string{"10.77.0.13:9000", "10.77.0.23:9000"}, "watchdog.members[2].address", ""},
+		{[]string{"10.79.0.11:9000", "10.79.0.21:9000", "lease: 1s", "lease: 2s"}, "watchdog.lease watchdog.members[0].other_addresses", "watchdog.lease"},
 	} {
 		next := written(t, tt.replace...)
 		changed, restart := compare(old, next)

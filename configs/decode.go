@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,8 +19,9 @@ import (
 
 var (
 	durationType = reflect.TypeFor[time.Duration]()
-	networksType = reflect.TypeFor[admission.Networks]()
-	plainKey     = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
+	// listTypes are strings that hold a YAML list, with its items separated by spaces.
+	listTypes = []reflect.Type{reflect.TypeFor[admission.Networks](), reflect.TypeFor[watchdog.AddressList]()}
+	plainKey  = regexp.MustCompile(`^[A-Za-z0-9_-]+$`)
 )
 
 // decoder fills a Config from the YAML syntax tree. It walks the tree itself because the library's decoder
@@ -83,7 +85,7 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 		return
 	case *ast.NullNode:
 		switch k := v.Kind(); {
-		case k == reflect.Struct, k == reflect.Pointer, k == reflect.Slice, k == reflect.Map, v.Type() == networksType:
+		case k == reflect.Struct, k == reflect.Pointer, k == reflect.Slice, k == reflect.Map, slices.Contains(listTypes, v.Type()):
 			// Accept a section whose keys are all commented out.
 		default:
 			d.fault(path, `has no value; remove the key, or write ""`)
@@ -96,7 +98,7 @@ func (d *decoder) value(n ast.Node, path string, v reflect.Value) {
 	switch {
 	case v.Type() == durationType:
 		d.duration(n, path, v)
-	case v.Type() == networksType:
+	case slices.Contains(listTypes, v.Type()):
 		var list []string
 		d.sequence(n, path, reflect.ValueOf(&list).Elem())
 		v.SetString(strings.Join(list, " "))

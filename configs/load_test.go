@@ -52,6 +52,11 @@ func TestBadFiles(t *testing.T) {
 			`5:44: backends[2].replication_address: "10.77.0.11:5432" is already used by backends[0]`,
 			`6:44: backends[3].replication_address: want host:port, got "10.78.0.14": missing port in address`,
 		},
+		"other-addresses": {
+			`4:3: watchdog.listen: this member has other_addresses, so it must listen on all addresses; use "*:9000"`,
+			`8:46: watchdog.members[1].other_addresses: "10.79.0.11:9000" is already used by watchdog.members[0]`,
+			`9:46: watchdog.members[2].other_addresses: want host:port, got "10.79.0.13": missing port in address`,
+		},
 		"proxy-protocol": {`2:10: listen.proxy_protocol: "lb.example.com" is not an IP network such as 10.0.0.0/24`},
 		"root":           {"3:9: agent.data_directory: want a directory that only the server uses, not /"},
 		"anchor": {

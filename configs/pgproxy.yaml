@@ -503,8 +503,10 @@ unrouted: allow
   # All members, including this one, with unique names and addresses. The list determines the
   # voters only at the first start; later, also run `pgproxy watchdog add` or `remove`. A member
   # with `witness: true` votes and runs health checks, but has no server, clients or virtual IP.
+  # `other_addresses` lists a member's addresses on further networks, which are used if one network
+  # fails. That member's `listen` must then have the host `*`. A reload applies changed addresses.
   #members:
-    #- {name: h1, address: "10.77.0.11:9000"}
+    #- {name: h1, address: "10.77.0.11:9000", other_addresses: ["10.79.0.11:9000"]}
     #- {name: h2, address: "10.77.0.12:9000"}
     #- {name: h3, address: "10.77.0.13:9000", witness: false}
   # The Raft heartbeat timeout. A member starts an election after it has not heard from the leader

@@ -80,7 +80,7 @@ func TestReferenceIsComplete(t *testing.T) {
 	w := watchdog.Default()
 	w.Listen, w.SecretFile = "10.77.0.12:9000", "/etc/pgproxy/secret"
 	w.Members = []watchdog.Member{
-		{Name: "h1", Address: "10.77.0.11:9000"},
+		{Name: "h1", Address: "10.77.0.11:9000", OtherAddresses: "10.79.0.11:9000"},
 		{Name: "h2", Address: "10.77.0.12:9000"},
 		{Name: "h3", Address: "10.77.0.13:9000"},
 	}

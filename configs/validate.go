@@ -2,6 +2,7 @@ package configs
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -399,6 +400,15 @@ func (v validator) watchdog() {
 			v.fault(path+".address", "missing")
 		} else if err := checkHostPort(m.Address, 1); err != nil {
 			v.fault(path+".address", "%v", err)
+		}
+		for _, other := range m.Addresses()[1:] {
+			v.unique(path+".other_addresses", other, addresses)
+			if err := checkHostPort(other, 1); err != nil {
+				v.fault(path+".other_addresses", "%v", err)
+			}
+		}
+		if host, port, err := net.SplitHostPort(w.Listen); err == nil && m.Name == v.Name && m.OtherAddresses != "" && host != "*" && !net.ParseIP(host).IsUnspecified() {
+			v.fault("watchdog.listen", `this member has other_addresses, so it must listen on all addresses; use "*:%s"`, port)
 		}
 	}
 	v.duration("watchdog.heartbeat", w.Heartbeat, 50*time.Millisecond, 10*time.Second)

@@ -81,6 +81,30 @@ type Member struct {
 	// Differs describes how the member's configuration file differs from the cluster state, if it does.
 	Differs string `json:"differs"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member; empty if unknown
+	// Links lists the member's links to the other members. It is absent if their state is unknown.
+	Links []Link `json:"links,omitempty"`
+}
+
+// Link is the way from a member to one address of another member.
+type Link struct {
+	To      string `json:"to"`
+	Address string `json:"address"`
+	// State is "up", "down", or "unused" for an address on a network that the member is not connected to.
+	State  string    `json:"state"`
+	Since  time.Time `json:"since,omitzero"`   // since when the link has been down
+	Reason string    `json:"reason,omitempty"` // why the link is down
+}
+
+// newLinks converts the links that a member has reported at the given time.
+func newLinks(reported []cluster.MemberLink, at time.Time) (all []Link) {
+	for _, l := range reported {
+		link := Link{To: l.To, Address: l.Address, State: l.State, Reason: l.Why}
+		if l.State == cluster.LinkDown {
+			link.Since = at.Add(-l.For).Round(time.Second)
+		}
+		all = append(all, link)
+	}
+	return all
 }
 
 // These are the values of Member.State that commands check.
@@ -96,6 +120,30 @@ type WatchdogStatus struct {
 	Term    uint64
 	Quorum  bool
 	Members []MemberStatus
+	// Links and Interfaces describe the network of this member. They are known even without a leader.
+	Links      []cluster.MemberLink
+	Interfaces []cluster.InterfaceFault
+}
+
+// present reports whether a member is the leader or is in contact with it.
+func (s *WatchdogStatus) present(member string) bool {
+	return slices.ContainsFunc(s.Members, func(m MemberStatus) bool {
+		return m.Name == member && (m.State == stateLeader || m.State == stateFollower)
+	})
+}
+
+// networkReports returns the reports of the members that are present, with the current state of the network of
+// this member, which is named self.
+func (s *WatchdogStatus) networkReports(reports cluster.Reports, self string, now time.Time) cluster.Reports {
+	own := reports[self]
+	own.At, own.MemberLinks, own.Interfaces = now, s.Links, s.Interfaces
+	all := cluster.Reports{self: own}
+	for name, r := range reports {
+		if name != self && s.present(name) {
+			all[name] = r
+		}
+	}
+	return all
 }
 
 // MemberStatus describes a member, or a prospective member that is only listed in a configuration file.
@@ -110,10 +158,11 @@ type MemberStatus struct {
 func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported) Watchdog {
 	status, now := d.Watchdog(), time.Now()
 	s = d.withOutage(s, now)
+	network := status.networkReports(reports, d.Member, now)
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
 		Failover: !s.FailoverOff, External: !d.Managed, Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
-		Problems: problems(append(s.Standing(), d.derivedProblems(s, reports, now)...), now),
+		Problems: problems(slices.Concat(s.Standing(), d.derivedProblems(s, reports, now), network.NetworkProblems()), now),
 	}
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
@@ -130,6 +179,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 		w.Members[i] = Member{
 			Name: m.Name, Address: m.Address, State: m.State, VIP: []string{},
 			Witness: m.Witness || r.Witness, Differs: r.Differs, Version: r.Version,
+			Links: newLinks(network[m.Name].MemberLinks, network[m.Name].At),
 		}
 		for _, a := range s.Addresses {
 			if a.Holder == m.Name {

@@ -3,8 +3,13 @@
 package watchdog
 
 import (
+	"slices"
+	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // TestAddressInTheFileChanges checks that the cluster follows a change of a member's configured address. It
@@ -28,5 +33,38 @@ func TestAddressInTheFileChanges(t *testing.T) {
 				return s != nil && s.Address == moved.node.Load().address
 			})
 		}
+	})
+}
+
+// TestAddressesChangeByReload moves all members to another network without a restart. A mistyped address on
+// the way must disconnect no member.
+func TestAddressesChangeByReload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, leader := newLeased(t)
+		reload := func(prefix string) {
+			var members []Member
+			for _, m := range g.cfg.Members {
+				members = append(members, Member{Name: m.Name, Address: prefix + m.Address})
+			}
+			for _, m := range g.running() {
+				m.SetAddresses(members)
+			}
+			g.undisturbed(leader, 1500*time.Millisecond)
+		}
+		reload("mistyped-")
+		if down := leader.linksIn(cluster.LinkDown); strings.Count(down, "mistyped-") != 2 {
+			t.Errorf("these links are down: %q", down)
+		}
+		for _, m := range g.cfg.Members {
+			g.network.alias(spare+m.Address, m.Address, spare)
+		}
+		reload(spare)
+		for _, m := range g.running() {
+			m.unplug("")
+		}
+		g.undisturbed(leader, 2*time.Second)
+		g.until("the cluster has the new addresses", func() bool {
+			return !slices.ContainsFunc(leader.Status(t.Context()).Members, func(m MemberStatus) bool { return !strings.HasPrefix(m.Address, spare) })
+		})
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -23,17 +24,19 @@ const (
 	maxResponse = 8 << 20
 )
 
-// caller is the HTTP client for calls to other members. It reuses its connections.
-type caller struct {
-	client    *http.Client
-	transport *http.Transport
-}
+// repeatableCalls lists the calls that do no harm if they arrive twice. They are sent again on another link if
+// their link fails.
+var repeatableCalls = []string{"lease", "nonce", "confirm", "probe", "hello", "hears", "reports", "status"}
+
+// caller is the HTTP client for calls to other members. It reuses its connections, and has separate ones for
+// the repeatable calls.
+type caller struct{ repeatable, unrepeatable *http.Client }
 
 type dialFunc func(ctx context.Context, member, hostport, protocol string) (net.Conn, error)
 
-// newCaller returns a caller that connects with dial. The host part of each URL is a hex-encoded Raft server
-// address, because such an address may contain characters that are invalid in a host name.
-func newCaller(dial dialFunc) *caller {
+// newCallClient returns an HTTP client that connects with dial. The host part of each URL is a hex-encoded Raft
+// server address, because such an address may contain characters that are invalid in a host name.
+func newCallClient(dial dialFunc) *http.Client {
 	t := &http.Transport{
 		DialTLSContext: func(ctx context.Context, _, host string) (net.Conn, error) {
 			id, hostport, err := fromHost(host)
@@ -47,7 +50,7 @@ func newCaller(dial dialFunc) *caller {
 		MaxResponseHeaderBytes: 16 << 10,
 		DisableCompression:     true,
 	}
-	return &caller{client: &http.Client{Transport: t}, transport: t}
+	return &http.Client{Transport: t}
 }
 
 func toHost(a raft.ServerAddress) string { return fmt.Sprintf("%x", string(a)) }
@@ -65,7 +68,10 @@ func fromHost(hostport string) (id, target string, err error) {
 	return id, target, nil
 }
 
-func (c *caller) close() { c.transport.CloseIdleConnections() }
+func (c *caller) close() {
+	c.repeatable.CloseIdleConnections()
+	c.unrepeatable.CloseIdleConnections()
+}
 
 // call sends a request with the body in to the member at the given Raft address, and decodes the response
 // into out. If that member fails with one of the sentinel errors in codedErrors, the returned error wraps the
@@ -79,7 +85,12 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	if err != nil {
 		return fmt.Errorf("call %s: %w", verb, err)
 	}
-	answer, err := c.client.Do(r)
+	client := c.unrepeatable
+	if slices.Contains(repeatableCalls, verb) {
+		// With this key, net/http repeats a request whose connection is lost. An empty value is not sent.
+		client, r.Header["Idempotency-Key"] = c.repeatable, nil
+	}
+	answer, err := client.Do(r)
 	if err != nil {
 		// Unwrap the *url.Error, whose message would show the unreadable hex-encoded host.
 		if cause := errors.Unwrap(err); cause != nil {

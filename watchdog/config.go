@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -33,6 +35,18 @@ type Member struct {
 	// Witness marks a member that only votes and probes. It has no clients and no local server, and never
 	// holds a virtual IP.
 	Witness bool `yaml:"witness"`
+	// OtherAddresses are the member's addresses on further networks. They are not sent to other members, whose
+	// release may not know them.
+	OtherAddresses AddressList `yaml:"other_addresses" json:"-"`
+}
+
+// AddressList is a list of host:port addresses, separated by spaces. It is a string so that Member stays
+// comparable. The configuration file has a YAML list.
+type AddressList string
+
+// Addresses returns all addresses of the member, beginning with Address.
+func (m Member) Addresses() []string {
+	return append([]string{m.Address}, strings.Fields(string(m.OtherAddresses))...)
 }
 
 // Default returns the default configuration. With these values, electing a new leader takes about 0.4 s
@@ -65,6 +79,19 @@ func (c *Config) member(name string) *Member {
 	return nil
 }
 
+// WithAddresses returns a copy of c in which each member has the addresses that it has in members. A member
+// that is missing there keeps its addresses.
+func (c *Config) WithAddresses(members []Member) *Config {
+	next := *c
+	next.Members = slices.Clone(c.Members)
+	for _, m := range members {
+		if known := next.member(m.Name); known != nil {
+			known.Address, known.OtherAddresses = m.Address, m.OtherAddresses
+		}
+	}
+	return &next
+}
+
 // Validate checks the section for the member named self. It returns all errors, joined.
 func (c *Config) Validate(self string) error {
 	var errs []error
@@ -89,13 +116,17 @@ func (c *Config) Validate(self string) error {
 	}
 	names, addresses := map[string]bool{}, map[string]bool{}
 	for i, m := range c.Members {
-		if err := checkMember(m.Name, m.Address); err != nil {
-			addError("members[%d]: %w", i, err)
+		duplicate := names[m.Name]
+		names[m.Name] = true
+		for _, address := range m.Addresses() {
+			if err := checkMember(m.Name, address); err != nil {
+				addError("members[%d]: %w", i, err)
+			}
+			duplicate, addresses[address] = duplicate || addresses[address], true
 		}
-		if names[m.Name] || addresses[m.Address] {
+		if duplicate {
 			addError("members[%d]: duplicate name or address", i)
 		}
-		names[m.Name], addresses[m.Address] = true, true
 	}
 	return errors.Join(errs...)
 }

@@ -51,6 +51,32 @@ func (s *connSet) close() {
 	}
 }
 
+// abort closes the connections that are in the set now. Unlike close, it still admits new ones.
+func (s *connSet) abort() {
+	s.mu.Lock()
+	all := s.mu.open
+	s.mu.open = nil
+	s.mu.Unlock()
+	for t := range all {
+		abortConn(t.Conn)
+	}
+}
+
+func (s *connSet) empty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.mu.open) == 0
+}
+
+// abortConn closes c and discards its unsent data. The kernel would otherwise deliver an abandoned request when
+// the network returns, even minutes later.
+func abortConn(c net.Conn) {
+	if tcp, ok := c.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // fails only if c is already closed
+	}
+	c.Close()
+}
+
 // Close implements net.Conn.
 func (t *trackedConn) Close() error {
 	t.set.mu.Lock()

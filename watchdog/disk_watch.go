@@ -159,7 +159,7 @@ func (s termStore) SetUint64(key []byte, value uint64) error {
 // be as long as the others', so it could win one election after another and fail to write its first entry
 // each time.
 type candidateTransport struct {
-	*raft.NetworkTransport
+	repeatingTransport
 	disk *diskWatch
 }
 
@@ -168,5 +168,5 @@ func (t candidateTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddre
 	if err := t.disk.checkEligible(); err != nil {
 		return err
 	}
-	return t.NetworkTransport.RequestPreVote(id, to, q, a)
+	return t.repeatingTransport.RequestPreVote(id, to, q, a)
 }

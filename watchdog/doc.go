@@ -11,6 +11,7 @@
 //   - S1 to S9 are the safety rules in docs/failover.md.
 //   - A Raft server is one incarnation of a member. A member becomes a new Raft server whenever it starts
 //     with an empty data_dir. It is "empty" until it joins a cluster.
+//   - A link is the way to one address of another member. links.go describes how a lost link is replaced.
 //   - In a quorum round, the leader sends a fresh nonce to all voters, and a majority must echo it (S1).
 //   - The barrier is the point in a failover or switchover after which no lease may name the old primary
 //     (S2). It is unrelated to raft.Barrier.
@@ -42,6 +43,9 @@
 //	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	seekLeader                  finding a lost leader    Raft               ctx ends
+//	checkLinks                  the checks of the links  reloads            ctx ends
+//	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped
+//	connect                     one attempt of dialAny   -                  dialAny returns
 //	leadership.run              periodic test writes     a timer            the leadership ends
 //	leadership.runQuorumRounds  quorum rounds            requests           the leadership ends
 //	leadership.sendNonce        one nonce request        -                  it is done, or after L/2

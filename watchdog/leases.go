@@ -84,7 +84,7 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	watch.Go(func() { w.cancelOnNewLeader(ctx, cancel, to) })
 	n := w.node.Load()
 	q := leaseRequest{ID: n.id, Boot: w.bootID, Seq: w.seq.Add(1), Nudge: nudge, Report: w.report(), Stranded: w.strandedMembers()}
-	if m := w.cfg.member(w.deps.Name); m != nil {
+	if m := w.config().member(w.deps.Name); m != nil {
 		q.Address = m.Address
 	}
 	answer, err := callLeader(ctx, w, "lease", q, func(ctx context.Context, l *leadership) (leaseResponse, error) {
@@ -139,6 +139,7 @@ func (w *Watchdog) report() cluster.Report {
 		r = w.deps.Report()
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
+	r.MemberLinks = w.Links()
 	r.Fault = cmp.Or(w.DiskFault(), r.Fault)
 	return r
 }

@@ -334,7 +334,7 @@ func TestRoundOfAnOldLeaderIsRefused(t *testing.T) {
 				w.raftDial = func(ctx context.Context, member, hostport, protocol string) (net.Conn, error) {
 					c, err := w.dial(ctx, member, hostport, protocol)
 					if err == nil {
-						c.(*tls.Conn).NetConn().(*memoryConn).relabel("raft of ")
+						c.(*tls.Conn).NetConn().(*trackedConn).Conn.(*memoryConn).relabel("raft of ")
 					}
 					return c, err
 				}

@@ -43,7 +43,7 @@ type joinRequest struct {
 func (w *Watchdog) info() (memberInfo, error) {
 	n, s := w.node.Load(), w.State()
 	h := memberInfo{
-		ID: n.id, Empty: n.empty(), Members: w.cfg.memberList(), Leader: w.leaderAddress(),
+		ID: n.id, Empty: n.empty(), Members: w.config().memberList(), Leader: w.leaderAddress(),
 		Epoch: s.Epoch, Primary: s.Primary, Timeline: s.Timeline,
 	}
 	if !h.Empty {
@@ -74,7 +74,7 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 		err error
 	}
 	answers := make(chan answer, len(w.cfg.Members))
-	for _, m := range w.cfg.Members {
+	for _, m := range w.config().Members {
 		if m.Name == w.deps.Name {
 			answers <- answer{err: errors.New("itself")}
 			continue
@@ -144,7 +144,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	defer func() { w.absentMembers.Store(&absent) }()
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if h := others[name]; h.Leader != "" {
-			q := joinRequest{ID: n.id, Address: w.cfg.member(w.deps.Name).Address}
+			q := joinRequest{ID: n.id, Address: w.config().member(w.deps.Name).Address}
 			joining, cancel := context.WithTimeout(ctx, discoverTimeout)
 			err := w.caller.call(joining, h.Leader, "join", q, &struct{}{})
 			cancel()
@@ -169,12 +169,12 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		return "waiting for " + strings.Join(absent, " and ") + ": a new cluster is created only when all members are reachable"
 	}
 	servers := []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}
-	for _, m := range w.cfg.Members {
+	for _, m := range w.config().Members {
 		h := others[m.Name]
 		switch {
 		case m.Name == w.deps.Name:
 			continue
-		case h.Members != w.cfg.memberList():
+		case h.Members != w.config().memberList():
 			return fmt.Sprintf("cannot create a cluster: the configuration of %s lists different members: %s", m.Name, h.Members)
 		}
 		servers = append(servers, raft.Server{ID: raft.ServerID(h.ID), Address: serverAddress(h.ID, m.Address)})
@@ -284,7 +284,7 @@ func (l *leadership) applyMembership() error {
 		}
 	}
 	addresses[l.n.id] = ""
-	if m := l.w.cfg.member(l.w.deps.Name); m != nil {
+	if m := l.w.config().member(l.w.deps.Name); m != nil {
 		addresses[l.n.id] = m.Address
 	}
 	for _, s := range l.n.servers() {
@@ -396,8 +396,6 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 		return fmt.Errorf("add %s: %w", m.Name, err)
 	}
 	switch {
-	case nameOf(h.ID) != m.Name:
-		return fmt.Errorf("add %s: the member at %s is named %s", m.Name, m.Address, nameOf(h.ID))
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
 		return fmt.Errorf("cannot add %s: that member already belongs to the cluster", m.Name)
 	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"net"
@@ -15,7 +16,8 @@ import (
 // holds back data on a cut link until the link heals.
 type network struct {
 	mu      sync.Mutex
-	ports   map[string]port // by address
+	ports   map[string]port  // by address
+	aliases map[string]alias // by address
 	streams []*stream
 	cuts    map[[2]string]bool // keyed by source and destination host
 }
@@ -26,7 +28,7 @@ type port struct {
 }
 
 func newNetwork() *network {
-	return &network{ports: map[string]port{}, cuts: map[[2]string]bool{}}
+	return &network{ports: map[string]port{}, aliases: map[string]alias{}, cuts: map[[2]string]bool{}}
 }
 
 // listener returns a replacement for net.ListenConfig.Listen on the given host.
@@ -40,12 +42,23 @@ func (n *network) listener(host string) func(context.Context, string, string) (n
 	}
 }
 
+// alias makes a further address lead to the port at hostport. The address is on the named network, whose links
+// are between hosts with that prefix.
+func (n *network) alias(address, hostport, prefix string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.aliases[address] = alias{hostport, prefix}
+}
+
+type alias struct{ hostport, prefix string }
+
 // dialer returns a replacement for net.Dialer.DialContext on the given host.
 func (n *network) dialer(host string) func(context.Context, string, string) (net.Conn, error) {
 	return func(ctx context.Context, _, hostport string) (net.Conn, error) {
 		n.mu.Lock()
-		p, open := n.ports[hostport]
-		there, back := n.stream(host, p.host), n.stream(p.host, host)
+		a := n.aliases[hostport]
+		p, open := n.ports[cmp.Or(a.hostport, hostport)]
+		there, back := n.stream(a.prefix+host, a.prefix+p.host), n.stream(a.prefix+p.host, a.prefix+host)
 		n.mu.Unlock()
 		if !open || !p.push(ctx, &memoryConn{there, back, raftAddr(hostport), raftAddr(host)}) {
 			return nil, syscall.ECONNREFUSED

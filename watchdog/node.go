@@ -130,9 +130,9 @@ func (w *Watchdog) start(n *node, in *listener) error {
 			},
 			// With more than one RPC in flight, Raft may stop replicating to a member and hang at shutdown
 			// (hashicorp/raft#612).
-			MaxPool: 3, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
+			MaxPool: raftPoolSize, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
 		})
-		transport, n.network = candidateTransport{network, w.disk}, network
+		transport, n.network = candidateTransport{repeatingTransport{network}, w.disk}, network
 	}
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)

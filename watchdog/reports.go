@@ -222,6 +222,7 @@ func reportChanged(a, b cluster.Report) bool {
 // withoutCounters returns a copy of r with the continuously changing fields cleared.
 func withoutCounters(r cluster.Report) cluster.Report {
 	r.Up, r.Unreached, r.LoopStall = 0, nil, 0
+	r.MemberLinks, r.Interfaces = nil, nil // they are only displayed
 	if f := r.Outcome.Failing(); f != nil {
 		r.Outcome = &cluster.Outcome{Failure: &cluster.Failure{Step: f.Step, SQLState: f.SQLState}}
 	} else {

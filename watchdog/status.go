@@ -98,7 +98,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 		s.Members = append(s.Members, m)
 	}
 	absent := w.absentMembers.Load()
-	for _, m := range w.cfg.Members {
+	for _, m := range w.config().Members {
 		state := StateNoMember
 		if len(listed) == 0 && absent != nil && slices.Contains(*absent, m.Name) {
 			state = StateLost // a new cluster is waiting for this member

@@ -2,13 +2,13 @@ package watchdog
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -159,23 +159,35 @@ func (raftAddr) Network() string { return "pgproxy" }
 // String implements net.Addr.
 func (a raftAddr) String() string { return string(a) }
 
-// dial opens a TLS connection to a member. It uses the member's address from the configuration file if there
-// is one, and otherwise hostport, which comes from the Raft configuration.
-func (w *Watchdog) dial(ctx context.Context, member, hostport, protocol string) (net.Conn, error) {
-	if m := w.cfg.member(member); m != nil {
-		hostport = m.Address
+// raftPoolSize is the number of idle connections that Raft keeps to each member.
+const raftPoolSize = 3
+
+// repeatingTransport immediately repeats a Raft request whose connection this member has aborted, because its
+// link was overtaken. Raft would wait before each new attempt, and the leader would step down meanwhile. Raft
+// tolerates requests that arrive twice.
+type repeatingTransport struct{ *raft.NetworkTransport }
+
+// repeatIfAborted calls send, and calls it again as long as it finds aborted connections in Raft's pool.
+func repeatIfAborted(send func() error) error {
+	err := send()
+	// Compare the text, because Raft's encoder does not wrap errors.
+	for i := 0; i <= raftPoolSize && err != nil && strings.Contains(err.Error(), net.ErrClosed.Error()); i++ {
+		err = send()
 	}
-	if w.deps.Identity == nil || hostport == "" {
-		return nil, errors.New("this member is standalone")
-	}
-	conn, err := w.dialer(ctx, "tcp", hostport)
-	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", member, err)
-	}
-	c := tls.Client(conn, w.deps.Identity.ClientTLS(protocol))
-	if err := c.HandshakeContext(ctx); err != nil {
-		conn.Close()
-		return nil, fmt.Errorf("connect to %s at %s: %w", member, hostport, err)
-	}
-	return c, nil
+	return err
+}
+
+// AppendEntries implements raft.Transport.
+func (t repeatingTransport) AppendEntries(id raft.ServerID, to raft.ServerAddress, q *raft.AppendEntriesRequest, a *raft.AppendEntriesResponse) error {
+	return repeatIfAborted(func() error { return t.NetworkTransport.AppendEntries(id, to, q, a) })
+}
+
+// RequestVote implements raft.Transport.
+func (t repeatingTransport) RequestVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestVoteRequest, a *raft.RequestVoteResponse) error {
+	return repeatIfAborted(func() error { return t.NetworkTransport.RequestVote(id, to, q, a) })
+}
+
+// RequestPreVote implements raft.WithPreVote.
+func (t repeatingTransport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, q *raft.RequestPreVoteRequest, a *raft.RequestPreVoteResponse) error {
+	return repeatIfAborted(func() error { return t.NetworkTransport.RequestPreVote(id, to, q, a) })
 }

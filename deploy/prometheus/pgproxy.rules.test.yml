@@ -61,6 +61,9 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="writes_fail", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="commits_wait", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="address_unavailable", backend=""}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="no_carrier", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="gateway_unreachable", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="link_down", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="cannot_serve", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="patroni", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="no_auth_query", backend="", member="h2"}', values: 1x90}
@@ -105,6 +108,9 @@ tests:
         exp_samples:
           - {labels: '{alertname="PgproxyAddressUnavailable", severity="critical"}', value: 1}
           - {labels: '{alertname="PgproxyNotAdopted", backend="h2", severity="critical"}', value: 1}
+          - {labels: '{alertname="PgproxyNoCarrier", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyGatewayUnreachable", member="h2", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyLinkDown", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyCannotServe", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyPatroni", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyNoAuthQuery", member="h2", severity="critical"}', value: 1}

@@ -46,6 +46,27 @@ groups:
         annotations:
           summary: "Clients cannot connect to a virtual IP"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyNoCarrier
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="no_carrier"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A network interface of {{ $labels.member }} has no carrier"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyGatewayUnreachable
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="gateway_unreachable"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} does not reach its gateway"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyLinkDown
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="link_down"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} does not reach an address of another member"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCannotServe
         expr: max by (job, cluster, member) (pgproxy_problem{kind="cannot_serve"}) == 1
         for: 1m

@@ -44,14 +44,17 @@ const (
 	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
 	// synchronous standbys. Detail is the reason.
 	ProblemSyncNotInEffect
-	ProblemLoopStalled    // an event loop of a member has just spent a second of CPU time in one iteration
-	ProblemRecoveryWaits  // the rebuild of a backend is not making progress; Detail is the reason
-	ProblemFileFaulty     // a member's configuration file has an error; Detail is the error
-	ProblemLoginRefused   // a backend rejects the monitor role; Detail has the affected members and the error
-	ProblemNoAuthQuery    // a member cannot run the auth query and has no user file; Detail is the server's error
-	ProblemAgentLockedOut // a backend is running, but its agent cannot query it; Detail is the reason
-	ProblemNotStreaming   // a standby receives no WAL; Detail is the name of the primary
-	ProblemNotReplaying   // a standby receives WAL but does not replay it; Detail is the reason
+	ProblemNoCarrier          // network interfaces of a member have no carrier; Detail names them
+	ProblemGatewayUnreachable // the hosts in vip.check do not respond to a member; Detail names them
+	ProblemLinkDown           // a member does not reach some addresses of other members; Detail names them
+	ProblemLoopStalled        // an event loop of a member has just spent a second of CPU time in one iteration
+	ProblemRecoveryWaits      // the rebuild of a backend is not making progress; Detail is the reason
+	ProblemFileFaulty         // a member's configuration file has an error; Detail is the error
+	ProblemLoginRefused       // a backend rejects the monitor role; Detail has the affected members and the error
+	ProblemNoAuthQuery        // a member cannot run the auth query and has no user file; Detail is the server's error
+	ProblemAgentLockedOut     // a backend is running, but its agent cannot query it; Detail is the reason
+	ProblemNotStreaming       // a standby receives no WAL; Detail is the name of the primary
+	ProblemNotReplaying       // a standby receives WAL but does not replay it; Detail is the reason
 	// ProblemReceiverLost means that WAL receivers outside the cluster have not followed a change of the
 	// primary. Detail lists them.
 	ProblemReceiverLost
@@ -102,6 +105,9 @@ var problemForms = []struct {
 	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
 	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
+	ProblemNoCarrier:          {"no_carrier", "there is no carrier on %s; check the cable and the switch port", false},
+	ProblemGatewayUnreachable: {"gateway_unreachable", "there is no response from the gateway %s; check that network", false},
+	ProblemLinkDown:           {"link_down", "it cannot reach %s; check that network", false},
 	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy", false},
 	ProblemRecoveryWaits:      {"recovery_waits", "the rebuild of the server is not making progress: %s", false},
 	ProblemFileFaulty:         {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s", false},
@@ -135,6 +141,7 @@ var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
 	ProblemNoAuthQuery,
+	ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown,
 }
 
 var problemNames = func() (words []string) {
@@ -294,7 +301,7 @@ func (k ProblemKind) resolvedText() string {
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
-		ProblemUnknown:
+		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
 	}
 	return "responds in time again"
 }

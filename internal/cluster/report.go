@@ -51,6 +51,11 @@ type Report struct {
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 
+	// MemberLinks has the state of the member's link to each address of the other members.
+	MemberLinks []MemberLink `json:"member_links,omitempty"`
+	// Interfaces lists the faults of the network interfaces that the member depends on.
+	Interfaces []InterfaceFault `json:"interfaces,omitempty"`
+
 	Patroni *PatroniReport `json:"patroni,omitempty"` // nil unless the member's failover.mode is patroni
 
 	// Pause is non-nil while the member is enforcing a pause, that is, it starts no statement on the primary.

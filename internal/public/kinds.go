@@ -56,6 +56,9 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemLoopStalled:        nil,                                 // never in the State
 	cluster.ProblemPatroni:            nil,                                 // never in the State
 	cluster.ProblemPatroniPaused:      nil,                                 // never in the State
+	cluster.ProblemNoCarrier:          nil,                                 // never in the State
+	cluster.ProblemGatewayUnreachable: nil,                                 // never in the State
+	cluster.ProblemLinkDown:           nil,                                 // never in the State
 	cluster.ProblemSplitBrain:         Text,
 	cluster.ProblemDiskBehind:         nil,
 	cluster.ProblemDiskAside:          nil,

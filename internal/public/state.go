@@ -86,6 +86,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
 			Patroni: patroni(r.Patroni),
+			Up:      r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),
 		}}
 	}
 	return all
@@ -129,6 +130,14 @@ var hideAgentError = always("its agent reports an error " + Hidden).apply
 
 func link(l cluster.Link) cluster.Link {
 	return cluster.Link{Address: l.Address, Missing: l.Missing, Foreign: rule(nil).apply(l.Foreign)}
+}
+
+func memberLink(l cluster.MemberLink) cluster.MemberLink {
+	return cluster.MemberLink{To: l.To, Address: l.Address, State: l.State, For: l.For, Why: l.Why}
+}
+
+func interfaceFault(f cluster.InterfaceFault) cluster.InterfaceFault {
+	return cluster.InterfaceFault{Interface: f.Interface, Gateways: f.Gateways, For: f.For}
 }
 
 func unreached(u cluster.Unreached) cluster.Unreached {

@@ -183,6 +183,9 @@ Columns:
   ADDRESSES HELD  virtual IPs that are assigned to the member
   CONFIGURATION   "same", or how the member's file differs from the cluster state
 
+If a member has several addresses or a link is not up, a second table shows the link from each
+member to each address of the others: up, down, or unused (a network that the member is not on).
+
 Use the subcommands add and remove to change the membership.`,
 		Args: exactArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -164,6 +164,12 @@ func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err e
 	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
 		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []statusProblem{}, Notes: []statusProblem{}, CutOff: cut}
 		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
+		// The member knows the state of its own interfaces, which may be the cause.
+		for _, p := range s.Watchdog.Problems {
+			if p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" {
+				s.Trouble = append(s.Trouble, statusProblem{Kind: p.Kind, Member: p.Member, Reason: p.Text})
+			}
+		}
 		return s, nil
 	}
 	if err != nil {
@@ -479,7 +485,11 @@ func statusText(s clusterStatus, v view) string {
 		return cmp.Or(membersText(s, v), "the cluster main has no backends\n")
 	}
 	if s.CutOff != nil {
-		return cutOffHeadline(s.CutOff) + "\n\n" + nodesTable(s.Nodes, v)
+		text := cutOffHeadline(s.CutOff) + "\n\n" + nodesTable(s.Nodes, v)
+		if len(s.Trouble) > 0 {
+			text += "\n" + problemLines(s)
+		}
+		return text
 	}
 	nodes := slices.Clone(s.Nodes)
 	for i := range nodes {

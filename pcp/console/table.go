@@ -209,7 +209,28 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 		}
 		rows[i] = []string{m.Name, orDash(m.Address), m.State, kind, orDash(strings.Join(m.VIP, " ")), configuration, orDash(m.Version)}
 	}
-	return text + v.table(columns, rows)
+	return text + v.table(columns, rows) + linksTable(w.Members, v)
+}
+
+// linksTable lists the links between the members. It returns "" if every member has one address and all links
+// are up, because the table of members then says everything.
+func linksTable(members []pcp.Member, v view) string {
+	var rows [][]string
+	needed := false
+	for _, m := range members {
+		for i, l := range m.Links {
+			state := l.State
+			if !l.Since.IsZero() {
+				state = fmt.Sprintf("%s since %s: %s", state, shortTime(l.Since, v.now), l.Reason)
+			}
+			needed = needed || l.State != "up" || i > 0 && m.Links[i-1].To == l.To
+			rows = append(rows, []string{m.Name, l.To, l.Address, state})
+		}
+	}
+	if !needed {
+		return ""
+	}
+	return "\n" + v.table([]column{{name: "FROM", minWidth: 8}, {name: "TO", minWidth: 8}, {name: "ADDRESS", minWidth: 12}, {name: "LINK", minWidth: 12}}, rows)
 }
 
 func healthTable(all []pcp.Health, v view) string {

@@ -21,6 +21,7 @@ import (
 // completeReport implements host.
 func (m *member) completeReport(r *cluster.Report) {
 	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
+	r.Interfaces = m.interfaces.current()
 	if fault := m.fileError.Load(); fault != nil {
 		r.Differs = cluster.DiffersByFault + *fault
 	}

@@ -78,6 +78,7 @@ type member struct {
 	namesMain         atomic.Bool // true if main has backends and is not the only cluster
 	lag               lagTracker
 	missing           missingAddresses
+	interfaces        interfaceWatch
 	changes           notify.Notifier      // notified when the cluster state or the lease changes
 	registry          *prometheus.Registry // metrics of the process
 	reloadSuccess     prometheus.Gauge
@@ -205,6 +206,9 @@ func (m *member) run(ctx context.Context) error {
 	start("changes", m.forwardChanges)
 	start("systemd", m.updateSystemdStatus)
 	start("reach", m.reach.Run)
+	if m.cfg.Watchdog != nil {
+		start("interfaces", m.watchInterfaces)
+	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)
 		start("faults", m.reportFileProblems)

@@ -184,7 +184,10 @@ func (s *stack) fault() string {
 
 func (s *stack) watchdogStatus() pcp.WatchdogStatus {
 	status := s.watchdog.Status(context.Background())
-	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum}
+	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links()}
+	if s.cfg.Watchdog != nil {
+		out.Interfaces = s.member.interfaces.current()
+	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
 			Name: member.Name, Address: member.Address, Witness: member.Witness, State: string(member.State),

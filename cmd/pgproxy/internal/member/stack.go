@@ -164,6 +164,9 @@ func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 		useProxy()
 		usePatroni()
 		s.reconciler.Configure(now.Failover, now.failover())
+		if now.Watchdog != nil {
+			s.watchdog.SetAddresses(now.Watchdog.Members)
+		}
 		s.running.Store(now)
 		s.configured.Notify()
 		s.watchdog.Nudge()

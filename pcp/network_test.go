@@ -1,0 +1,61 @@
+package pcp
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/public"
+)
+
+// TestNetworkProblems checks which faults of links and interfaces are problems, and that the status port shows
+// the same ones.
+func TestNetworkProblems(t *testing.T) {
+	down := func(to, address string, d time.Duration) cluster.MemberLink {
+		return cluster.MemberLink{To: to, Address: address, State: cluster.LinkDown, For: d, Why: "no response"}
+	}
+	reports := cluster.Reports{}
+	for _, r := range []cluster.Report{
+		{Member: "h1", Up: time.Hour},
+		{
+			Member: "h2", Up: time.Hour,
+			MemberLinks: []cluster.MemberLink{
+				down("h1", "a:1", time.Minute), down("h1", "b:1", time.Minute), down("h1", "brief:1", time.Second),
+				down("lost", "c:1", time.Minute), down("new", "d:1", time.Minute),
+				{To: "h1", Address: "e:1", State: cluster.LinkUnused},
+			},
+			Interfaces: []cluster.InterfaceFault{{Interface: "eth0", Gateways: "10.0.0.1", For: time.Minute}, {Interface: "eth2", For: time.Second}},
+		},
+		{Member: "lost", Up: time.Hour, MemberLinks: []cluster.MemberLink{down("h1", "a:1", time.Minute)}},
+		{Member: "new", Up: time.Second},
+	} {
+		reports[r.Member] = cluster.Reported{Report: r, At: time.Now()}
+	}
+	d := Deps{Member: "h1", LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Watchdog: func() WatchdogStatus {
+		return WatchdogStatus{
+			Members: []MemberStatus{{Name: "h1", State: "leader"}, {Name: "h2", State: "follower"}, {Name: "lost", State: "lost"}, {Name: "new", State: "follower"}},
+			Links:   []cluster.MemberLink{{To: "h2", Address: "f:1", State: cluster.LinkUp}},
+
+			Interfaces: []cluster.InterfaceFault{{Interface: "eth1", For: time.Minute}},
+		}
+	}}
+	want := []string{
+		"gateway_unreachable h2: there is no response from the gateway 10.0.0.1 on eth0; check that network",
+		"link_down h2: it cannot reach h1 at a:1 (no response), h1 at b:1 (no response); check that network",
+		"no_carrier h1: there is no carrier on eth1; check the cable and the switch port",
+	}
+	for _, reports := range []cluster.Reports{reports, public.Reports(reports)} {
+		w := d.newWatchdog(&cluster.State{}, reports)
+		var got []string
+		for _, p := range w.Problems {
+			got = append(got, p.Kind+" "+p.Member+": "+p.Text)
+		}
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("got %q", got)
+		}
+		if m := w.Members; len(m[0].Links) != 1 || len(m[1].Links) != 6 || m[2].Links != nil {
+			t.Errorf("links: %+v", m)
+		}
+	}
+}
