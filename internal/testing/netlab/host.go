@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// eth is the name of every host's only Ethernet interface.
+// eth is the name of every host's first Ethernet interface.
 const eth = "eth0"
 
 const ifaNoDAD = unix.IFA_F_NODAD

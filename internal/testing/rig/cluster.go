@@ -65,6 +65,7 @@ type Options struct {
 
 	SplitDisks bool // gives pgproxy's data_dir, PGDATA and pg_wal separate disks of that size
 	Gateway    bool // makes the client host the gateway in vip.check
+	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
 }
 
@@ -82,6 +83,7 @@ type Cluster struct {
 	bin        pgserver.Binaries
 	passwords  map[string]string // password of each role
 	secret     string            // content of watchdog.secret_file
+	networks   []*netlab.Lab     // switches of the networks that Options.Networks adds
 	usesReaper bool              // true while the cluster holds a reference to the orphan reaper
 	stranger   *netlab.Host      // host created by ClaimAddress, or nil
 }
@@ -163,6 +165,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	if c.o.Networks {
+		if err := c.addNetworks(); err != nil {
+			return err
+		}
+	}
 	for _, h := range c.Hosts {
 		if err := h.writeConfig(); err != nil {
 			return err
@@ -178,6 +185,7 @@ func (c *Cluster) addHost(name string, number int, server bool) error {
 	if h.Net, err = c.Lab.Add(name, h.IP+"/24"); err != nil {
 		return err
 	}
+	h.Cables = []netlab.Cable{h.Net.Cable()}
 	if err := h.makeDisks(); err != nil {
 		return err
 	}
@@ -344,6 +352,9 @@ func (c *Cluster) CutPower() error {
 // caller.
 func (c *Cluster) Close() error {
 	err := c.Lab.Close()
+	for _, lab := range c.networks {
+		err = errors.Join(err, lab.Close())
+	}
 	for _, h := range slices.Concat(c.Hosts, c.Outsiders) {
 		// Kill any server processes that were outside the host's namespace.
 		for _, pid := range h.ServerProcesses() {

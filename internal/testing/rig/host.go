@@ -18,6 +18,8 @@ type Host struct {
 	Name string
 	IP   string
 	Net  *netlab.Host
+	// Cables has the cable of eth0, followed by those of eth1 and eth2 with Options.Networks.
+	Cables []netlab.Cable
 
 	HasServer bool
 	DataDir   string // PostgreSQL's data directory

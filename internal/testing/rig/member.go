@@ -30,15 +30,19 @@ log: {level: %s}
 `, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
 	fmt.Fprintln(&b, "backends:")
 	for _, s := range c.Servers() {
-		fmt.Fprintf(&b, "  - {name: %s, address: \"%s:%d\", weight: 1, agent: %s}\n", s.Name, s.IP, ServerPort, s.Name)
+		fmt.Fprintf(&b, "  - {name: %s, %s, weight: 1, agent: %s}\n", s.Name, s.backendAddresses(), s.Name)
 	}
-	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", h.IP, watchdogPort, h.credentialFile(MembersSecret), indented(c.o.Watchdog))
+	listen := h.IP
+	if h.hasNetworks() {
+		listen = "*"
+	}
+	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", listen, watchdogPort, h.credentialFile(MembersSecret), indented(c.o.Watchdog))
 	for _, m := range c.Hosts {
 		witness := ""
 		if !m.HasServer {
 			witness = ", witness: true"
 		}
-		fmt.Fprintf(&b, "    - {name: %s, address: \"%s:%d\"%s}\n", m.Name, m.IP, watchdogPort, witness)
+		fmt.Fprintf(&b, "    - {name: %s, %s%s}\n", m.Name, m.memberAddresses(), witness)
 	}
 	if h.HasServer {
 		check := ""

@@ -100,6 +100,9 @@ func (h *Host) writeServerConfig() error {
 host all all %[1]s.0/24 scram-sha-256
 host replication %[2]s %[1]s.0/24 scram-sha-256
 `, c.o.Subnet, pgserver.ReplUser)
+	if c.o.Networks {
+		hba += fmt.Sprintf("host replication,postgres %s %s.0/24 scram-sha-256\n", pgserver.ReplUser, ReplicationSubnet)
+	}
 	if c.o.Outside {
 		for _, name := range []string{"postgresql.conf", "pg_hba.conf"} {
 			if err := os.Remove(filepath.Join(h.DataDir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {

@@ -35,7 +35,7 @@ const (
 
 // paddedTable creates the writers' table with only four rows per page, so that even a slow writer needs new
 // disk space every second.
-const paddedTable = table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
+const paddedTable = Table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
 
 // PartialOptions returns the cluster options that RunPartial requires.
 func PartialOptions(synchronous bool) rig.Options {

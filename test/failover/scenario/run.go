@@ -223,7 +223,7 @@ func (r *Run) prepareTable(ctx context.Context) error {
 		return fmt.Errorf("connect to %s: %w", r.VIP, err)
 	}
 	defer hangUp(conn)
-	if _, err := conn.Exec(ctx, table); err != nil {
+	if _, err := conn.Exec(ctx, Table); err != nil {
 		return fmt.Errorf("make table: %w", err)
 	}
 	return nil

@@ -77,8 +77,8 @@ type Writer struct {
 	changed notify.Notifier // notified after each insert and each connection attempt
 }
 
-// table creates the table that holds the rows of all writers.
-const table = `CREATE TABLE IF NOT EXISTS rows (writer text, id bigint, at timestamptz DEFAULT clock_timestamp(), PRIMARY KEY (writer, id))`
+// Table creates the table that holds the rows of all writers.
+const Table = `CREATE TABLE IF NOT EXISTS rows (writer text, id bigint, at timestamptz DEFAULT clock_timestamp(), PRIMARY KEY (writer, id))`
 
 // insert adds a row and returns the server's address and timeline, so that a lost row can be traced to the
 // server that acknowledged it.
