@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/pcp"
 )
@@ -47,8 +48,9 @@ If a pgproxy with the same pcp settings is running on this host, the command als
 that differ from the active configuration, and whether each needs a reload or a restart. It then
 also warns about missing setup on the servers and in the databases in use.
 
-Use --servers to check that the servers accept the monitor role, that it has the privileges that
-pgproxy needs and, with failover.mode: managed, that they meet the prerequisites for a failover.
+Use --servers to check that the servers have a supported version, that they accept the monitor
+role, and that it has the privileges that pgproxy needs. If the file has an agent section, it also
+checks the prerequisites for a failover, in every failover.mode.
 
 The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
 be read.`,
@@ -105,7 +107,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		notices = running.Notices
 	}
 	if c.Servers {
-		notices = append(notices, member.CheckServers(ctx, f.Config, running != nil)...)
+		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil)...))
 	}
 	if err == nil {
 		notices = noticesOf(f.Config, c.Cluster, notices)
@@ -117,6 +119,22 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		return fmt.Errorf("print result: %w", err)
 	}
 	return nil
+}
+
+// versionsFirst returns the warnings without duplicates. Those about unsupported PostgreSQL versions come first,
+// because they explain the others.
+func versionsFirst(warnings []string) []string {
+	var first, rest []string
+	for i, w := range warnings {
+		switch {
+		case slices.Contains(warnings[:i], w):
+		case strings.HasSuffix(w, agent.VersionNeeded):
+			first = append(first, w)
+		default:
+			rest = append(rest, w)
+		}
+	}
+	return append(first, rest...)
 }
 
 // requestTimeout is the timeout for a request to a running pgproxy.

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
@@ -472,5 +473,59 @@ pcp: {unix_socket: pcp.sock}
 		if !strings.Contains(stderr, "warning: "+want) {
 			t.Errorf("no %q in\n%s", want, stderr)
 		}
+	}
+}
+
+// TestCheckOldServers checks that --servers names an unsupported version before all other warnings, and that it
+// checks the prerequisites of a failover while another tool manages the servers.
+func TestCheckOldServers(t *testing.T) {
+	refusing := fake.NewServer(t, func(conn net.Conn) {
+		fake.ReadStartup(conn)
+		_, _ = conn.Write(pgwire.AppendError(nil, pgwire.SeverityFatal, pgerrcode.InvalidAuthorizationSpecification, "no", "", ""))
+	})
+	old := fake.NewServer(t, func(conn net.Conn) {
+		fake.ReadStartup(conn)
+		b := pgproto3.NewBackend(conn, conn)
+		b.Send(&pgproto3.AuthenticationOk{})
+		b.Send(&pgproto3.ParameterStatus{Name: "server_version", Value: "9.6.3"})
+		for {
+			b.Send(&pgproto3.ReadyForQuery{TxStatus: 'I'})
+			if b.Flush() != nil {
+				return
+			}
+			m, err := b.Receive()
+			if err != nil {
+				return
+			}
+			// The server understands only the statement that sets up a session.
+			if q, ok := m.(*pgproto3.Query); ok && strings.Contains(q.String, "set_config(") {
+				b.Send(&pgproto3.EmptyQueryResponse{})
+			} else {
+				b.Send(&pgproto3.ErrorResponse{Severity: "ERROR", Code: pgerrcode.UndefinedFunction, Message: "no such function"})
+			}
+		}
+	})
+	host, port, _ := net.SplitHostPort(old.Address)
+	dir := writeFiles(t, map[string]string{"pgproxy.yaml": fmt.Sprintf(`name: h2
+backends:
+  - {name: h1, address: %q, agent: h1}
+  - {name: h2, address: %q, agent: h2}
+failover: {mode: external}
+agent:
+  data_directory: /data
+  connect: host=%s port=%s user=postgres sslmode=disable
+  replication: {options: sslmode=disable}
+  timeout: 1m
+backend_tls: {mode: disable}
+pcp: {unix_socket: pcp.sock}
+`, refusing.Address, old.Address, host, port)})
+	_, _, stderr := pgproxy(t, "check", "--servers", "-c", filepath.Join(dir, "pgproxy.yaml"))
+	const want = `warning: h2: the server has version 9.6.3, but pgproxy needs PostgreSQL 13 or later
+warning: h1: the server refuses the monitor role: no
+warning: h1 rejects the role repl from h2 (replication): no
+warning: h1 rejects the role repl from h2 (database postgres, for pg_rewind): no
+`
+	if !strings.HasSuffix(stderr, want) || strings.Count(stderr, "9.6.3") != 1 {
+		t.Errorf("got\n%s\nwant\n%s", stderr, want)
 	}
 }

@@ -146,7 +146,7 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 			}
 		}
 	}
-	if err == nil {
+	if err == nil && own != (limits{}) {
 		all = append(all, a.lowLimits(own, backends, theirs)...)
 	}
 	// Remove duplicates. Each server is tried with two logins, and an unreachable one yields the same message
@@ -183,6 +183,9 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		return nil, limits{}, err
 	}
 	defer closeConn(conn)
+	if text := TooOld(a.deps.Backend, conn.PgConn); text != "" {
+		return []string{text}, limits{}, nil // the queries below would fail
+	}
 	own, err := queryLimits(ctx, conn)
 	if err != nil {
 		return nil, limits{}, err
@@ -309,6 +312,20 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		addForStandbys("the role %q lacks the privileges that pg_rewind needs: as a superuser, run the output of `pgproxy setup-sql --replication %s`", role, role)
 	}
 	return all, own, r.err
+}
+
+// VersionNeeded is the end of each text that TooOld returns.
+const VersionNeeded = "pgproxy needs PostgreSQL 13 or later"
+
+// TooOld returns a warning if the named server, which conn leads to, has an unsupported version. Otherwise it
+// returns "".
+func TooOld(backend string, conn *pgconn.PgConn) string {
+	version, _, _ := strings.Cut(conn.ParameterStatus("server_version"), " ")
+	var major int
+	if _, err := fmt.Sscanf(version, "%d", &major); err != nil || major >= 13 {
+		return ""
+	}
+	return fmt.Sprintf("%s: the server has version %s, but %s", backend, version, VersionNeeded)
 }
 
 // releaseWithSyncFix returns the minor release that the given server_version_num has to be updated to, so

@@ -12,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -22,9 +21,10 @@ import (
 // NoticePrefix begins each warning of pgproxy check about an entry of clusters. The name of the cluster follows.
 const NoticePrefix = "cluster "
 
-// CheckServers checks that the servers accept the monitor role and, if failover.mode is managed, that this
-// host's server meets the prerequisites for a failover. It returns the warnings. If pgproxy is running, it
-// checks only the monitor role's privileges, because a running pgproxy reports the rest.
+// CheckServers checks that the servers accept the monitor role and, if the file has an agent, that this host's
+// server meets the prerequisites for a failover. It does so in every failover.mode, because a migration runs
+// the check before it hands the servers to pgproxy. It returns the warnings. If pgproxy is running, it omits
+// refused logins and Patroni, because a running pgproxy reports those.
 func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []string {
 	main := sync.OnceValue(func() monitorLogins { return checkCluster(ctx, cfg, running) })
 	others := make([][]string, len(cfg.Clusters))
@@ -36,10 +36,7 @@ func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []stri
 			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), running).warnings)
 		})
 	}
-	var lacks []string
-	if !running {
-		lacks = missingPrerequisites(ctx, cfg, func() map[string]cluster.Observation { return main().identified })
-	}
+	lacks := missingPrerequisites(ctx, cfg, func() map[string]cluster.Observation { return main().identified })
 	asking.Wait()
 	return slices.Concat(main().warnings, lacks, slices.Concat(others...))
 }
@@ -100,6 +97,9 @@ func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) moni
 				return // the first login has failed in the same way
 			}
 			defer conn.Close(ctx)
+			if text := agent.TooOld(b.Name, conn); text != "" {
+				all[i] = []string{text} // the other warnings follow from this one
+			}
 			if b.ReplicationAddress != "" {
 				found[i], _ = agent.Identify(ctx, conn) // after an error, the addresses are not compared
 			}
@@ -115,7 +115,7 @@ func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) moni
 
 func missingPrerequisites(ctx context.Context, cfg *configs.Config, identified func() map[string]cluster.Observation) []string {
 	local := slices.IndexFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == cfg.Name })
-	if cfg.Agent == nil || cfg.Failover.Mode != failover.ModeManaged || local < 0 {
+	if cfg.Agent == nil || local < 0 {
 		return nil
 	}
 	password, err := readSecret("agent.replication.password_file", cfg.Agent.Replication.PasswordFile)
