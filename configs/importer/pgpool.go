@@ -20,6 +20,9 @@ func (t *translation) pgpool(text string) {
 	t.pgpoolListeners()
 	t.pgpoolTLS()
 	members := t.pgpoolMembers()
+	if members != nil {
+		t.pgpoolHeartbeats(members)
+	}
 	servers := t.pgpoolServers(members)
 	if len(servers) == 0 {
 		t.faults.Add(t.path, "backend_hostname0 is missing, so there is no server to import")
@@ -109,6 +112,8 @@ func (t *translation) pgpoolPools(servers []server) {
 type watchdogMember struct {
 	name, host, port string
 	from             setting
+	otherAddresses   []string // host:port of each further address for heartbeats
+	otherFrom        setting
 }
 
 // pgpoolMembers returns the hosts of the watchdog cluster, or nil if the watchdog is off. Since pgpool-II
@@ -268,6 +273,9 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 		item := fmt.Sprintf("watchdog.members[%d].", i)
 		t.doc.set(item+"name", m.name, setting{}, "")
 		t.doc.set(item+"address", net.JoinHostPort(m.host, m.port), setting{}, "")
+		if m.otherAddresses != nil {
+			t.doc.set(item+"other_addresses", m.otherAddresses, m.otherFrom, "")
+		}
 		t.hosts = append(t.hosts, t.pgpoolHost(m))
 	}
 	if t.useAgents {
@@ -290,7 +298,7 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 // pgpoolHost returns a member with its host-specific name and watchdog entries.
 func (t *translation) pgpoolHost(m watchdogMember) member {
 	address, port := t.get("wd_listen_address"), m.port
-	if address.value == "" {
+	if address.value == "" || m.otherAddresses != nil {
 		address.value = "*"
 	}
 	if own := t.get("wd_listen_port"); own.value != "0" {

@@ -131,10 +131,11 @@ var pgpoolRules = []rule{
 		"wd_initial_node_showup_time=0s",
 	}},
 	{NotNeeded, "pgproxy always monitors the network interface of the virtual IP", nil, []string{"wd_monitoring_interfaces_list="}},
+	{Taken, "watchdog.members[].other_addresses", nil, []string{"heartbeat_hostnameN=", "heartbeat_destinationN="}},
 	{NotNeeded, "the members always exchange Raft heartbeats (watchdog.heartbeat)", nil, []string{
 		"wd_lifecheck_method=heartbeat", "wd_interval=10s", "wd_heartbeat_port=9694", "wd_heartbeat_keepalive=2s",
-		"wd_heartbeat_deadtime=30s", "wd_heartbeat_listen_addresses=", "wd_heartbeat_listen_port=0", "heartbeat_hostnameN=",
-		"heartbeat_portN=0", "heartbeat_deviceN=", "heartbeat_destinationN=", "heartbeat_destination_portN=0", "wd_life_point=3",
+		"wd_heartbeat_deadtime=30s", "wd_heartbeat_listen_addresses=", "wd_heartbeat_listen_port=0",
+		"heartbeat_portN=0", "heartbeat_deviceN=", "heartbeat_destination_portN=0", "wd_life_point=3",
 		"wd_lifecheck_query=SELECT 1", "wd_lifecheck_dbname=template1", "wd_lifecheck_user=", "wd_lifecheck_password=",
 	}},
 	// Administration, logging and file locations.
