@@ -12,6 +12,7 @@
 // model:
 //
 //	network.go      hosts and links: delays, loss, late duplicates, partitions
+//	links.go        a second network between the members, the rules N1 to N3, and their deliberate bugs
 //	process.go      a member's process: its clock, pauses (SIGSTOP), crashes
 //	raft.go         elections, log replication, membership, wiped disks
 //	leader.go       leadership confirmation, lease grants, the reconcile loop

@@ -141,14 +141,12 @@ func (m *member) beginRound() {
 		if voter == id {
 			continue
 		}
+		r.echoes[voter] = m.sim.links.echoesItself()
 		m.send(voter, func(to *member) {
 			if to.raft.term > term {
 				return
 			}
-			to.send(id, func(m *member) {
-				r.echoes[voter] = true
-				m.roundEnds(r)
-			})
+			to.send(id, func(m *member) { m.echoed(r, voter) })
 		})
 	}
 	m.in(roundTimeout, func() {

@@ -282,7 +282,8 @@ func (m *member) report() cluster.Report {
 	r := cluster.Report{
 		Member: m.name, Witness: m.agent == nil, Format: cluster.Format, Up: now.Sub(m.since), Epoch: m.state.Epoch,
 		BarrierAcknowledged: m.barrierAcknowledged,
-		Links:               []cluster.Link{{Address: virtualAddress, Carrier: true, Gateway: true}},
+		Links:               []cluster.Link{{Address: virtualAddress, Carrier: m.sim.links.carrier(m.host), Gateway: true}},
+		MemberLinks:         m.sim.links.report(m.host),
 	}
 	m.everyServer(func(v *server) {
 		if g := m.probes[v.name]; g != nil && !g.at.IsZero() {

@@ -20,6 +20,10 @@ func newNetwork(hosts int) network {
 
 // send delivers a message by calling f after a delay. The message can be lost or duplicated.
 func (s *sim) send(from, to int, f func()) {
+	if s.links != nil {
+		s.links.send(from, to, f)
+		return
+	}
 	s.carry(from, to, f)
 	if s.net.reaches(from, to) && s.now < s.healed && s.chance(s.shape.double) {
 		s.after(s.between(0, 4*time.Second), func() { s.arrive(from, to, f) })
@@ -80,7 +84,7 @@ func (s *sim) alone(host int, d time.Duration) bool {
 			return false
 		}
 	}
-	return true
+	return s.links.isolated(host)
 }
 
 // connected reports whether two hosts have been able to reach each other for at least d.

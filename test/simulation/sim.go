@@ -21,6 +21,7 @@ type sim struct {
 	queue  queue
 	shape  shape
 	net    network
+	links  *links // the members' second network, or nil if there is none
 
 	members []*member // indexed by host
 	servers []*server // indexed by host; nil on the witness's host
@@ -64,6 +65,7 @@ func newSim(seed uint64, m mutant, out func(string)) *sim {
 	s.shape.rule = s.drawRule()
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
 	s.disks = newDisks(s)
+	s.links = newLinks(s)
 	s.net = newNetwork(3)
 	s.states = []*cluster.State{{Format: cluster.Format}}
 	s.changedAt = []time.Duration{0}
