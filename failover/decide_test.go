@@ -112,7 +112,7 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	}
 	if d.HasArg("elected") {
 		s.since = s.now
-		s.known.Logs, s.known.Pace = nil, Pace{} // only a leader receives the reports that these come from
+		s.known.Logs, s.known.Pace, s.known.Runs = nil, Pace{}, nil // only a leader receives the reports that these come from
 	}
 	s.now = s.now.Add(10 * time.Millisecond)
 	s.learn()

@@ -240,6 +240,10 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.whyUnusable(primary) != "" {
 		return p.whyNoFailover(primary) == ""
 	}
+	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
+	if v := p.views[primary.Name]; v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
+		return true
+	}
 	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != ""
 }
 
