@@ -150,6 +150,7 @@ var steps = []func(*pass){
 	beginRebuilds,
 	recordTimelineHistory,
 	manageSyncStandbys,
+	resumeStrict,
 	renameStandbys,
 	recordObservedSync,
 	updateProblems,

@@ -58,7 +58,7 @@ func (p *pass) whyNotMoved(old, other *cluster.Backend) string {
 	switch {
 	case p.agentReport(old) != nil && !hung && !p.agentReport(old).CrashedAgain && back < p.in.RestartWait+agentStartWait:
 		return "it is being started again on the same host"
-	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && lost < p.in.StartWait:
+	case p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.leftBehind(old) && lost < p.in.StartWait:
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if p.fallbackStandby() != nil {

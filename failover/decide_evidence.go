@@ -72,6 +72,7 @@ type evidence struct {
 
 	agent           string        // name of the member on the backend's host; empty if there is none
 	agentSilent     time.Duration // time since the agent's last report; 0 if it is reachable or not a voter
+	leftBehind      bool          // a takeover has continued without the agent's member, which has not returned
 	agentNotSeenYet bool          // the leader is so new that the agent may not have reported to it yet
 	local           *cluster.Local
 	inspectionAge   time.Duration // time since the agent's last inspection
@@ -99,7 +100,7 @@ type memberView struct {
 // that holds. The conditions are the rows of the table in docs/failover.md, S4.
 func (e *evidence) find() finding {
 	for _, row := range []func(*evidence) finding{
-		shutDown, noProcess, refusedByTwo, hostLost, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
+		shutDown, noProcess, refusedByTwo, hostLost, hostOff, postmasterStopped, cutOff, unansweredProbe, unansweredLogin,
 	} {
 		if f := row(e); f.verdict != verdictAlive {
 			return f

@@ -173,7 +173,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if p.isRestarting(old) {
 		return "it is being started again"
 	}
-	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) {
+	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) && !p.leftBehind(old) {
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {

@@ -151,7 +151,7 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
 		}
 	}
-	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 {
+	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 && len(p.state.Takeovers) == 0 {
 		g.cause = "pgproxy was not running"
 	}
 	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter

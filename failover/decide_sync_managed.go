@@ -108,7 +108,7 @@ func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available [
 		available = available[:rule.Standbys]
 	}
 	// In strict mode, list unavailable standbys too, so that commits wait until enough of them return.
-	if rule.Strict && len(available) < rule.Standbys {
+	if rule.Strict && p.state.StrictSuspended.IsZero() && len(available) < rule.Standbys {
 		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), delayedLast) {
 			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
 				available = append(available, b.Name)
@@ -203,11 +203,11 @@ func (p *pass) commitsAtRisk(reported []candidate, old string) string {
 	return why + "; start that server, or give up those commits with pgproxy promote NODE --accept-loss"
 }
 
-// acceptedStandby returns the standby that an operator has named in promote --accept-loss, or "" if there is
+// acceptedStandby returns the standby that an operator has chosen with --accept-loss, or "" if there is
 // none. For a primary on a DRBD disk, that choice is in State.Disk instead.
 func (p *pass) acceptedStandby() string {
-	if p.state.Guarantee == nil {
-		return ""
+	if g := p.state.Guarantee; g != nil && g.Accepted != "" {
+		return g.Accepted
 	}
-	return p.state.Guarantee.Accepted
+	return p.state.Successor
 }

@@ -119,6 +119,7 @@ func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	if p.voter(b.Agent) && !p.in.present(b.Agent) {
 		e.agentSilent = p.in.Now.Sub(p.lastReport(b.Agent))
 	}
+	e.leftBehind = p.leftBehind(b)
 	_, met := p.in.Reports[b.Agent]
 	e.agentNotSeenYet = !met && p.voter(b.Agent) && p.in.Now.Sub(p.in.Since) < goneAfter
 	if b.Name == p.in.State.Primary && !p.in.Known.Promoted.IsZero() && p.in.Now.Sub(p.in.Known.Promoted) < graceTime {

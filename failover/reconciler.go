@@ -280,12 +280,12 @@ func logLevel(c cluster.Command) slog.Level {
 	case cluster.KindUnknown, cluster.KindConfigure, cluster.KindSetRole, cluster.KindAdoptPrimary,
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
-		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys:
+		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict:
 	case cluster.KindOutage:
 		if !c.Off {
 			return slog.LevelError
 		}
-	case cluster.KindAcceptLoss, cluster.KindImpostor:
+	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:
 		if c.Chosen != nil && len(c.Chosen.Names) == 0 {

@@ -15,6 +15,9 @@ import (
 // not trigger the report.
 const CutOffAfter = 2 * time.Second
 
+// takeoverHint tells the operator of a member without a majority how to continue.
+const takeoverHint = "If all other hosts are off, run pgproxy takeover here."
+
 // cutOffHeader is the response header that carries a CutOff as JSON.
 const cutOffHeader = "Pgproxy-Cut-Off"
 
@@ -31,11 +34,17 @@ type CutOff struct {
 	New bool `json:"new,omitempty"`
 	// Fault is a local error that prevents the member from holding a lease, such as a full data_dir.
 	Fault string `json:"fault,omitempty"`
+	// Awaited lists the members that may have taken over, and that the member waits for before it votes.
+	Awaited []string `json:"awaited,omitempty"`
 }
 
 func (c *CutOff) Error() string {
 	if c.Fault != "" {
 		return fmt.Sprintf("%s CANNOT SERVE since %s UTC: %s.", c.Member, c.Since.UTC().Format(time.DateTime), c.Fault)
+	}
+	if len(c.Awaited) > 0 {
+		return fmt.Sprintf("%s HAS NO MAJORITY since %s UTC: it waits up to failover.start_wait for %s, which may have taken over. %s",
+			c.Member, c.Since.UTC().Format(time.DateTime), strings.Join(c.Awaited, " and "), takeoverHint)
 	}
 	if c.New && len(c.Others) == 0 {
 		return c.Member + " has not joined a cluster yet: it is waiting for the other members to add it."
@@ -49,7 +58,7 @@ func (c *CutOff) Error() string {
 		text += "there was no primary at that time, but a server may have been promoted since."
 	}
 	if len(c.Others) > 0 {
-		text += " Run the command on " + strings.Join(c.Others, " or ") + "."
+		text += " Run the command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
 	}
 	return text
 }
@@ -62,7 +71,10 @@ func (d *Deps) cutOff() *CutOff {
 		return nil
 	}
 	c := &CutOff{Member: d.Member, Since: since, Primary: d.Cluster.State().Primary, New: d.Cluster.State().Epoch == 0, Fault: d.fault()}
-	for _, m := range d.Watchdog().Members {
+	status := d.Watchdog()
+	c.Awaited = status.Awaited
+	for _, m := range status.Members {
+		c.New = c.New && m.State != stateUnknown // a member of the Raft configuration proves that a cluster exists
 		if m.Name != d.Member && m.State != stateNotMember {
 			c.Others = append(c.Others, m.Name)
 		}

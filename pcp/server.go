@@ -99,6 +99,11 @@ type Deps struct {
 	LeaseEnd     func() time.Time
 	AddMember    func(ctx context.Context, name, address string, witness bool) error
 	RemoveMember func(ctx context.Context, name string) error
+	// PlanTakeover, Takeover and Rejoin work without a majority. Takeover returns when this member is the only
+	// voter.
+	PlanTakeover func(ctx context.Context) (TakeoverPlan, error)
+	Takeover     func(ctx context.Context, acceptLoss bool, reason string) error
+	Rejoin       func(ctx context.Context) error
 
 	// Outcome returns this member's observation of whether writes succeed. Fault returns a local error that
 	// keeps the member from working, or "". Synchronous reports whether the member's configuration enables

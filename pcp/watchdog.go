@@ -111,6 +111,7 @@ func newLinks(reported []cluster.MemberLink, at time.Time) (all []Link) {
 const (
 	stateLeader    = "leader"
 	stateFollower  = "follower"
+	stateUnknown   = "unknown"
 	stateNotMember = "not a member" // listed in a configuration file, but not part of the Raft cluster
 )
 
@@ -120,6 +121,7 @@ type WatchdogStatus struct {
 	Term    uint64
 	Quorum  bool
 	Members []MemberStatus
+	Awaited []string // members that may have taken over, and that a starting member waits for
 	// Links and Interfaces describe the network of this member. They are known even without a leader.
 	Links      []cluster.MemberLink
 	Interfaces []cluster.InterfaceFault

@@ -30,7 +30,10 @@ var repeatableCalls = []string{"lease", "nonce", "confirm", "probe", "hello", "h
 
 // caller is the HTTP client for calls to other members. It reuses its connections, and has separate ones for
 // the repeatable calls.
-type caller struct{ repeatable, unrepeatable *http.Client }
+type caller struct {
+	repeatable, unrepeatable *http.Client
+	lastTakeover             func() string // returns the value of takeoverHeader
+}
 
 type dialFunc func(ctx context.Context, member, hostport, protocol string) (net.Conn, error)
 
@@ -85,6 +88,7 @@ func (c *caller) call(ctx context.Context, to raft.ServerAddress, verb string, i
 	if err != nil {
 		return fmt.Errorf("call %s: %w", verb, err)
 	}
+	r.Header.Set(takeoverHeader, c.lastTakeover())
 	client := c.unrepeatable
 	if slices.Contains(repeatableCalls, verb) {
 		// With this key, net/http repeats a request whose connection is lost. An empty value is not sent.

@@ -30,7 +30,7 @@ type memberConn struct{ *tls.Conn }
 // the limits here protect against broken peers, not attackers.
 func (w *Watchdog) serve(ctx context.Context, in net.Listener) {
 	server := &http.Server{
-		Handler:           w.callHandler(),
+		Handler:           w.refuseOtherClusters(w.callHandler()),
 		ReadHeaderTimeout: 5 * time.Second,
 		ReadTimeout:       10 * time.Second,
 		WriteTimeout:      time.Minute, // long, because a probe call may wait for a hung server

@@ -8,7 +8,7 @@
 //
 // Terms:
 //   - L is the length of a lease (watchdog.lease).
-//   - S1 to S9 are the safety rules in docs/failover.md.
+//   - S1 to S9 are the safety rules in docs/failover.md. The later rules are in docs/two-hosts.md.
 //   - A Raft server is one incarnation of a member. A member becomes a new Raft server whenever it starts
 //     with an empty data_dir. It is "empty" until it joins a cluster.
 //   - A link is the way to one address of another member. links.go describes how a lost link is replaced.
@@ -24,6 +24,9 @@
 //  3. BarrierPassed returns true only if no member can still hold a lease on the old primary (S2).
 //  4. A member that lost its data_dir has no vote until the leader has replaced its old Raft server with the
 //     new one. Members that lost their data therefore cannot form a majority.
+//  5. Only a takeover creates a majority from fewer members (S10). It changes the cluster ID, and members
+//     with different IDs exchange no Raft messages. Run stops and restarts Raft for a takeover, and when this
+//     member leaves its cluster for a newer one (S11). In the second case the epoch of State can decrease.
 //
 // A lease does not replace fencing for a process that does not check the lease against the clock before each
 // step.
@@ -42,6 +45,7 @@
 //	requestLeases               this member's lease      a timer, Nudge     ctx ends
 //	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
 //	watchMembers                joining, member lists    a timer            ctx ends
+//	watchIdentities             takeovers of others      a timer            ctx ends
 //	seekLeader                  finding a lost leader    Raft               ctx ends
 //	checkLinks                  the checks of the links  reloads            ctx ends
 //	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped

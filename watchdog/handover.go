@@ -57,6 +57,9 @@ func (w *Watchdog) seekLeader(ctx context.Context) {
 // a member of this cluster that has a leader and whose cluster state is at least as new as this member's. One
 // match is enough: it is recorded in confirmedByPeer, which postpones fencing the primary.
 func (w *Watchdog) confirmPrimaryWithPeers(ctx context.Context, n *node) {
+	if w.Split() != "" {
+		return
+	}
 	asked := time.Now()
 	state := w.State()
 	for _, h := range w.discoverMembers(ctx, helloRequest{Stranded: true}) {

@@ -180,7 +180,7 @@ func (l *leadership) canWrite(ctx context.Context) bool {
 	if hangs {
 		ok, hangs = l.commitBarrier(ctx, writeGrace)
 	}
-	for hangs && len(l.n.servers()) < 2 {
+	for hangs && len(l.w.Voters()) < 2 {
 		l.w.log.Warn("watchdog: a write to data_dir is hanging; waiting for the disk")
 		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
 	}
@@ -231,7 +231,7 @@ func (l *leadership) commitBarrier(ctx context.Context, within time.Duration) (o
 // leaders.
 func (w *Watchdog) Leading() (term uint64, since time.Time, ok bool) {
 	l := w.leader.Load()
-	if l == nil {
+	if l == nil || w.Split() != "" {
 		return 0, time.Time{}, false
 	}
 	return l.term, l.since, true
@@ -259,7 +259,7 @@ func (w *Watchdog) quorum() bool { return w.leaderAddress() != "" }
 // consider themselves the leader.
 func (w *Watchdog) Transfer(ctx context.Context) error {
 	n, l := w.node.Load(), w.leader.Load()
-	if n == nil || l == nil || len(n.servers()) < 2 {
+	if n == nil || l == nil || len(w.Voters()) < 2 {
 		return nil
 	}
 	for {

@@ -36,6 +36,9 @@ type leaseResponse struct {
 	// then run test writes of its own.
 	WritesFail bool `json:"writes_fail,omitempty"`
 
+	// Voter is true if the member has a vote in the leader's Raft configuration.
+	Voter bool `json:"voter,omitempty"`
+
 	// Primary is the newest successful probe of the primary that any member has reported. It is nil if there
 	// is none, or if the leader runs an older version.
 	Primary *primaryProbe `json:"primary,omitempty"`
@@ -91,9 +94,10 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 		return l.lease(ctx, w.deps.Name, q)
 	})
 	w.logRemoval(err)
-	if err != nil {
+	if err = cmp.Or(err, w.checkServing()); err != nil {
 		return err
 	}
+	w.paired.Store(answer.Voter && n.voter())
 	w.hardwareAddrs.Store(&answer.Hardware)
 	w.writesFail.Store(answer.WritesFail)
 	w.notePrimaryProbe(answer.Primary, asked.Time)
@@ -254,7 +258,7 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if err != nil {
 		return leaseResponse{}, err
 	}
-	return leaseResponse{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail()}, nil
+	return leaseResponse{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
 }
 
 // writesFail reports whether a connected member has reported that its test writes on the primary fail. The
@@ -306,7 +310,7 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	if news {
 		l.w.reportsChanged.Notify()
 	}
-	if moved {
+	if moved || !l.n.votes(q.ID) {
 		wake(l.membershipWake)
 	}
 	return nil

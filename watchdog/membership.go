@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/takeover"
 )
 
 const (
@@ -32,6 +35,11 @@ type memberInfo struct {
 	Epoch    uint64 `json:"epoch,omitempty"`
 	Primary  string `json:"primary,omitempty"`
 	Timeline uint32 `json:"timeline,omitempty"`
+
+	// Older versions also omit the following fields.
+	Identity *takeover.Identity `json:"identity,omitempty"` // nil if Empty is true
+	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
+	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
 }
 
 // joinRequest asks the leader to accept a new Raft server ID for an existing member.
@@ -47,7 +55,12 @@ func (w *Watchdog) info() (memberInfo, error) {
 		Epoch: s.Epoch, Primary: s.Primary, Timeline: s.Timeline,
 	}
 	if !h.Empty {
-		h.Cluster = n.clusterID()
+		id := w.identity(n)
+		h.Cluster, h.Identity = id.Cluster, &id
+	}
+	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
+	if w.Split() != "" {
+		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing
 	}
 	return h, nil
 }
@@ -143,7 +156,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	var absent []string // members that did not respond; nil if a cluster exists
 	defer func() { w.absentMembers.Store(&absent) }()
 	for _, name := range slices.Sorted(maps.Keys(others)) {
-		if h := others[name]; h.Leader != "" {
+		if h := others[name]; h.Leader != "" && descendsFrom(h, valueOf(&w.peers.successor)) {
 			q := joinRequest{ID: n.id, Address: w.config().member(w.deps.Name).Address}
 			joining, cancel := context.WithTimeout(ctx, discoverTimeout)
 			err := w.caller.call(joining, h.Leader, "join", q, &struct{}{})
@@ -191,6 +204,13 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 		w.fail(err)
 	}
 	return ""
+}
+
+// descendsFrom reports whether the sender of h belongs to the cluster with the given ID, or to one that has
+// continued it. An empty ID matches every cluster.
+func descendsFrom(h memberInfo, id string) bool {
+	return id == "" || h.Cluster == id ||
+		h.Identity != nil && slices.ContainsFunc(h.Identity.Takeovers, func(t cluster.Takeover) bool { return t.From == id })
 }
 
 // compareMembers returns a warning if the configured members differ from the Raft configuration, or if
@@ -279,7 +299,11 @@ func (l *leadership) applyMembership() error {
 	}
 	l.mu.Unlock()
 	for _, q := range joining {
-		if err := l.installVoter(q); err != nil {
+		install := l.installVoter
+		if len(l.w.Voters()) == 1 { // a second voter is needed for every write, so it must catch up first
+			install = l.installNonvoter
+		}
+		if err := install(q); err != nil {
 			return err
 		}
 	}
@@ -290,7 +314,10 @@ func (l *leadership) applyMembership() error {
 	for _, s := range l.n.servers() {
 		_, now := splitAddress(s.Address)
 		at, known := addresses[string(s.ID)]
-		if known && s.Suffrage != raft.Voter { // an earlier leader did not finish adding this server
+		if known && s.Suffrage != raft.Voter {
+			if !l.caughtUp(string(s.ID)) {
+				continue
+			}
 			if err := l.installVoter(joinRequest{ID: string(s.ID), Address: at}); err != nil {
 				return err
 			}
@@ -339,23 +366,40 @@ func (l *leadership) installVoter(q joinRequest) error {
 	if s := l.n.server(q.ID); s != nil && s.Suffrage == raft.Voter && s.Address == address {
 		return nil
 	}
-	member := nameOf(id)
-	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
-		return fmt.Errorf("add %s as a nonvoter: %w", id, err)
-	}
-	for _, s := range l.n.servers() {
-		if nameOf(s.ID) == member && s.ID != id {
-			if err := l.changeConfiguration(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
-				return fmt.Errorf("remove %s: %w", s.ID, err)
-			}
-		}
+	if err := l.installNonvoter(q); err != nil {
+		return err
 	}
 	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddVoter(id, address, 0, writeTimeout) }); err != nil {
 		return fmt.Errorf("make %s a voter: %w", id, err)
 	}
 	l.w.reportsChanged.Notify() // the set of voters has changed
-	l.w.log.Info("watchdog: member added as a voter", "member", member, "id", q.ID, "address", q.Address)
+	l.w.log.Info("watchdog: member added as a voter", "member", nameOf(id), "id", q.ID, "address", q.Address)
 	return nil
+}
+
+// installNonvoter adds a Raft server without a vote, and removes all other servers with the same member name.
+func (l *leadership) installNonvoter(q joinRequest) error {
+	id, address := raft.ServerID(q.ID), serverAddress(q.ID, q.Address)
+	if err := l.changeConfiguration(func() raft.Future { return l.n.raft.AddNonvoter(id, address, 0, writeTimeout) }); err != nil {
+		return fmt.Errorf("add %s as a nonvoter: %w", id, err)
+	}
+	for _, s := range l.n.servers() {
+		if nameOf(s.ID) == nameOf(id) && s.ID != id {
+			if err := l.changeConfiguration(func() raft.Future { return l.n.raft.RemoveServer(s.ID, 0, writeTimeout) }); err != nil {
+				return fmt.Errorf("remove %s: %w", s.ID, err)
+			}
+		}
+	}
+	return nil
+}
+
+// caughtUp reports whether the Raft server with the given ID is connected and has applied the current cluster
+// state.
+func (l *leadership) caughtUp(id string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	h := l.mu.members[nameOf(id)]
+	return h != nil && h.id == id && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch
 }
 
 // changeConfiguration makes one change to the Raft configuration while a voter is being added. It returns

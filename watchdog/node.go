@@ -39,10 +39,13 @@ const (
 
 // node holds the Raft instance of this member, with its store and transport.
 type node struct {
-	id      string
-	raft    *raft.Raft
-	store   *raftboltdb.BoltStore
-	network *raft.NetworkTransport // nil for a standalone member
+	id        string
+	raft      *raft.Raft
+	store     *raftboltdb.BoltStore
+	log       *stampedLog
+	snapshots raft.SnapshotStore
+	voting    <-chan struct{}        // closed when the member may vote
+	network   *raft.NetworkTransport // nil for a standalone member
 	// leadershipCh reports when this member gains or loses leadership. Raft blocks if the channel is not
 	// read.
 	leadershipCh chan bool
@@ -68,6 +71,9 @@ func (w *Watchdog) open(in *listener) (n *node, err error) {
 	}()
 	if err := os.MkdirAll(w.deps.DataDir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data_dir: %w", err)
+	}
+	if err := finishSettingAside(w.deps.DataDir); err != nil {
+		return nil, err
 	}
 	store, err := raftboltdb.New(raftboltdb.Options{
 		Path:        filepath.Join(w.deps.DataDir, "raft.db"),
@@ -116,6 +122,13 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	if err := w.loadOrCreateID(n, snapshots); err != nil {
 		return err
 	}
+	if err := w.peers.loadRivals(n.store); err != nil {
+		return dataDirError(w.deps.DataDir, err)
+	}
+	n.snapshots, n.log, n.voting = snapshots, newStampedLog(w.logStore(n.store)), w.peers.voting
+	if in == nil || w.deps.StartWait == 0 || n.clusterID() == "" {
+		w.peers.beginVoting()
+	}
 	var transport raft.Transport
 	if in == nil {
 		n.address = serverAddress(n.id, "")
@@ -137,7 +150,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)
 	cfg.Logger = logger
-	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{w.logStore(n.store), w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.halted.Load() {
+	if n.raft, err = raft.NewRaft(cfg, f, watchedLog{n.log, w.disk}, termStore{n.store, w.fail, w.deps.DataDir, n.started}, snapshots, transport); err != nil || f.halted.Load() {
 		if n.raft != nil {
 			err = errors.Join(err, n.raft.Shutdown().Error())
 		}
@@ -146,6 +159,12 @@ func (w *Watchdog) start(n *node, in *listener) error {
 			return fmt.Errorf("open data_dir %s: %w", w.deps.DataDir, stuck)
 		default:
 			return dataDirError(w.deps.DataDir, err)
+		}
+	}
+	// After a takeover, the snapshot is the authority on the cluster ID.
+	if id := w.lastTakeover(); id != "" && id != n.clusterID() {
+		if err := n.store.Set(keyCluster, []byte(id)); err != nil {
+			return errors.Join(fmt.Errorf("write data_dir: %w", err), n.raft.Shutdown().Error())
 		}
 	}
 	close(n.started)
@@ -165,6 +184,9 @@ func (w *Watchdog) raftConfig(n *node) *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.id)
 	c.HeartbeatTimeout, c.ElectionTimeout = w.cfg.Heartbeat, w.cfg.Heartbeat
+	if !w.peers.mayVote() {
+		c.HeartbeatTimeout, c.ElectionTimeout = noElections, noElections
+	}
 	c.LeaderLeaseTimeout = cmp.Or(w.cfg.LeaderLease, w.cfg.Heartbeat)
 	c.NotifyCh = n.leadershipCh
 	c.CommitTimeout = commitTimeout
@@ -255,6 +277,11 @@ func (n *node) checkHandshake(g raftHandshake) error {
 	case <-time.After(handshakeTimeout):
 		return errors.New("this member is not up yet")
 	}
+	select {
+	case <-n.voting:
+	case <-time.After(raftTimeout):
+		return errNotVoting
+	}
 	if g.To != n.id {
 		return fmt.Errorf("the connection is meant for %s, but this member is %s", g.To, n.id)
 	}
@@ -283,10 +310,7 @@ func (n *node) server(id string) *raft.Server {
 }
 
 // voter reports whether this member has a vote in the latest Raft configuration that it knows.
-func (n *node) voter() bool {
-	s := n.server(n.id)
-	return s != nil && s.Suffrage == raft.Voter
-}
+func (n *node) voter() bool { return n.votes(n.id) }
 
 // empty reports whether this Raft server has never been part of a cluster: it has no term, no log entries and
 // no configuration.

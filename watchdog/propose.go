@@ -99,6 +99,9 @@ func (w *Watchdog) waitEpoch(ctx context.Context, epoch uint64) error {
 // current state and returns any error without writing. This keeps unknown commands, which would stop the
 // members, out of the Raft log.
 func (l *leadership) propose(ctx context.Context, q proposeRequest) (proposeResponse, error) {
+	if err := l.w.checkServing(); err != nil {
+		return proposeResponse{}, err
+	}
 	c, err := cluster.DecodeCommand(q.Command)
 	if err != nil {
 		return proposeResponse{}, err

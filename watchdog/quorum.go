@@ -51,6 +51,9 @@ type nonceResponse struct {
 // confirmQuorum waits until a majority has confirmed that this member is still the leader. Only a round of
 // confirmations that starts after this call counts.
 func (l *leadership) confirmQuorum(ctx context.Context) (quorumResult, error) {
+	if err := l.w.checkServing(); err != nil {
+		return quorumResult{}, err
+	}
 	done := make(chan quorumResult, 1)
 	l.quorum.mu.Lock()
 	l.quorum.mu.waiting = append(l.quorum.mu.waiting, done)
@@ -160,6 +163,9 @@ func (w *Watchdog) echoNonce(q nonceRequest) (nonceResponse, error) {
 	n := w.node.Load()
 	if q.To != n.id {
 		return nonceResponse{}, fmt.Errorf("the nonce is meant for %s, but this member is %s", q.To, n.id)
+	}
+	if err := w.checkServing(); err != nil {
+		return nonceResponse{}, err
 	}
 	if !n.voter() {
 		return nonceResponse{}, fmt.Errorf("%s has no vote", n.id)

@@ -16,6 +16,8 @@ type Status struct {
 	Term    uint64         `json:"term"`
 	Quorum  bool           `json:"quorum"` // true if a majority is connected
 	Members []MemberStatus `json:"members"`
+	// Awaited lists the members that may have taken over, and that this member waits for before it votes.
+	Awaited []string `json:"awaited,omitempty"`
 }
 
 // MemberStatus describes one member in a Status.
@@ -74,7 +76,7 @@ func (l *leadership) status() Status {
 // status builds a Status from the servers in the Raft configuration and the members that appear only in the
 // configuration file.
 func (w *Watchdog) status(n *node, leader string, state func(id string) MemberState) Status {
-	s := Status{Leader: leader, Term: n.raft.CurrentTerm(), Quorum: leader != ""}
+	s := Status{Leader: leader, Term: n.raft.CurrentTerm(), Quorum: leader != "" && w.Split() == "", Awaited: valueOf(&w.peers.awaited)}
 	listed := map[string]bool{}
 	for _, server := range n.servers() {
 		name := w.memberOf(string(server.ID))
@@ -83,7 +85,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 		switch {
 		case name == leader:
 			m.State = StateLeader
-		case server.Suffrage != raft.Voter:
+		case server.Suffrage != raft.Voter && state(string(server.ID)) == StateFollower:
 			m.State = StateJoining
 		default:
 			m.State = state(string(server.ID))

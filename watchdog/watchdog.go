@@ -27,6 +27,9 @@ type Deps struct {
 	DataDir  string             // directory for raft.db and the snapshots
 	Identity *identity.Identity // TLS identity; nil for a standalone member
 	Witness  bool
+	// StartWait is how long a starting member waits for members that may have taken over, before it votes
+	// (S11). If it is zero, the member votes immediately.
+	StartWait time.Duration
 
 	// Report builds this member's current report for the leader. It must return a new value on each call. The
 	// watchdog fills in Member, Witness, Format and Epoch. Report may be nil.
@@ -106,6 +109,11 @@ type Watchdog struct {
 	// member.
 	cancelSlots sync.Map
 
+	peers peers
+	// paired is true if the leader's last lease response has confirmed this member's vote.
+	paired   atomic.Bool
+	restarts chan *restart
+
 	// primaryProbe is the latest probe of the primary that the leader has sent, or nil if it has sent none.
 	primaryProbe atomic.Pointer[cluster.Observation]
 
@@ -144,10 +152,11 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 		logStore: func(s raft.LogStore) raft.LogStore { return s },
 	}
 	w.disk = newDiskWatch(deps.DataDir, deps.Logger, w.Nudge)
+	w.restarts, w.peers.voting = make(chan *restart), make(chan struct{})
 	w.raftDial = w.dial
 	w.dialer = (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext
 	w.listenPort = new(net.ListenConfig).Listen
-	w.caller = &caller{repeatable: newCallClient(w.dial), unrepeatable: newCallClient(w.dialUnrepeatable)}
+	w.caller = &caller{repeatable: newCallClient(w.dial), unrepeatable: newCallClient(w.dialUnrepeatable), lastTakeover: w.lastTakeover}
 	w.links = &links{self: deps.Name, heartbeat: cfg.Heartbeat, log: w.log, closeIdle: w.caller.unrepeatable.CloseIdleConnections}
 	w.SetAddresses(cfg.Members)
 	w.state.Store(&cluster.State{})
@@ -173,6 +182,27 @@ func (w *Watchdog) config() *Config { return w.current.Load() }
 // Run runs the member until ctx ends. It returns an error if the member cannot continue, for example because
 // its data is damaged or was written by a newer version, or because its disk hangs while it is the leader.
 func (w *Watchdog) Run(ctx context.Context) error {
+	for {
+		r, err := w.runRaft(ctx)
+		if r == nil {
+			return err
+		}
+		if err != nil {
+			r.done <- err
+			return err
+		}
+		err = r.change(w.node.Load())
+		if err != nil {
+			// Raft applies its log again when it starts, possibly without a snapshot that replaces the state.
+			w.publish(cluster.State{})
+		}
+		w.paired.Store(false)
+		r.done <- err
+	}
+}
+
+// runRaft runs Raft until ctx ends, the member fails, or a restart is requested. It returns that request.
+func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	networkCtx, stop := context.WithCancel(context.WithoutCancel(ctx))
@@ -181,25 +211,26 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	in, err := w.listen(networkCtx, &wg)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	n, err := w.open(in)
 	if err != nil {
 		stop()
 		wg.Wait()
-		return err
+		return nil, err
 	}
 	w.node.Store(n)
 	if in != nil {
 		wg.Go(func() { w.serve(networkCtx, in.calls) })
 	}
 	var parts sync.WaitGroup
-	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader, w.checkLinks} {
+	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities} {
 		parts.Go(func() { part(ctx) })
 	}
 
 	select {
 	case <-ctx.Done():
+	case r = <-w.restarts:
 	case err = <-w.failed:
 		w.log.Error("watchdog: member stops because of an error", "err", err)
 		n.closeConnections()
@@ -214,7 +245,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 	stop()
 	w.caller.close()
 	wg.Wait()
-	return errors.Join(err, closed)
+	return r, errors.Join(err, closed)
 }
 
 // listen opens the members' port and starts accepting connections. It returns a nil listener for a standalone

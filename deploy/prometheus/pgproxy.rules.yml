@@ -143,6 +143,13 @@ groups:
         annotations:
           summary: "No synchronous standby protects the writes on {{ $labels.backend }}"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyStrictSuspended
+        expr: max by (job, cluster) (pgproxy_problem{kind="strict_suspended"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A takeover has suspended strict replication"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/two-hosts.md#taking-over
       - alert: PgproxyRecoveryWaits
         expr: max by (job, cluster, backend) (pgproxy_problem{kind="recovery_waits"}) == 1
         for: 1m

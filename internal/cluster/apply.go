@@ -66,6 +66,8 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindInForce:        (*edit).confirmSyncStandbys,
 	KindOutage:         (*edit).setOutage,
 	KindRenameStandbys: (*edit).renameStandbys,
+	KindTakeover:       (*edit).takeOver,
+	KindResumeStrict:   (*edit).resumeStrict,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.
@@ -556,7 +558,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	b.Recovery = nil
 	e.setStatusAndRole(b, StatusDetached, b.Role)
 	b.Until = c.Until
-	if e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
+	if e.Successor == b.Name || e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
 		e.withdrawAcceptedLoss()
 	}
 	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason})

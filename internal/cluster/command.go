@@ -82,6 +82,10 @@ const (
 	// KindImpostor records that an unknown replication client has confirmed commits under the name of the
 	// standby Backend. If Token is set, that standby gets a new application_name.
 	KindImpostor
+	// KindTakeover records Takeover. It is applied to the snapshot that begins the new cluster, and is never
+	// stored in the Raft log.
+	KindTakeover
+	KindResumeStrict // ends the suspension of strict replication
 )
 
 var kindNames = []string{
@@ -117,6 +121,8 @@ var kindNames = []string{
 	KindOutage:         "outage",
 	KindRenameStandbys: "rename standbys",
 	KindImpostor:       "impostor",
+	KindTakeover:       "takeover",
+	KindResumeStrict:   "resume strict",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -182,7 +188,8 @@ type Command struct {
 	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
 	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
-	Override bool `json:"override,omitempty"`
+	Override bool      `json:"override,omitempty"`
+	Takeover *Takeover `json:"takeover,omitempty"` // used by KindTakeover
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -287,7 +294,7 @@ func (c Command) String() string {
 			b.WriteString(" off")
 		}
 	case KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
-		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindUnknown:
+		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {
 			fmt.Fprintf(&b, ": only the disk of %s receives writes", c.Disk.On)

@@ -76,6 +76,7 @@ const (
 	EventDiskCurrent     // the backend's DRBD disk is up to date again
 	EventStandbyNames    // the standbys' application_names change; requires FourthRelease
 	EventRebuildCanceled // the backend is no longer marked for a rebuild; requires FourthRelease
+	EventTakeover        // a member continues without the members in Detail; requires FourthRelease
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -107,6 +108,7 @@ var eventForms = []struct{ name, text string }{
 	EventSwitchoverEnded:  {"switchover_ended", "switchover given up"},
 	EventFailoverOff:      {"failover_off", "failover off"},
 	EventFailoverOn:       {"failover_on", "failover on"},
+	EventTakeover:         {"takeover", "takes over without %s"},
 	EventPrimaryGone:      {"primary_gone", "no longer the primary"},
 	EventPrimary:          {"primary", "primary on timeline %s"},
 	EventTimelineKnown:    {"timeline_known", "history of timeline %s is known"},

@@ -252,6 +252,12 @@ func drawCommand(t *rapid.T, s *State) Command {
 		if s.Disk != nil {
 			c.Disk.Term = s.Disk.Term
 		}
+	case KindTakeover:
+		members := rapid.Permutation([]string{"a", "b", "c"}).Draw(t, "members")
+		c.Takeover = &Takeover{
+			Member: members[0], Off: members[1:], Manual: rapid.Bool().Draw(t, "manual"), LossAccepted: rapid.Bool().Draw(t, "loss accepted"),
+		}
+	case KindResumeStrict:
 	case KindRenameStandbys, KindImpostor:
 		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")
 	case KindOutage:

@@ -40,7 +40,8 @@ const (
 	// ProblemGuaranteeVoid means that a server-wide synchronous_commit setting lets commits succeed before a
 	// standby has flushed them, although failover.synchronous is on. Detail has the remedy.
 	ProblemGuaranteeVoid
-	ProblemUnprotected // commits may be on the primary alone although failover.synchronous is on
+	ProblemUnprotected     // commits may be on the primary alone although failover.synchronous is on
+	ProblemStrictSuspended // a takeover allows commits without a standby although failover.synchronous is strict
 	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
 	// synchronous standbys. Detail is the reason.
 	ProblemSyncNotInEffect
@@ -104,6 +105,7 @@ var problemForms = []struct {
 	ProblemImpostor:           {"impostor", "%s", false},
 	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
 	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
+	ProblemStrictSuspended:    {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
 	ProblemNoCarrier:          {"no_carrier", "there is no carrier on %s; check the cable and the switch port", false},
 	ProblemGatewayUnreachable: {"gateway_unreachable", "there is no response from the gateway %s; check that network", false},
@@ -140,6 +142,7 @@ var problemForms = []struct {
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
+	ProblemStrictSuspended,
 	ProblemNoAuthQuery,
 	ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown,
 }
@@ -193,6 +196,9 @@ func (s *State) Standing() []Problem {
 	}
 	if g := s.Guarantee; g != nil && !g.Suspended.IsZero() && s.LastPrimary() != "" {
 		all = append(all, Problem{Kind: ProblemUnprotected, Backend: s.LastPrimary(), Since: g.Suspended})
+	}
+	if !s.StrictSuspended.IsZero() {
+		all = append(all, Problem{Kind: ProblemStrictSuspended, Since: s.StrictSuspended})
 	}
 	all = slices.Concat(all, s.disksBehind(), s.disksAside())
 	if s.Paused != nil {
@@ -249,6 +255,8 @@ func (k ProblemKind) resolvedText() string {
 	switch k {
 	case ProblemNotAdopted:
 		return "no longer waits to be adopted"
+	case ProblemStrictSuspended:
+		return "strict replication is no longer suspended"
 	case ProblemNotStreaming:
 		return "streams again"
 	case ProblemLoginRefused:

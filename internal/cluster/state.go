@@ -90,7 +90,14 @@ type State struct {
 	// Logs holds the servers' WAL positions that leaders have recorded since the cluster last had a primary.
 	// They are replicated because a new leader gets no report from a lost server, and must still know if that
 	// server may be the only one with an acknowledged commit.
-	Logs []KnownLog `json:"logs,omitempty"`
+	Logs      []KnownLog `json:"logs,omitempty"`
+	Takeovers []Takeover `json:"takeovers,omitempty"` // all takeovers of this cluster, oldest first
+	// Successor is the standby that may be promoted even though it may lack acknowledged commits, because an
+	// operator has run takeover --accept-loss on its host.
+	Successor string `json:"successor,omitempty"`
+	// StrictSuspended is the time since which a takeover has allowed commits without a standby, although
+	// failover.synchronous is strict.
+	StrictSuspended time.Time `json:"strict_suspended,omitzero"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

@@ -312,6 +312,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 
 // withdrawAcceptedLoss cancels a pending promote --accept-loss.
 func (e *edit) withdrawAcceptedLoss() {
+	e.Successor = ""
 	if e.Disk != nil {
 		next := e.Disk.Withdraw()
 		e.Disk = &next

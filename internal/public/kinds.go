@@ -69,6 +69,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemDurability:         nil, // contains names of roles, databases and subscriptions
 	cluster.ProblemCommandLine:        nil, // contains values of settings
 	cluster.ProblemUnprotected:        nil,
+	cluster.ProblemStrictSuspended:    nil,
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         errorLocation,
 	cluster.ProblemLoginRefused:       refusedMembers,
@@ -150,6 +151,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventLossAccepted:     {reason: Text},
 	cluster.EventDiskBehind:       {reason: Text},
 	cluster.EventRebuildCanceled:  {nil, Text},
+	cluster.EventTakeover:         {listOf(pattern("NAME")), Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
 }

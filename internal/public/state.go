@@ -11,8 +11,9 @@ import (
 func State(s *cluster.State) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
-		Disk:     s.Disk, // it contains no text except backend names
-		Backends: mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
+		StrictSuspended: s.StrictSuspended,
+		Disk:            s.Disk, // it contains no text except backend names
+		Backends:        mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
 		Problems: mapSlice(s.Problems, problem), Events: mapSlice(s.Events, event), Changes: mapSlice(s.Changes, change),
 	}
 	if s.Guarantee != nil {

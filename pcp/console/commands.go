@@ -33,6 +33,7 @@ A server that failed and has come back does not need this command. It rejoins au
 		c.adoptCommand(),
 		c.recoverCommand(),
 		c.promoteCommand(),
+		c.takeoverCommand(),
 		c.failoverCommand(),
 		c.pauseCommand(),
 		{
@@ -192,7 +193,7 @@ Use the subcommands add and remove to change the membership.`,
 			return runQuery(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
 		},
 	}
-	watchdog.AddCommand(add, c.confirmable(remove))
+	watchdog.AddCommand(add, c.confirmable(remove), c.rejoinCommand())
 	return watchdog
 }
 
@@ -282,12 +283,6 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 			if wait < 0 {
 				return "", usage("--wait %v is negative", wait)
 			}
-			see := func(e pcp.Event) error {
-				if c.json() {
-					return c.printJSON(e, "")
-				}
-				return c.print(eventLine(e))
-			}
 			if acceptLoss {
 				if wait != 0 {
 					return "", usage("--wait cannot be combined with --accept-loss")
@@ -297,13 +292,13 @@ exit status is 0 if NODE has become the primary, and 1 if the command failed or 
 				}); err != nil {
 					return "", err
 				}
-				sentence, err := client.AcceptLoss(ctx, args[0], see)
+				sentence, err := client.AcceptLoss(ctx, args[0], c.printEvent)
 				return sentence, explainInterruption(ctx, err, "the failover")
 			}
 			if err := c.prompt.confirm(func() string { return promotePrompt(ctx, client, args[0], wait > 0) }); err != nil {
 				return "", err
 			}
-			sentence, err := client.Promote(ctx, args[0], wait, see)
+			sentence, err := client.Promote(ctx, args[0], wait, c.printEvent)
 			return sentence, explainInterruption(ctx, err, "the switchover")
 		}),
 	}

@@ -79,6 +79,9 @@ func (p *Pool) acknowledge() {
 	state, leaving := p.mu.state, slices.Clone(p.mu.leaving)
 	p.mu.Unlock()
 	p.closeTerms(leaving)
+	if state.Epoch < p.acknowledged.Load() {
+		p.acknowledged.Store(0) // this member has joined another cluster, which may reuse the operation ID
+	}
 	if state.Operation.BarrierBegun() && p.acknowledged.Swap(state.Operation.ID) != state.Operation.ID {
 		p.deps.Nudge()
 	}

@@ -29,6 +29,10 @@
 //	rules.go        the assertions, which use the true state of the models
 //	mutants.go      deliberate bugs that the assertions must detect; more are in disk_mutants.go
 //
+// Takeovers (S10 to S12) replace the Raft log on which that model rests, so they have a coarser model of their
+// own in takeover.go and takeover_cluster.go. It advances in steps of one second, and runs the production code
+// of package takeover.
+//
 // The simulation does not model reads, more than one write at a time per client, disks that fail or lose
 // synced data, standbys of a server on a DRBD disk, foreign hosts that claim the virtual IP, or the transfer
 // of leadership to a better connected member.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -48,15 +49,11 @@ func cutPower(ctx context.Context, r *Run) error {
 			return err
 		}
 	}
-	if err := eventually(ctx, "the others have standbys that run, and know that the primary does not", func(ctx context.Context) error {
+	if err := eventually(ctx, "the others wait for the primary's member (S11)", func(ctx context.Context) error {
 		for _, h := range others {
-			value, err := h.Metric(ctx, fmt.Sprintf("pgproxy_backend_up{backend=%q}", r.Primary.Name))
-			if err != nil || value != 0 || h.HasServer && !h.ServerRuns() {
-				return fmt.Errorf("%s: up is %v (%w)", h.Name, value, err)
+			if status, _ := h.PCP(ctx, "status"); !strings.Contains(status, r.Primary.Name+", which may have taken over") {
+				return fmt.Errorf("%s shows: %s", h.Name, status)
 			}
-		}
-		if r.Cluster.Leader(ctx) == nil {
-			return errors.New("none of them leads")
 		}
 		return nil
 	}); err != nil {

@@ -89,12 +89,21 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
 		Cluster: s.watchdog, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.watchdog.Remove,
+		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin,
 		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,
 	}
+}
+
+func (s *stack) planTakeover(ctx context.Context) (pcp.TakeoverPlan, error) {
+	plan, err := s.watchdog.PlanTakeover(ctx)
+	if err != nil {
+		return pcp.TakeoverPlan{}, err
+	}
+	return pcp.NewTakeoverPlan(s.cfg.Name, plan.Off, plan.Loss, plan.State), nil
 }
 
 func (s *stack) pools() []pcp.Pool {
@@ -179,12 +188,12 @@ func (s *stack) fault() string {
 	if failure := s.failure.Load(); failure != nil {
 		return *failure
 	}
-	return s.watchdog.DiskFault()
+	return cmp.Or(s.watchdog.DiskFault(), s.watchdog.Split())
 }
 
 func (s *stack) watchdogStatus() pcp.WatchdogStatus {
 	status := s.watchdog.Status(context.Background())
-	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links()}
+	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
 	if s.cfg.Watchdog != nil {
 		out.Interfaces = s.member.interfaces.current()
 	}

@@ -180,7 +180,7 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 		cfg = *s.cfg.Watchdog
 	}
 	return watchdog.New(cfg, watchdog.Deps{
-		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(),
+		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(), StartWait: s.cfg.Failover.StartWait,
 		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Logger: s.log, Registerer: s.registry,
 	})
 }

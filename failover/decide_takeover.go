@@ -1,0 +1,38 @@
+package failover
+
+import "github.com/pgproxy/pgproxy/internal/cluster"
+
+// leftBehind reports whether a takeover has continued without the member on b's host, and that member has not
+// returned.
+func (p *pass) leftBehind(b *cluster.Backend) bool {
+	return p.state.LeftBehind(b.Agent) && !p.voter(b.Agent) && p.agentReport(b) == nil
+}
+
+// hostOff returns verdictLost for a server that responds to no member after a takeover has continued without
+// its host. The takeover replaces the evidence of a majority.
+func hostOff(e *evidence) finding {
+	if !e.leftBehind || len(e.views) == 0 || len(e.failed()) < len(e.views) || e.answeredWithin(hostWait) {
+		return finding{}
+	}
+	return finding{verdictLost, "host lost", "a takeover has continued without member " + e.agent}
+}
+
+// resumeStrict ends the suspension of strict replication when enough standbys confirm commits again, or when
+// failover.synchronous is no longer strict.
+func resumeStrict(p *pass) {
+	if p.state.StrictSuspended.IsZero() {
+		return
+	}
+	if g := p.state.Guarantee; g != nil && g.Rule.Strict {
+		if !g.InForce || g.Num < g.Rule.Standbys || p.state.UpPrimary() == nil {
+			return
+		}
+		// The standbys from before the takeover stay recorded for a few seconds, which is not a return.
+		for _, name := range g.Names() {
+			if p.state.UpStandby(name) == nil {
+				return
+			}
+		}
+	}
+	p.propose(cluster.Command{Kind: cluster.KindResumeStrict})
+}

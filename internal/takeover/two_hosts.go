@@ -1,0 +1,61 @@
+package takeover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Mode specifies what one of two members does when the other is silent.
+type Mode string
+
+// These are the values of Mode.
+const (
+	Wait             Mode = "wait"
+	PrimaryContinues Mode = "primary_continues"
+	Fence            Mode = "fence"
+)
+
+// Action is the step that one of two members takes by itself.
+type Action uint8
+
+// These are the values of Action.
+const (
+	None       Action = iota
+	Continue          // take over
+	FenceFirst        // switch the other host off, and take over if that is confirmed
+)
+
+// Next returns the action of a member whose partner has been silent for the given time (S12). No member acts
+// before wait has passed, and the standby's member fences only after the additional delay.
+func (s Situation) Next(silent, wait, delay time.Duration) Action {
+	if !s.Paired || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) || silent < wait {
+		return None
+	}
+	switch {
+	// A change of the primary needs an entry in both Raft logs, so this case never applies to both members.
+	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil:
+		return Continue
+	case s.Mode == Fence && (s.hasPrimary() || silent >= wait+delay && s.promotable()):
+		return FenceFirst
+	}
+	return None
+}
+
+// promotable reports whether a failover could promote the member's server. If not, fencing the primary would
+// only add to the outage.
+func (s Situation) promotable() bool {
+	own := s.State.BackendOf(s.Member)
+	if own == nil || own.Rebuild || own.Status == cluster.StatusDetached || own.Status == cluster.StatusRecovering || s.State.FailoverOff {
+		return false
+	}
+	asynchronous := s.State.Guarantee == nil && s.State.Disk == nil
+	return asynchronous || s.whyBehind(own) == ""
+}
+
+// MayHandBack reports whether a member that stops in order may give up its vote (S12).
+func MayHandBack(s *cluster.State, member string, voters []string) bool {
+	return len(voters) == 2 && slices.Contains(voters, member) && s.Format >= cluster.FourthRelease && s.Operation == nil &&
+		s.LastPrimary() != "" && !(Situation{Member: member, State: s}).hasPrimary()
+}

@@ -1,0 +1,160 @@
+package pcp
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TakeoverPlan describes what a takeover would do.
+type TakeoverPlan struct {
+	Member string   `json:"member"`
+	Off    []string `json:"off"`            // members whose hosts must be switched off
+	Loss   string   `json:"loss,omitempty"` // acknowledged commits that may be lost; empty if there are none
+	// Effects lists the other consequences as sentences.
+	Effects []string `json:"effects,omitempty"`
+}
+
+// NewTakeoverPlan returns the plan for a takeover by member that continues the cluster state s.
+func NewTakeoverPlan(member string, off []string, loss string, s *cluster.State) TakeoverPlan {
+	p := TakeoverPlan{Member: member, Off: off, Loss: loss}
+	own := s.BackendOf(member)
+	if own == nil {
+		return p
+	}
+	add := func(applies bool, effect string) {
+		if applies {
+			p.Effects = append(p.Effects, effect)
+		}
+	}
+	standby := own.Name != s.LastPrimary()
+	add(!standby, own.Name+" stays the primary.")
+	add(standby, own.Name+" becomes the primary, unless the current primary still responds.")
+	add(standby && own.Status == cluster.StatusDetached, own.Name+" is attached.")
+	add(standby && s.FailoverOff, "Automatic failover is turned on.")
+	add(s.Guarantee != nil && s.Guarantee.Rule.Strict, "Strict replication is suspended: until a standby returns, commits exist only on "+own.Name+".")
+	add(s.Guarantee == nil && s.Sync.Method != cluster.SyncNone, "You manage synchronous_standby_names, so commits wait until you reset it on "+own.Name+".")
+	add(s.Paused != nil, "The cluster stays paused until you run pgproxy resume.")
+	return p
+}
+
+// takeoverRequest is the body of the takeover command.
+type takeoverRequest struct {
+	AcceptLoss bool `json:"accept_loss,omitempty"`
+}
+
+// planTakeover responds with the consequences of a takeover, and changes nothing.
+func (s *Server) planTakeover(ctx context.Context, r *request) error {
+	plan, err := s.deps.PlanTakeover(ctx)
+	if err != nil {
+		return conflict("%v; nothing was changed", err)
+	}
+	return r.out.value(plan)
+}
+
+// takeover makes this member the only voter, and waits until the primary accepts commits.
+func (s *Server) takeover(ctx context.Context, r *request) error {
+	var q takeoverRequest
+	if err := r.decode(&q); err != nil {
+		return err
+	}
+	if err := s.deps.Takeover(ctx, q.AcceptLoss, "ordered by "+r.by); err != nil {
+		return conflict("%v", err)
+	}
+	const advice = "Start the other hosts one at a time, and wait until pgproxy watchdog shows each as a follower"
+	limit := time.Now().Add(promoteWait)
+	var send func(*cluster.State) (bool, error)
+	return s.follow(ctx, r, func(state *cluster.State) (bool, error) {
+		if !time.Now().Before(s.deps.LeaseEnd()) && time.Now().Before(limit) {
+			return false, nil
+		}
+		if send == nil {
+			send = s.eventSender(r, epochBeforeTakeover(state))
+		}
+		if _, err := send(state); err != nil {
+			return true, err
+		}
+		switch {
+		case !s.deps.Managed || state.BackendOf(s.deps.Member) == nil:
+			return true, r.out.end("%s has taken over; pgproxy does not promote a server here. %s", s.deps.Member, advice)
+		case s.acceptsCommits(state):
+			return true, r.out.end("%s has taken over, and %s is the primary on timeline %d. %s", s.deps.Member, state.Primary, state.Timeline, advice)
+		case time.Now().After(limit):
+			return true, fmt.Errorf("%s has taken over, but no primary accepts commits after %v; see pgproxy status", s.deps.Member, promoteWait)
+		}
+		return false, nil
+	})
+}
+
+// epochBeforeTakeover returns the epoch that precedes the event of the last takeover.
+func epochBeforeTakeover(s *cluster.State) uint64 {
+	for _, e := range slices.Backward(s.Events) {
+		if e.Kind == cluster.EventTakeover {
+			return e.Epoch - 1
+		}
+	}
+	return s.Epoch
+}
+
+// acceptsCommits reports whether the primary is running and pgproxy makes its commits wait for no lost standby.
+func (s *Server) acceptsCommits(state *cluster.State) bool {
+	b := state.UpPrimary()
+	if b == nil || state.Operation != nil {
+		return false
+	}
+	o := s.deps.Observations()[b.Name]
+	if !o.Ready || o.Role != cluster.RolePrimary {
+		return false
+	}
+	g := state.Guarantee
+	if g == nil {
+		return true
+	}
+	if len(g.Standbys) > 0 {
+		return state.NotDown(g.Names()) >= g.Num
+	}
+	return o.SyncNames == ""
+}
+
+// rejoin gives up this member's part of a split cluster.
+func (s *Server) rejoin(ctx context.Context, r *request) error {
+	if err := s.deps.Rejoin(ctx); err != nil {
+		return conflict("%v; nothing was changed", err)
+	}
+	return r.out.end("%s has left its part of the cluster, and joins the other part when all members of this part have left", s.deps.Member)
+}
+
+// Question returns the consequences of the takeover, followed by the question that confirms it.
+func (p TakeoverPlan) Question() string {
+	loss := "No acknowledged commit is lost."
+	if p.Loss != "" {
+		loss = "ACKNOWLEDGED COMMITS MAY BE LOST: " + p.Loss + "."
+	}
+	off := strings.Join(p.Off, " and ")
+	lines := slices.Concat([]string{p.Member + " continues the cluster without " + off + "."}, p.Effects, []string{
+		loss, "A takeover while another host is running can result in two primaries.", "Have you switched off " + off + "?",
+	})
+	return strings.Join(lines, "\n")
+}
+
+// PlanTakeover returns the consequences of Takeover, or the reason why it would be refused.
+func (c *Client) PlanTakeover(ctx context.Context) (plan TakeoverPlan, err error) {
+	_, err = c.fetch(ctx, http.MethodPost, "takeover/plan", struct{}{}, &plan)
+	return plan, err
+}
+
+// Takeover makes the member continue the cluster without the other members, whose hosts must be off. It passes
+// the events to fn, and returns when the primary accepts commits.
+func (c *Client) Takeover(ctx context.Context, acceptLoss bool, fn func(Event) error) (string, error) {
+	return stream(ctx, c, http.MethodPost, "takeover", takeoverRequest{AcceptLoss: acceptLoss}, fn)
+}
+
+// Rejoin makes the member give up its part of a split cluster and join the other part.
+func (c *Client) Rejoin(ctx context.Context) (string, error) {
+	return c.command(ctx, "watchdog/rejoin", struct{}{})
+}

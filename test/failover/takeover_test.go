@@ -1,0 +1,177 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/installation"
+)
+
+// pairWatchdog has shorter timers than steadyWatchdog, because a takeover waits for several leases.
+const pairWatchdog = "heartbeat: 500ms\nlease: 2s\n"
+
+// pair is a cluster of two hosts without a witness.
+type pair struct {
+	*installation.Installation
+	t      *testing.T
+	h1, h2 *rig.Host
+	rows   int // number of acknowledged rows
+}
+
+func startPair(t *testing.T, synchronous, watchdog string) *pair {
+	t.Helper()
+	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Watchdog: pairWatchdog + watchdog, Sections: synchronousFailover(synchronous), Data: memory})
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(in.Report(context.WithoutCancel(t.Context()), reportLines))
+		}
+		end(t, in)
+	})
+	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
+	p.whole(p.h1)
+	p.await("a table", func(ctx context.Context) error {
+		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
+	})
+	p.writes()
+	return p
+}
+
+func (p *pair) await(what string, ask func(context.Context) error) {
+	p.t.Helper()
+	if err := late.Within(p.t.Context(), startTimeout, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) }); err != nil {
+		late.Fatal(p.t, err)
+	}
+}
+
+func (p *pair) must(err error) {
+	p.t.Helper()
+	if err != nil {
+		p.t.Fatal(err)
+	}
+}
+
+// says waits until the output of a query on h contains all texts.
+func (p *pair) says(h *rig.Host, verb string, texts ...string) {
+	p.t.Helper()
+	p.await(verb+" on "+h.Name, func(ctx context.Context) error {
+		got, _ := h.PCP(ctx, verb) // status fails if there is a problem
+		for _, text := range texts {
+			if !strings.Contains(got, text) {
+				return fmt.Errorf("no %q in:\n%s", text, got)
+			}
+		}
+		return nil
+	})
+}
+
+// whole waits until both members vote, the standby is synchronous, and there is no problem.
+func (p *pair) whole(h *rig.Host) {
+	p.t.Helper()
+	p.says(h, "watchdog", " follower ")
+	p.says(h, "nodes", " sync ")
+	p.await("no problem", func(ctx context.Context) error {
+		_, err := h.PCP(ctx, "status")
+		return err
+	})
+}
+
+// exec runs sql through the virtual IP.
+func (p *pair) exec(ctx context.Context, sql string) error {
+	conn, err := pgx.ConnectConfig(ctx, p.ClientConfig(p.VIP, rig.ProxyPort, 2*time.Second))
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	_, err = conn.Exec(ctx, sql)
+	return err
+}
+
+// writes waits until a client commits a new row, and checks that all earlier rows exist.
+func (p *pair) writes() {
+	p.t.Helper()
+	p.rows++
+	p.await("a commit", func(ctx context.Context) error {
+		return p.exec(ctx, fmt.Sprintf(`DO $$BEGIN INSERT INTO taken VALUES (%d) ON CONFLICT DO NOTHING;
+			ASSERT (SELECT count(*) FROM taken) = %[1]d, 'rows were lost'; END$$`, p.rows))
+	})
+}
+
+// powerOff cuts the link of h and kills the processes in its namespace.
+func powerOff(h *rig.Host) error {
+	cut := h.Net.Cut()
+	pids, err := h.Net.Processes()
+	return errors.Join(cut, err, pgserver.Signal(pids, syscall.SIGKILL))
+}
+
+func (p *pair) powerOn(h *rig.Host) {
+	p.t.Helper()
+	<-h.MemberEnded()
+	p.must(errors.Join(h.Net.Heal(), h.StartMember()))
+}
+
+// refused checks that a command fails with the given text.
+func (p *pair) refused(h *rig.Host, text string, args ...string) {
+	p.t.Helper()
+	if out, err := h.PCP(p.t.Context(), args...); err == nil || !strings.Contains(out, text) {
+		p.t.Fatalf("%v: want a refusal with %q, got %v:\n%s", args, text, err, out)
+	}
+}
+
+func (p *pair) order(h *rig.Host, args ...string) {
+	p.t.Helper()
+	ctx, cancel := context.WithTimeout(p.t.Context(), startTimeout)
+	defer cancel()
+	out, err := h.PCP(ctx, args...)
+	p.must(err)
+	p.t.Logf("%s: %v\n%s", h.Name, args, out)
+}
+
+// TestTakeover loses the primary's host in strict mode, and then splits the cluster.
+func TestTakeover(t *testing.T) {
+	p := startPair(t, "strict", "")
+	p.refused(p.h2, "has a majority", "takeover", "--yes")
+	p.must(powerOff(p.h1))
+	p.says(p.h2, "status", "HAS NO MAJORITY", "pgproxy takeover")
+	p.refused(p.h2, "Have you switched off h1?", "takeover")
+	p.order(p.h2, "takeover", "--yes")
+	p.writes()
+	p.says(p.h2, "status", "suspended strict")
+	p.powerOn(p.h1)
+	p.whole(p.h2)
+	p.says(p.h1, "history", "failover")
+	if testing.Short() {
+		return
+	}
+
+	p.must(p.h1.Net.Cut())
+	for _, h := range p.Hosts {
+		p.says(h, "status", "HAS NO MAJORITY")
+		p.order(h, "takeover", "--yes")
+	}
+	p.writes()
+	p.must(p.h1.Net.Heal())
+	p.await("both servers are read-only", func(ctx context.Context) error {
+		if all := p.Primaries(ctx); len(all) > 0 {
+			return fmt.Errorf("%s is a primary", all[0].Name)
+		}
+		return nil
+	})
+	p.says(p.h1, "status", "has split")
+	p.says(p.h2, "status", "has split")
+	p.order(p.h1, "watchdog", "rejoin", "--yes")
+	p.writes()
+	p.says(p.h2, "nodes", "quarantine")
+	p.order(p.h2, "recover", "h1")
+	p.whole(p.h2)
+	p.writes()
+}

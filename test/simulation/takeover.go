@@ -1,0 +1,340 @@
+package simulation
+
+import (
+	"fmt"
+	"math/big"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/takeover"
+)
+
+const (
+	siteStartWait  = 20 * time.Second
+	siteSilence    = 2 * time.Second
+	siteFenceDelay = 3 * time.Second
+)
+
+// mistake is a deliberate bug in the use of package takeover. Each belongs to one story of a split brain.
+type mistake string
+
+const (
+	noMistake           mistake = ""
+	voteWithoutAsking   mistake = "a starting member votes without asking"
+	ignoreSplit         mistake = "two clusters that meet keep writing"
+	alwaysRejoin        mistake = "a member of an older cluster always rejoins"
+	neverRejoin         mistake = "a lost host never rejoins"
+	compareClocks       mistake = "the time of a takeover is read on the wrong clock"
+	trustOwnLog         mistake = "a member trusts its own log about its vote"
+	ignoreContinuation  mistake = "takeover forgets that the primary may have continued"
+	ignoreMajority      mistake = "takeover forgets that the other two were a majority"
+	appliedEntriesOnly  mistake = "a takeover omits the entries that are not known to be committed"
+	primaryHandsBack    mistake = "the primary's member hands back its vote"
+	standbyContinues    mistake = "the standby continues too"
+	continueAfterStart  mistake = "the primary continues without having met its partner"
+	fenceAfterStart     mistake = "a host fences without having met its partner"
+	fenceWithoutDelay   mistake = "the standby fences as early as the primary"
+	continueUnconfirmed mistake = "a host takes over although fencing failed"
+)
+
+// site is one run of the takeover model: two servers with synchronous replication, and possibly a witness.
+type site struct {
+	rng     *rand.Rand
+	mistake mistake
+	mode    takeover.Mode
+	now     time.Duration
+	hosts   []*siteHost
+	cut     map[string]bool // hosts whose link is cut
+	// careless is true if operators take over, and fence devices confirm, while the other host is running.
+	careless bool
+	// excused is true after an event that the manual names as a cause of two primaries.
+	excused        bool
+	acked, givenUp big.Int // sets of commits
+	commits, ids   int
+	count          map[string]int
+	violation      error
+}
+
+// siteHost is a host with its member and its server. siteLog and data survive a loss of power.
+type siteHost struct {
+	name   string
+	offset time.Duration // error of the host's clock
+	siteLog
+	applied   *cluster.State // the state without the last entry
+	lastEntry time.Duration
+	split     bool
+	data      big.Int
+
+	up, voting, paired bool
+	started, silent    time.Duration
+	answers            map[string]takeover.Answer
+}
+
+// siteLog is the result of a Raft log.
+type siteLog struct {
+	cluster string
+	index   int
+	state   *cluster.State
+	voters  []string
+}
+
+func newSite(seed uint64, m mistake) *site {
+	s := &site{rng: rand.New(rand.NewPCG(seed, 50)), mistake: m, cut: map[string]bool{}, count: map[string]int{}}
+	names := []string{"h1", "h2"}
+	if s.mode = []takeover.Mode{takeover.Wait, takeover.PrimaryContinues, takeover.Fence, ""}[s.rng.IntN(4)]; s.mode == "" {
+		s.mode, names = takeover.Wait, append(names, "w")
+	}
+	s.careless = s.rng.IntN(4) == 0
+	state := &cluster.State{
+		Format: cluster.Format, Primary: "h1",
+		Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}},
+		Guarantee: &cluster.Guarantee{
+			Rule: cluster.SyncRule{Strict: s.rng.IntN(2) == 0, Standbys: 1}, Num: 1, InForce: true, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}},
+		},
+	}
+	for _, name := range names {
+		s.hosts = append(s.hosts, &siteHost{
+			name: name, offset: time.Duration(s.rng.IntN(7200)) * time.Second, applied: state, up: true, voting: true,
+			siteLog: siteLog{cluster: "0", state: state, voters: names}, answers: map[string]takeover.Answer{},
+		})
+	}
+	return s
+}
+
+// run simulates faults and takeovers, and returns the first violation of a rule.
+func (s *site) run() error {
+	for ; s.now < 150*time.Second && s.violation == nil; s.now += time.Second {
+		if s.rng.IntN(4) == 0 {
+			s.disturb(s.hosts[s.rng.IntN(len(s.hosts))])
+		}
+		for _, h := range s.hosts {
+			s.meet(h)
+		}
+		s.serve()
+		s.actAlone()
+	}
+	return s.violation
+}
+
+func (s *site) fail(format string, args ...any) {
+	if s.violation == nil {
+		s.violation = fmt.Errorf("at %v in mode %s: %s", s.now, s.mode, fmt.Sprintf(format, args...))
+	}
+}
+
+func (s *site) clock(h *siteHost) time.Time { return time.Unix(1e9, 0).Add(s.now + h.offset) }
+
+// reached returns the other running hosts that h can reach.
+func (s *site) reached(h *siteHost) []*siteHost {
+	return slices.DeleteFunc(slices.Clone(s.hosts), func(o *siteHost) bool { return o == h || !o.up || s.cut[o.name] || s.cut[h.name] })
+}
+
+func (s *site) disturb(h *siteHost) {
+	switch n := s.rng.IntN(10); {
+	case !h.up:
+		h.up, h.voting, h.paired, h.started, h.silent, h.answers = true, false, false, s.now, 0, map[string]takeover.Answer{}
+	case n < 2:
+		h.up = false
+	case n < 3:
+		s.stopInOrder(h)
+	case n < 5:
+		s.cut[h.name] = !s.cut[h.name]
+	case n < 6:
+		clear(s.cut)
+	case n < 7:
+		s.switchOver(h)
+	default:
+		s.orderTakeover(h)
+	}
+}
+
+func (s *site) situation(h *siteHost) takeover.Situation {
+	v := takeover.Situation{Member: h.name, State: h.state, Voters: h.voters, Paired: h.paired, Mode: s.mode}
+	if s.mistake == appliedEntriesOnly {
+		v.State = h.applied
+	}
+	return v
+}
+
+// orderTakeover lets an operator run takeover on h, with --accept-loss only if the command requires it.
+func (s *site) orderTakeover(h *siteHost) {
+	if h.name == "w" || h.cluster == "" || len(s.reached(h)) > 0 || s.majority(h) != nil {
+		return
+	}
+	for _, o := range s.hosts {
+		if o != h && o.up && s.careless {
+			s.excused = true
+		} else if o != h {
+			o.up = false
+		}
+	}
+	v := s.situation(h)
+	switch s.mistake {
+	case trustOwnLog:
+		v.Paired = true
+	case ignoreContinuation:
+		v.Mode = takeover.Wait
+	case ignoreMajority:
+		v.Voters = []string{h.name}
+	default:
+	}
+	t := cluster.Takeover{Manual: true, LossAccepted: v.Loss() != ""}
+	if t.LossAccepted {
+		s.givenUp.Or(&s.givenUp, new(big.Int).AndNot(&s.acked, &h.data))
+		s.count["loss accepted"]++
+	} else {
+		s.count["takeover without loss"]++
+	}
+	// A member cannot know of a takeover that an operator has ordered on another host since it last met that
+	// host. The manual therefore forbids a second takeover from an outdated host.
+	for _, o := range s.hosts {
+		if r := takeover.Meet(s.identity(h), s.identity(o)); !t.LossAccepted && o.cluster != "" && r != takeover.Same && r != takeover.Supersedes {
+			s.excused = s.excused || slices.ContainsFunc(o.state.Takeovers, func(t cluster.Takeover) bool { return t.Manual })
+		}
+	}
+	s.takeOver(h, t)
+}
+
+func (s *site) takeOver(h *siteHost, t cluster.Takeover) {
+	s.ids++
+	v := s.situation(h)
+	t.From, t.To, t.Member, t.Strict = h.cluster, fmt.Sprint(s.ids), h.name, v.Strict()
+	next, err := cluster.Apply(*v.State, cluster.Command{Kind: cluster.KindTakeover, At: s.clock(h), Takeover: &t})
+	if err != nil {
+		s.fail("%v", err)
+	}
+	h.siteLog = siteLog{cluster: t.To, index: h.index + 1, state: &next, voters: []string{h.name}}
+	h.applied, h.voting, h.split, h.lastEntry = h.state, true, false, s.now
+}
+
+// identity returns what h tells other members. The members of one cluster are assumed to agree on the time, so
+// the times of the takeovers are moved to h's clock.
+func (s *site) identity(h *siteHost) takeover.Identity {
+	id := takeover.Identity{
+		Cluster: h.cluster, Takeovers: slices.Clone(h.state.Takeovers), Needs: takeover.Needed(h.voters), Now: s.clock(h), Idle: s.now - h.lastEntry,
+	}
+	for i, t := range id.Takeovers {
+		id.Takeovers[i].At = t.At.Add(h.offset - s.host(t.Member).offset)
+	}
+	return id
+}
+
+func (s *site) host(name string) *siteHost {
+	return s.hosts[slices.IndexFunc(s.hosts, func(h *siteHost) bool { return h.name == name })]
+}
+
+// meet compares the identity of h with those of the hosts that it reaches.
+func (s *site) meet(h *siteHost) {
+	if !h.up || h.cluster == "" {
+		return
+	}
+	for _, o := range s.reached(h) {
+		relation := takeover.Unrelated
+		if own, other := s.identity(h), s.identity(o); o.cluster != "" {
+			if s.mistake == compareClocks {
+				other.Now = own.Now
+			}
+			relation = takeover.Meet(own, other)
+		}
+		switch {
+		case relation == takeover.Split && s.mistake == alwaysRejoin && len(h.state.Takeovers) < len(o.state.Takeovers):
+			relation = takeover.Superseded
+		case relation == takeover.Split && s.mistake == ignoreSplit:
+			relation = takeover.Unrelated
+		case relation == takeover.Superseded && s.mistake == neverRejoin:
+			relation = takeover.Split
+		}
+		h.answers[o.name] = takeover.Answer{Relation: relation, Voting: o.voting}
+		if relation == takeover.Superseded {
+			s.rejoin(h, o)
+			return
+		}
+		if relation == takeover.Split {
+			h.split = true
+			s.count["split"]++
+			if !s.excused {
+				s.fail("%s and %s have split although all operators followed the manual", h.name, o.name)
+			}
+		}
+	}
+	if !h.voting {
+		s.considerVoting(h)
+	}
+}
+
+func (s *site) considerVoting(h *siteHost) {
+	candidates := slices.DeleteFunc([]string{"h1", "h2"}, func(name string) bool { return name == h.name })
+	waited := s.now - h.started
+	h.voting = s.mistake == voteWithoutAsking || takeover.MayVote(candidates, h.answers, waited, siteStartWait)
+	// The old cluster can resume if the host that took over stays unreachable for start_wait. Two voters cannot.
+	if waited >= siteStartWait && len(h.voters) != 2 && slices.ContainsFunc(s.hosts, func(o *siteHost) bool { return o.cluster != h.cluster }) {
+		s.excused = true
+	}
+}
+
+// rejoin makes h discard its cluster in favor of that of o.
+func (s *site) rejoin(h, o *siteHost) {
+	s.count["rejoin"]++
+	kept := new(big.Int).Set(&s.givenUp)
+	for _, other := range s.hosts {
+		if other != h {
+			kept.Or(kept, &other.data)
+		}
+	}
+	if only := new(big.Int).And(&h.data, &s.acked); only.AndNot(only, kept).Sign() != 0 {
+		s.fail("%s discards acknowledged commits without an operator when it meets %s", h.name, o.name)
+	}
+	h.siteLog, h.paired, h.voting, h.split = siteLog{state: &cluster.State{}}, false, true, false
+}
+
+// actAlone performs the actions of watchdog.two_hosts. The hosts decide at the same moment.
+func (s *site) actAlone() {
+	var fencing []*siteHost
+	for _, h := range s.hosts {
+		if h.silent += time.Second; !h.up || len(s.reached(h)) > 0 {
+			h.silent = 0
+			continue
+		}
+		v, delay := s.situation(h), siteFenceDelay
+		v.Paired = v.Paired || s.mistake == continueAfterStart && s.mode == takeover.PrimaryContinues || s.mistake == fenceAfterStart && s.mode == takeover.Fence
+		if s.mistake == fenceWithoutDelay {
+			delay = 0
+		}
+		if s.mistake == standbyContinues && h.name != "w" {
+			v.Member = v.State.Primary
+		}
+		switch v.Next(h.silent, siteSilence, delay) {
+		case takeover.Continue:
+			s.count["continue"]++
+			s.takeOver(h, cluster.Takeover{})
+		case takeover.FenceFirst:
+			fencing = append(fencing, h)
+		case takeover.None:
+		}
+	}
+	if len(fencing) == 2 && fencing[0].silent < siteSilence+siteFenceDelay && fencing[1].silent < siteSilence+siteFenceDelay {
+		s.fail("both hosts fence at their first attempt")
+	}
+	for _, h := range fencing {
+		if h.up {
+			s.fence(h)
+		}
+	}
+}
+
+func (s *site) fence(h *siteHost) {
+	other := s.hosts[1-slices.Index(s.hosts, h)]
+	switch n := s.rng.IntN(4); {
+	case n == 0 && s.mistake != continueUnconfirmed: // the device does not respond
+		return
+	case n == 0:
+	case n == 1 && s.careless: // the device switches off another machine
+		s.excused = true
+	default:
+		other.up = false
+	}
+	s.count["fence"]++
+	s.takeOver(h, cluster.Takeover{})
+}

@@ -1,0 +1,129 @@
+package watchdog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/raft"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/takeover"
+	"github.com/pgproxy/pgproxy/watchdog/lease"
+)
+
+// TakeoverPlan describes what a takeover by this member would do.
+type TakeoverPlan struct {
+	Off   []string       // the other members, which must be switched off
+	Loss  string         // the acknowledged commits that may be lost; empty if there are none
+	State *cluster.State // the cluster state that the takeover would continue
+}
+
+// PlanTakeover returns the consequences of Takeover, or the reason why Takeover would be refused.
+func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
+	n := w.node.Load()
+	switch {
+	case n == nil || len(n.servers()) == 0:
+		return TakeoverPlan{}, fmt.Errorf("%s has no cluster state to continue", w.deps.Name)
+	case w.deps.Witness:
+		return TakeoverPlan{}, errors.New("a witness has no server and cannot take over")
+	case w.quorum() && w.Split() == "" || time.Now().Before(w.LeaseEnd()):
+		return TakeoverPlan{}, fmt.Errorf("%s has a majority, so no takeover is needed", w.deps.Name)
+	}
+	if running := slices.Sorted(maps.Keys(w.discoverMembers(ctx, helloRequest{}))); len(running) > 0 {
+		return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s, but a takeover requires all other hosts to be off", strings.Join(running, " and "))
+	}
+	s, err := w.situation(n)
+	if err != nil {
+		return TakeoverPlan{}, err
+	}
+	if b := s.State.BackendOf(w.deps.Name); b != nil && (b.Rebuild || b.Status == cluster.StatusRecovering) {
+		return TakeoverPlan{}, fmt.Errorf("%s needs a rebuild and cannot become the primary", b.Name)
+	}
+	return TakeoverPlan{Off: n.others(), Loss: s.Loss(), State: s.State}, nil
+}
+
+// Takeover makes this member the only voter of a cluster with a new ID and the current cluster state (S10). The
+// caller must have made sure that all other members are off. Unless acceptLoss is true, Takeover refuses if
+// acknowledged commits may be lost. reason is recorded in the event.
+func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string) error {
+	check := func(loss string) error {
+		if loss != "" && !acceptLoss {
+			return fmt.Errorf("%s; to give up those commits, run pgproxy takeover --accept-loss", loss)
+		}
+		return nil
+	}
+	plan, err := w.PlanTakeover(ctx)
+	if err == nil {
+		err = check(plan.Loss)
+	}
+	if err != nil {
+		return err
+	}
+	return w.takeOver(ctx, cluster.Takeover{Manual: true, LossAccepted: acceptLoss}, reason, func(s takeover.Situation) error { return check(s.Loss()) })
+}
+
+// takeOver stops Raft and records the takeover t, provided that check accepts the final situation. The Raft log
+// can grow until Raft has stopped, so an earlier check is not sufficient.
+func (w *Watchdog) takeOver(ctx context.Context, t cluster.Takeover, reason string, check func(takeover.Situation) error) error {
+	return w.restartRaft(ctx, func(old *node) error {
+		// The other members may hold leases that this member's vote has confirmed until now.
+		time.Sleep(lease.Stretched(w.cfg.Lease))
+		files, err := w.openFiles(old)
+		if err != nil {
+			return err
+		}
+		defer files.store.Close()
+		s, err := w.situation(files)
+		if err == nil {
+			err = check(s)
+		}
+		if err != nil {
+			return err
+		}
+		t.From, t.To, t.Member, t.Off, t.Strict = files.clusterID(), newNonce(), w.deps.Name, old.others(), s.Strict()
+		next, err := cluster.Apply(*s.State, cluster.Command{Kind: cluster.KindTakeover, At: time.Now(), Takeover: &t, Reason: reason})
+		if err != nil {
+			return err
+		}
+		if err := files.replaceLog(next); err != nil {
+			return fmt.Errorf("write data_dir: %w", err)
+		}
+		w.log.Warn("watchdog: this member has taken over and is the only voter", "without", t.Off, "reason", reason)
+		w.peers.beginVoting()
+		return w.peers.setRivals(files.store, nil)
+	})
+}
+
+// situation returns this member's knowledge, based on the whole Raft log of n.
+func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
+	state, _, err := n.finalState()
+	switch {
+	case err != nil:
+		return takeover.Situation{}, fmt.Errorf("read data_dir: %w", err)
+	case state.Format < cluster.FourthRelease:
+		return takeover.Situation{}, errors.New("a member of this cluster may run an earlier release, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
+	}
+	return takeover.Situation{Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load()}, nil
+}
+
+// others returns the sorted names of the other members in the Raft configuration.
+func (n *node) others() (names []string) {
+	for _, s := range n.servers() {
+		if nameOf(s.ID) != nameOf(n.id) {
+			names = append(names, nameOf(s.ID))
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// votes reports whether the Raft server with the given ID is a voter.
+func (n *node) votes(id string) bool {
+	s := n.server(id)
+	return s != nil && s.Suffrage == raft.Voter
+}

@@ -1,0 +1,174 @@
+package watchdog
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const testStartWait = 10 * time.Second
+
+// withServers starts a group in which each member has a server. The server of h1 is the primary.
+func withServers(t *testing.T, prepare func(*group), names ...string) *group {
+	t.Helper()
+	g := newGroup(t, names...)
+	for _, m := range g.members {
+		m.deps.StartWait = testStartWait
+	}
+	if prepare != nil {
+		prepare(g)
+	}
+	g.start()
+	c := configure(names...)
+	for i := range c.Backends {
+		c.Backends[i].Agent = names[i]
+	}
+	leader := g.leader()
+	leader.propose(c)
+	leader.propose(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
+	leader.propose(adopt("h1"))
+	g.united(len(names))
+	return g
+}
+
+// united waits until all running members have a lease in one cluster with the given number of voters.
+func (g *group) united(voters int) {
+	g.t.Helper()
+	g.until("the members are united", func() bool {
+		all := g.running()
+		for _, m := range all {
+			if m.Left("h1") <= 0 || len(m.Voters()) != voters || !m.paired.Load() || m.node.Load().clusterID() != all[0].node.Load().clusterID() {
+				return false
+			}
+		}
+		return true
+	})
+}
+
+// mustTakeOver waits until the member has lost its majority, and then takes over.
+func (m *member) mustTakeOver() {
+	m.g.t.Helper()
+	m.g.until(m.name+" has no majority", func() bool { return !m.quorum() && time.Since(m.LeaseEnd()) > time.Second })
+	if err := m.Takeover(m.g.t.Context(), true, "test"); err != nil {
+		m.g.t.Fatal(err)
+	}
+	m.leases("h1")
+}
+
+// neverLeases fails the test if one of the members has a lease within the given time.
+func neverLeases(d time.Duration, members ...*member) {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		for _, m := range members {
+			if m.Left("h1") > 0 {
+				m.g.t.Fatalf("%s has a lease", m.name)
+			}
+		}
+	}
+}
+
+func wantError(t *testing.T, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Fatalf("got %v, want an error with %q", err, text)
+	}
+}
+
+func TestTakeoverOfTheLastOfThree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, nil, "h1", "h2", "h3")
+		h1, h2, h3 := g.members["h1"], g.members["h2"], g.members["h3"]
+		wantError(t, h2.Takeover(t.Context(), true, ""), "has a majority")
+		before := h2.State()
+		h1.stop()
+		h3.stop()
+		time.Sleep(2 * time.Second)
+		wantError(t, h2.Takeover(t.Context(), false, ""), "--accept-loss")
+		h2.mustTakeOver()
+		if s := h2.State(); s.Events[0] != before.Events[0] || s.Successor != "h2" {
+			t.Fatalf("the state after the takeover is %+v", s)
+		}
+
+		// The other two are a majority of the old cluster, but must wait for h2.
+		h2.cutOff()
+		g.start("h1", "h3")
+		neverLeases(testStartWait-time.Second, h1, h3)
+		g.network.heal()
+		g.united(3)
+
+		// A restart next to a lost host does not wait, because a running member vouches for the cluster.
+		h1.stop()
+		h3.stop()
+		began := time.Now()
+		h3.start()
+		g.united(3)
+		if took := time.Since(began); took >= testStartWait {
+			t.Errorf("h3 has voted after %v", took)
+		}
+	})
+}
+
+func TestSplitStopsBothParts(t *testing.T) {
+	for name, split := range map[string]func(h1, h2 *member){
+		"two takeovers": func(h1, h2 *member) {
+			h1.cutOff()
+			h1.mustTakeOver()
+			h2.mustTakeOver()
+		},
+		"the old majority resumes": func(h1, h2 *member) {
+			h1.stop()
+			h1.g.members["h3"].stop()
+			h2.mustTakeOver()
+			h2.cutOff()
+			h1.g.start("h1", "h3")
+			h1.leases("h1")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				names := []string{"h1", "h2", "h3"}
+				if name == "two takeovers" {
+					names = names[:2]
+				}
+				g := withServers(t, nil, names...)
+				h1, h2 := g.members["h1"], g.members["h2"]
+				wantError(t, h1.Rejoin(t.Context()), "has not split")
+				split(h1, h2)
+				g.network.heal()
+				nonce := nonceRequest{To: h2.node.Load().id, Term: 1000}
+				wantError(t, h1.caller.call(t.Context(), h2.node.Load().address, "nonce", nonce, &nonceResponse{}), "a takeover has separated")
+				time.Sleep(4 * time.Second)
+				neverLeases(2*time.Second, g.running()...)
+
+				// Neither a new cut nor a restart ends the split.
+				h2.cutOff()
+				h2.stop()
+				h2.start()
+				neverLeases(testStartWait+4*time.Second, g.running()...)
+				g.network.heal()
+				for _, m := range g.followers(h2) {
+					if err := m.Rejoin(t.Context()); err != nil {
+						t.Fatal(err)
+					}
+				}
+				g.united(len(names))
+				if all := h1.State().Takeovers; len(all) != 1 || all[0].Member != "h2" {
+					t.Errorf("h1 has the takeovers %+v", all)
+				}
+			})
+		})
+	}
+}
+
+func TestTakeoverNeedsTheFormatOfThisRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "h1", "h2")
+		g.start()
+		g.leader().propose(configure("h1"))
+		g.members["h2"].stop()
+		time.Sleep(3 * time.Second)
+		wantError(t, g.members["h1"].Takeover(t.Context(), true, ""), "earlier release")
+	})
+}
