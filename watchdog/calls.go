@@ -97,6 +97,9 @@ func (w *Watchdog) callHandler() http.Handler {
 	handleLeaderCall(w, mux, "join", strict, func(_ context.Context, l *leadership, member string, q joinRequest) (struct{}, error) {
 		return struct{}{}, l.join(member, q)
 	})
+	handleLeaderCommand(w, mux, "leave", strict, func(_ context.Context, l *leadership, member string, q leaveRequest) (struct{}, error) {
+		return struct{}{}, l.leave(member, q)
+	})
 	handleLeaderCommand(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})

@@ -44,6 +44,8 @@ type leadership struct {
 	handoverCandidate chan string
 	// wrote is true after an entry of this term has been committed and applied. Only run's goroutine uses it.
 	wrote bool
+	// changing keeps applyMembership from restoring a vote that leave is withdrawing.
+	changing sync.Mutex
 
 	mu struct {
 		sync.Mutex
@@ -51,6 +53,7 @@ type leadership struct {
 		members  map[string]*memberContact // by member name
 		hardware []string                  // sorted MAC addresses of all virtual IP interfaces ever reported
 		joining  map[string]joinRequest
+		leftBoot string // ID of the last process that has handed back its vote
 	}
 }
 

@@ -288,6 +288,8 @@ func (l *leadership) runMembership(ctx context.Context) {
 // applyMembership updates the Raft configuration for pending join requests and for members whose address has
 // changed.
 func (l *leadership) applyMembership() error {
+	l.changing.Lock()
+	defer l.changing.Unlock()
 	l.mu.Lock()
 	joining := maps.Clone(l.mu.joining)
 	clear(l.mu.joining)
@@ -393,13 +395,13 @@ func (l *leadership) installNonvoter(q joinRequest) error {
 	return nil
 }
 
-// caughtUp reports whether the Raft server with the given ID is connected and has applied the current cluster
-// state.
+// caughtUp reports whether the Raft server with the given ID is connected, is not stopping, and has
+// applied the current cluster state.
 func (l *leadership) caughtUp(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.mu.members[nameOf(id)]
-	return h != nil && h.id == id && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch
+	return h != nil && h.id == id && h.bootID != l.mu.leftBoot && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch
 }
 
 // changeConfiguration makes one change to the Raft configuration while a voter is being added. It returns

@@ -1,6 +1,7 @@
 package watchdog
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -170,5 +171,41 @@ func TestTakeoverNeedsTheFormatOfThisRelease(t *testing.T) {
 		g.members["h2"].stop()
 		time.Sleep(3 * time.Second)
 		wantError(t, g.members["h1"].Takeover(t.Context(), true, ""), "earlier release")
+	})
+}
+
+// stopInOrder stops the member as the program does.
+func (m *member) stopInOrder() {
+	m.g.t.Helper()
+	ctx := m.g.t.Context()
+	if err := errors.Join(m.Transfer(ctx), m.Leave(ctx)); err != nil {
+		m.g.t.Fatal(err)
+	}
+	time.Sleep(time.Second) // the process still requests leases, which must not restore its vote
+	m.stop()
+}
+
+func TestStoppingMemberHandsBackItsVote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, nil, "h1", "h2")
+		h1, h2 := g.members["h1"], g.members["h2"]
+		for _, leader := range []*member{h1, h2} {
+			if other := g.leader(); other != leader {
+				if err := other.Transfer(t.Context()); err != nil {
+					t.Fatal(err)
+				}
+				g.next(other)
+			}
+			h2.stopInOrder()
+			time.Sleep(5 * time.Second)
+			if h1.Left("h1") <= 0 {
+				t.Fatal("h1 has lost its lease")
+			}
+			h2.start()
+			g.united(2)
+		}
+		h1.stopInOrder()
+		time.Sleep(2 * time.Second)
+		neverLeases(5*time.Second, h2)
 	})
 }

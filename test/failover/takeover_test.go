@@ -136,7 +136,8 @@ func (p *pair) order(h *rig.Host, args ...string) {
 	p.t.Logf("%s: %v\n%s", h.Name, args, out)
 }
 
-// TestTakeover loses the primary's host in strict mode, and then splits the cluster.
+// TestTakeover loses the primary's host in strict mode. It then stops the standby's member in order, and splits the
+// cluster.
 func TestTakeover(t *testing.T) {
 	p := startPair(t, "strict", "")
 	p.refused(p.h2, "has a majority", "takeover", "--yes")
@@ -152,6 +153,12 @@ func TestTakeover(t *testing.T) {
 	if testing.Short() {
 		return
 	}
+
+	p.must(p.h1.StopMember(t.Context()))
+	p.says(p.h2, "watchdog", " lost ")
+	p.writes()
+	p.must(p.h1.StartMember())
+	p.whole(p.h2)
 
 	p.must(p.h1.Net.Cut())
 	for _, h := range p.Hosts {

@@ -242,6 +242,7 @@ func (m *member) run(ctx context.Context) error {
 		defer stop()
 		err := m.serve(clients)
 		m.transferLeadership(background)
+		m.leaveCluster(background)
 		return err
 	})
 	parts.Go(func() error {

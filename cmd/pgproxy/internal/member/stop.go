@@ -9,8 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
-// moveWait limits each of two waits during a shutdown: for the virtual IPs to move, and for the leadership
-// transfer.
+// moveWait limits each of the waits during a shutdown: for the virtual IPs to move, for the leadership
+// transfer, and for handing back the vote.
 const moveWait = 3 * time.Second
 
 // releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first waits up to
@@ -83,5 +83,14 @@ func (m *member) transferLeadership(ctx context.Context) {
 	defer cancel()
 	if err := m.main.watchdog.Transfer(ctx); err != nil {
 		m.log.Warn("leadership transfer failed", "err", err)
+	}
+}
+
+// leaveCluster lets the other of two members continue without this one.
+func (m *member) leaveCluster(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, moveWait)
+	defer cancel()
+	if err := m.main.watchdog.Leave(ctx); err != nil {
+		m.log.Warn("the other member may lose its majority", "err", err)
 	}
 }
