@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // File is a parsed configuration file, with its errors and the positions of its keys.
@@ -185,8 +186,8 @@ func (f *File) addWarnings(from origins) {
 			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members; the server is not managed until that host becomes a member", b.Agent)
 		}
 	}
-	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 {
-		f.AddWarning("watchdog.members", "with two members, losing either one loses the majority and stops writes; add a witness")
+	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 && c.Watchdog.TwoHosts == watchdog.TwoHostsWait {
+		f.AddWarning("watchdog.members", "with two members, an unplanned loss of either one stops writes; add a witness, or see watchdog.two_hosts")
 	}
 }
 

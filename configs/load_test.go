@@ -27,6 +27,13 @@ func TestBadFiles(t *testing.T) {
 			"1:9: agent.connect: want keyword=value pairs such as host=/run/postgresql port=5432 user=postgres",
 			"1:56: agent.replication.user: must not be empty",
 		},
+		"fence": {
+			"10:5: watchdog.fence.devices: missing an entry for member h2",
+			"12:9: watchdog.fence.devices[0].agent: want an absolute path, such as /usr/sbin/fence_ipmilan",
+			"13:9: watchdog.fence.devices[0].options: pgproxy sets the action itself",
+			`14:9: watchdog.fence.devices[1].member: "h3" is not in watchdog.members`,
+			"16:9: watchdog.fence.devices[1].options: a password does not belong in this file; use the agent's option password_script",
+		},
 		"storage": {
 			`3:55: backends[0].storage: want drbd, or omit the key for a server with its own disk, got "ceph"`,
 			"4:44: backends[1].storage: requires agent, because the agent's member mounts the disk",

@@ -520,6 +520,24 @@ unrouted: allow
   # period. A failover waits until an unreachable member's lease has expired, so a longer lease
   # makes such failovers slower. Range: 200ms to 1m.
   #lease: 1s
+  # What one of exactly two members does when the other stops responding. Both must use the same
+  # value. With `wait`, writes stop until you run `pgproxy takeover`. With `primary_continues`, the
+  # primary's host continues alone. With `fence`, a member switches off the other host and then
+  # takes over. A witness is better than any of these.
+  #two_hosts: wait
+  # The devices and timers for `two_hosts: fence`.
+  #fence:
+    # One entry for each member, which describes how to switch off its host. `member` is its name,
+    # `agent` is the path of a fence agent, and `options` lists the agent's options as
+    # `name=value`.
+    #devices:
+      #- {member: h1, agent: /usr/sbin/fence_ipmilan, options: [ip=10.77.1.11, username=fence]}
+      #- {member: h2, agent: /usr/sbin/fence_ipmilan, options: [ip=10.77.1.12, username=fence]}
+    # How much longer the standby's member waits than the primary's before it fences. It must exceed
+    # the time that a device needs to switch off a host. Range: 1s to 10m.
+    #delay: 5s
+    # The time limit for one run of a fence agent. Range: 1s to 10m.
+    #timeout: 1m
 
 # Virtual IPs, each held by one member at a time. By default there are none. Each entry has these
 # keys:

@@ -84,6 +84,10 @@ func TestReferenceIsComplete(t *testing.T) {
 		{Name: "h2", Address: "10.77.0.12:9000"},
 		{Name: "h3", Address: "10.77.0.13:9000"},
 	}
+	w.Fence.Devices = []watchdog.FenceDevice{
+		{Member: "h1", Agent: "/usr/sbin/fence_ipmilan", Options: []string{"ip=10.77.1.11", "username=fence"}},
+		{Member: "h2", Agent: "/usr/sbin/fence_ipmilan", Options: []string{"ip=10.77.1.12", "username=fence"}},
+	}
 	want.Watchdog = &w
 	want.VIP = []vip.Config{{Address: "10.77.0.100/24", Interface: "eth0"}}
 	if !reflect.DeepEqual(f.Config, want) {

@@ -416,6 +416,7 @@ func (v validator) watchdog() {
 		v.duration("watchdog.leader_lease", w.LeaderLease, 20*time.Millisecond, w.Heartbeat)
 	}
 	v.duration("watchdog.lease", w.Lease, 200*time.Millisecond, time.Minute)
+	v.twoHosts()
 	if !isMember(v.Watchdog.Members, v.Name) {
 		v.fault("watchdog.members", "this member, %q, is not in the list", v.Name)
 	}

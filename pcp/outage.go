@@ -109,6 +109,9 @@ func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now ti
 			}
 			all = append(all, p)
 		}
+		if r := reports[member]; r.TwoHostsFault != "" && now.Sub(r.At) < staleAfter {
+			all = append(all, cluster.Problem{Kind: cluster.ProblemTwoHosts, Member: member, Detail: r.TwoHostsFault, Since: now})
+		}
 		if r := reports[member]; r.LoopStall > 0 && now.Sub(r.At)+r.LoopStall < stallReportedFor {
 			all = append(all, cluster.Problem{Kind: cluster.ProblemLoopStalled, Member: member, Since: r.At.Add(-r.LoopStall).Round(time.Second)})
 		}

@@ -74,7 +74,10 @@ case $1 in
 failover | patroni | test) need "have nft" nftables ;; # to partition the network between two hosts
 esac
 case $1 in
-failover) need "have mkfs.ext4" e2fsprogs ;;
+failover)
+	need "have mkfs.ext4" e2fsprogs
+	need "have fence_dummy" fence-agents
+	;;
 test)
 	need "have gcc" gcc
 	need have_headers libc6-dev

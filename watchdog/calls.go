@@ -66,6 +66,10 @@ func (w *Watchdog) callHandler() http.Handler {
 	handleCall(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (reachableResponse, error) {
 		return w.reachableMembers(ctx), nil
 	})
+	handleCall(mux, "stopping", lenient, func(_ context.Context, _ string, q leaveRequest) (struct{}, error) {
+		w.partner.stopped.Store(&q.Boot)
+		return struct{}{}, nil
+	})
 	handleCall(mux, "nonce", strict, func(_ context.Context, _ string, q nonceRequest) (nonceResponse, error) { return w.echoNonce(q) })
 	handleCall(mux, "probe", lenient, func(ctx context.Context, _ string, q probeRequest) (leaseRequest, error) {
 		return w.handleProbe(ctx, q)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/takeover"
 )
 
 // Config is the `watchdog` section of the configuration. If Listen and Members are empty, the member is
@@ -26,7 +28,18 @@ type Config struct {
 	// Lease is the length of a routing lease, from 200ms to 60s. A member needs such a lease from the leader
 	// to send to the primary or hold a virtual IP.
 	Lease time.Duration `yaml:"lease"`
+
+	// TwoHosts specifies what one of two members does when the other is silent. Empty means TwoHostsWait.
+	TwoHosts string `yaml:"two_hosts"`
+	Fence    Fence  `yaml:"fence"`
 }
+
+// These are the values of Config.TwoHosts.
+const (
+	TwoHostsWait             = string(takeover.Wait)
+	TwoHostsPrimaryContinues = string(takeover.PrimaryContinues)
+	TwoHostsFence            = string(takeover.Fence)
+)
 
 // Member is one entry of watchdog.members.
 type Member struct {
@@ -53,7 +66,10 @@ func (m Member) Addresses() []string {
 // (measured). LeaderLease defaults to Heartbeat, because a shorter timeout would make the leader on a busy
 // host step down needlessly.
 func Default() Config {
-	return Config{Heartbeat: 200 * time.Millisecond, Lease: time.Second}
+	return Config{
+		Heartbeat: 200 * time.Millisecond, Lease: time.Second,
+		TwoHosts: TwoHostsWait, Fence: Fence{Delay: 5 * time.Second, Timeout: time.Minute},
+	}
 }
 
 // These are the allowed ranges of the timers. With shorter timers, scheduling delays would look like

@@ -46,6 +46,8 @@
 //	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends
+//	watchPartner                watchdog.two_hosts       a timer            ctx ends
+//	checkFenceDevice            the fence device         a timer            ctx ends
 //	seekLeader                  finding a lost leader    Raft               ctx ends
 //	checkLinks                  the checks of the links  reloads            ctx ends
 //	pingUntilFailure            checking one link        a timer            ctx ends, or the link is dropped

@@ -144,6 +144,7 @@ func (w *Watchdog) report() cluster.Report {
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
 	r.MemberLinks = w.Links()
+	r.TwoHostsFault = w.twoHostsFault()
 	r.Fault = cmp.Or(w.DiskFault(), r.Fault)
 	return r
 }

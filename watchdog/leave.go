@@ -20,11 +20,19 @@ type leaveRequest struct {
 // unless its server is the primary (S12). The member gets its vote back when it has restarted and caught up. The
 // caller must transfer the leadership first.
 func (w *Watchdog) Leave(ctx context.Context) error {
+	w.partner.leaving.Store(true)
 	n := w.node.Load()
-	if n == nil || len(n.servers()) != 2 || !takeover.MayHandBack(w.State(), w.deps.Name, w.Voters()) {
+	if n == nil || len(n.servers()) != 2 {
 		return nil
 	}
 	q := leaveRequest{ID: n.id, Boot: w.bootID}
+	if !takeover.MayHandBack(w.State(), w.deps.Name, w.Voters()) {
+		// A restart of the primary's pgproxy must not make the partner switch off the primary's host.
+		if other := w.cfg.partnerOf(w.deps.Name); other != nil && w.cfg.twoHosts() == takeover.Fence && len(w.Voters()) == 2 {
+			return w.caller.call(ctx, serverAddress(other.Name, other.Address), "stopping", q, &struct{}{})
+		}
+		return nil
+	}
 	_, err := callLeaderWithRetry(ctx, w, "leave", q, func(context.Context, *leadership) (struct{}, error) { return struct{}{}, ErrNotLeader })
 	if err != nil {
 		return fmt.Errorf("hand back the vote: %w", err)

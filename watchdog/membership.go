@@ -38,6 +38,8 @@ type memberInfo struct {
 
 	// Older versions also omit the following fields.
 	Identity *takeover.Identity `json:"identity,omitempty"` // nil if Empty is true
+	Boot     string             `json:"boot,omitempty"`     // random ID of the member's process
+	TwoHosts takeover.Mode      `json:"two_hosts,omitempty"`
 	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
 	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
 }
@@ -58,6 +60,7 @@ func (w *Watchdog) info() (memberInfo, error) {
 		id := w.identity(n)
 		h.Cluster, h.Identity = id.Cluster, &id
 	}
+	h.Boot, h.TwoHosts = w.bootID, w.cfg.twoHosts()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
 	if w.Split() != "" {
 		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing

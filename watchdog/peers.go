@@ -164,11 +164,7 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 		for name, h := range others {
 			answers[name] = takeover.Answer{Relation: w.relation(n, h), Voting: !h.Starting}
 			if answers[name].Relation == takeover.Superseded {
-				// Run waits for this goroutine before it makes the change, so do not wait for the result.
-				select {
-				case w.restarts <- &restart{w.leaveFor(name, h.Cluster), make(chan error, 1)}:
-				case <-ctx.Done():
-				}
+				w.requestRestart(ctx, w.leaveFor(name, h.Cluster))
 				return
 			}
 		}

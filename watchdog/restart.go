@@ -34,6 +34,15 @@ func (w *Watchdog) restartRaft(ctx context.Context, change func(stopped *node) e
 	}
 }
 
+// requestRestart is like restartRaft, but does not wait for the result. It is for the goroutines that Run waits
+// for before it makes the change.
+func (w *Watchdog) requestRestart(ctx context.Context, change func(stopped *node) error) {
+	select {
+	case w.restarts <- &restart{change, make(chan error, 1)}:
+	case <-ctx.Done():
+	}
+}
+
 // openFiles reopens the files of a stopped node. The caller must close the store of the result.
 func (w *Watchdog) openFiles(stopped *node) (*node, error) {
 	store, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(w.deps.DataDir, "raft.db"), BoltOptions: &bbolt.Options{Timeout: openTimeout}})

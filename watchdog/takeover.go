@@ -64,13 +64,14 @@ func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string)
 	if err != nil {
 		return err
 	}
-	return w.takeOver(ctx, cluster.Takeover{Manual: true, LossAccepted: acceptLoss}, reason, func(s takeover.Situation) error { return check(s.Loss()) })
+	t := cluster.Takeover{Manual: true, LossAccepted: acceptLoss}
+	return w.restartRaft(ctx, w.takeoverChange(t, reason, func(s takeover.Situation) error { return check(s.Loss()) }))
 }
 
-// takeOver stops Raft and records the takeover t, provided that check accepts the final situation. The Raft log
-// can grow until Raft has stopped, so an earlier check is not sufficient.
-func (w *Watchdog) takeOver(ctx context.Context, t cluster.Takeover, reason string, check func(takeover.Situation) error) error {
-	return w.restartRaft(ctx, func(old *node) error {
+// takeoverChange returns the change of data_dir that records t, provided that check accepts the final situation.
+// The Raft log can grow until Raft has stopped, so an earlier check is not sufficient.
+func (w *Watchdog) takeoverChange(t cluster.Takeover, reason string, check func(takeover.Situation) error) func(*node) error {
+	return func(old *node) error {
 		// The other members may hold leases that this member's vote has confirmed until now.
 		time.Sleep(lease.Stretched(w.cfg.Lease))
 		files, err := w.openFiles(old)
@@ -96,7 +97,7 @@ func (w *Watchdog) takeOver(ctx context.Context, t cluster.Takeover, reason stri
 		w.log.Warn("watchdog: this member has taken over and is the only voter", "without", t.Off, "reason", reason)
 		w.peers.beginVoting()
 		return w.peers.setRivals(files.store, nil)
-	})
+	}
 }
 
 // situation returns this member's knowledge, based on the whole Raft log of n.
@@ -108,7 +109,7 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	case state.Format < cluster.FourthRelease:
 		return takeover.Situation{}, errors.New("a member of this cluster may run an earlier release, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
 	}
-	return takeover.Situation{Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load()}, nil
+	return takeover.Situation{Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load(), Mode: w.cfg.twoHosts()}, nil
 }
 
 // others returns the sorted names of the other members in the Raft configuration.

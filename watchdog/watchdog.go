@@ -109,7 +109,8 @@ type Watchdog struct {
 	// member.
 	cancelSlots sync.Map
 
-	peers peers
+	peers   peers
+	partner partner
 	// paired is true if the leader's last lease response has confirmed this member's vote.
 	paired   atomic.Bool
 	restarts chan *restart
@@ -193,6 +194,7 @@ func (w *Watchdog) Run(ctx context.Context) error {
 		}
 		err = r.change(w.node.Load())
 		if err != nil {
+			w.log.Warn("watchdog: the cluster identity was not changed", "err", err)
 			// Raft applies its log again when it starts, possibly without a snapshot that replaces the state.
 			w.publish(cluster.State{})
 		}
@@ -224,7 +226,7 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 		wg.Go(func() { w.serve(networkCtx, in.calls) })
 	}
 	var parts sync.WaitGroup
-	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities} {
+	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice} {
 		parts.Go(func() { part(ctx) })
 	}
 

@@ -78,6 +78,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="disk_aside", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="unprotected", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="strict_suspended", backend=""}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="two_hosts_unready", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_changed", backend="h2"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="file_faulty", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="login_refused", backend="h2"}', values: 1x90}
@@ -151,6 +152,7 @@ tests:
           - {labels: '{alertname="PgproxySplitBrain", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxySynchronousChanged", backend="h2", severity="info"}', value: 1}
           - {labels: '{alertname="PgproxyStrictSuspended", severity="warning"}', value: 1}
+          - {labels: '{alertname="PgproxyTwoHostsUnready", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyUnprepared", backend="h2", severity="info"}', value: 1}
           - {labels: '{alertname="PgproxyUnprotected", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyWritesFail", backend="h2", severity="critical"}', value: 1}

@@ -150,6 +150,13 @@ groups:
         annotations:
           summary: "A takeover has suspended strict replication"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/two-hosts.md#taking-over
+      - alert: PgproxyTwoHostsUnready
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="two_hosts_unready"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} could not continue if the other host failed"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/two-hosts.md#fencing
       - alert: PgproxyRecoveryWaits
         expr: max by (job, cluster, backend) (pgproxy_problem{kind="recovery_waits"}) == 1
         for: 1m

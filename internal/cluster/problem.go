@@ -42,6 +42,7 @@ const (
 	ProblemGuaranteeVoid
 	ProblemUnprotected     // commits may be on the primary alone although failover.synchronous is on
 	ProblemStrictSuspended // a takeover allows commits without a standby although failover.synchronous is strict
+	ProblemTwoHosts        // watchdog.two_hosts would not work on a member; Detail is the reason
 	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
 	// synchronous standbys. Detail is the reason.
 	ProblemSyncNotInEffect
@@ -106,6 +107,7 @@ var problemForms = []struct {
 	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
 	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
 	ProblemStrictSuspended:    {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back", false},
+	ProblemTwoHosts:           {"two_hosts_unready", "watchdog.two_hosts would not work if the other host failed: %s", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
 	ProblemNoCarrier:          {"no_carrier", "there is no carrier on %s; check the cable and the switch port", false},
 	ProblemGatewayUnreachable: {"gateway_unreachable", "there is no response from the gateway %s; check that network", false},
@@ -142,6 +144,7 @@ var problemForms = []struct {
 var fourthReleaseProblems = []ProblemKind{
 	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
+	ProblemTwoHosts,
 	ProblemStrictSuspended,
 	ProblemNoAuthQuery,
 	ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown,
@@ -309,6 +312,7 @@ func (k ProblemKind) resolvedText() string {
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
+		ProblemTwoHosts,
 		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
 	}
 	return "responds in time again"

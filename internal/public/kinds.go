@@ -69,6 +69,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemDurability:         nil, // contains names of roles, databases and subscriptions
 	cluster.ProblemCommandLine:        nil, // contains values of settings
 	cluster.ProblemUnprotected:        nil,
+	cluster.ProblemTwoHosts:           nil, // never in the State
 	cluster.ProblemStrictSuspended:    nil,
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         errorLocation,

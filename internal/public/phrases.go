@@ -56,6 +56,7 @@ its host does not acknowledge TCP packets from NAMES
 member NAME does not report
 a takeover has continued without member NAME
 NAME has taken over
+NAME was switched off
 its postmaster has been suspended by a signal for DURATION
 it is running, but cannot be reached by NAMES
 it has not responded to any member for DURATION

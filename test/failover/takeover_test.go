@@ -30,6 +30,12 @@ type pair struct {
 
 func startPair(t *testing.T, synchronous, watchdog string) *pair {
 	t.Helper()
+	return startPairWith(t, synchronous, watchdog, func(*pair) {})
+}
+
+// startPairWith is like startPair, but calls started before it waits for a cluster without problems.
+func startPairWith(t *testing.T, synchronous, watchdog string, started func(*pair)) *pair {
+	t.Helper()
 	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Watchdog: pairWatchdog + watchdog, Sections: synchronousFailover(synchronous), Data: memory})
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -38,6 +44,7 @@ func startPair(t *testing.T, synchronous, watchdog string) *pair {
 		end(t, in)
 	})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
+	started(p)
 	p.whole(p.h1)
 	p.await("a table", func(ctx context.Context) error {
 		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
