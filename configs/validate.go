@@ -215,8 +215,8 @@ func (v validator) storage() {
 		v.fault(last, "want exactly two hosts for a DRBD disk, got %d", hosts)
 	case v.Failover.Mode != failover.ModeManaged:
 		v.fault(last, "needs failover.mode: managed")
-	case v.Watchdog == nil || len(v.Watchdog.Members) < 3:
-		v.fault(last, "requires at least three watchdog members, because two cannot distinguish a lost host from a broken link")
+	case v.Watchdog == nil || len(v.Watchdog.Members) < 2:
+		v.fault(last, "requires a watchdog member on each of the two hosts")
 	}
 }
 

@@ -46,6 +46,15 @@ type modelCluster struct {
 // standby is true, and a witness otherwise.
 func startModelCluster(t *testing.T, standby bool) *modelCluster {
 	t.Helper()
+	if standby {
+		return startModelHosts(t, rig.Options{Servers: 3})
+	}
+	return startModelHosts(t, rig.Options{Servers: 2, Witness: true})
+}
+
+// startModelHosts starts the hosts that o describes. The first two share the DRBD disk.
+func startModelHosts(t *testing.T, o rig.Options) *modelCluster {
+	t.Helper()
 	ctx := t.Context()
 	built, err := installation.Build(ctx, t.TempDir())
 	if err != nil {
@@ -55,13 +64,9 @@ func startModelCluster(t *testing.T, standby bool) *modelCluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	servers := 2
-	if standby {
-		servers = 3
-	}
 	c, err := rig.New(ctx, rig.Options{
-		Servers: servers, Witness: !standby, Dir: dir, Binary: built.Proxy, PCP: built.PCP,
-		Watchdog: "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n", Sections: "failover: {start_wait: 5m}\n",
+		Servers: o.Servers, Witness: o.Witness, Dir: dir, Binary: built.Proxy, PCP: built.PCP,
+		Watchdog: "heartbeat: 1s\nleader_lease: 1s\nlease: 3s\n" + o.Watchdog, Sections: "failover: {start_wait: 5m}\n",
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -109,7 +114,7 @@ func startModelCluster(t *testing.T, standby bool) *modelCluster {
 	s.must(h1.Exec(ctx, sql.String()+string(setup)))
 	_, err = h1.QueryApp(ctx, "CREATE TABLE t (i int PRIMARY KEY); GRANT ALL ON t TO PUBLIC")
 	s.must(err)
-	if standby {
+	if o.Servers > 2 {
 		s.must(c.Hosts[2].MakeStandby(h1), c.Hosts[2].StartServer(ctx))
 	}
 	for _, h := range c.Hosts {
@@ -256,7 +261,7 @@ func (s *modelCluster) await(host string) {
 // pcp runs a pgproxy-pcp command on the third host, and fails the test on an error.
 func (s *modelCluster) pcp(args ...string) {
 	s.t.Helper()
-	if out, err := s.Hosts[2].PCP(s.t.Context(), args...); err != nil {
+	if out, err := s.Hosts[len(s.Hosts)-1].PCP(s.t.Context(), args...); err != nil {
 		s.t.Fatalf("%s: %v\n%s", args, err, out)
 	}
 }
@@ -278,7 +283,9 @@ func (s *modelCluster) powerOff(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.pair.Host(n).PowerOff()
-	s.must(syscall.Unmount(mountOf(h), syscall.MNT_DETACH))
+	if err := syscall.Unmount(mountOf(h), syscall.MNT_DETACH); !errors.Is(err, syscall.EINVAL) { // the peer has no mount
+		s.must(err)
+	}
 	s.pair.Notice()
 	s.applyDiskState()
 }
@@ -291,7 +298,7 @@ func (s *modelCluster) awaitDisksInSync() {
 	defer cancel()
 	s.must(rig.Poll(ctx, "both disks have everything", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
-		events, err := s.Hosts[2].PCP(ctx, "events")
+		events, err := s.Hosts[len(s.Hosts)-1].PCP(ctx, "events")
 		if last := strings.LastIndex(events, "its DRBD disk no longer receives writes"); err == nil && strings.LastIndex(events, "its DRBD disk is up to date") <= last {
 			err = errors.New("they do not")
 		}

@@ -1,0 +1,49 @@
+package storage
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// TestDiskWithoutWitness loses first the peer and then the disk owner of a cluster with two members.
+func TestDiskWithoutWitness(t *testing.T) {
+	pgtest.Long(t)
+	s := startModelHosts(t, rig.Options{Servers: 2, Watchdog: "two_hosts: primary_continues\n"})
+	h2 := s.Hosts[1]
+	says := func(verb, text string) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+		defer cancel()
+		s.must(rig.Poll(ctx, text, func(ctx context.Context) error {
+			if out, _ := h2.PCP(ctx, verb); !strings.Contains(out, text) {
+				return fmt.Errorf("%s shows:\n%s", verb, out)
+			}
+			return nil
+		}))
+	}
+	s.await("h1")
+	w := write(t, s.connect)
+	s.awaitDisksInSync()
+
+	t.Log("the peer is lost, and the disk owner continues")
+	s.powerOff(1)
+	w.awaitWrite(t)
+	s.must(h2.StartMember())
+	says("events", "takes over without h2")
+	s.awaitDisksInSync()
+	says("watchdog", " follower ")
+
+	t.Log("the disk owner is lost, and an operator takes over")
+	s.powerOff(0)
+	says("status", "HAS NO MAJORITY")
+	s.pcp("takeover", "--yes", "--accept-loss")
+	s.await("h2")
+	w.awaitWrite(t)
+	w.check(t)
+}
