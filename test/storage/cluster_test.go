@@ -30,6 +30,8 @@ type cluster struct {
 	dir    string // the witness's directory
 	state  string // directory of pgproxy's state on the virtual machines
 	secret string
+	// withoutWitness makes the two machines the only members, with watchdog.two_hosts: fence.
+	withoutWitness bool
 }
 
 const memberFile = `name: %[1]s
@@ -160,6 +162,9 @@ func (c *cluster) startMembers() {
 func (c *cluster) install(host string) {
 	const hba = "local all all trust\\nhost all all all trust\\n"
 	file := fmt.Sprintf(memberFile, host, "/etc/pgproxy", "10.88.0."+host[1:], "/run/postgresql") + hostSections
+	if c.withoutWitness {
+		file = regexp.MustCompile(`.*witness: true}\n`).ReplaceAllLiteralString(file, fenceLines)
+	}
 	c.must(host, fmt.Sprintf("mkdir -p /etc/pgproxy %[1]s; cd /etc/pgproxy; ln -sfn %[1]s state; cat >pgproxy.yaml <<'X'\n%[2]s\nX\nprintf '%[3]s' >secret; printf '%[4]s' >hba; chown postgres %[1]s secret hba; chmod 600 secret",
 		c.state, file, c.secret, hba))
 }
@@ -239,9 +244,13 @@ func (c *cluster) awaitMissingCommits(host string) {
 }
 
 // pcp runs a pgproxy-pcp command and returns its output. It connects to the witness, which is not slowed down
-// by a virtual machine.
+// by a virtual machine, or to h2 if there is no witness.
 func (c *cluster) pcp(command ...string) string {
 	c.t.Helper()
+	if c.withoutWitness {
+		out, _ := c.run("h2", "GODEBUG=cpu.all=off pgproxy-pcp --socket /run/postgresql/pcp.sock "+strings.Join(command, " ")+" 2>&1")
+		return out
+	}
 	out, _ := exec.Command(c.built.PCP, append(command, "--socket", filepath.Join(c.dir, "pcp.sock"))...).CombinedOutput()
 	return string(out)
 }

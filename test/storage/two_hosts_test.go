@@ -47,3 +47,33 @@ func TestDiskWithoutWitness(t *testing.T) {
 	w.awaitWrite(t)
 	w.check(t)
 }
+
+// fenceLines replaces the witness in memberFile. The agent confirms that h1 is off only after the test has
+// cut that machine's power and created /run/h1.off.
+const fenceLines = `  two_hosts: fence
+  fence:
+    devices: [{member: h1, agent: /run/fence}, {member: h2, agent: /run/fence}]
+`
+
+// TestRealFence cuts the power of the disk owner in a cluster without a witness.
+func TestRealFence(t *testing.T) {
+	pgtest.Long(t)
+	c := startServer(t, "/run/state")
+	c.withoutWitness = true
+	for _, h := range []string{"h1", "h2"} {
+		c.must(h, `printf '#!/bin/sh\ngrep -q action=status || [ -e /run/h1.off ]\n' >/run/fence && chmod 755 /run/fence`)
+		c.startMember(h)
+	}
+	t.Cleanup(func() {
+		out, _ := c.run("h2", "tail -60 /run/pgproxy.log")
+		t.Log(out)
+	})
+	c.awaitPrimary("h1", true)
+	w := write(t, connect)
+	w.awaitWrite(t)
+	c.lab("kill", "h1")
+	c.must("h2", "touch /run/h1.off")
+	c.awaitPrimary("h2", false)
+	w.awaitWrite(t)
+	w.check(t)
+}
