@@ -109,7 +109,11 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	case state.Format < cluster.FourthRelease:
 		return takeover.Situation{}, errors.New("a member of this cluster may run an earlier release, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
 	}
-	return takeover.Situation{Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load(), Mode: w.cfg.twoHosts()}, nil
+	forClients := slices.DeleteFunc(slices.Clone(w.report().Links), func(l cluster.Link) bool { return l.Replication })
+	return takeover.Situation{
+		Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load(), Mode: w.cfg.twoHosts(),
+		Unreachable: len(forClients) > 0 && !slices.ContainsFunc(forClients, func(l cluster.Link) bool { return l.Carrier && l.Gateway }),
+	}, nil
 }
 
 // others returns the sorted names of the other members in the Raft configuration.

@@ -18,6 +18,8 @@ type Situation struct {
 	// Raft log is no proof, because an entry that withdraws one of two votes is committed by the other voter.
 	Paired bool
 	Mode   Mode
+	// Unreachable is true if clients cannot reach the member, because it can hold none of their virtual IPs.
+	Unreachable bool
 }
 
 // hasPrimary reports whether the member's server is the primary, or was the last one.

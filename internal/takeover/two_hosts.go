@@ -28,7 +28,7 @@ const (
 )
 
 // Next returns the action of a member whose partner has been silent for the given time (S12). No member acts
-// before wait has passed, and the standby's member fences only after the additional delay.
+// before wait has passed, and each place in the fencing order adds one delay.
 func (s Situation) Next(silent, wait, delay time.Duration) Action {
 	if !s.Paired || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) || silent < wait {
 		return None
@@ -37,10 +37,22 @@ func (s Situation) Next(silent, wait, delay time.Duration) Action {
 	// A change of the primary needs an entry in both Raft logs, so this case never applies to both members.
 	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil:
 		return Continue
-	case s.Mode == Fence && (s.hasPrimary() || silent >= wait+delay && s.promotable()):
+	case s.Mode == Fence && (s.hasPrimary() || s.promotable()) && silent >= wait+time.Duration(s.fencingOrder())*delay:
 		return FenceFirst
 	}
 	return None
+}
+
+// fencingOrder returns the member's place in the order in which the two members fence, starting at 0. The
+// primary's member comes first, unless only the other one can serve clients. The two never share a place.
+func (s Situation) fencingOrder() (place int) {
+	if !s.hasPrimary() {
+		place++
+	}
+	if s.Unreachable {
+		place += 2
+	}
+	return place
 }
 
 // promotable reports whether a failover could promote the member's server. If not, fencing the primary would

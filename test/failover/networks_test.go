@@ -47,6 +47,9 @@ func (c cut) has(network int) bool { return slices.Contains(c.networks, network)
 // isolates reports whether the host loses all links to the other members.
 func (c cut) isolates() bool { return c.has(service) && c.has(heartbeat) }
 
+// failsOver reports whether the cut must lead to a failover. Any other cut must not.
+func (c cut) failsOver() bool { return c.primary && c.has(service) }
+
 func (c cut) String() string {
 	name := map[bool]string{true: "primary", false: "standby"}[c.primary]
 	for _, n := range c.networks {
@@ -77,24 +80,38 @@ func threeNetworks() rig.Options {
 	}
 }
 
-// arbiter describes what decides between the two hosts when they lose contact.
-type arbiter struct {
-	// failsOver reports whether the cut must lead to a failover. Any other cut must not.
-	failsOver func(cut) bool
-	// repair is called after the cables are plugged in again, for example to turn a fenced host on. It may be nil.
-	repair func(context.Context, *testing.T, *installation.Installation)
-}
+// repair is called after the cables of victim are plugged in again, for example to switch a fenced host on.
+type repair func(t *testing.T, c cut, victim, other *rig.Host)
 
 // TestCablesWithWitness pulls cables in a cluster whose witness is only on the clients' network.
 func TestCablesWithWitness(t *testing.T) {
 	pgtest.Long(t)
 	o := threeNetworks()
 	o.Witness = true
-	pullCables(t, start(t.Context(), t, o), arbiter{failsOver: func(c cut) bool { return c.primary && c.has(service) }})
+	pullCables(t, start(t.Context(), t, o), nil)
 }
 
-// pullCables runs a subtest for each cut. It stops if the cluster does not recover from one.
-func pullCables(t *testing.T, in *installation.Installation, a arbiter) {
+// TestCablesWithFence pulls cables in a cluster of two members. Only a host that loses all links may be switched off.
+func TestCablesWithFence(t *testing.T) {
+	pgtest.Long(t)
+	power, o := newPowerSwitch(t), threeNetworks()
+	o.Watchdog = power.config() + "  delay: 2s\n" // the switch acts immediately
+	in := start(t.Context(), t, o)
+	power.connect(in.Hosts)
+	pullCables(t, in, func(t *testing.T, c cut, victim, other *rig.Host) {
+		if power.isOff(other) || power.isOff(victim) != c.isolates() {
+			t.Errorf("the host with the pulled cables is off: %v; the other host is off: %v", power.isOff(victim), power.isOff(other))
+		}
+		for _, h := range in.Hosts {
+			if power.isOff(h) {
+				power.switchOn(h)
+			}
+		}
+	})
+}
+
+// pullCables runs a subtest for each cut. It stops if the cluster does not recover from one. after may be nil.
+func pullCables(t *testing.T, in *installation.Installation, after repair) {
 	conn, err := pgx.ConnectConfig(t.Context(), in.ClientConfig(in.VIP, rig.ProxyPort, time.Minute))
 	if err != nil {
 		t.Fatal(err)
@@ -105,7 +122,7 @@ func pullCables(t *testing.T, in *installation.Installation, a arbiter) {
 	}
 	for _, c := range allCuts() {
 		primary, standby := awaitProtected(t, in)
-		t.Run(c.String(), func(t *testing.T) { pullAndPlug(t, in, a, c, primary, standby) })
+		t.Run(c.String(), func(t *testing.T) { pullAndPlug(t, in, after, c, primary, standby) })
 	}
 }
 
@@ -132,12 +149,12 @@ func awaitProtected(t *testing.T, in *installation.Installation) (primary, stand
 }
 
 // pullAndPlug pulls the cables of one cut while a client writes, and plugs them in again.
-func pullAndPlug(t *testing.T, in *installation.Installation, a arbiter, c cut, primary, standby *rig.Host) {
+func pullAndPlug(t *testing.T, in *installation.Installation, after repair, c cut, primary, standby *rig.Host) {
 	victim, other, want := standby, primary, primary
 	if c.primary {
 		victim, other = primary, standby
 	}
-	if a.failsOver(c) {
+	if c.failsOver() {
 		want = standby
 	}
 	ctx, stopWriter := context.WithCancel(t.Context())
@@ -172,8 +189,8 @@ func pullAndPlug(t *testing.T, in *installation.Installation, a arbiter, c cut, 
 	if now := raftTerm(t, other); now != term && !c.has(service) {
 		t.Errorf("there was an election: %s, then %s", term, now)
 	}
-	if eachCable(netlab.Cable.Plug); a.repair != nil {
-		a.repair(ctx, t, in)
+	if eachCable(netlab.Cable.Plug); after != nil {
+		after(t, c, victim, other)
 	}
 	now, _ := awaitProtected(t, in)
 	if now != want {
@@ -183,7 +200,7 @@ func pullAndPlug(t *testing.T, in *installation.Installation, a arbiter, c cut, 
 	stopWriter()
 	writing.Wait()
 	rows, _, _ := writer.Rows()
-	checkRows(t, c, now, rows, a.failsOver(c))
+	checkRows(t, c, now, rows, c.failsOver())
 }
 
 // raftTerm returns the Raft term in the output of pgproxy watchdog.

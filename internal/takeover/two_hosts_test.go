@@ -1,0 +1,35 @@
+package takeover
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestFencingOrder checks for each combination of reachable hosts which member fences first, and that the other
+// waits at least one delay longer.
+func TestFencingOrder(t *testing.T) {
+	const wait, delay = 2 * time.Second, 5 * time.Second
+	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
+	fencesAfter := func(member string, unreachable bool) (silent time.Duration) {
+		s := Situation{Member: member, State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence, Unreachable: unreachable}
+		for s.Next(silent, wait, delay) != FenceFirst {
+			if silent += time.Second; silent > time.Minute {
+				t.Fatalf("%s never fences", member)
+			}
+		}
+		return silent
+	}
+	for _, primaryCut := range []bool{false, true} {
+		for _, standbyCut := range []bool{false, true} {
+			first, second := fencesAfter("h1", primaryCut), fencesAfter("h2", standbyCut)
+			if primaryCut && !standbyCut {
+				first, second = second, first
+			}
+			if first < wait || second < first+delay {
+				t.Errorf("primary unreachable %v, standby unreachable %v: the members fence after %v and %v", primaryCut, standbyCut, first, second)
+			}
+		}
+	}
+}
