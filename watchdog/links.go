@@ -32,7 +32,7 @@ type link struct {
 	member, address string
 	// repeatable has the connections whose requests may be sent twice, and unrepeatable has the others.
 	repeatable, unrepeatable connSet
-	stop                     context.CancelFunc // ends the checks; nil until they have begun
+	stop                     context.CancelFunc // ends the checks; nil while they are not running
 
 	// retired is true if a reload has removed the address. The link stays in use until a current link of the
 	// member responds, so that a mistyped address disconnects no member.
@@ -119,7 +119,15 @@ func (ls *links) interval(member string) time.Duration {
 // run calls check for each link in a goroutine of its own, until ctx ends.
 func (ls *links) run(ctx context.Context, check func(context.Context, *link)) {
 	var checking sync.WaitGroup
-	defer checking.Wait()
+	defer func() {
+		checking.Wait()
+		// The next call, after a restart of Raft, must begin the checks again.
+		ls.mu.Lock()
+		defer ls.mu.Unlock()
+		for _, k := range ls.mu.all {
+			k.stop = nil
+		}
+	}()
 	for {
 		changed := ls.changed.Next()
 		ls.mu.Lock()

@@ -209,3 +209,17 @@ func TestStoppingMemberHandsBackItsVote(t *testing.T) {
 		neverLeases(5*time.Second, h2)
 	})
 }
+
+func TestLinksAreCheckedAfterATakeover(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, nil, "h1", "h2")
+		h1, h2 := g.members["h1"], g.members["h2"]
+		h2.cutOff()
+		h1.mustTakeOver()
+		g.network.heal()
+		g.united(2)
+		g.until("both links are up", func() bool {
+			return h1.Links()[0].State == cluster.LinkUp && h2.Links()[0].State == cluster.LinkUp
+		})
+	})
+}
