@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -56,6 +57,7 @@ type node struct {
 	// pendingWrites lets the close method wait for Raft writes in progress. Each write holds one unit of the
 	// semaphore until Raft completes it, and close acquires all units.
 	pendingWrites *semaphore.Weighted
+	lastClusterID atomic.Pointer[string] // last ID that clusterID has read from the store
 }
 
 // open opens the files in data_dir and starts Raft.
@@ -259,12 +261,15 @@ func (n *node) bootstrap(c raft.Configuration) error {
 	return nil
 }
 
-// clusterID returns the ID of the cluster that this data_dir belongs to, or "" if there is none.
+// clusterID returns the ID of the cluster that this data_dir belongs to, or "" if there is none. It also
+// works after the store is closed, because a stopping member still responds to the others, and they would take
+// a missing ID for that of another cluster.
 func (n *node) clusterID() string {
 	id, err := n.store.Get(keyCluster)
 	if err != nil {
-		return ""
+		return valueOf(&n.lastClusterID)
 	}
+	n.lastClusterID.Store(new(string(id)))
 	return string(id)
 }
 

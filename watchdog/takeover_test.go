@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/takeover"
 )
 
 const testStartWait = 10 * time.Second
@@ -221,5 +222,22 @@ func TestLinksAreCheckedAfterATakeover(t *testing.T) {
 		g.until("both links are up", func() bool {
 			return h1.Links()[0].State == cluster.LinkUp && h2.Links()[0].State == cluster.LinkUp
 		})
+	})
+}
+
+// A stopping member closes raft.db before its port, and responds to the others in between.
+func TestStoppingMemberIsNoRival(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, nil, "h1", "h2")
+		h1, h2 := g.members["h1"], g.members["h2"]
+		h2.stop()
+		h1.mustTakeOver()
+		h2.start()
+		g.united(2)
+		h2.stop()
+		h, err := h2.info()
+		if got := h1.relation(h1.node.Load(), h); err != nil || got != takeover.Same {
+			t.Errorf("got the relation %d and the error %v, want %d", got, err, takeover.Same)
+		}
 	})
 }
