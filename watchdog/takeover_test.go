@@ -241,3 +241,30 @@ func TestStoppingMemberIsNoRival(t *testing.T) {
 		}
 	})
 }
+
+// Without the acceptance, the lost members could not rejoin, and their return would stop the cluster as a split.
+func TestTakeoverWithoutAServerNeedsAcceptedLoss(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "h1", "h2", "h3")
+		for _, m := range g.members {
+			m.deps.StartWait = testStartWait
+		}
+		g.start()
+		for _, c := range []cluster.Command{configure("h1"), {Kind: cluster.KindFormat, Format: cluster.Format}, adopt("h1")} {
+			g.leader().propose(c)
+		}
+		g.united(3)
+		h2 := g.members["h2"]
+		g.members["h1"].stop()
+		g.members["h3"].stop()
+		time.Sleep(3 * time.Second)
+		if err := h2.Takeover(t.Context(), false, ""); err == nil {
+			g.start("h1")
+			time.Sleep(5 * time.Second)
+			t.Fatalf("the takeover was not refused; split: %q", h2.Split())
+		}
+		h2.mustTakeOver()
+		g.start("h1", "h3")
+		g.united(3)
+	})
+}

@@ -38,6 +38,10 @@ func (s Situation) Strict() bool {
 func (s Situation) Loss() string {
 	own := s.State.BackendOf(s.Member)
 	if own == nil || s.State.LastPrimary() == "" {
+		// The other members rejoin by themselves only if an operator has given up what they did alone (S11).
+		if why := s.whyOutdated(); why != "" && !s.Strict() {
+			return why + ", so there may be commits on a primary that " + s.Member + " does not know of"
+		}
 		return ""
 	}
 	if why := s.whyBehind(own); why != "" {
