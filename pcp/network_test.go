@@ -2,6 +2,7 @@ package pcp
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -57,5 +58,15 @@ func TestNetworkProblems(t *testing.T) {
 		if m := w.Members; len(m[0].Links) != 1 || len(m[1].Links) != 6 || m[2].Links != nil {
 			t.Errorf("links: %+v", m)
 		}
+	}
+}
+
+// The metrics and the status page use the public reports, which must show the problem but not the agent's output.
+func TestTwoHostsFaultIsPublicWithoutItsText(t *testing.T) {
+	report := cluster.Report{Member: "h1", TwoHostsFault: "/usr/sbin/fence_ipmilan for h2: exit status 1: hunter2"}
+	d := Deps{Member: "h1", LeaseEnd: func() time.Time { return time.Now().Add(time.Second) }, Watchdog: func() WatchdogStatus { return WatchdogStatus{} }}
+	got := d.newWatchdog(&cluster.State{}, public.Reports(cluster.Reports{"h1": {Report: report, At: time.Now()}})).Problems
+	if len(got) != 1 || got[0].Kind != "two_hosts_unready" || strings.Contains(got[0].Text, "hunter2") {
+		t.Errorf("got %+v", got)
 	}
 }
