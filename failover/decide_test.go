@@ -25,8 +25,9 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	operator
 //	    Applies one command per line: promote|detach|attach|recover|accept|remove NAME, failover off,
 //	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
-//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected]
+//	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected] [pair]
 //	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
+//	    With pair, only m1 and m2 are voters.
 //
 // After each decide, a second call with the same reports must produce no command.
 //
@@ -89,6 +90,9 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 		Mode: ModeManaged, Retries: 1, Interval: time.Second, Timeout: time.Second, StartWait: time.Minute,
 		RestartWait: 5 * time.Second, PromoteWait: 30 * time.Second, StopWait: 10 * time.Second, DiskWait: 10 * time.Second, HungAfter: 3 * time.Second, Drain: time.Second,
 		BarrierPassed: d.HasArg("barrier-passed"),
+	}
+	if d.HasArg("pair") {
+		in.Voters = in.Voters[:2]
 	}
 	var mode string
 	if d.MaybeScanArgs(t, "mode", &mode) {

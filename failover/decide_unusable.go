@@ -172,9 +172,22 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 // reachableStandby reports whether b is a promotable standby that a majority reaches, including one of the
 // given members.
 func (p *pass) reachableStandby(b *cluster.Backend, members []string) bool {
+	return p.mayBecomePrimary(b) && p.reachedByMajority(b) &&
+		slices.ContainsFunc(p.views[b.Name].probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
+}
+
+// reachedByMajority reports whether a majority of the voters reaches b. Of two voters, one is enough if the other
+// has lost the clients' network, because that explains its failed probe.
+func (p *pass) reachedByMajority(b *cluster.Backend) bool {
 	v := p.views[b.Name]
-	return p.mayBecomePrimary(b) && v.reached >= p.majority() &&
-		slices.ContainsFunc(v.probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
+	if len(p.in.Voters) != 2 || v.reached != 1 || len(v.failed) != 1 {
+		return v.reached >= p.majority()
+	}
+	addresses := p.writeAddresses()
+	return len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a cluster.Address) bool {
+		l := p.in.Reports[v.failed[0]].Link(a.Address)
+		return l == nil || l.Carrier && l.Gateway
+	})
 }
 
 // whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or ""
@@ -227,7 +240,7 @@ func (p *pass) storageErrorWhileDown(old *cluster.Backend) string {
 // unfitAsPrimary reports whether a standby would be unusable as a primary, because it cannot write or a
 // majority does not reach it.
 func (p *pass) unfitAsPrimary(b *cluster.Backend, l *cluster.Local) bool {
-	return l.Storage != "" || l.DiskHangs >= cluster.OutageAfter || p.views[b.Name].reached < p.majority()
+	return l.Storage != "" || l.DiskHangs >= cluster.OutageAfter || !p.reachedByMajority(b)
 }
 
 // aboutToBeReplaced reports whether the primary shows signs of being unusable and may soon be replaced. Its

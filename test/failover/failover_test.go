@@ -57,6 +57,12 @@ const (
 func start(ctx context.Context, t *testing.T, o rig.Options) *installation.Installation {
 	t.Helper()
 	o.Watchdog += steadyWatchdog
+	return startWithTimers(ctx, t, o)
+}
+
+// startWithTimers is like start, but takes the watchdog's timers from o.
+func startWithTimers(ctx context.Context, t *testing.T, o rig.Options) *installation.Installation {
+	t.Helper()
 	if !strings.Contains(o.Sections, "failover:") {
 		o.Sections += steadyFailover
 	}

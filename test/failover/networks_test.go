@@ -95,8 +95,8 @@ func TestCablesWithWitness(t *testing.T) {
 func TestCablesWithFence(t *testing.T) {
 	pgtest.Long(t)
 	power, o := newPowerSwitch(t), threeNetworks()
-	o.Watchdog = power.config() + "  delay: 2s\n" // the switch acts immediately
-	in := start(t.Context(), t, o)
+	o.Watchdog = pairWatchdog + power.config()
+	in := startWithTimers(t.Context(), t, o)
 	power.connect(in.Hosts)
 	pullCables(t, in, func(t *testing.T, c cut, victim, other *rig.Host) {
 		if power.isOff(other) || power.isOff(victim) != c.isolates() {

@@ -36,13 +36,7 @@ func startPair(t *testing.T, synchronous, watchdog string) *pair {
 // startPairWith is like startPair, but calls started before it waits for a cluster without problems.
 func startPairWith(t *testing.T, synchronous, watchdog string, started func(*pair)) *pair {
 	t.Helper()
-	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Watchdog: pairWatchdog + watchdog, Sections: synchronousFailover(synchronous), Data: memory})
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Log(in.Report(context.WithoutCancel(t.Context()), reportLines))
-		}
-		end(t, in)
-	})
+	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, Watchdog: pairWatchdog + watchdog, Sections: synchronousFailover(synchronous)})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	started(p)
 	p.whole(p.h1)

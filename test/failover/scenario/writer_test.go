@@ -44,7 +44,7 @@ func TestWriterAccountsForACrash(t *testing.T) {
 	}
 	h1 := c.Host("h1")
 	r := &Run{Cluster: c, Log: t.Logf, Primary: h1, At: time.Now()}
-	if _, err := h1.QueryApp(ctx, table+"; GRANT ALL ON rows TO app"); err != nil {
+	if _, err := h1.QueryApp(ctx, Table+"; GRANT ALL ON rows TO app"); err != nil {
 		t.Fatal(err)
 	}
 	r.Writer = NewWriter("crash", time.Millisecond, func() *pgx.ConnConfig {
