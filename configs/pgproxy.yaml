@@ -318,7 +318,7 @@ failover:
     # A secret file with the private key of `cert_file`.
     #key_file: ""
   # How long a member can be without a majority before its agent restarts the local primary as a
-  # standby. Right after pgproxy starts, `start_wait` applies if it is longer. Range: 1s to 24h.
+  # standby. Right after pgproxy starts, `start_wait` is added to it. Range: 1s to 24h.
   fence_after: 10s
   # How long pgproxy waits for a primary that was shut down cleanly before it fails over. Range: 0
   # to 24h.

@@ -57,7 +57,8 @@ type node struct {
 	// pendingWrites lets the close method wait for Raft writes in progress. Each write holds one unit of the
 	// semaphore until Raft completes it, and close acquires all units.
 	pendingWrites *semaphore.Weighted
-	lastClusterID atomic.Pointer[string] // last ID that clusterID has read from the store
+	strictness    atomic.Pointer[strictness] // last result of Watchdog.prescribesStrict
+	lastClusterID atomic.Pointer[string]     // last ID that clusterID has read from the store
 }
 
 // open opens the files in data_dir and starts Raft.

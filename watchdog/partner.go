@@ -90,7 +90,11 @@ func (w *Watchdog) actAlone(ctx context.Context, other string, silent time.Durat
 		return false
 	}
 	next := func(s takeover.Situation) takeover.Action {
-		return s.Next(silent, max(minSilence, w.cfg.Lease), w.cfg.Fence.Delay)
+		action := s.Next(silent, max(minSilence, w.cfg.Lease), w.cfg.Fence.Delay)
+		if action == takeover.Continue && s.State.LastPrimary() != w.State().LastPrimary() {
+			return takeover.None // the adoption of this server is not committed, so the partner may continue too
+		}
+		return action
 	}
 	s, err := w.situation(n)
 	if err != nil {

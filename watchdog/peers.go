@@ -114,7 +114,34 @@ func (w *Watchdog) checkServing() error {
 func (w *Watchdog) identity(n *node) takeover.Identity {
 	// The last entry can be seconds old in a working cluster, so the lease counts too.
 	idle := max(min(time.Since(*n.log.last.Load()), time.Since(w.LeaseEnd())), 0)
-	return takeover.Identity{Cluster: n.clusterID(), Takeovers: w.State().Takeovers, Needs: takeover.Needed(w.Voters()), Now: time.Now(), Idle: idle}
+	return takeover.Identity{
+		Cluster: n.clusterID(), Takeovers: w.State().Takeovers, Needs: takeover.Needed(w.Voters()), Now: time.Now(), Idle: idle,
+		Relaxed: !w.prescribesStrict(n),
+	}
+}
+
+// strictness records whether the Raft log up to index prescribes strict replication.
+type strictness struct {
+	index  uint64
+	strict bool
+}
+
+// prescribesStrict reports whether the whole Raft log of n prescribes strict replication. Without a lease, the
+// applied state is no evidence, because a member applies no entry after a restart until it has a leader.
+func (w *Watchdog) prescribesStrict(n *node) bool {
+	strict := func(s *cluster.State) bool { return s.Guarantee != nil && s.Guarantee.Rule.Strict }
+	if time.Now().Before(w.LeaseEnd()) {
+		return strict(w.State())
+	}
+	if known := n.strictness.Load(); known != nil && known.index == n.raft.LastIndex() {
+		return known.strict
+	}
+	state, last, err := n.finalState()
+	if err != nil { // the member is stopping, or its files are damaged
+		return valueOf(&n.strictness).strict || strict(w.State())
+	}
+	n.strictness.Store(&strictness{last.Index, strict(&state)})
+	return strict(&state)
 }
 
 // takeoverHeader carries the result of lastTakeover in each call between members.

@@ -74,8 +74,8 @@ func (e *edit) prepareSuccessor(b *Backend, lossAccepted bool, c Command) error 
 			return err
 		}
 	}
-	if err := e.setFailover(Command{Reason: c.Reason}); err != nil || !lossAccepted {
-		return err
+	if err := e.setFailover(Command{Reason: c.Reason}); err != nil || !lossAccepted || e.UpPrimary() != nil {
+		return err // a primary without an agent may still be up, and its later failover must not inherit the loss
 	}
 	if e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name) {
 		if e.Disk.MayHold(b.Name) == "" {

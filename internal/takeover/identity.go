@@ -19,6 +19,9 @@ type Identity struct {
 	// Idle is the time since the member last held a lease or wrote a Raft log entry. Only the entry survives a
 	// restart. A leader writes one before it grants a lease, and then every few seconds.
 	Idle time.Duration `json:"idle"`
+	// Relaxed is true if the member's own Raft log does not prescribe strict replication. An operator may have
+	// changed that setting while the member that later took over was away.
+	Relaxed bool `json:"relaxed,omitempty"`
 }
 
 // Relation is the result of comparing a member's Identity with that of another member.
@@ -76,7 +79,7 @@ func (id Identity) supersededBy(other Identity) bool {
 		return true
 	}
 	stoppedBefore := id.Idle > max(other.Now.Sub(fork.At), 0) && !other.Now.Before(fork.At)
-	strict := fork.Strict && !slices.ContainsFunc(since, func(t cluster.Takeover) bool { return t.Manual })
+	strict := fork.Strict && !id.Relaxed && !slices.ContainsFunc(since, func(t cluster.Takeover) bool { return t.Manual })
 	return stoppedBefore && (fork.LossAccepted || strict)
 }
 

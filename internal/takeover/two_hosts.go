@@ -34,7 +34,7 @@ func (s Situation) Next(silent, wait, delay time.Duration) Action {
 		return None
 	}
 	switch {
-	// A change of the primary needs an entry in both Raft logs, so this case never applies to both members.
+	// A committed change of the primary is in both Raft logs. The caller must rule out an uncommitted one.
 	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil:
 		return Continue
 	case s.Mode == Fence && (s.hasPrimary() || s.promotable()) && silent >= wait+time.Duration(s.fencingOrder())*delay:
@@ -59,7 +59,7 @@ func (s Situation) fencingOrder() (place int) {
 // only add to the outage.
 func (s Situation) promotable() bool {
 	own := s.State.BackendOf(s.Member)
-	if own == nil || own.Rebuild || own.Status == cluster.StatusDetached || own.Status == cluster.StatusRecovering || s.State.FailoverOff {
+	if own == nil || own.Rebuild || s.State.FailoverOff || own.Status != cluster.StatusUp && own.Status != cluster.StatusWaiting {
 		return false
 	}
 	asynchronous := s.State.Guarantee == nil && s.State.Disk == nil

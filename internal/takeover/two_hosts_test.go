@@ -11,7 +11,7 @@ import (
 // waits at least one delay longer.
 func TestFencingOrder(t *testing.T) {
 	const wait, delay = 2 * time.Second, 5 * time.Second
-	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}}}
+	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: cluster.StatusUp}}}
 	fencesAfter := func(member string, unreachable bool) (silent time.Duration) {
 		s := Situation{Member: member, State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence, Unreachable: unreachable}
 		for s.Next(silent, wait, delay) != FenceFirst {
@@ -30,6 +30,16 @@ func TestFencingOrder(t *testing.T) {
 			if first < wait || second < first+delay {
 				t.Errorf("primary unreachable %v, standby unreachable %v: the members fence after %v and %v", primaryCut, standbyCut, first, second)
 			}
+		}
+	}
+}
+
+func TestUnusableStandbyDoesNotFence(t *testing.T) {
+	for _, status := range []cluster.Status{cluster.StatusDown, cluster.StatusDetached, cluster.StatusQuarantined, cluster.StatusRecovering} {
+		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: status}}}
+		s := Situation{Member: "h2", State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence}
+		if s.Next(time.Hour, time.Second, time.Second) != None {
+			t.Errorf("a standby with the status %v fences", status)
 		}
 	}
 }

@@ -263,11 +263,11 @@ func (v View) FenceDue() bool {
 	return !v.Disk.Shared && v.Server.State == cluster.ServerPrimary && v.IsPrimary() && v.Now.Sub(v.QuorumUntil) >= v.fenceAfter()
 }
 
-// fenceAfter returns how long a primary may run without a majority. The time is at least StartWait if pgproxy
-// has not reached a leader since it started, because the other hosts may also be starting.
+// fenceAfter returns how long a primary may run without a majority. It adds StartWait if pgproxy has not
+// reached a leader since it started, because the members may wait that long for a missing host before they vote.
 func (v View) fenceAfter() time.Duration {
 	if v.State.SystemID == 0 {
-		return max(v.FenceAfter, v.StartWait)
+		return v.StartWait + v.FenceAfter
 	}
 	return v.FenceAfter
 }
