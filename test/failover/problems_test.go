@@ -79,7 +79,7 @@ func testProblems(ctx context.Context, t *testing.T, in *installation.Installati
 		committed <- h1.Exec(ctx, "BEGIN READ WRITE; CREATE TABLE waits (); SELECT pg_switch_wal(); COMMIT")
 	}()
 	edit(h2, string(file)+"nonsense: 1\n")
-	edit(h3, string(file3)+"pool: {mode: transaction}\n")
+	edit(h3, strings.Replace(string(file3), "log: {", "log: {format: json, ", 1))
 	order("detach", "h3", "--for", "1s")
 	order("failover", "off")
 	order("pause", "--for", "1s")
