@@ -65,8 +65,10 @@ func TestRealFence(t *testing.T) {
 		c.startMember(h)
 	}
 	t.Cleanup(func() {
-		out, _ := c.run("h2", "tail -60 /run/pgproxy.log")
-		t.Log(out)
+		if t.Failed() {
+			out, _ := c.run("h2", "tail -60 /run/pgproxy.log")
+			t.Log(out)
+		}
 	})
 	c.awaitPrimary("h1", true)
 	w := write(t, connect)
