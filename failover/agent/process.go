@@ -68,7 +68,7 @@ const postmasterStartTime = time.Second
 
 // findServer returns the process ID of the postmaster in dir, or 0 if there is none. orphans is true if
 // server processes are running without a postmaster. If a postmaster is just starting, findServer waits for
-// its postmaster.pid.
+// its postmaster.pid. After a regular shutdown, it waits for the last process to exit.
 func findServer(ctx context.Context, dir string) (pid int, orphans bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, postmasterStartTime)
 	defer cancel()
@@ -79,7 +79,8 @@ func findServer(ctx context.Context, dir string) (pid int, orphans bool, err err
 		}
 		left, err := pgproc.In(dir)
 		orphans = len(left) > 0
-		return !slices.ContainsFunc(left, pgproc.MayBePostmaster), err
+		ending := orphans && !exists(filepath.Join(dir, "postmaster.pid")) // a killed postmaster leaves the file
+		return !ending && !slices.ContainsFunc(left, pgproc.MayBePostmaster), err
 	})
 	if errors.Is(err, ctx.Err()) {
 		// After a timeout, return the last observation.

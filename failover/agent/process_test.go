@@ -49,6 +49,26 @@ func TestServerThatBegins(t *testing.T) {
 	}
 }
 
+// TestLastProcessOfShutdown checks that a process which outlasts postmaster.pid for a moment is not mistaken for
+// an orphan of a killed server.
+func TestLastProcessOfShutdown(t *testing.T) {
+	server := postgresIn(t)
+	// Retry, because on a busy machine the process may miss the one-second limit.
+	for range 10 {
+		dir, err := filepath.EvalSymlinks(t.TempDir())
+		if err != nil {
+			t.Fatal(err)
+		}
+		startIn(t, fmt.Sprintf(`cd %s; exec bash -c 'exec -a "postgres: " %s -c "echo here; sleep 0.4; :"'`, dir, server), nil)
+		if _, orphans, err := findServer(t.Context(), dir); err != nil {
+			t.Fatal(err)
+		} else if !orphans {
+			return
+		}
+	}
+	t.Error("the process counts as an orphan")
+}
+
 // TestServerThatEnds checks that a postmaster counts as shutting down if its postmaster.pid disappears just
 // after the postmaster was found.
 func TestServerThatEnds(t *testing.T) {
