@@ -46,6 +46,9 @@ func newCallClient(dial dialFunc) *http.Client {
 			if err != nil {
 				return nil, err
 			}
+			// net/http lets a dial outlive its request, so dials to a frozen member would pile up.
+			ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+			defer cancel()
 			return dial(ctx, nameOf(id), hostport, protocolCall)
 		},
 		MaxIdleConnsPerHost:    4,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -174,5 +175,19 @@ func TestReloadKeepsTheLinks(t *testing.T) {
 	before := slices.Clone(ls.mu.all)
 	if ls.configure(members); !slices.Equal(ls.mu.all, before) {
 		t.Errorf("the links are %v, want %v", ls.mu.all, before)
+	}
+}
+
+// TestDialEndsWithoutItsRequest checks that a dial to a member that never completes the handshake is given up.
+func TestDialEndsWithoutItsRequest(t *testing.T) {
+	bounded := make(chan bool, 1)
+	client := newCallClient(func(ctx context.Context, _, _, _ string) (net.Conn, error) {
+		_, ok := ctx.Deadline()
+		bounded <- ok
+		return nil, net.ErrClosed
+	})
+	c := &caller{repeatable: client, unrepeatable: client, lastTakeover: func() string { return "" }}
+	if err := c.call(t.Context(), serverAddress("h2", "h2:1"), "stopping", struct{}{}, &struct{}{}); err == nil || !<-bounded {
+		t.Errorf("the call returned %v, want the error of a dial with a deadline", err)
 	}
 }

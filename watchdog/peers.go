@@ -284,6 +284,9 @@ func (w *Watchdog) Rejoin(ctx context.Context) error {
 	if w.Split() == "" {
 		return errors.New("the cluster has not split")
 	}
+	if w.node.Load() == nil {
+		return errors.New("this member is still starting; try again")
+	}
 	n, others := w.node.Load(), w.discoverMembers(ctx, helloRequest{})
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		if w.relation(n, others[name]) == takeover.Split {
