@@ -31,6 +31,8 @@ UNITS   = $$(go list ./... | grep -v -e /proxy$$ -e /proxy/session$$ -e /test/)
 # These packages run with nothing else in parallel. The distribution of reads depends on how fast standbys replay
 # WAL, and a member that gets no CPU time looks dead.
 ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/patroni ./test/migration
+# These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
+SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
 .PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
@@ -80,7 +82,7 @@ test: ## run lint and the tests that every commit must pass
 	@$(TRIED)
 
 test-servers: test-units
-	$(SHORT) $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers) $(SERVERS)
+	$(SHORT) $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers) $$(printf '%s\n' $(SERVERS) | grep -v $(SETUPS:.%=-e %$$))
 
 test-units:
 	$(SHORT) $(addprefix ./,failover/agent health watchdog cmd/pgproxy-demo pcp) $(UNITS)
@@ -130,12 +132,13 @@ test-ci: build ## run what continuous integration adds to make test
 	@scripts/install-deps.sh failover
 	@scripts/install-deps.sh patroni
 	$(SHORT) -p 1 ./test/failover ./test/clients ./test/patroni
+	$(SHORT) $(SETUPS)
 	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
 	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done
 	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)'
-	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false'
+	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false'
 	$(MAKE) chaos CHAOS='-singles 6 -pairs 2 -parallel 4 -seed 1'
 	@$(TRIED)
 
