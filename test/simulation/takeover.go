@@ -89,7 +89,7 @@ func newSite(seed uint64, m mistake) *site {
 	s.careless = s.rng.IntN(4) == 0
 	state := &cluster.State{
 		Format: cluster.Format, Primary: "h1",
-		Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2"}},
+		Backends: []cluster.Backend{{Name: "h1", Agent: "h1", Status: cluster.StatusUp}, {Name: "h2", Agent: "h2", Status: cluster.StatusUp}},
 		Guarantee: &cluster.Guarantee{
 			Rule: cluster.SyncRule{Strict: s.rng.IntN(2) == 0, Standbys: 1}, Num: 1, InForce: true, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}},
 		},
