@@ -201,6 +201,7 @@ func (s *site) takeOver(h *siteHost, t cluster.Takeover) {
 	s.ids++
 	v := s.situation(h)
 	t.From, t.To, t.Member, t.Strict = h.cluster, fmt.Sprint(s.ids), h.name, v.Strict()
+	t.Off = slices.DeleteFunc([]string{"h1", "h2"}, func(name string) bool { return name == h.name })
 	next, err := cluster.Apply(*v.State, cluster.Command{Kind: cluster.KindTakeover, At: s.clock(h), Takeover: &t})
 	if err != nil {
 		s.fail("%v", err)
@@ -268,8 +269,11 @@ func (s *site) considerVoting(h *siteHost) {
 	candidates := slices.DeleteFunc([]string{"h1", "h2"}, func(name string) bool { return name == h.name })
 	waited := s.now - h.started
 	h.voting = s.mistake == voteWithoutAsking || takeover.MayVote(candidates, h.answers, waited, siteStartWait)
-	// The old cluster can resume if the host that took over stays unreachable for start_wait. Two voters cannot.
-	if waited >= siteStartWait && len(h.voters) != 2 && slices.ContainsFunc(s.hosts, func(o *siteHost) bool { return o.cluster != h.cluster }) {
+	// The old cluster can resume if the host that took over stays unreachable for start_wait. Two voters cannot
+	// if that host is one of them.
+	if waited >= siteStartWait && slices.ContainsFunc(s.hosts, func(o *siteHost) bool {
+		return o.cluster != h.cluster && (len(h.voters) != 2 || o.name != "w" && !slices.Contains(h.voters, o.name))
+	}) {
 		s.excused = true
 	}
 }

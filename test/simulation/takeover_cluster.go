@@ -106,6 +106,12 @@ func (s *site) lead(group []*siteHost) *siteHost {
 			log.voters = append(slices.Clip(log.voters), h.name)
 		}
 	}
+	state.Backends = slices.Clone(state.Backends)
+	for i, b := range state.Backends {
+		if slices.Contains(group, s.host(b.Agent)) {
+			state.Backends[i].Status = cluster.StatusUp
+		}
+	}
 	primary, standby := s.hosts[0], s.hosts[1]
 	if state.Primary != primary.name {
 		primary, standby = standby, primary
