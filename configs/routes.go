@@ -36,7 +36,7 @@ func (v validator) routes() {
 		if !r.Refuse {
 			v.destination(path, r)
 		} else if *r != (proxy.RouteConfig{Database: r.Database, User: r.User, ServerName: r.ServerName, Refuse: true}) {
-			v.fault(path+".refuse", "allows only the keys database, user and server_name beside it")
+			v.fault(path+".refuse", "allows only the keys database, user and server_name in the same route")
 		}
 	}
 }

@@ -27,7 +27,7 @@ const (
 	cableOut = 12 * time.Second
 )
 
-// links models a heartbeat network beside sim.net, which then is the clients' network. Probes, writes and WAL
+// links adds a heartbeat network to the simulation. sim.net is the clients' network. Probes, writes and WAL
 // use only the clients' network. The members' messages prefer the heartbeat network, and use the other one if
 // that link is lost. The runs check these rules, which are under "Several networks" in docs/failover.md:
 //
