@@ -509,6 +509,10 @@ unrouted: allow
     #- {name: h1, address: "10.77.0.11:9000", other_addresses: ["10.79.0.11:9000"]}
     #- {name: h2, address: "10.77.0.12:9000"}
     #- {name: h3, address: "10.77.0.13:9000", witness: false}
+  # Whether the listed members create a new cluster when none of them has been in one. With false,
+  # a member with an empty `data_dir` waits until an existing cluster contacts or adds it. Set it to
+  # false if `members` does not list all members.
+  #bootstrap: true
   # The Raft heartbeat timeout. A member starts an election after it has not heard from the leader
   # for one to three times this value. If `lease` is less than five times this value, clients may
   # get errors when the leader fails. Range: 50ms to 10s.

@@ -17,7 +17,10 @@ type Config struct {
 	Listen string `yaml:"listen"` // host:port on which to accept the other members
 	// SecretFile holds the secret that all members share. The caller reads the file, not this package.
 	SecretFile string   `yaml:"secret_file"`
-	Members    []Member `yaml:"members"` // all members, including this one
+	Members    []Member `yaml:"members"` // this member, and any number of the others
+	// Bootstrap allows the members in Members to create a cluster if none of them has been in one. If it is
+	// false, a member with an empty data_dir waits for an existing cluster (but see PermitNewCluster).
+	Bootstrap bool `yaml:"bootstrap"`
 
 	// Heartbeat is Raft's heartbeat timeout, from 50ms to 10s. A follower starts an election after one to
 	// three timeouts without contact from the leader.
@@ -67,7 +70,7 @@ func (m Member) Addresses() []string {
 // host step down needlessly.
 func Default() Config {
 	return Config{
-		Heartbeat: 200 * time.Millisecond, Lease: time.Second,
+		Heartbeat: 200 * time.Millisecond, Lease: time.Second, Bootstrap: true,
 		TwoHosts: TwoHostsWait, Fence: Fence{Delay: 5 * time.Second, Timeout: time.Minute},
 	}
 }

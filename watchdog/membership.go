@@ -127,6 +127,10 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 			return
 		case <-t.C:
 		}
+		if err := w.usePermission(n); err != nil {
+			w.fail(err)
+			return
+		}
 		waiting := len(n.servers()) == 0
 		var text string
 		if waiting {
@@ -169,6 +173,9 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			}
 			return ""
 		}
+	}
+	if !w.cfg.Bootstrap {
+		return "waiting to join: watchdog.bootstrap is false, so this member waits until the leader contacts it; a new host needs pgproxy join or pgproxy watchdog add"
 	}
 	for _, m := range w.cfg.Members {
 		h, answered := others[m.Name]
