@@ -1,0 +1,182 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// These are the paths that the packages and the systemd unit use.
+const (
+	ConfigDirectory         = "/etc/pgproxy"
+	ConfigFile              = ConfigDirectory + "/pgproxy.yaml"
+	SecretFile              = ConfigDirectory + "/secret"
+	MonitorPasswordFile     = ConfigDirectory + "/monitor.password"
+	ReplicationPasswordFile = ConfigDirectory + "/repl.password"
+	StateDirectory          = "/var/lib/pgproxy"
+	OperatorSocket          = "/run/pgproxy/pcp.sock"
+
+	lockFile = "/run/pgproxy-setup.lock"
+)
+
+// serviceUser is the operating system user of both pgproxy and PostgreSQL.
+const serviceUser = "postgres"
+
+// Lock checks that the process runs as root on a host with systemd, and keeps a second init, join or leave from
+// running at the same time. Call it before inspecting the host. The lock also ends with the process.
+func Lock() (unlock func(), err error) {
+	if os.Geteuid() != 0 {
+		return nil, errors.New("this command must run as root; use sudo")
+	}
+	if !exists("/run/systemd/system") {
+		return nil, errors.New(`this command needs systemd; see "Set-up by hand" in installation.md`)
+	}
+	f, err := os.OpenFile(lockFile, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		f.Close()
+		return nil, fmt.Errorf("another pgproxy init, join or leave is running on this host: lock %s: %w", lockFile, err)
+	}
+	return func() { f.Close() }, nil
+}
+
+// An Owner is an operating system user and its group. The zero value is root.
+type Owner struct{ UID, GID int }
+
+// ServiceOwner returns the user postgres. It asks getent, because the user may come from a directory service.
+func ServiceOwner(ctx context.Context) (Owner, error) {
+	entry, err := execute(exec.CommandContext(ctx, "getent", "passwd", serviceUser))
+	if fields := strings.Split(entry, ":"); err == nil && len(fields) > 3 {
+		uid, uidErr := strconv.Atoi(fields[2])
+		gid, gidErr := strconv.Atoi(fields[3])
+		return Owner{uid, gid}, errors.Join(uidErr, gidErr)
+	}
+	return Owner{}, errors.New("the user postgres does not exist; install PostgreSQL first")
+}
+
+// Command returns a command that runs as this user, with untranslated messages. It is killed when this process
+// ends, so that it cannot overlap with a repeated run.
+func (o Owner) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, program, args...)
+	cmd.Dir, cmd.Env = "/", []string{"PATH=" + os.Getenv("PATH"), "LC_MESSAGES=C"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if o.UID != os.Geteuid() {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(o.UID), Gid: uint32(o.GID), Groups: o.groups(ctx)}
+	}
+	return cmd
+}
+
+// groups returns the supplementary groups of the user. On Debian, PostgreSQL needs one to read its TLS key.
+func (o Owner) groups(ctx context.Context) (ids []uint32) {
+	list, _ := execute(exec.CommandContext(ctx, "id", "-G", strconv.Itoa(o.UID))) // Most programs need no group.
+	for field := range strings.FieldsSeq(list) {
+		if id, err := strconv.ParseUint(field, 10, 32); err == nil {
+			ids = append(ids, uint32(id))
+		}
+	}
+	return ids
+}
+
+// execute runs a command and returns its output without surrounding white space. An error includes the command's
+// standard error, but not its arguments or input.
+func execute(cmd *exec.Cmd) (string, error) {
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w: %s", filepath.Base(cmd.Path), err, bytes.TrimSpace(stderr.Bytes()))
+	}
+	return string(bytes.TrimSpace(out)), err
+}
+
+// WriteFile replaces a file atomically and durably. The content is never readable with a wider mode.
+func WriteFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
+	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".pgproxy-new")
+	_ = os.Remove(temporary) // An interrupted run may have left it. If it remains, OpenFile fails.
+	f, err := os.OpenFile(temporary, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err = errors.Join(err, f.Chown(owner.UID, owner.GID), f.Chmod(mode), f.Sync(), f.Close()); err == nil {
+		err = os.Rename(temporary, path)
+	}
+	if err != nil {
+		_ = os.Remove(temporary)
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return syncDirectory(filepath.Dir(path))
+}
+
+// EditFile replaces the content of an existing file with the result of edit. It keeps the owner and mode, and
+// follows symbolic links.
+func EditFile(path string, edit func(old string) string) error {
+	path, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	old, err := os.ReadFile(path)
+	if err != nil {
+		return err
+	}
+	next := edit(string(old))
+	if next == string(old) {
+		return nil
+	}
+	stat := info.Sys().(*syscall.Stat_t)
+	return WriteFile(path, []byte(next), Owner{int(stat.Uid), int(stat.Gid)}, info.Mode().Perm())
+}
+
+func syncDirectory(path string) error {
+	d, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(d.Sync(), d.Close())
+}
+
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
+}
+
+// Systemctl runs systemctl and returns its output.
+func Systemctl(ctx context.Context, args ...string) (string, error) {
+	return execute(exec.CommandContext(ctx, "systemctl", args...))
+}
+
+// Await calls check until it returns nil. After the timeout, it returns the last error of check.
+func Await(ctx context.Context, timeout time.Duration, check func(ctx context.Context) error) error {
+	deadline := time.Now().Add(timeout)
+	for {
+		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
+		err := check(attempt)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		if time.Now().After(deadline) {
+			return fmt.Errorf("still not ready after %s: %w", timeout, err)
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}

@@ -1,0 +1,111 @@
+package setup
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
+)
+
+// A Step is one change to the host or the cluster. Do must be safe to run again, also after it was interrupted.
+type Step struct {
+	Title   string   // one line in the imperative
+	Details []string // further lines, which only the plan shows
+	Do      func(ctx context.Context) error
+}
+
+// A Plan is everything that a command is going to change.
+type Plan struct {
+	Heading string
+	Steps   []Step
+}
+
+// Add appends steps to the plan.
+func (p *Plan) Add(steps ...Step) { p.Steps = append(p.Steps, steps...) }
+
+// A Dialog shows a plan to the operator and runs it.
+type Dialog struct {
+	DryRun bool
+	Yes    bool
+	Stdin  io.Reader
+	Stdout io.Writer
+}
+
+// AddFlags defines --dry-run and --yes.
+func (d *Dialog) AddFlags(flags *pflag.FlagSet) {
+	flags.BoolVar(&d.DryRun, "dry-run", false, "show the plan and change nothing")
+	flags.BoolVarP(&d.Yes, "yes", "y", false, "do not ask for confirmation")
+}
+
+// Printf prints a message for the operator. A closed terminal must not interrupt a plan, so it ignores errors.
+func (d *Dialog) Printf(format string, args ...any) { fmt.Fprintf(d.Stdout, format, args...) }
+
+// Run shows the plan, asks for confirmation and runs the steps. It prints "[N/TOTAL] TITLE" when a step starts.
+// With DryRun, it returns nil after showing the plan.
+func (d *Dialog) Run(ctx context.Context, p Plan) error {
+	d.Printf("%s\n\n", p.Heading)
+	for i, s := range p.Steps {
+		d.Printf("%3d. %s\n", i+1, s.Title)
+		for _, line := range s.Details {
+			d.Printf("       %s\n", line)
+		}
+	}
+	d.Printf("\n")
+	if d.DryRun {
+		d.Printf("This was a dry run. Nothing was changed.\n")
+		return nil
+	}
+	if err := d.confirm(ctx); err != nil {
+		return err
+	}
+	for i, s := range p.Steps {
+		d.Printf("[%d/%d] %s\n", i+1, len(p.Steps), s.Title)
+		err := ctx.Err()
+		if err == nil {
+			err = s.Do(ctx)
+		}
+		if err != nil {
+			return fmt.Errorf("step %d: %w\nIt is safe to run the same command again", i+1, err)
+		}
+	}
+	return nil
+}
+
+func (d *Dialog) confirm(ctx context.Context) error {
+	if d.Yes {
+		return nil
+	}
+	if !isTerminal(d.Stdin) {
+		return errors.New("nothing was changed, because there is no terminal to ask for confirmation; add --yes")
+	}
+	d.Printf("Continue? [y/N] ")
+	answer := make(chan string, 1)
+	go func() { // A read from a terminal cannot be canceled. After a cancellation the process exits.
+		line, _ := bufio.NewReader(d.Stdin).ReadString('\n')
+		answer <- strings.ToLower(strings.TrimSpace(line))
+	}()
+	select {
+	case <-ctx.Done():
+	case word := <-answer:
+		if word == "y" || word == "yes" {
+			return nil
+		}
+	}
+	return errors.New("canceled; nothing was changed")
+}
+
+// isTerminal reports whether a reader or writer is a terminal.
+func isTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	if !ok {
+		return false
+	}
+	_, err := unix.IoctlGetTermios(int(f.Fd()), unix.TCGETS)
+	return err == nil
+}

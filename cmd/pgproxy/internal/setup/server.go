@@ -1,0 +1,152 @@
+package setup
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/shellquote"
+)
+
+// A Server is the PostgreSQL server on this host. Its data directory may be empty or missing.
+type Server struct {
+	DataDirectory   string
+	ConfigFile      string // postgresql.conf
+	BinDirectory    string
+	SocketDirectory string
+	Port            int
+	Version         int    // major version of the programs in BinDirectory
+	Unit            string // systemd unit of the distribution; empty if there is none
+	StartFile       string // Debian's start.conf; empty in other layouts
+	LogFile         string // Debian's server log; empty in other layouts
+	Owner           Owner
+}
+
+// Connect returns the value of agent.connect for the server.
+func (s *Server) Connect() string {
+	host := s.SocketDirectory
+	if strings.ContainsAny(host, ` '\`) {
+		host = quoteConninfo(host)
+	}
+	return fmt.Sprintf("host=%s port=%d user=%s", host, s.Port, serviceUser)
+}
+
+func quoteConninfo(value string) string {
+	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
+}
+
+// Program runs a program of BinDirectory as the user postgres, and returns its output.
+func (s *Server) Program(ctx context.Context, name string, args ...string) (string, error) {
+	return execute(s.Owner.Command(ctx, filepath.Join(s.BinDirectory, name), args...))
+}
+
+// sessionOptions override the settings of a database or role that would break a set-up session, let the owner of a
+// database run code in it, or write its statements to the server log.
+const sessionOptions = "-c search_path=pg_catalog,pg_temp -c default_transaction_read_only=off -c role=none " +
+	"-c statement_timeout=0 -c lock_timeout=30s -c synchronous_commit=local -c log_statement=none " +
+	"-c log_min_duration_statement=-1 -c log_min_duration_sample=-1 -c log_transaction_sample_rate=0 " +
+	"-c log_min_error_statement=panic"
+
+// SQL runs a script as the superuser postgres and returns the rows, with "|" between the columns. It stops at
+// the first error. It uses psql, because peer authentication requires a process of the user postgres.
+func (s *Server) SQL(ctx context.Context, database, script string) (string, error) {
+	cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "psql"), "-XAtqw", "-v", "ON_ERROR_STOP=1", "-v", "VERBOSITY=terse",
+		"-d", s.Connect()+" connect_timeout=10 client_encoding=UTF8 dbname="+quoteConninfo(database))
+	cmd.Env = append(cmd.Env, "PGOPTIONS="+sessionOptions)
+	cmd.Stdin = strings.NewReader(script)
+	return execute(cmd)
+}
+
+// Query runs a query that returns one JSON value, and decodes that value into result.
+func (s *Server) Query(ctx context.Context, database, query string, result any) error {
+	out, err := s.SQL(ctx, database, query)
+	if err != nil || out == "" {
+		return err
+	}
+	return json.Unmarshal([]byte(out), result)
+}
+
+// Setting returns the value of a setting in the configuration files. The server need not be running.
+func (s *Server) Setting(ctx context.Context, name string) (string, error) {
+	return s.Program(ctx, "postgres", "-C", name, "-D", s.DataDirectory, "-c", "config_file="+s.ConfigFile)
+}
+
+// Running reports whether any process of the server exists. Without CAP_SYS_PTRACE, root cannot see the working
+// directories of those processes, so it also asks pg_ctl.
+func (s *Server) Running(ctx context.Context) bool {
+	if pids, _ := pgproc.In(s.DataDirectory); len(pids) > 0 {
+		return true
+	}
+	_, err := s.Program(ctx, "pg_ctl", "status", "-D", s.DataDirectory)
+	return err == nil
+}
+
+// Stop shuts the server down if it is running.
+func (s *Server) Stop(ctx context.Context) error {
+	if s.Unit != "" {
+		if _, err := Systemctl(ctx, "stop", s.Unit); err != nil {
+			return err
+		}
+	}
+	if !s.Running(ctx) {
+		return nil
+	}
+	_, err := s.Program(ctx, "pg_ctl", "stop", "-D", s.DataDirectory, "-m", "fast", "-t", "3600")
+	return err
+}
+
+// Start starts the server if it is not running, and waits until it accepts connections.
+func (s *Server) Start(ctx context.Context) (err error) {
+	switch {
+	case s.Unit != "" && !s.Running(ctx):
+		_, err = Systemctl(ctx, "restart", s.Unit) // The unit can be active although its server has stopped.
+	case !s.Running(ctx):
+		_, err = s.Program(ctx, "pg_ctl", "start", "-D", s.DataDirectory, "-W", "-o", "-c config_file="+shellquote.Word(s.ConfigFile),
+			"-l", filepath.Join(s.DataDirectory, "startup.log"))
+	}
+	if err != nil {
+		return err
+	}
+	return Await(ctx, serviceTimeout, func(ctx context.Context) error {
+		_, err := s.SQL(ctx, "postgres", "SELECT 1")
+		return err
+	})
+}
+
+var autoStart = regexp.MustCompile(`(?m)^[ \t]*auto\b`)
+
+// DisableAtBoot returns the step that keeps the operating system from starting the server. A former primary
+// would otherwise accept writes until pgproxy stops it.
+func (s *Server) DisableAtBoot() Step {
+	step := Step{Title: "Let pgproxy, not the operating system, start PostgreSQL at boot"}
+	switch {
+	case s.StartFile != "":
+		step.Details = []string{"set " + s.StartFile + " to manual"}
+	case s.Unit != "":
+		step.Details = []string{"systemctl disable " + s.Unit}
+	default:
+		step.Details = []string{"no known systemd unit starts this server; if one of yours does, disable it yourself"}
+	}
+	step.Do = func(ctx context.Context) (err error) {
+		if s.StartFile != "" {
+			err = s.setManualStart()
+		}
+		if err == nil && s.Unit != "" {
+			_, err = Systemctl(ctx, "disable", s.Unit) // It also makes systemd read start.conf again.
+		}
+		return err
+	}
+	return step
+}
+
+func (s *Server) setManualStart() error {
+	if _, err := os.Stat(s.StartFile); os.IsNotExist(err) { // Debian treats a missing file as auto.
+		return WriteFile(s.StartFile, []byte("manual\n"), s.Owner, 0o644)
+	}
+	return EditFile(s.StartFile, func(old string) string { return autoStart.ReplaceAllString(old, "manual") })
+}

@@ -1,0 +1,168 @@
+package setup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/pflag"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+)
+
+// ServerFlags choose the local server, or describe one that is not in a known layout.
+type ServerFlags struct {
+	DataDirectory string
+	ConfigFile    string
+	BinDirectory  string
+}
+
+// AddFlags defines the flags.
+func (f *ServerFlags) AddFlags(flags *pflag.FlagSet) {
+	flags.StringVar(&f.DataDirectory, "data-directory", "", "PostgreSQL's data directory; needed if this host has several, or one in an unusual place")
+	flags.StringVar(&f.ConfigFile, "postgresql-conf", "", "path of postgresql.conf, if it is neither in Debian's place nor in the data directory")
+	flags.StringVar(&f.BinDirectory, "bin-directory", "", "directory of PostgreSQL's programs, if they are not from a Debian, PGDG or Red Hat package")
+}
+
+// FindServer returns the server on this host. It does not need a running server or an initialized data directory.
+func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
+	s, err := f.choose("/")
+	if err != nil {
+		return nil, err
+	}
+	if s.Owner, err = ServiceOwner(ctx); err != nil {
+		return nil, err
+	}
+	version, err := s.Program(ctx, "postgres", "--version")
+	if err != nil {
+		return nil, fmt.Errorf("run the programs in %s: %w; check --bin-directory", s.BinDirectory, err)
+	}
+	if _, err := fmt.Sscanf(version, "postgres (PostgreSQL) %d", &s.Version); err != nil || s.Version < 13 {
+		return nil, fmt.Errorf("%s has %q, but pgproxy needs PostgreSQL 13 or later", s.BinDirectory, version)
+	}
+	s.findSocket(ctx)
+	return s, nil
+}
+
+// findSocket sets the port and the socket directory. A running server has them in postmaster.pid. Without a data
+// directory, postgres -C fails and only postgresql.conf itself can be read.
+func (s *Server) findSocket(ctx context.Context) {
+	var port, directories string
+	if lines := strings.Split(readText(filepath.Join(s.DataDirectory, "postmaster.pid")), "\n"); len(lines) > 4 && s.Running(ctx) {
+		port, directories = lines[3], lines[4]
+	} else if value, err := s.Setting(ctx, "port"); err == nil {
+		port = value
+		directories, _ = s.Setting(ctx, "unix_socket_directories") // The default below applies.
+	} else {
+		port, directories = settingIn(s.ConfigFile, "port"), settingIn(s.ConfigFile, "unix_socket_directories")
+	}
+	first, _, _ := strings.Cut(directories, ",")
+	number, _ := strconv.Atoi(strings.TrimSpace(port))
+	s.Port, s.SocketDirectory = cmp.Or(number, 5432), cmp.Or(strings.TrimSpace(first), "/var/run/postgresql")
+}
+
+// choose returns the one server below root that matches the flags.
+func (f ServerFlags) choose(root string) (*Server, error) {
+	for _, path := range []string{f.DataDirectory, f.ConfigFile, f.BinDirectory} {
+		if path != "" && !filepath.IsAbs(path) {
+			return nil, fmt.Errorf("%s is not an absolute path", path)
+		}
+	}
+	found := slices.Concat(debianServers(root), rpmServers(root))
+	if f.DataDirectory != "" {
+		wanted := filepath.Clean(f.DataDirectory)
+		found = slices.DeleteFunc(found, func(s *Server) bool { return s.DataDirectory != wanted && !pgproc.SameFile(s.DataDirectory, wanted) })
+		if len(found) == 0 {
+			found = []*Server{{DataDirectory: wanted, ConfigFile: filepath.Join(wanted, "postgresql.conf"), BinDirectory: programsFor(root, wanted)}}
+		}
+	}
+	// Every rpm package has a data directory, also one that was never used.
+	if used := slices.DeleteFunc(slices.Clone(found), func(s *Server) bool { return !exists(s.ConfigFile) }); len(used) > 0 {
+		found = used
+	}
+	switch {
+	case len(found) == 0:
+		return nil, errors.New("no PostgreSQL server was found on this host; install PostgreSQL, or use --data-directory")
+	case len(found) > 1:
+		var choices []string
+		for _, s := range found {
+			choices = append(choices, "\n  --data-directory "+s.DataDirectory)
+		}
+		return nil, fmt.Errorf("this host has several PostgreSQL clusters; choose one with:%s", strings.Join(choices, ""))
+	}
+	s := found[0]
+	s.ConfigFile, s.BinDirectory = cmp.Or(f.ConfigFile, s.ConfigFile), cmp.Or(f.BinDirectory, s.BinDirectory)
+	if s.BinDirectory == "" {
+		return nil, fmt.Errorf("the PostgreSQL programs for %s were not found; check --data-directory, or use --bin-directory", s.DataDirectory)
+	}
+	return s, nil
+}
+
+// debianServers returns the clusters that pg_createcluster has made. PGDG's deb packages use it too.
+func debianServers(root string) (all []*Server) {
+	for _, file := range glob(root, "etc/postgresql/*/*/postgresql.conf") {
+		directory := filepath.Dir(file)
+		version, name := filepath.Base(filepath.Dir(directory)), filepath.Base(directory)
+		all = append(all, &Server{
+			DataDirectory: filepath.Clean(cmp.Or(settingIn(file, "data_directory"), filepath.Join(root, "var/lib/postgresql", version, name))),
+			ConfigFile:    file,
+			BinDirectory:  filepath.Join(root, "usr/lib/postgresql", version, "bin"),
+			Unit:          "postgresql@" + version + "-" + name + ".service",
+			StartFile:     filepath.Join(directory, "start.conf"),
+			LogFile:       filepath.Join(root, "var/log/postgresql", "postgresql-"+version+"-"+name+".log"),
+		})
+	}
+	return all
+}
+
+// rpmServers returns the default data directories of PGDG's and Red Hat's rpm packages.
+func rpmServers(root string) (all []*Server) {
+	add := func(data, programs, unit string) {
+		if data = filepath.Join(root, data); exists(filepath.Join(programs, "postgres")) && exists(filepath.Dir(data)) {
+			all = append(all, &Server{DataDirectory: data, ConfigFile: filepath.Join(data, "postgresql.conf"), BinDirectory: programs, Unit: unit})
+		}
+	}
+	for _, programs := range glob(root, "usr/pgsql-*/bin") {
+		version := strings.TrimPrefix(filepath.Base(filepath.Dir(programs)), "pgsql-")
+		add("var/lib/pgsql/"+version+"/data", programs, "postgresql-"+version+".service")
+	}
+	add("var/lib/pgsql/data", filepath.Join(root, "usr/bin"), "postgresql.service")
+	return all
+}
+
+// programsFor returns the packaged programs for a data directory, or "" if there is not exactly one choice.
+func programsFor(root, dataDirectory string) string {
+	version := cmp.Or(strings.TrimSpace(readText(filepath.Join(dataDirectory, "PG_VERSION"))), "*")
+	found := slices.Concat(glob(root, "usr/lib/postgresql/"+version+"/bin/postgres"), glob(root, "usr/pgsql-"+version+"/bin/postgres"))
+	if len(found) != 1 {
+		return ""
+	}
+	return filepath.Dir(found[0])
+}
+
+// settingIn returns the last value of a setting in one configuration file, or "". It ignores included files.
+func settingIn(file, name string) (value string) {
+	line := regexp.MustCompile(`(?m)^[ \t]*` + name + `[ \t=]+(?:'([^'\n]*)'|([^\s#]+))`)
+	for _, m := range line.FindAllStringSubmatch(readText(file), -1) {
+		value = m[1] + m[2]
+	}
+	return value
+}
+
+// readText returns the content of a file, or "" if it cannot be read.
+func readText(path string) string {
+	data, _ := os.ReadFile(path)
+	return string(data)
+}
+
+func glob(root, pattern string) []string {
+	paths, _ := filepath.Glob(filepath.Join(root, pattern)) // A malformed pattern matches nothing.
+	return paths
+}

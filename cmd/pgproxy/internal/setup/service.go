@@ -1,0 +1,34 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// serviceTimeout limits the wait for a service that has just been started.
+const serviceTimeout = 90 * time.Second
+
+// LocalMember returns a client for the member on this host. The caller closes it.
+func LocalMember() (*pcp.Client, error) { return pcp.NewClient(pcp.Target{Socket: OperatorSocket}) }
+
+// StartService returns the step that enables and starts pgproxy.service, and waits until ready returns nil.
+func StartService(ready func(ctx context.Context, local *pcp.Client) error) Step {
+	return Step{Title: "Start the service pgproxy, now and at every boot", Do: func(ctx context.Context) error {
+		// The unit has no start timeout, so systemctl itself could wait forever.
+		if _, err := Systemctl(ctx, "enable", "--now", "--no-block", "pgproxy.service"); err != nil {
+			return err
+		}
+		local, err := LocalMember()
+		if err != nil {
+			return err
+		}
+		defer local.Close()
+		if err := Await(ctx, serviceTimeout, func(ctx context.Context) error { return ready(ctx, local) }); err != nil {
+			return fmt.Errorf("pgproxy is %w; see journalctl -u pgproxy", err)
+		}
+		return nil
+	}}
+}
