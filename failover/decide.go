@@ -31,6 +31,8 @@ type Input struct {
 	// Config is the fingerprint of the leader's configuration file. It is compared with each member's
 	// Report.Config.
 	Config string
+	// HostsEpoch is the State.HostsEpoch that Backends is based on.
+	HostsEpoch uint64
 
 	Mode      Mode
 	Retries   int           // health.retries
@@ -260,7 +262,12 @@ func (p *pass) managed() bool {
 // member thus takes effect with the last member, and a single outdated file does no harm. A change waits for
 // the end of a failover or switchover. A new cluster starts with the leader's configuration.
 func (p *pass) adoptConfiguration() {
-	if p.in.Backends == nil || p.state.Operation != nil {
+	if p.in.Backends == nil || p.state.Operation != nil || p.in.HostsEpoch != p.state.HostsEpoch {
+		return
+	}
+	// A failover may have promoted the server of a host that was being removed.
+	if b := p.state.Backend(p.state.LastPrimary()); b != nil && p.state.Host(b.Agent).Removed &&
+		!slices.ContainsFunc(p.in.Backends, func(s cluster.Spec) bool { return s.Name == b.Name }) {
 		return
 	}
 	first := len(p.state.Backends) == 0

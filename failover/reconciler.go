@@ -51,7 +51,9 @@ type Watchdog interface {
 // Settings holds the values that the Reconciler needs from other sections of the configuration.
 type Settings struct {
 	Self     string         // name of this member
-	Backends []cluster.Spec // backends in the configuration file
+	Backends []cluster.Spec // backends in the configuration file, and those that other hosts have published
+	// HostsEpoch is the State.HostsEpoch that Backends is based on.
+	HostsEpoch uint64
 	// Config is the fingerprint of this member's configuration file, as sent in Report.Config.
 	Config            string
 	Retries           int           // health.retries
@@ -217,7 +219,7 @@ func (r *Reconciler) input(since time.Time) Input {
 	in := Input{
 		Now: now, Since: since, Known: r.known, Self: settings.Self,
 		State: r.last, Reports: reports, Voters: r.watchdog.Voters(),
-		Backends: settings.Backends, Config: settings.Config, Rule: cfg.Rule(),
+		Backends: settings.Backends, HostsEpoch: settings.HostsEpoch, Config: settings.Config, Rule: cfg.Rule(),
 		Mode: cfg.Mode, Retries: settings.Retries, Interval: settings.Interval, Timeout: settings.Timeout, Lease: settings.Lease,
 		StartWait: cfg.StartWait, RestartWait: cfg.RestartWait, PromoteWait: cfg.PromoteWait,
 		StopWait: cfg.StopWait, DiskWait: cfg.DiskWait, HungAfter: cfg.HungAfter, Drain: settings.Drain,
@@ -280,7 +282,7 @@ func logLevel(c cluster.Command) slog.Level {
 	case cluster.KindUnknown, cluster.KindConfigure, cluster.KindSetRole, cluster.KindAdoptPrimary,
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
-		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict:
+		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost:
 	case cluster.KindOutage:
 		if !c.Off {
 			return slog.LevelError

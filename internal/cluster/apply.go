@@ -68,6 +68,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindRenameStandbys: (*edit).renameStandbys,
 	KindTakeover:       (*edit).takeOver,
 	KindResumeStrict:   (*edit).resumeStrict,
+	KindHost:           (*edit).setHost,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.

@@ -86,6 +86,7 @@ const (
 	// stored in the Raft log.
 	KindTakeover
 	KindResumeStrict // ends the suspension of strict replication
+	KindHost         // records Host; Renew allows that for a host that was removed
 )
 
 var kindNames = []string{
@@ -123,6 +124,7 @@ var kindNames = []string{
 	KindImpostor:       "impostor",
 	KindTakeover:       "takeover",
 	KindResumeStrict:   "resume strict",
+	KindHost:           "host",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -190,6 +192,7 @@ type Command struct {
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
 	Override bool      `json:"override,omitempty"`
 	Takeover *Takeover `json:"takeover,omitempty"` // used by KindTakeover
+	Host     *Host     `json:"host,omitempty"`     // used by KindHost
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -322,6 +325,10 @@ func (c Command) String() string {
 	case KindImpostor:
 		if c.Token != "" {
 			b.WriteString(", which gets a new name")
+		}
+	case KindHost:
+		if c.Host != nil {
+			fmt.Fprintf(&b, " %s", c.Host.Name)
 		}
 	case KindFault:
 		fmt.Fprintf(&b, " of %s", c.Member)

@@ -77,6 +77,8 @@ const (
 	EventStandbyNames    // the standbys' application_names change; requires FourthRelease
 	EventRebuildCanceled // the backend is no longer marked for a rebuild; requires FourthRelease
 	EventTakeover        // a member continues without the members in Detail; requires FourthRelease
+	EventHostPublished   // a member has published its addresses and backends; requires FourthRelease
+	EventHostRemoved     // an operator has removed a member; requires FourthRelease
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -130,6 +132,8 @@ var eventForms = []struct{ name, text string }{
 	EventDiskCurrent:      {"disk_current", "its DRBD disk is up to date"},
 	EventStandbyNames:     {"standby_names", "application names: %s"},
 	EventRebuildCanceled:  {"rebuild_canceled", "is no longer marked for a rebuild"},
+	EventHostPublished:    {"host_published", "published its addresses and backends"},
+	EventHostRemoved:      {"host_removed", "removed from the members"},
 }
 
 var eventNames = func() (words []string) {

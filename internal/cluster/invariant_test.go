@@ -257,6 +257,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Takeover = &Takeover{
 			Member: members[0], Off: members[1:], Manual: rapid.Bool().Draw(t, "manual"), LossAccepted: rapid.Bool().Draw(t, "loss accepted"),
 		}
+	case KindHost:
+		c.Host = &Host{Name: c.Backend, Removed: rapid.Bool().Draw(t, "removed")}
 	case KindResumeStrict:
 	case KindRenameStandbys, KindImpostor:
 		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")

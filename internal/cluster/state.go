@@ -98,6 +98,9 @@ type State struct {
 	// StrictSuspended is the time since which a takeover has allowed commits without a standby, although
 	// failover.synchronous is strict.
 	StrictSuspended time.Time `json:"strict_suspended,omitzero"`
+	// Hosts holds what the members have published from their files, the most recently changed entry first.
+	Hosts      []Host `json:"hosts,omitempty"`
+	HostsEpoch uint64 `json:"hosts_epoch,omitempty"` // epoch of the last change of Hosts
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

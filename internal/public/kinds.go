@@ -152,6 +152,8 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventLossAccepted:     {reason: Text},
 	cluster.EventDiskBehind:       {reason: Text},
 	cluster.EventRebuildCanceled:  {nil, Text},
+	cluster.EventHostPublished:    {reason: Text},
+	cluster.EventHostRemoved:      {reason: Text},
 	cluster.EventTakeover:         {listOf(pattern("NAME")), Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
