@@ -15,8 +15,8 @@ import (
 // restarts lists the keys and sections whose changes take effect only after a restart. A reload applies all
 // others.
 var restarts = []string{
-	"name", "data_dir", "listen.address", "listen.read_only", "listen.unix_socket_dir", "listen.driver", "listen.loops", "failover.mode",
-	"agent", "watchdog", "vip", "pcp", "metrics", "log.format",
+	"name", "data_dir", "listen.address", "listen.unix_socket_dir", "listen.driver", "listen.loops", "failover.mode",
+	"agent", "watchdog", "pcp", "metrics", "log.format",
 }
 
 // memberAddress matches the keys of the watchdog section that a reload applies nevertheless.

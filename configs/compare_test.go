@@ -18,7 +18,7 @@ import (
 var atOnce = strings.Fields(`
 	listen.max_clients listen.tls.cert_file listen.tls.key_file listen.tls.client_ca_file listen.tls.mode
 	listen.startup.timeout listen.startup.max_half_open listen.keepalive.idle listen.keepalive.interval
-	listen.keepalive.count listen.drain listen.on_failover listen.read_only_fallback listen.proxy_protocol
+	listen.keepalive.count listen.drain listen.on_failover listen.read_only listen.read_only_fallback listen.proxy_protocol
 	auth.hba_file auth.ident_file auth.query auth.cache auth.password_file auth.stats_users auth.user_file auth.user_file_only
 	backends[].name backends[].address backends[].weight backends[].agent backends[].max_connections backends[].storage
 	backends[].hosts[].agent backends[].hosts[].address backends[].replication_address backends[].hosts[].replication_address
@@ -40,6 +40,7 @@ var atOnce = strings.Fields(`
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
 	clusters[].max_clients unrouted
 	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
+	vip[].address vip[].interface vip[].mode vip[].role vip[].fallback vip[].check vip[].up vip[].down
 	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
 	watchdog.members[].address watchdog.members[].other_addresses
 	log.level log.connections`)
@@ -106,7 +107,7 @@ func TestCompare(t *testing.T) {
 		},
 		{[]string{"  level: info", "  level: debug", "  format: text", "  format: json"}, "log.format log.level", "log.format"},
 		{[]string{"  read_functions: []", "  read_functions: [a, b]"}, "balance.read_functions", ""},
-		{[]string{"interface: eth0", "interface: eth1"}, "vip[0].interface", "vip[0].interface"},
+		{[]string{"interface: eth0", "interface: eth1"}, "vip[0].interface", ""},
 		{[]string{"lease: 1s", "lease: 2s"}, "watchdog.lease", "watchdog.lease"},
 		{[]string{"10.77.0.13:9000", "10.77.0.23:9000"}, "watchdog.members[2].address", ""},
 		{[]string{"10.79.0.11:9000", "10.79.0.21:9000", "lease: 1s", "lease: 2s"}, "watchdog.lease watchdog.members[0].other_addresses", "watchdog.lease"},
@@ -157,10 +158,10 @@ func TestCompareSections(t *testing.T) {
 	old, next := written(t), written(t)
 	next.Watchdog, next.VIP = nil, nil
 	changed, restart := compare(old, next)
-	if want := []string{"vip", "watchdog"}; !slices.Equal(changed, want) || !slices.Equal(restart, want) {
+	if want := []string{"vip", "watchdog"}; !slices.Equal(changed, want) || !slices.Equal(restart, want[1:]) {
 		t.Errorf("changed %q, restart %q", changed, restart)
 	}
-	if in := AfterReload(old, next); in.Watchdog != old.Watchdog || len(in.VIP) != len(old.VIP) {
+	if in := AfterReload(old, next); in.Watchdog != old.Watchdog || len(in.VIP) != 0 {
 		t.Errorf("in force: %+v, %+v", in.Watchdog, in.VIP)
 	}
 }

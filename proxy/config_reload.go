@@ -1,6 +1,9 @@
 package proxy
 
 import (
+	"context"
+	"fmt"
+
 	"github.com/pgproxy/pgproxy/proxy/admission"
 )
 
@@ -10,7 +13,7 @@ import (
 //
 // New clients are authenticated by the new rules. Existing sessions stay logged in, and get the new limits,
 // weights and routing immediately. They keep their pool mode, and end if their route leads
-// elsewhere. The listening addresses must not change. Only one goroutine
+// elsewhere. The listening addresses are ignored; see SetReadOnlyPort. Only one goroutine
 // at a time may prepare and apply a configuration.
 func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), err error) {
 	useCluster, err := s.Upstream.PrepareReload(cfg, monitorPassword)
@@ -30,6 +33,15 @@ func (s *Server) PrepareReload(cfg Config, monitorPassword string) (use func(), 
 		s.useRoutes(routes)
 		s.admitter.Use(admitting)
 	}, nil
+}
+
+// SetReadOnlyPort applies a new value of listen.read_only. Existing sessions continue and stay read-only. If
+// it returns an error, nothing has changed.
+func (s *Server) SetReadOnlyPort(ctx context.Context, address string) error {
+	if err := s.admitter.SetReadOnlyPort(ctx, address); err != nil {
+		return fmt.Errorf("listen.read_only: %w", err)
+	}
+	return nil
 }
 
 // PrepareReload is like Server.PrepareReload, but covers only the settings of this cluster.

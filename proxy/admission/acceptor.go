@@ -59,7 +59,7 @@ type Acceptor struct {
 }
 
 // newAcceptor hands a listener over to an event loop. The original net.Listener is closed.
-func (a *Admitter) newAcceptor(from listener, accepting, serving context.Context) (*Acceptor, error) {
+func (a *Admitter) newAcceptor(from *listener, accepting, serving context.Context) (*Acceptor, error) {
 	acceptor := &Acceptor{admitter: a, readOnly: from.readOnly, accepting: accepting, serving: serving}
 	if u, ok := from.Listener.(*net.UnixListener); ok {
 		acceptor.path = u.Addr().String()

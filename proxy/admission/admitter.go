@@ -81,18 +81,25 @@ type Admitter struct {
 	halfOpen *halfopen.Limiter
 	starting sync.WaitGroup // tracks each client from accept until it is rejected or its session has begun
 
-	listeners []listener
-	acceptors []*Acceptor
+	// mu serializes the opening and closing of listeners. The event loops never take it.
+	mu struct {
+		sync.Mutex
+		listeners []*listener             // in the order of listen
+		open      bool                    // true between Listen and Stop
+		readOnly  string                  // address of the port for read-only sessions, or ""
+		accept    func([]*listener) error // starts accepting on listeners; nil before Accept
+	}
 }
 
 // New creates an Admitter. It does not open any listeners.
 func New(r *Rules, deps Deps) *Admitter {
 	a := &Admitter{deps: deps, halfOpen: halfopen.New(r.Startup.halfOpen())}
 	a.rules.Store(r)
+	a.mu.readOnly = r.ReadOnly
 	return a
 }
 
-// Use applies new rules to future clients. The listening addresses must not change.
+// Use applies new rules to future clients. It ignores the listening addresses; see SetReadOnlyPort.
 func (a *Admitter) Use(r *Rules) {
 	a.rules.Store(r)
 	a.halfOpen.Resize(r.Startup.halfOpen())
@@ -107,17 +114,28 @@ func (a *Admitter) Leave(addr netip.Addr, why error) { a.halfOpen.Depart(addr, w
 
 // Listen opens the listeners. No client is accepted until Accept is called.
 func (a *Admitter) Listen(ctx context.Context) (err error) {
-	a.listeners, err = listen(ctx, &a.rules.Load().Config)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	cfg := a.rules.Load().Config
+	cfg.ReadOnly = a.mu.readOnly
+	a.mu.listeners, err = listen(ctx, &cfg)
+	a.mu.open = err == nil
 	return err
 }
 
 // Addr returns the address of the first listener, which is a TCP listener if there is one.
-func (a *Admitter) Addr() net.Addr { return a.listeners[0].Addr() }
+func (a *Admitter) Addr() net.Addr {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return a.mu.listeners[0].Addr()
+}
 
 // ReadOnlyAddr returns the address of the first listener for read-only sessions, or nil if there is none.
 func (a *Admitter) ReadOnlyAddr() net.Addr {
-	if i := slices.IndexFunc(a.listeners, func(l listener) bool { return l.readOnly }); i >= 0 {
-		return a.listeners[i].Addr()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if i := slices.IndexFunc(a.mu.listeners, func(l *listener) bool { return l.readOnly }); i >= 0 {
+		return a.mu.listeners[i].Addr()
 	}
 	return nil
 }
@@ -127,24 +145,25 @@ func (a *Admitter) ReadOnlyAddr() net.Addr {
 // Canceling the context accepting rejects the clients that are still waiting for room under the limit on
 // unauthenticated connections. Canceling the context serving stops the work for all other clients.
 func (a *Admitter) Accept(accepting, serving context.Context) error {
-	for _, l := range a.listeners {
-		acceptor, err := a.newAcceptor(l, accepting, serving)
-		if err != nil {
-			return fmt.Errorf("accept clients: %w", err)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.mu.accept = func(listeners []*listener) (err error) {
+		for _, l := range listeners {
+			if l.acceptor, err = a.newAcceptor(l, accepting, serving); err != nil {
+				return fmt.Errorf("accept clients: %w", err)
+			}
 		}
-		a.acceptors = append(a.acceptors, acceptor)
+		return nil
 	}
-	return nil
+	return a.mu.accept(a.mu.listeners)
 }
 
 // Stop closes the listeners and disconnects all unauthenticated clients with the error why.
 func (a *Admitter) Stop(why error) {
-	for _, l := range a.listeners {
-		_ = l.Close()
-	}
-	for _, acceptor := range a.acceptors {
-		acceptor.stop()
-	}
+	a.mu.Lock()
+	closeAll(a.mu.listeners)
+	a.mu.open = false
+	a.mu.Unlock()
 	a.halfOpen.Clear(why)
 }
 

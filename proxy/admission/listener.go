@@ -18,28 +18,36 @@ const defaultPort = 9999
 // listener is a socket on which clients are accepted.
 type listener struct {
 	net.Listener
-	readOnly bool // true if this listener's sessions are read-only
+	readOnly bool      // true if this listener's sessions are read-only
+	acceptor *Acceptor // nil until clients are accepted
 }
 
-// listen opens all configured listeners. Those for listen.address come first in the result.
-func listen(ctx context.Context, cfg *Config) (listeners []listener, err error) {
+func closeAll(listeners []*listener) {
+	for _, l := range listeners {
+		_ = l.Close()
+		if l.acceptor != nil {
+			l.acceptor.stop()
+		}
+	}
+}
+
+// portOf returns the port of a host:port address.
+func portOf(address string) string {
+	_, port, _ := net.SplitHostPort(address) // the address was validated with the configuration
+	return port
+}
+
+// listen opens all configured listeners. Those for listen.address come first in the result, and those for
+// read-only sessions last.
+func listen(ctx context.Context, cfg *Config) (listeners []*listener, err error) {
 	defer func() {
 		if err != nil {
-			for _, l := range listeners {
-				_ = l.Close()
-			}
+			closeAll(listeners)
 		}
 	}()
 	port := defaultPort
-	tcp := func(address string, readOnly bool) (port int, err error) {
-		opened, port, err := listenTCP(ctx, address, cfg.Keepalive)
-		for _, l := range opened {
-			listeners = append(listeners, listener{l, readOnly})
-		}
-		return port, err
-	}
 	if cfg.Address != "" {
-		if port, err = tcp(cfg.Address, false); err != nil {
+		if listeners, port, err = listenTCP(ctx, cfg.Address, cfg.Keepalive, false); err != nil {
 			return listeners, err
 		}
 	}
@@ -49,22 +57,21 @@ func listen(ctx context.Context, cfg *Config) (listeners []listener, err error) 
 		if err != nil {
 			return listeners, err
 		}
-		listeners = append(listeners, listener{Listener: l})
+		listeners = append(listeners, &listener{Listener: l})
 	}
 	if len(listeners) == 0 {
 		return nil, errors.New("listen: neither listen.address nor listen.unix_socket_dir is given")
 	}
 	if cfg.ReadOnly != "" {
-		if _, err = tcp(cfg.ReadOnly, true); err != nil {
-			return listeners, err
-		}
+		opened, _, err := listenTCP(ctx, cfg.ReadOnly, cfg.Keepalive, true)
+		return append(listeners, opened...), err
 	}
 	return listeners, nil
 }
 
 // listenTCP listens on every IP address that the host part of address resolves to. If the port is 0, all
 // listeners use the port that the kernel assigns to the first one.
-func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (listeners []net.Listener, port int, err error) {
+func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig, readOnly bool) (listeners []*listener, port int, err error) {
 	host, service, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, 0, fmt.Errorf("listen on %q: %w", address, err)
@@ -94,7 +101,7 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig) (
 		if err != nil {
 			return listeners, 0, err
 		}
-		listeners = append(listeners, l)
+		listeners = append(listeners, &listener{Listener: l, readOnly: readOnly})
 		port = l.Addr().(*net.TCPAddr).Port
 		service = strconv.Itoa(port)
 	}

@@ -112,6 +112,7 @@ func TestRunningInstallation(t *testing.T) {
 	}
 	run("what is wrong", testProblems)
 	run("reload of three members", testReload)
+	run("reload of addresses", testReloadOfAddresses)
 	run("stop of the holder", testStopOfTheHolder)
 	run("status page", func(ctx context.Context, t *testing.T, in *installation.Installation) { testPage(ctx, t, in, token) })
 }

@@ -44,6 +44,7 @@
 // Goroutines:
 //
 //	name             responsible for            driven by                    ends when
+//	Group.Run        one Holder per address     reloads                      its ctx ends
 //	watchInterfaces  the interfaces' state      netlink, or each minute      Run's ctx ends
 //	keeper.run       holding one address        Changed, interfaces, timers  Run's ctx ends
 //	guard.run        claims to one address      the network                  Run's ctx ends

@@ -39,6 +39,18 @@ func (h *Holder) gateways() []gateway {
 	return all
 }
 
+// assumeGateways makes all gateways count as reachable until their probes fail. It must be called before Run.
+func (h *Holder) assumeGateways() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, gw := range h.gateways() {
+		h.mu.reachableGateways[gw] = true
+	}
+	for i := range h.mu.links {
+		h.mu.links[i].Gateway = true
+	}
+}
+
 // gatewayProber tracks whether one gateway is reachable. It uses ARP or neighbor discovery instead of ICMP
 // echo, because that needs no additional privilege and works with gateways that drop pings.
 type gatewayProber struct {
@@ -56,6 +68,11 @@ type gatewayProber struct {
 // probeGateway probes a gateway every second until ctx ends.
 func (h *Holder) probeGateway(ctx context.Context, k kernel, gw gateway) {
 	a := &gatewayProber{holder: h, kernel: k, gw: gw, misses: maxMisses, failures: failureLog{log: h.log.With("gateway", gw.addr)}}
+	h.mu.Lock()
+	if h.mu.reachableGateways[gw] { // see assumeGateways
+		a.misses = 0
+	}
+	h.mu.Unlock()
 	defer func() { a.socket.close() }()
 	ticker := time.NewTicker(gatewayProbeEvery)
 	defer ticker.Stop()
@@ -127,7 +144,7 @@ func (a *gatewayProber) resolve(ctx context.Context, p iface) (net.HardwareAddr,
 	if a.misses > 0 {
 		to = nil
 	}
-	if err := a.socket.sendRequest(a.kernel.sourceAddr(p.index, a.gw.addr, a.holder.kernelAddrs), to); err != nil {
+	if err := a.socket.sendRequest(a.kernel.sourceAddr(p.index, a.gw.addr, a.holder.virtualAddrs()), to); err != nil {
 		return nil, err
 	}
 	return a.socket.readClaim(ctx, time.Now().Add(gatewayProbeTimeout))

@@ -122,7 +122,7 @@ func (k *keeper) run(ctx context.Context) {
 		case <-timer.C:
 		}
 	}
-	k.notifyAndRelease("pgproxy stops")
+	k.notifyAndRelease("pgproxy stops, or a reload has changed or removed the address")
 }
 
 // step acquires, renews or releases the address as needed, and returns when it should be called again.

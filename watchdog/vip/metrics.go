@@ -29,8 +29,19 @@ func newMetrics(reg prometheus.Registerer, all []Config) (*metrics, error) {
 		return nil, fmt.Errorf("register metrics of vip: %w", err)
 	}
 	for i := range all {
-		m.held.WithLabelValues(all[i].Address).Set(0)
-		m.conflicts.WithLabelValues(all[i].Address)
+		m.add(all[i].Address)
 	}
 	return m, nil
+}
+
+// add creates the series of an address.
+func (m *metrics) add(address string) {
+	m.held.WithLabelValues(address)
+	m.conflicts.WithLabelValues(address)
+}
+
+// remove deletes the series of an address.
+func (m *metrics) remove(address string) {
+	m.held.DeleteLabelValues(address)
+	m.conflicts.DeleteLabelValues(address)
 }

@@ -42,14 +42,16 @@ type Deps struct {
 	Registerer prometheus.Registerer
 }
 
-// Holder manages the virtual IPs of this member.
+// Holder manages a fixed list of virtual IPs.
 type Holder struct {
 	cfgs        []Config
 	kernelAddrs []netip.Addr // addresses in cfgs, except those in hooks mode
-	deps        Deps
-	log         *slog.Logger
-	metrics     *metrics
-	ifaces      *ifaces
+	// virtualAddrs returns the virtual IPs that may be on this host, including those of other Holders.
+	virtualAddrs func() []netip.Addr
+	deps         Deps
+	log          *slog.Logger
+	metrics      *metrics
+	ifaces       *ifaces
 
 	mu struct {
 		sync.Mutex
@@ -57,7 +59,7 @@ type Holder struct {
 		reachableGateways map[gateway]bool // true for each gateway that responds
 		members           map[string]bool  // all MAC addresses that Deps.Hardware has ever returned
 	}
-	linksChanged notify.Notifier
+	linksChanged *notify.Notifier
 }
 
 // New validates the configuration and returns a Holder. The Holder does nothing until Run is called.
@@ -69,7 +71,12 @@ func New(cfgs []Config, deps Deps) (*Holder, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Holder{cfgs: cfgs, deps: deps, log: deps.Logger, metrics: m, ifaces: newIfaces(cfgs)}
+	return newHolder(cfgs, deps, m), nil
+}
+
+func newHolder(cfgs []Config, deps Deps, m *metrics) *Holder {
+	h := &Holder{cfgs: cfgs, deps: deps, log: deps.Logger, metrics: m, ifaces: newIfaces(cfgs), linksChanged: new(notify.Notifier)}
+	h.virtualAddrs = func() []netip.Addr { return h.kernelAddrs }
 	h.mu.members = make(map[string]bool)
 	h.mu.reachableGateways = make(map[gateway]bool)
 	for i := range cfgs {
@@ -80,7 +87,7 @@ func New(cfgs []Config, deps Deps) (*Holder, error) {
 			h.kernelAddrs = append(h.kernelAddrs, cfgs[i].prefix().Addr())
 		}
 	}
-	return h, nil
+	return h
 }
 
 // Run removes addresses that an earlier process left behind, and then holds the wanted addresses until ctx

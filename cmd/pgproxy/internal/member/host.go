@@ -8,6 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -34,10 +35,10 @@ func (m *member) completeReport(r *cluster.Report) {
 			r.LoopStall = max(time.Since(last), 1)
 		}
 	}
-	if m.addresses != nil {
-		r.Links = m.addresses.Links()
-		m.addReadStatus(r.Links)
-		m.missing.complete(r.Links, m.holdUntil)
+	if cfgs, links := m.addresses.Links(); len(links) > 0 {
+		m.addReadStatus(cfgs, links)
+		m.missing.complete(links, m.holdUntil)
+		r.Links = links
 	}
 }
 
@@ -99,11 +100,8 @@ func (m *member) caughtUpState() *cluster.State {
 }
 
 func (m *member) newAddresses(registry prometheus.Registerer) error {
-	if len(m.cfg.VIP) == 0 || m.cfg.Witness() {
-		return nil
-	}
 	var err error
-	m.addresses, err = vip.New(m.cfg.VIP, vip.Deps{
+	m.addresses, err = vip.NewGroup(m.virtualIPs(m.cfg), vip.Deps{
 		Wanted: m.holdUntil, Changed: m.holdChanged, Leaving: m.onAddressMoved, Hardware: m.main.watchdog.Hardware,
 		Given:  m.assignedBeforeStart,
 		Logger: m.log, Registerer: registry,
@@ -111,11 +109,27 @@ func (m *member) newAddresses(registry prometheus.Registerer) error {
 	return err
 }
 
-// holdAddresses manages the virtual IPs until ctx is canceled.
-func (m *member) holdAddresses(ctx context.Context) error {
-	if m.addresses == nil {
+// virtualIPs returns the virtual IPs in cfg that this member can hold. A witness holds none.
+func (m *member) virtualIPs(cfg *configs.Config) []vip.Config {
+	if m.cfg.Witness() {
 		return nil
 	}
+	return cfg.VIP
+}
+
+// prepareAddresses prepares the reload of the virtual IPs, and returns a function that completes it. It also
+// applies listen.read_only, so it must be the last step of a reload that can fail.
+func (m *member) prepareAddresses(next *configs.Config) (use func(), err error) {
+	if use, err = m.addresses.PrepareReload(m.virtualIPs(next)); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), requestTimeout)
+	defer cancel()
+	return use, m.proxyServer.SetReadOnlyPort(ctx, next.Listen.ReadOnly)
+}
+
+// holdAddresses manages the virtual IPs until ctx is canceled.
+func (m *member) holdAddresses(ctx context.Context) error {
 	if err := m.addresses.Run(ctx); err != nil {
 		return fmt.Errorf("vip: %w", err)
 	}

@@ -50,10 +50,7 @@ func (m *member) watchInterfaces(ctx context.Context) error {
 			return nil
 		case <-tick.C:
 		}
-		var found []cluster.InterfaceFault
-		if m.addresses != nil {
-			found = virtualIPFaults(m.cfg.VIP, m.addresses.Links())
-		}
+		found := virtualIPFaults(m.addresses.Links())
 		for _, name := range withoutCarrier(m.interfaces.resolve(ctx, ownAddresses(m.running().Config))) {
 			found = append(found, cluster.InterfaceFault{Interface: name})
 		}

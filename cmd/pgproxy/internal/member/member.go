@@ -67,7 +67,7 @@ type member struct {
 	agent       *agent.Agent  // nil if the configuration has no agent section
 	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
 	reach       *outcome.Reach
-	addresses   *vip.Holder        // nil on a witness or if no virtual IP is configured
+	addresses   *vip.Group
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
 	reloader    *reloader          // nil if the member has no configuration file
@@ -219,9 +219,7 @@ func (m *member) run(ctx context.Context) error {
 	if m.keeper != nil {
 		start("disk", m.keeper.Run)
 	}
-	if m.addresses != nil {
-		start("links", m.nudgeOnLinkChange)
-	}
+	start("links", m.nudgeOnLinkChange)
 	if m.main.operator != nil {
 		start("pcp", m.main.operator.Run)
 	}

@@ -63,17 +63,17 @@ func (l *lagTracker) standbyUntil(s *cluster.State, backend string) time.Time {
 	return time.Time{}
 }
 
-// addReadStatus sets Link.Reads for each virtual IP for reads.
-func (m *member) addReadStatus(links []cluster.Link) {
-	if !slices.ContainsFunc(m.cfg.VIP, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
+// addReadStatus sets Link.Reads for each virtual IP for reads. links has an entry for each of cfgs.
+func (m *member) addReadStatus(cfgs []vip.Config, links []cluster.Link) {
+	if !slices.ContainsFunc(cfgs, func(c vip.Config) bool { return c.Role == vip.RoleStandby }) {
 		return
 	}
 	reads := m.lag.reads(m.main.monitor.Observations()[m.running().managedBackend()], m.running().Balance.MaxLag)
 	standbyUntil := m.lag.standbyUntil(m.main.watchdog.State(), m.running().managedBackend())
-	for i := range links { // links and cfg.VIP have the same order
-		if m.cfg.VIP[i].Role == vip.RoleStandby {
+	for i := range links {
+		if cfgs[i].Role == vip.RoleStandby {
 			own := reads
-			own.StandbysOnly = m.cfg.VIP[i].Fallback == vip.FallbackNone
+			own.StandbysOnly = cfgs[i].Fallback == vip.FallbackNone
 			if p, err := netip.ParsePrefix(links[i].Address); err == nil && links[i].Held && !standbyUntil.IsZero() {
 				own.Promoted = m.server.HasSessionsAt(p.Addr(), standbyUntil)
 			}

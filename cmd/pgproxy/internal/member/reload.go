@@ -223,10 +223,15 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if err != nil {
 		return pcp.Reloaded{}, err
 	}
+	useAddresses, err := m.prepareAddresses(now.Config) // this must be the last step that can fail
+	if err != nil {
+		return pcp.Reloaded{}, err
+	}
 
 	clusters.begin()
 	clusters.awaitAdded()
 	useMain()
+	useAddresses()
 	clusters.finish()
 	useSecrets()
 	m.level.Set(slogLevel(now.Log.Level))

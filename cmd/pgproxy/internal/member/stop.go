@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/watchdog"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
 // moveWait limits each of the waits during a shutdown: for the virtual IPs to move, for the leadership
@@ -65,10 +66,12 @@ func (m *member) anotherMemberAvailable(ctx context.Context) bool {
 	})
 }
 
-// onAddressMoved ends the sessions on a virtual IP that is no longer assigned to this member.
+// onAddressMoved ends the sessions on a virtual IP that is no longer assigned to this member, or that a reload
+// has removed.
 func (m *member) onAddressMoved(address string) {
 	a := m.main.watchdog.State().Address(address)
-	if p, err := netip.ParsePrefix(address); err == nil && m.server != nil && a != nil && a.Holder != m.cfg.Name {
+	removed := !slices.ContainsFunc(m.running().VIP, func(c vip.Config) bool { return c.Address == address })
+	if p, err := netip.ParsePrefix(address); err == nil && m.server != nil && (removed || a != nil && a.Holder != m.cfg.Name) {
 		m.server.Leave(p.Addr().Unmap())
 	}
 }

@@ -1,0 +1,102 @@
+package failover
+
+import (
+	"context"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/installation"
+)
+
+// dial opens a session that is closed when the test ends.
+func dial(ctx context.Context, t *testing.T, in *installation.Installation, ip string, port int) *pgx.Conn {
+	t.Helper()
+	conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(ip, port, time.Minute))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	return conn
+}
+
+// hostsWith returns the hosts that have ip on an interface.
+func hostsWith(t *testing.T, in *installation.Installation, ip string) []*rig.Host {
+	t.Helper()
+	return slices.DeleteFunc(slices.Clone(in.Hosts), func(h *rig.Host) bool {
+		has, err := h.Net.Has(ip)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return !has
+	})
+}
+
+// testReloadOfAddresses adds, changes and removes a virtual IP and the read-only port, while a session on the
+// first virtual IP stays connected.
+func testReloadOfAddresses(ctx context.Context, t *testing.T, in *installation.Installation) {
+	original := make(map[*rig.Host]string)
+	for _, h := range in.Hosts {
+		data, err := os.ReadFile(h.Config)
+		if err != nil {
+			t.Fatal(err)
+		}
+		original[h] = string(data)
+	}
+	reload := func(h *rig.Host, entry, listen string) (string, error) {
+		text := strings.NewReplacer("\nvip:\n", "\nvip:\n"+entry, "\nlisten: {", "\nlisten: {"+listen).Replace(original[h])
+		if err := os.WriteFile(h.Config, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		return h.PCP(ctx, "reload")
+	}
+	reloadAll := func(entry, listen string) {
+		t.Helper()
+		for _, h := range in.Hosts {
+			if out, err := reload(h, entry, listen); err != nil || strings.Contains(out, "restart") {
+				t.Fatalf("reload of %s: %s, %v", h.Name, out, err)
+			}
+		}
+	}
+	works := func(what string, conn *pgx.Conn) {
+		t.Helper()
+		if err := conn.Ping(ctx); err != nil {
+			t.Fatalf("%s: %v", what, err)
+		}
+	}
+	const readOnly, readOnlyPort = `read_only: "*:7001", `, 7001
+	second := strings.TrimSuffix(in.VIP, "100") + "177"
+	entry := func(ip, keys string) string { return "  - {address: " + ip + "/24, interface: eth0" + keys + "}\n" }
+	bystander := dial(ctx, t, in, in.VIP, rig.ProxyPort)
+
+	h1 := in.Hosts[0]
+	if out, err := reload(h1, entry(h1.IP, ""), readOnly); err == nil {
+		t.Errorf("the host's own address was accepted: %s", out)
+	}
+	if conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(h1.IP, readOnlyPort, time.Minute)); err == nil {
+		_ = conn.Close(ctx)
+		t.Error("a failed reload opened the read-only port")
+	}
+
+	reloadAll(entry(second, ""), readOnly)
+	until(t, "a member holds the new address", func() bool { return len(hostsWith(t, in, second)) == 1 })
+	onSecond, reader := dial(ctx, t, in, second, rig.ProxyPort), dial(ctx, t, in, in.VIP, readOnlyPort)
+
+	marker := hostsWith(t, in, second)[0].SocketDir + "/up"
+	reloadAll(entry(second, ", up: [/usr/bin/touch, "+marker+"], check: ["+strings.TrimSuffix(in.VIP, "100")+"50"+"]"), readOnly)
+	until(t, "the new up command has run", func() bool { _, err := os.Stat(marker); return err == nil })
+	works("the session on the changed address", onSecond)
+
+	reloadAll("", "")
+	until(t, "the removed address is gone", func() bool { return len(hostsWith(t, in, second)) == 0 })
+	if _, err := onSecond.PgConn().ReceiveMessage(ctx); err == nil || !strings.Contains(err.Error(), "57P01") {
+		t.Errorf("the session on the removed address got %v", err)
+	}
+	works("the session on the closed port", reader)
+	works("the session on the first address", bystander)
+}
