@@ -19,14 +19,14 @@ var restarts = []string{
 	"agent", "watchdog", "pcp", "metrics", "log.format",
 }
 
-// memberAddress matches the keys of the watchdog section that a reload applies nevertheless.
-var memberAddress = regexp.MustCompile(`^watchdog\.members\[\d*\]\.(?:address|other_addresses)$`)
+// membership matches the keys of the watchdog section that a reload applies nevertheless.
+var membership = regexp.MustCompile(`^watchdog\.(?:members|bootstrap)\b`)
 
 // needsRestart reports whether a change at path takes effect only after a restart. For a section or list, it
 // reports whether that is true of any key in it.
 func needsRestart(path string) bool {
 	path = inCluster(path)
-	return !memberAddress.MatchString(path) && slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
+	return !membership.MatchString(path) && slices.ContainsFunc(restarts, func(key string) bool { return covers(key, path) || covers(path, key) })
 }
 
 // covers reports whether path is key itself or lies inside key.
@@ -48,6 +48,9 @@ func KeysOf(c *Config) Keys {
 	i := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent == c.Name })
 	if c.Agent != nil && i >= 0 {
 		k.put("agent", c.Backends[i].Name)
+	}
+	if c.Witness() { // a member becomes a witness, or stops being one, only with a restart
+		k.put("watchdog", "witness")
 	}
 	return k
 }
@@ -99,7 +102,7 @@ func AfterReload(old, next *Config) *Config {
 	keepRestartValues("", reflect.ValueOf(&c).Elem(), reflect.ValueOf(old).Elem())
 	c.Backends = backendsAfterReload(c.Backends, old.Backends, next.Failover, old.Failover)
 	if old.Watchdog != nil && next.Watchdog != nil {
-		c.Watchdog = old.Watchdog.WithAddresses(next.Watchdog.Members)
+		c.Watchdog = old.Watchdog.AfterReload(next.Watchdog, old.Name)
 	}
 	c.Clusters = slices.Clone(c.Clusters)
 	for i := range c.Clusters {

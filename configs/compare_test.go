@@ -42,7 +42,7 @@ var atOnce = strings.Fields(`
 	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
 	vip[].address vip[].interface vip[].mode vip[].role vip[].fallback vip[].check vip[].up vip[].down
 	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
-	watchdog.members[].address watchdog.members[].other_addresses
+	watchdog.bootstrap watchdog.members[].name watchdog.members[].witness watchdog.members[].address watchdog.members[].other_addresses
 	log.level log.connections`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a

@@ -174,7 +174,8 @@ func (f *File) addWarnings(from origins) {
 		}
 	})
 	managed := slices.ContainsFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
-	if c.Watchdog != nil && c.Failover.Mode == failover.ModeManaged && !managed {
+	complete := c.Watchdog != nil && !c.Partial()
+	if complete && c.Failover.Mode == failover.ModeManaged && !managed {
 		f.AddWarning("failover.mode", "no backend has an agent, so managed behaves like external: pgproxy follows a promotion but never performs one")
 	}
 	own := slices.IndexFunc(c.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" && b.Agent == c.Name })
@@ -182,11 +183,11 @@ func (f *File) addWarnings(from origins) {
 		f.AddWarning(from.path(own, "agent"), "this member, %q, has no agent section, so the server is not managed", c.Name)
 	}
 	for i, b := range c.Backends { // only a warning, because a new host's server is listed before the host joins
-		if b.Agent != "" && c.Watchdog != nil && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
+		if b.Agent != "" && complete && len(c.Watchdog.Members) > 0 && !isMember(c.Watchdog.Members, b.Agent) {
 			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members; the server is not managed until that host becomes a member", b.Agent)
 		}
 	}
-	if c.Watchdog != nil && len(c.Watchdog.Members) == 2 && c.Watchdog.TwoHosts == watchdog.TwoHostsWait {
+	if complete && len(c.Watchdog.Members) == 2 && c.Watchdog.TwoHosts == watchdog.TwoHostsWait {
 		f.AddWarning("watchdog.members", "with two members, an unplanned loss of either one stops writes; add a witness, or see watchdog.two_hosts")
 	}
 }

@@ -18,7 +18,7 @@ func (v validator) twoHosts() {
 	switch {
 	case w.TwoHosts == watchdog.TwoHostsWait:
 		return
-	case len(w.Members) != 2 || slices.ContainsFunc(w.Members, func(m watchdog.Member) bool { return m.Witness }):
+	case len(w.Members) > 2 || len(w.Members) < 2 && !v.Partial() || slices.ContainsFunc(w.Members, func(m watchdog.Member) bool { return m.Witness }):
 		v.fault("watchdog.two_hosts", "%s needs exactly two members and no witness", w.TwoHosts)
 	case v.Failover.Mode != failover.ModeManaged:
 		v.fault("watchdog.two_hosts", "%s needs failover.mode: managed", w.TwoHosts)
@@ -40,7 +40,7 @@ func (v validator) fence() {
 	for i, d := range w.Fence.Devices {
 		path := fmt.Sprintf("watchdog.fence.devices[%d]", i)
 		v.unique(path+".member", d.Member, members)
-		if !isMember(w.Members, d.Member) {
+		if !v.Partial() && !isMember(w.Members, d.Member) {
 			v.fault(path+".member", "%q is not in watchdog.members", d.Member)
 		}
 		if !filepath.IsAbs(d.Agent) {

@@ -141,7 +141,7 @@ func (v validator) auth() {
 }
 
 func (v validator) backends() {
-	if len(v.Backends) == 0 && v.HasMain() && !v.FollowsPatroni() {
+	if len(v.Backends) == 0 && v.HasMain() && !v.FollowsPatroni() && !v.Partial() {
 		v.fault("backends", "at least one backend is needed")
 	}
 	names, addresses, agents := make(map[string]string), make(map[string]string), make(map[string]string)
@@ -215,7 +215,7 @@ func (v validator) storage() {
 		v.fault(last, "want exactly two hosts for a DRBD disk, got %d", hosts)
 	case v.Failover.Mode != failover.ModeManaged:
 		v.fault(last, "needs failover.mode: managed")
-	case v.Watchdog == nil || len(v.Watchdog.Members) < 2:
+	case v.Watchdog == nil || len(v.Watchdog.Members) < 2 && !v.Partial():
 		v.fault(last, "requires a watchdog member on each of the two hosts")
 	}
 }
@@ -317,7 +317,7 @@ func (v validator) balance() {
 		switch {
 		case r.To == "":
 			v.fault(path+".to", `missing; want primary, standby or the name of a backend`)
-		case r.To != "primary" && r.To != "standby" && len(v.Backends) > 0 && !v.isBackend(r.To):
+		case r.To != "primary" && r.To != "standby" && len(v.Backends) > 0 && !v.Partial() && !v.isBackend(r.To):
 			v.fault(path+".to", "want primary, standby or the name of a backend, got %q", r.To)
 		}
 	}
@@ -353,7 +353,7 @@ func (v validator) failover() {
 	case f.Synchronous == failover.SynchronousOff:
 	case f.Mode != failover.ModeManaged:
 		v.fault("failover.synchronous", "needs failover.mode: managed")
-	case len(v.Backends) > 0 && f.SynchronousStandbys >= managed:
+	case len(v.Backends) > 0 && !v.Partial() && f.SynchronousStandbys >= managed:
 		v.fault("failover.synchronous_standbys", "want fewer than the %d backends that have an agent, got %d", managed, f.SynchronousStandbys)
 	}
 }
@@ -432,7 +432,7 @@ func (v validator) addresses() {
 		if a.Role == vip.RoleStandby && !v.HasMain() {
 			v.fault(fmt.Sprintf("vip[%d].role", i), "role standby requires the top-level backends, because it follows their standbys")
 		}
-		if a.Role == vip.RoleReplication && !slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" }) {
+		if a.Role == vip.RoleReplication && !v.Partial() && !slices.ContainsFunc(v.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" }) {
 			v.fault(fmt.Sprintf("vip[%d].role", i), "role replication requires backends with an agent, to identify the primary's host")
 		}
 	}

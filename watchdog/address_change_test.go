@@ -47,7 +47,7 @@ func TestAddressesChangeByReload(t *testing.T) {
 				members = append(members, Member{Name: m.Name, Address: prefix + m.Address})
 			}
 			for _, m := range g.running() {
-				m.SetAddresses(members)
+				m.Configure(&Config{Members: members, Bootstrap: true})
 			}
 			g.undisturbed(leader, 1500*time.Millisecond)
 		}

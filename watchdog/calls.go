@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -61,6 +62,7 @@ func (w *Watchdog) callHandler() http.Handler {
 		if q.Stranded {
 			w.noteStranded(member)
 		}
+		w.noteCaller(member, q)
 		return w.info()
 	})
 	handleCall(mux, "hears", lenient, func(ctx context.Context, _ string, _ struct{}) (reachableResponse, error) {
@@ -207,7 +209,7 @@ func callLeader[A any](ctx context.Context, w *Watchdog, verb string, q any, her
 	switch n := w.node.Load(); {
 	case to == "":
 		return answer, ErrNoLeader
-	case to == n.address:
+	case strings.HasPrefix(string(to), n.id+"@"):
 		// Raft names this member as the leader, but its leadership is not ready yet or has just ended.
 		return answer, ErrNotLeader
 	}

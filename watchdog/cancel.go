@@ -37,7 +37,7 @@ func (w *Watchdog) CancelElsewhere(ctx context.Context, pid uint32, secret []byt
 	answers := make(chan bool, len(servers))
 	open := 0
 	for _, s := range servers {
-		if m := w.cfg.member(nameOf(s.ID)); string(s.ID) == n.id || m != nil && m.Witness {
+		if m := w.config().member(nameOf(s.ID)); string(s.ID) == n.id || m != nil && m.Witness {
 			continue
 		}
 		open++

@@ -98,17 +98,19 @@ func (c *Config) member(name string) *Member {
 	return nil
 }
 
-// WithAddresses returns a copy of c in which each member has the addresses that it has in members. A member
-// that is missing there keeps its addresses.
-func (c *Config) WithAddresses(members []Member) *Config {
-	next := *c
-	next.Members = slices.Clone(c.Members)
-	for _, m := range members {
-		if known := next.member(m.Name); known != nil {
-			known.Address, known.OtherAddresses = m.Address, m.OtherAddresses
-		}
+// AfterReload returns a copy of c with the members and the bootstrap setting of next. The member named self keeps
+// its entry if next has none, and stays a witness or not, because those changes need a restart.
+func (c *Config) AfterReload(next *Config, self string) *Config {
+	now := *c
+	now.Members, now.Bootstrap = slices.Clone(next.Members), next.Bootstrap
+	switch was, is := c.member(self), now.member(self); {
+	case was == nil:
+	case is == nil:
+		now.Members = slices.Clone(c.Members)
+	default:
+		is.Witness = was.Witness
 	}
-	return &next
+	return &now
 }
 
 // Validate checks the section for the member named self. It returns all errors, joined.

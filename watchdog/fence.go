@@ -88,11 +88,14 @@ func (w *Watchdog) fenceHost(ctx context.Context, member string) bool {
 
 // checkFenceDevice regularly asks the partner's fence device for the power status, until ctx ends.
 func (w *Watchdog) checkFenceDevice(ctx context.Context) {
-	other := w.cfg.partnerOf(w.deps.Name)
-	if other == nil || w.cfg.twoHosts() != takeover.Fence {
+	if w.cfg.twoHosts() != takeover.Fence {
 		return
 	}
 	for {
+		other := w.awaitPartner(ctx)
+		if other == nil {
+			return
+		}
 		fault, wait := "", fenceCheckInterval
 		err := w.cfg.Fence.run(ctx, other.Name, "status")
 		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == statusOff {

@@ -33,7 +33,7 @@ func (w *Watchdog) usePermission(n *node) error {
 	}
 	if n.empty() {
 		w.log.Info("watchdog: creating a new cluster", "members", 1)
-		if err := n.bootstrap(raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}}); err != nil {
+		if err := n.bootstrap(raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.id), Address: w.ownAddress(n)}}}); err != nil {
 			return err
 		}
 	}

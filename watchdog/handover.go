@@ -18,6 +18,9 @@ type helloRequest struct {
 	// Stranded is true if the caller belongs to a cluster but has lost contact with the leader. Older
 	// versions never set it.
 	Stranded bool `json:"stranded,omitempty"`
+	// ID and Address are the caller's Raft server ID and host:port. Older versions omit them.
+	ID      string `json:"id,omitempty"`
+	Address string `json:"address,omitempty"`
 }
 
 // reachableResponse lists the members that the responding member can reach.

@@ -250,7 +250,10 @@ func (w *Watchdog) leaderAddress() raft.ServerAddress {
 	if n == nil {
 		return ""
 	}
-	a, _ := n.raft.LeaderWithID()
+	a, id := n.raft.LeaderWithID()
+	if string(id) == n.id {
+		return w.ownAddress(n)
+	}
 	return a
 }
 

@@ -28,7 +28,7 @@ func (w *Watchdog) Leave(ctx context.Context) error {
 	q := leaveRequest{ID: n.id, Boot: w.bootID}
 	if !takeover.MayHandBack(w.State(), w.deps.Name, w.Voters()) {
 		// A restart of the primary's pgproxy must not make the partner switch off the primary's host.
-		if other := w.cfg.partnerOf(w.deps.Name); other != nil && w.cfg.twoHosts() == takeover.Fence && len(w.Voters()) == 2 {
+		if other := w.config().partnerOf(w.deps.Name); other != nil && w.cfg.twoHosts() == takeover.Fence && len(w.Voters()) == 2 {
 			return w.caller.call(ctx, serverAddress(other.Name, other.Address), "stopping", q, &struct{}{})
 		}
 		return nil

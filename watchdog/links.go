@@ -85,9 +85,13 @@ func (ls *links) configure(members []Member) {
 		}
 	}
 	for _, k := range old {
-		k.retired = true
+		if slices.ContainsFunc(members, func(m Member) bool { return m.Name == k.member }) {
+			k.retired = true
+			ls.mu.all = append(ls.mu.all, k)
+		} else if k.stop != nil {
+			k.stop()
+		}
 	}
-	ls.mu.all = append(ls.mu.all, old...)
 	ls.changed.Notify()
 }
 

@@ -157,7 +157,10 @@ func TestAddAtNewAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		moved.dir = memoryDir(t)
-		moved.tune = func(c *Config) { *c = *c.WithAddresses([]Member{{Name: moved.name, Address: "h9:9000"}}) }
+		moved.tune = func(c *Config) {
+			c.Members = slices.Clone(c.Members)
+			c.member(moved.name).Address = "h9:9000"
+		}
 		moved.start()
 		g.until("it listens", func() bool { return moved.node.Load() != nil })
 		if err := leader.Add(t.Context(), moved.name, "h9:9000", false); err != nil {

@@ -17,6 +17,7 @@ import (
 
 const (
 	membershipInterval = 5 * time.Second // time between periodic checks of the membership
+	catchUpTimeout     = 8 * time.Second // how long Add waits for the new member to get its vote
 	discoverTimeout    = time.Second
 	discoverInterval   = 250 * time.Millisecond // time between attempts to join a cluster or to find the leader
 	warnDelay          = 3 * time.Second        // how long a membership problem lasts before it is logged
@@ -79,7 +80,7 @@ func (c *Config) memberList() string {
 	return strings.Join(all, " ")
 }
 
-// discoverMembers sends a "hello" call to all other configured members. It returns the responses that arrive
+// discoverMembers sends a "hello" call to all other known members. It returns the responses that arrive
 // within discoverTimeout, by member name.
 func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[string]memberInfo {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
@@ -89,20 +90,20 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 		memberInfo
 		err error
 	}
-	answers := make(chan answer, len(w.cfg.Members))
-	for _, m := range w.config().Members {
-		if m.Name == w.deps.Name {
-			answers <- answer{err: errors.New("itself")}
-			continue
-		}
+	if own := w.config().member(w.deps.Name); own != nil {
+		q.ID, q.Address = w.node.Load().id, own.Address
+	}
+	contacts := w.contacts()
+	answers := make(chan answer, len(contacts))
+	for name, address := range contacts {
 		go func() { // the call returns when ctx ends
-			a := answer{name: m.Name}
-			a.err = w.caller.call(ctx, serverAddress(m.Name, m.Address), "hello", q, &a.memberInfo)
+			a := answer{name: name}
+			a.err = w.caller.call(ctx, serverAddress(name, address), "hello", q, &a.memberInfo)
 			answers <- a
 		}()
 	}
 	out := map[string]memberInfo{}
-	for range w.cfg.Members {
+	for range contacts {
 		if a := <-answers; a.err == nil && nameOf(a.ID) == a.name {
 			out[a.name] = a.memberInfo
 		}
@@ -174,10 +175,11 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 			return ""
 		}
 	}
-	if !w.cfg.Bootstrap {
+	cfg := w.config()
+	if !cfg.Bootstrap {
 		return "waiting to join: watchdog.bootstrap is false, so this member waits until the leader contacts it; a new host needs pgproxy join or pgproxy watchdog add"
 	}
-	for _, m := range w.cfg.Members {
+	for _, m := range cfg.Members {
 		h, answered := others[m.Name]
 		switch {
 		case m.Name == w.deps.Name:
@@ -191,18 +193,18 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	if len(absent) > 0 {
 		return "waiting for " + strings.Join(absent, " and ") + ": a new cluster is created only when all members are reachable"
 	}
-	servers := []raft.Server{{ID: raft.ServerID(n.id), Address: n.address}}
-	for _, m := range w.config().Members {
+	servers := []raft.Server{{ID: raft.ServerID(n.id), Address: w.ownAddress(n)}}
+	for _, m := range cfg.Members {
 		h := others[m.Name]
 		switch {
 		case m.Name == w.deps.Name:
 			continue
-		case h.Members != w.config().memberList():
+		case h.Members != cfg.memberList():
 			return fmt.Sprintf("cannot create a cluster: the configuration of %s lists different members: %s", m.Name, h.Members)
 		}
 		servers = append(servers, raft.Server{ID: raft.ServerID(h.ID), Address: serverAddress(h.ID, m.Address)})
 	}
-	first := slices.MinFunc(w.cfg.Members, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
+	first := slices.MinFunc(cfg.Members, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
 	if first.Name != w.deps.Name {
 		return ""
 	}
@@ -239,7 +241,7 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 		known[nameOf(s.ID)] = true
 	}
 	var missing, added []string
-	for _, m := range w.cfg.Members {
+	for _, m := range w.config().Members {
 		if !known[m.Name] {
 			missing = append(missing, m.Name)
 		}
@@ -311,11 +313,7 @@ func (l *leadership) applyMembership() error {
 	}
 	l.mu.Unlock()
 	for _, q := range joining {
-		install := l.installVoter
-		if len(l.w.Voters()) == 1 { // a second voter is needed for every write, so it must catch up first
-			install = l.installNonvoter
-		}
-		if err := install(q); err != nil {
+		if err := l.installNonvoter(q); err != nil { // it gets its vote once it has caught up
 			return err
 		}
 	}
@@ -425,8 +423,8 @@ func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	return err
 }
 
-// Add adds a member to the cluster as a voter. The member must be running at the given address with an empty
-// data_dir.
+// Add adds a member to the cluster and waits until it has caught up and got its vote. The member must be running
+// at the given address with an empty data_dir.
 func (w *Watchdog) Add(ctx context.Context, name, address string, witness bool) error {
 	if err := checkMember(name, address); err != nil {
 		return err
@@ -445,10 +443,10 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	if l.w.cfg.standalone() {
 		return errors.New("this member is standalone: its configuration has no watchdog section")
 	}
-	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
+	asking, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
 	var h memberInfo
-	if err := l.w.caller.call(ctx, serverAddress(m.Name, m.Address), "hello", struct{}{}, &h); err != nil {
+	if err := l.w.caller.call(asking, serverAddress(m.Name, m.Address), "hello", struct{}{}, &h); err != nil {
 		return fmt.Errorf("add %s: %w", m.Name, err)
 	}
 	switch {
@@ -457,10 +455,50 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
 		return fmt.Errorf("add %s: its data_dir is not empty; stop it, delete its data_dir, start it and add it again", m.Name)
 	}
-	return l.installVoter(joinRequest{ID: h.ID, Address: m.Address})
+	if l.w.State().Host(m.Name).Removed {
+		if err := l.recordHost(ctx, cluster.Host{Name: m.Name, Address: m.Address, Witness: m.Witness}); err != nil {
+			return fmt.Errorf("add %s: %w", m.Name, err)
+		}
+	}
+	if err := l.installNonvoter(joinRequest{ID: h.ID, Address: m.Address}); err != nil {
+		return err
+	}
+	return l.awaitVote(ctx, h.ID)
 }
 
-// Remove removes a member from the cluster. The member does not have to be reachable.
+// awaitVote waits until applyMembership has given a vote to the Raft server with the given ID.
+func (l *leadership) awaitVote(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
+	defer cancel()
+	for {
+		changed := l.w.reportsChanged.Next()
+		l.changing.Lock() // Raft shows a change of its configuration before it is committed
+		votes := l.n.votes(id)
+		l.changing.Unlock()
+		if votes {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-l.done:
+			return ErrNotLeader
+		case <-ctx.Done():
+			return fmt.Errorf("%s was added, but has not caught up yet; it will get its vote when it has, provided that it can connect to %s", nameOf(id), l.w.deps.Name)
+		}
+	}
+}
+
+// recordHost records in the cluster state that an operator has removed a host, or has added it again.
+func (l *leadership) recordHost(ctx context.Context, h cluster.Host) error {
+	data, err := cluster.EncodeCommand(cluster.Command{Kind: cluster.KindHost, At: time.Now(), Host: &h, Renew: !h.Removed})
+	if err == nil {
+		_, err = l.propose(ctx, proposeRequest{Command: data})
+	}
+	return err
+}
+
+// Remove removes a member from the cluster. The member does not have to be reachable. If the members publish
+// their hosts, its backend is removed too, so that must not be the primary.
 func (w *Watchdog) Remove(ctx context.Context, name string) error {
 	q := Member{Name: name}
 	_, err := callLeaderWithRetry(ctx, w, "remove", q, func(ctx context.Context, l *leadership) (struct{}, error) {
@@ -469,7 +507,7 @@ func (w *Watchdog) Remove(ctx context.Context, name string) error {
 	return err
 }
 
-func (l *leadership) remove(_ context.Context, name string) error {
+func (l *leadership) remove(ctx context.Context, name string) error {
 	var ids []raft.ServerID
 	servers := l.n.servers()
 	for _, s := range servers {
@@ -483,6 +521,14 @@ func (l *leadership) remove(_ context.Context, name string) error {
 	case len(ids) == len(servers):
 		return fmt.Errorf("remove %s: it is the only member", name)
 	}
+	// This comes first, because a leader that has removed itself can record nothing.
+	if l.w.State().PublishesHosts() {
+		if err := l.recordHost(ctx, cluster.Host{Name: name, Removed: true}); err != nil {
+			return fmt.Errorf("remove %s: %w", name, err)
+		}
+	}
+	l.changing.Lock() // applyMembership could otherwise add the member again
+	defer l.changing.Unlock()
 	for _, id := range ids {
 		if err := l.n.write(func() raft.Future { return l.n.raft.RemoveServer(id, 0, writeTimeout) }); err != nil {
 			return fmt.Errorf("remove %s: %w", id, err)

@@ -137,7 +137,7 @@ func (w *Watchdog) start(n *node, in *listener) error {
 		n.address = serverAddress(n.id, "")
 		_, transport = raft.NewInmemTransport(n.address)
 	} else {
-		n.address = serverAddress(n.id, w.cfg.member(w.deps.Name).Address)
+		n.address = serverAddress(n.id, w.config().member(w.deps.Name).Address)
 		dialing, stop := context.WithCancel(context.Background())
 		network := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 			Stream: &streamLayer{
@@ -148,7 +148,10 @@ func (w *Watchdog) start(n *node, in *listener) error {
 			// (hashicorp/raft#612).
 			MaxPool: raftPoolSize, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
 		})
-		transport, n.network = candidateTransport{repeatingTransport{network}, w.disk}, network
+		n.network = network
+		transport = advertisingTransport{
+			candidateTransport{repeatingTransport{network}, w.disk}, raft.ServerID(n.id), func() raft.ServerAddress { return w.ownAddress(n) },
+		}
 	}
 	f := &fsm{publish: w.publish, state: w.State, fail: w.fail}
 	cfg := w.raftConfig(n)

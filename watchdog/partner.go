@@ -31,10 +31,10 @@ func (c *Config) twoHosts() takeover.Mode {
 	return takeover.Mode(cmp.Or(c.TwoHosts, string(takeover.Wait)))
 }
 
-// partnerOf returns the other member of a configuration of two members, or nil.
+// partnerOf returns the other member of a configuration of two members without a witness, or nil.
 func (c *Config) partnerOf(name string) *Member {
 	switch {
-	case len(c.Members) != 2:
+	case len(c.Members) != 2 || c.Members[0].Witness || c.Members[1].Witness:
 		return nil
 	case c.Members[0].Name == name:
 		return &c.Members[1]
@@ -50,16 +50,37 @@ func (w *Watchdog) twoHostsFault() string {
 	return valueOf(&w.partner.deviceFault)
 }
 
+// awaitPartner waits until there are exactly two members, and returns the other one. It returns nil if ctx ends.
+func (w *Watchdog) awaitPartner(ctx context.Context) *Member {
+	for ctx.Err() == nil {
+		if other := w.config().partnerOf(w.deps.Name); other != nil {
+			return other
+		}
+		w.partner.mode.Store(nil)
+		w.partner.deviceFault.Store(nil)
+		w.partner.stopped.Store(nil)
+		sleep(ctx, discoverInterval)
+	}
+	return nil
+}
+
 // watchPartner applies watchdog.two_hosts when the other member is silent. It returns when ctx ends or it has
 // requested a takeover.
 func (w *Watchdog) watchPartner(ctx context.Context) {
-	other := w.cfg.partnerOf(w.deps.Name)
-	if other == nil || w.cfg.twoHosts() == takeover.Wait {
+	if w.cfg.twoHosts() == takeover.Wait {
 		return
 	}
 	// Silence is counted from the first failed call, so that a pause of this process is no evidence.
 	var silentSince time.Time
+	var last string
 	for {
+		other := w.awaitPartner(ctx)
+		if other == nil {
+			return
+		}
+		if other.Name != last {
+			last, silentSince = other.Name, time.Time{}
+		}
 		h, responded := w.discoverMembers(ctx, helloRequest{})[other.Name]
 		switch {
 		case responded:

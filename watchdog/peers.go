@@ -211,8 +211,11 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 // considerVoting lets a starting member vote if the answers allow it.
 func (w *Watchdog) considerVoting(n *node, answers map[string]takeover.Answer, waited time.Duration) {
 	candidates := slices.DeleteFunc(n.others(), func(name string) bool {
-		m := w.cfg.member(name)
-		return m == nil || m.Witness
+		m := w.config().member(name)
+		if m == nil {
+			return w.config().Bootstrap // a file that need not list a member does not disown it by omitting it
+		}
+		return m.Witness
 	})
 	awaited := takeover.Unanswered(candidates, answers)
 	if !takeover.MayVote(candidates, answers, waited, w.deps.StartWait) {

@@ -90,7 +90,7 @@ func (w *Watchdog) status(n *node, leader string, state func(id string) MemberSt
 		default:
 			m.State = state(string(server.ID))
 		}
-		if c := w.cfg.member(name); c != nil {
+		if c := w.config().member(name); c != nil {
 			m.Witness = c.Witness
 		}
 		if r, ok := w.Reports()[name]; ok {

@@ -61,13 +61,14 @@ var ErrNotMember = errors.New("not a member of the watchdog")
 
 // Watchdog is this process's member of the cluster.
 type Watchdog struct {
-	cfg     Config // as it was at the start; config returns it with the current addresses
-	deps    Deps
-	log     *slog.Logger
-	metrics *metrics
-	caller  *caller
-	links   *links
-	current atomic.Pointer[Config]
+	cfg       Config // as it was at the start; config returns it with the current members
+	deps      Deps
+	log       *slog.Logger
+	metrics   *metrics
+	caller    *caller
+	links     *links
+	current   atomic.Pointer[Config]
+	directory directory
 	// bootID is a random ID of this process. It lets the leader distinguish this process's requests from
 	// those sent before a restart.
 	bootID string
@@ -159,7 +160,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.listenPort = new(net.ListenConfig).Listen
 	w.caller = &caller{repeatable: newCallClient(w.dial), unrepeatable: newCallClient(w.dialUnrepeatable), lastTakeover: w.lastTakeover}
 	w.links = &links{self: deps.Name, heartbeat: cfg.Heartbeat, log: w.log, closeIdle: w.caller.unrepeatable.CloseIdleConnections}
-	w.SetAddresses(cfg.Members)
+	w.updateDirectory(func(d *directory) { d.file, d.callers = cfg, map[string]string{} })
 	w.state.Store(&cluster.State{})
 	w.holder.Store(&lease.Holder{})
 	w.grantRequestedAt.Store(&suspend.Instant{})
@@ -168,17 +169,6 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.metrics, err = newMetrics(deps.Registerer, func() bool { return w.leader.Load() != nil }, w.quorum)
 	return w, err
 }
-
-// SetAddresses changes the addresses of the configured members, including this one. It neither adds nor removes
-// a member. It must not be called concurrently with itself.
-func (w *Watchdog) SetAddresses(members []Member) {
-	next := w.cfg.WithAddresses(members)
-	w.current.Store(next)
-	w.links.configure(next.Members)
-}
-
-// config returns the configuration with the members' current addresses.
-func (w *Watchdog) config() *Config { return w.current.Load() }
 
 // Run runs the member until ctx ends. It returns an error if the member cannot continue, for example because
 // its data is damaged or was written by a newer version, or because its disk hangs while it is the leader.
@@ -221,12 +211,15 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 		wg.Wait()
 		return nil, err
 	}
+	w.loadHosts(n)
 	w.node.Store(n)
 	if in != nil {
 		wg.Go(func() { w.serve(networkCtx, in.calls) })
 	}
 	var parts sync.WaitGroup
-	for _, part := range []func(context.Context){w.followLeader, w.requestLeases, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice} {
+	for _, part := range []func(context.Context){
+		w.followLeader, w.requestLeases, w.followHosts, w.watchMembers, w.seekLeader, w.checkLinks, w.watchIdentities, w.watchPartner, w.checkFenceDevice,
+	} {
 		parts.Go(func() { part(ctx) })
 	}
 

@@ -80,7 +80,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
 		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
 		Reports:            m.main.watchdog.AllReports,
-		ReplicationAddress: func(backend string) string { return m.running().replicationAddress(backend) },
+		ReplicationAddress: m.replicationAddress,
 		Managed:            m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:             func() agent.Bounds { return m.running().agent() },
 		Logger:             m.main.log, Registerer: registry,

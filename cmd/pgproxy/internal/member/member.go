@@ -208,6 +208,8 @@ func (m *member) run(ctx context.Context) error {
 	start("reach", m.reach.Run)
 	if m.cfg.Watchdog != nil {
 		start("interfaces", m.watchInterfaces)
+		start("hosts", m.followHosts)
+		start("publish", m.publishHost)
 	}
 	if m.reloader != nil {
 		start("reload", m.reloader.Run)

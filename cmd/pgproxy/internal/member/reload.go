@@ -33,10 +33,12 @@ const maxErrorText = 1000
 // activeConfig is a configuration that is in effect on a member, with values derived from it. It is
 // immutable.
 type activeConfig struct {
-	*configs.Config
-	specs       []cluster.Spec // backends in the form that the cluster state uses
-	fingerprint string         // text form of specs and the synchronous settings, for comparison between members
-	maxClients  int            // limit for the clients of an entry of clusters
+	*configs.Config                       // the file, without what other hosts have published
+	backends        []proxy.BackendConfig // the backends of the file and of the published hosts
+	hostsEpoch      uint64                // the cluster.State.HostsEpoch that backends is based on, or hostsUnknown
+	specs           []cluster.Spec        // backends in the form that the cluster state uses
+	fingerprint     string                // text form of specs and the synchronous settings, for comparison between members
+	maxClients      int                   // limit for the clients of an entry of clusters
 
 	// Only the configuration of main, which is the whole file, has the remaining fields.
 	keys         configs.Keys
@@ -60,19 +62,28 @@ func newActiveConfig(cfg *configs.Config) *activeConfig {
 // newClusterConfig returns an activeConfig with the fields that a stack needs.
 func newClusterConfig(cfg *configs.Config) *activeConfig {
 	f := &activeConfig{Config: cfg}
-	if !cfg.HasMain() {
+	f.setBackends(cfg.Backends)
+	if cfg.Partial() {
+		f.hostsEpoch = hostsUnknown
+	}
+	return f
+}
+
+// setBackends sets the backends and the fields that are derived from them.
+func (f *activeConfig) setBackends(backends []proxy.BackendConfig) {
+	f.backends, f.specs = backends, nil
+	if !f.HasMain() {
 		f.specs = []cluster.Spec{} // nil would keep the backends that the cluster state has
 	}
-	for _, b := range cfg.Backends {
+	for _, b := range backends {
 		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
 	}
 	// Omit an empty Storage field, so that the fingerprint matches that of members of the previous release,
 	// which do not have the field.
 	f.fingerprint = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
-	if rule := cfg.Failover.Rule(); rule != nil {
+	if rule := f.Failover.Rule(); rule != nil {
 		f.fingerprint += fmt.Sprintf(" %+v", *rule)
 	}
-	return f
 }
 
 // digestFiles hashes the files that every reload rereads, even if their paths are unchanged. It skips
@@ -132,8 +143,8 @@ func (f *activeConfig) managedBackend() string {
 
 // replicationAddress returns the replication_address of a backend, or "" if it has none.
 func (f *activeConfig) replicationAddress(backend string) string {
-	if i := slices.IndexFunc(f.Backends, func(b proxy.BackendConfig) bool { return b.Name == backend }); i >= 0 {
-		return f.Backends[i].ReplicationAddress
+	if i := slices.IndexFunc(f.backends, func(b proxy.BackendConfig) bool { return b.Name == backend }); i >= 0 {
+		return f.backends[i].ReplicationAddress
 	}
 	return ""
 }
@@ -181,7 +192,7 @@ func ownRoles(c *configs.Config) []string {
 
 func (f *activeConfig) failover() failover.Settings {
 	s := failover.Settings{
-		Self: f.Name, Backends: f.specs, Config: f.fingerprint, Retries: f.Health.Retries,
+		Self: f.Name, Backends: f.specs, HostsEpoch: f.hostsEpoch, Config: f.fingerprint, Retries: f.Health.Retries,
 		Interval: f.Health.Interval, Timeout: f.Health.Timeout, Drain: f.Hold.Drain,
 	}
 	if f.Watchdog != nil {
@@ -206,7 +217,7 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	if was, is := old.managedBackend(), newActiveConfig(next).managedBackend(); was != is && was != "" && is != "" {
 		return pcp.Reloaded{}, fmt.Errorf("backends: a reload cannot rename this host's server from %s to %s; change the files of all members and restart each pgproxy", was, is)
 	}
-	now := old.afterReload(next)
+	now := m.main.completed(old.afterReload(next))
 	held, err := readSecrets(now.Config)
 	if err != nil {
 		return pcp.Reloaded{}, err

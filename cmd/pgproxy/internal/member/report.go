@@ -169,7 +169,11 @@ func (s *stack) backendsDiffer() string {
 		return ""
 	}
 	var all []string
-	specs := s.running.Load().specs
+	now := s.running.Load()
+	if now.hostsEpoch != state.HostsEpoch && now.hostsEpoch != hostsUnknown {
+		return "" // followHosts is about to apply a change
+	}
+	specs := now.specs
 	if s.patroni != nil && len(specs) == 0 {
 		return "" // the backends come from Patroni
 	}

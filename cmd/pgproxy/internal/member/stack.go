@@ -163,14 +163,20 @@ func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 	return func() {
 		useProxy()
 		usePatroni()
-		s.reconciler.Configure(now.Failover, now.failover())
-		if now.Watchdog != nil {
-			s.watchdog.SetAddresses(now.Watchdog.Members)
-		}
-		s.running.Store(now)
-		s.configured.Notify()
-		s.watchdog.Nudge()
+		s.activate(now)
 	}, nil
+}
+
+// activate passes now to the components that use the members and the backends, and makes it the configuration
+// in effect.
+func (s *stack) activate(now *activeConfig) {
+	s.reconciler.Configure(now.Failover, now.failover())
+	if now.Watchdog != nil {
+		s.watchdog.Configure(now.Watchdog)
+	}
+	s.running.Store(now)
+	s.configured.Notify()
+	s.watchdog.Nudge()
 }
 
 // newWatchdog creates the watchdog. Without a watchdog section, this member is its only voter.
@@ -233,7 +239,7 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 	monitor.SetCluster(s.watchdog)
 	monitor.SetMembers(func() int {
 		if w := s.running.Load().Watchdog; w != nil {
-			return len(w.Members)
+			return max(len(w.Members), len(s.watchdog.Others())+1)
 		}
 		return 1
 	})
