@@ -22,6 +22,7 @@ var atOnce = strings.Fields(`
 	auth.hba_file auth.ident_file auth.query auth.cache auth.password_file auth.stats_users auth.user_file auth.user_file_only
 	backends[].name backends[].address backends[].weight backends[].agent backends[].max_connections backends[].storage
 	backends[].hosts[].agent backends[].hosts[].address backends[].replication_address backends[].hosts[].replication_address
+	backends[].failover_priority backends[].synchronous
 	backend_tls.mode backend_tls.ca_file backend_tls.cert_file backend_tls.key_file
 	monitor.user monitor.password_file monitor.database monitor.require_auth
 	health.interval health.timeout health.retries

@@ -146,6 +146,12 @@ auth:
 #   pools together. Range: 0 to 262143; the default, 0, means no limit.
 # - `agent`: The name of the member on the server's host. Without it, pgproxy does not manage the
 #   server.
+# - `failover_priority`: Among standbys with the same WAL, a failover promotes the one with the
+#   highest priority. The synchronous role and the read address return to it, too. A server with
+#   priority 0 is never promoted automatically and is never synchronous, but it serves reads and
+#   follows the primary. Range: 0 to 1000; default 1.
+# - `synchronous`: Set it to `false` to keep `failover.synchronous` from choosing this server. It
+#   can still be promoted. The default is `true`.
 # - `storage`: Set it to `drbd` if the server can run on either of two hosts that share a DRBD
 #   disk.
 # - `hosts`: With `storage`, the `address`, `replication_address` and `agent` of each of the two
@@ -153,7 +159,7 @@ auth:
 backends:
   - {name: h1, address: "127.0.0.1:5432", weight: 1}
   #- {name: h3, address: "10.77.0.13:5432", weight: 1, max_connections: 200, agent: h3,
-     #replication_address: "10.78.0.13:5432"}
+     #replication_address: "10.78.0.13:5432", failover_priority: 1, synchronous: true}
   #- name: db
     #storage: drbd
     #hosts:

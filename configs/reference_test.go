@@ -66,7 +66,10 @@ func TestReferenceIsComplete(t *testing.T) {
 	want.Name = "h2"
 	want.Backends = []proxy.BackendConfig{
 		{Name: "h1", Address: "127.0.0.1:5432", Weight: 1},
-		{Name: "h3", Address: "10.77.0.13:5432", Weight: 1, MaxConnections: 200, Agent: "h3", ReplicationAddress: "10.78.0.13:5432"},
+		{
+			Name: "h3", Address: "10.77.0.13:5432", Weight: 1, MaxConnections: 200, Agent: "h3", ReplicationAddress: "10.78.0.13:5432",
+			FailoverPriority: new(1), Synchronous: new(true),
+		},
 		{Name: "h2", Address: "10.77.0.12:5432", Weight: 1, Agent: "h2", Storage: "drbd"},
 		{Name: "h4", Address: "10.77.0.14:5432", Weight: 1, Agent: "h4", Storage: "drbd", ReplicationAddress: "10.78.0.14:5432"},
 	}

@@ -166,6 +166,7 @@ func (v validator) backends() {
 		}
 		v.between(path("weight"), b.Weight, 0, 1_000_000)
 		v.between(path("max_connections"), b.MaxConnections, 0, 262_143) // PostgreSQL's upper limit for max_connections
+		v.preference(i)
 		if b.Agent != "" {
 			v.unique(path("agent"), b.Agent, agents)
 		}

@@ -18,10 +18,14 @@ type candidate struct {
 	// replayBacklog is the WAL that the standby has yet to replay, in multiples of maxLag bytes. It can be
 	// large if recovery_min_apply_delay is set.
 	replayBacklog uint64
-	order         int  // index in the list of backends, which is the configured priority
+	order         int  // index in the list of backends
 	rebuilding    bool // a rebuild is pending, but the server still has its old data
 	unfit         bool // the server cannot write to its disk, or a majority does not reach it
 	target        bool // an operator has named the server as the target of a switchover
+	preference    cluster.Preference
+	// source is set only in the result of choose. It names a standby that has more WAL but must not be
+	// promoted. The fields timeline and end are then those of source.
+	source string
 }
 
 // choose returns the standby to promote, or the reason why there is none. It applies the rules of S5:
@@ -30,10 +34,12 @@ type candidate struct {
 //     certain to have every acknowledged commit (see unreported). No lost standby may have had more WAL (see
 //     lostStandbyAhead), because PostgreSQL may have made it synchronous before that was recorded.
 //  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
-//     reachable and can write, then to the one with less WAL to replay, and then to the first in the list of
-//     backends.
+//     reachable and can write, then to the one with less WAL to replay, then to the higher
+//     failover_priority, and then to the first in the list of backends.
+//  4. If the winner has failover_priority 0, the best of the other standbys is chosen, and has to fetch any
+//     missing WAL from the winner (see catchUp).
 //
-// Rules 2 and 3 do not apply if an operator has named a standby in promote --accept-loss. If the old primary
+// Rules 2 to 4 do not apply if an operator has named a standby in promote --accept-loss. If the old primary
 // runs as a standby, it has all commits that it acknowledged. A standby with a pending rebuild is chosen only
 // if no other standby qualifies.
 func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
@@ -70,14 +76,17 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, strin
 	if missing := p.unreported(reported, old); missing != nil {
 		return nil, fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", "))
 	}
-	best := slices.MaxFunc(reported, func(a, b candidate) int {
-		return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
-			cmp.Compare(b.replayBacklog, a.replayBacklog), cmp.Compare(b.order, a.order))
-	})
+	best := slices.MaxFunc(reported, compareCandidates)
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {
 		return nil, fmt.Sprintf("%s had more WAL than %s, which may include acknowledged commits", lost, best.name)
 	}
-	return &best, ""
+	return bestPromotable(reported, best, old)
+}
+
+// compareCandidates orders the better candidate above the worse one.
+func compareCandidates(a, b candidate) int {
+	return cmp.Or(cmp.Compare(a.timeline, b.timeline), cmp.Compare(a.end, b.end), prefer(a.target, b.target), prefer(!a.unfit, !b.unfit),
+		cmp.Compare(b.replayBacklog, a.replayBacklog), cmp.Compare(a.preference.Priority(), b.preference.Priority()), cmp.Compare(b.order, a.order))
 }
 
 // prefer orders true above false.

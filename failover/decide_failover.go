@@ -184,7 +184,10 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	for i := range p.state.Backends {
 		if b := &p.state.Backends[i]; b.Name != old.Name && (p.mayBecomePrimary(b) || p.runsWithOldData(b)) {
 			l := p.agentReport(b)
-			candidates = append(candidates, candidate{name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, rebuilding: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l)})
+			candidates = append(candidates, candidate{
+				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, rebuilding: b.Recovery != nil, unfit: p.unfitAsPrimary(b, l),
+				preference: b.Preference,
+			})
 		}
 	}
 	best, why := p.choose(candidates, old.Name)
@@ -235,7 +238,7 @@ func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 	}
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {
 		standby := p.agentReport(b)
-		return b.Name != old.Name && p.mayBecomePrimary(b) && standby.Timeline == l.Timeline && standby.End >= l.End
+		return b.Name != old.Name && b.Preference.Promotable() && p.mayBecomePrimary(b) && standby.Timeline == l.Timeline && standby.End >= l.End
 	})
 }
 

@@ -73,11 +73,12 @@ func finishDetachPhase(p *pass) {
 		return
 	}
 	late := p.timeInPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
+	catchUp := p.awaitedCatchUp(o)
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		l := p.agentReport(b)
 		switch {
-		case late:
+		case late, catchUp != nil:
 		case l == nil && p.awaitsAgentReport(b):
 			p.wait("failover: the agent of %s does not report", b.Name)
 			return
@@ -87,9 +88,18 @@ func finishDetachPhase(p *pass) {
 		}
 	}
 	old := p.state.Backend(o.Old)
-	waited, tried := p.sinceRestartAllowed()
+	if catchUp != nil {
+		p.waitForCandidate(old, late, fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", describeCatchUp(catchUp), catchUp.Source))
+		return
+	}
+	_, tried := p.sinceRestartAllowed()
 	reported := p.detachedCandidates(o)
 	best, why := p.choose(reported, o.Old)
+	if best != nil && best.source != "" {
+		if best = p.beginCatchUp(best, reported, o.Old); best == nil {
+			return
+		}
+	}
 	if best != nil {
 		lag, missing := p.excessiveLag(*best, reported, old, !tried && p.canRestart(old))
 		lost := p.lostFor(old)
@@ -108,12 +118,19 @@ func finishDetachPhase(p *pass) {
 		}
 		return
 	}
+	p.waitForCandidate(old, late, why)
+}
+
+// waitForCandidate keeps a failover waiting for the given reason, or aborts it if the old primary can return.
+// The argument late is true once the standbys have had detachWait to report.
+func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why string) {
+	waited, tried := p.sinceRestartAllowed()
 	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline {
-		p.end("%s is back, and %s", o.Old, why)
+		p.end("%s is back, and %s", old.Name, why)
 		return
 	}
 	if late && p.canRestart(old) && (!tried || waited >= p.in.StartWait) {
-		p.end("%s; %s can be started again", why, o.Old)
+		p.end("%s; %s can be started again", why, old.Name)
 		return
 	}
 	p.wait("failover: %s", why)
@@ -132,7 +149,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			seen, _ := p.readyObservation(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
-				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target,
+				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference,
 			})
 		}
 	}

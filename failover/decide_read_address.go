@@ -47,8 +47,19 @@ func (p *pass) readHolders(address string) []readHolder {
 		}
 		all = append(all, r)
 	}
-	slices.SortStableFunc(all, func(a, b readHolder) int { return cmp.Compare(p.readRank(&a), p.readRank(&b)) })
+	slices.SortStableFunc(all, func(a, b readHolder) int {
+		return cmp.Or(cmp.Compare(p.readPriority(&b), p.readPriority(&a)), cmp.Compare(p.readRank(&a), p.readRank(&b)))
+	})
 	return all
+}
+
+// readPriority returns the failover_priority of the member's standby, or -1 if it has no standby that can serve
+// reads.
+func (p *pass) readPriority(r *readHolder) int {
+	if !r.standby() || p.readRank(r) == unfitReader {
+		return -1
+	}
+	return r.server.Preference.Priority()
 }
 
 // readRank ranks a member as the holder of a virtual IP for reads. Lower is better. The order is a host with
@@ -84,8 +95,10 @@ func (p *pass) isReadAddress(address string) bool {
 }
 
 // holdReadAddress assigns a virtual IP for reads to the host of a standby. The virtual IP stays there until
-// the holder becomes unfit, the standby is lost, or the standby has lagged for laggingWait and there is a
-// better host. If there is no standby, the virtual IP goes to the host of the primary or stays unassigned. If
+// the holder becomes unfit, the standby is lost, a standby with a higher failover_priority has settled, or the
+// standby has lagged for laggingWait and there is a better host.
+//
+// If there is no standby, the virtual IP goes to the host of the primary or stays unassigned. If
 // the holder's standby is promoted, the virtual IP normally stays until the sessions from before the
 // promotion have ended.
 func (p *pass) holdReadAddress(a cluster.Address) {
@@ -102,7 +115,11 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		return
 	case i < 0:
 	case all[i].standby() && all[i].reads.Late == 0:
-		return
+		if p.readPriority(best) <= p.readPriority(&all[i]) || !best.reads.Near || !p.settled(best.server, a.Since) ||
+			p.in.Reports[best.member].Up < preferredWait {
+			return
+		}
+		why = best.server.Name + " has a higher failover_priority"
 	case all[i].reads.Promoted && all[i].server != nil && all[i].server.Name == p.state.Primary && (best != nil || !all[i].reads.StandbysOnly):
 		// The holder's standby has been promoted but still has sessions from before. Moving the virtual IP
 		// would end them.

@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -67,9 +68,9 @@ func (p *pass) syncRule() *cluster.SyncRule {
 }
 
 // chooseSyncStandbys returns the standbys that the primary's commits should wait for. It prefers the current
-// synchronous standbys as long as they are available.
+// synchronous standbys as long as they are available, unless a settled standby has a higher failover_priority.
 func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local) *cluster.Chosen {
-	var now, spare []string
+	var now, settled, spare []string
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		streams := slices.Contains(primary.Followers, b.Name)
@@ -79,9 +80,25 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 			now = append(now, b.Name)
 		case streams && p.reached(b):
 			spare = append(spare, b.Name)
+			if g := p.state.Guarantee; g != nil && g.InForce && p.settled(b, b.Listed) {
+				settled = append(settled, b.Name)
+			}
 		}
 	}
-	return p.selectStandbys(rule, p.state.Primary, append(now, spare...))
+	// Only a standby that would displace a current one is moved ahead of the other spares.
+	settled = slices.DeleteFunc(settled, func(s string) bool {
+		return !slices.ContainsFunc(now, func(n string) bool { return p.priority(s) > p.priority(n) })
+	})
+	spare = slices.DeleteFunc(spare, func(s string) bool { return slices.Contains(settled, s) })
+	return p.selectStandbys(rule, p.state.Primary, append(p.byPriority(append(now, settled...)), p.byPriority(spare)...))
+}
+
+func (p *pass) priority(backend string) int { return p.state.Backend(backend).Preference.Priority() }
+
+// byPriority sorts backends by descending failover_priority, and keeps the order of equal ones.
+func (p *pass) byPriority(backends []string) []string {
+	slices.SortStableFunc(backends, func(a, b string) int { return p.priority(b) - p.priority(a) })
+	return backends
 }
 
 // stalled reports whether the primary's agent has seen a standby confirm nothing while WAL was waiting for it.
@@ -109,7 +126,12 @@ func (p *pass) selectStandbys(rule cluster.SyncRule, primary string, available [
 	}
 	// In strict mode, list unavailable standbys too, so that commits wait until enough of them return.
 	if rule.Strict && p.state.StrictSuspended.IsZero() && len(available) < rule.Standbys {
-		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), delayedLast) {
+		// An excluded standby is listed only if the cluster has no other, because an empty list would let
+		// commits complete without any standby.
+		excludedLast := func(a, b *cluster.Backend) int {
+			return cmp.Or(prefer(b.Preference.MayBeSynchronous(), a.Preference.MayBeSynchronous()), delayedLast(a, b))
+		}
+		for _, b := range slices.SortedStableFunc(slices.Values(p.syncStandbysFirst()), excludedLast) {
 			if len(available) < rule.Standbys && b.Name != primary && b.Agent != "" && !slices.Contains(available, b.Name) {
 				available = append(available, b.Name)
 			}
@@ -136,12 +158,13 @@ func (p *pass) syncStandbysFirst() []*cluster.Backend {
 }
 
 // mayConfirm reports whether b may be chosen as a synchronous standby. Only a server that a failover could
-// promote qualifies.
+// promote qualifies, unless the operator has excluded it.
 func (p *pass) mayConfirm(b *cluster.Backend) bool {
 	if l := p.in.Reports[b.Agent].Local; l != nil && l.Backend == b.Name && l.NoHotStandby {
 		return false
 	}
-	return b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild && b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
+	return b.Preference.MayBeSynchronous() && b.Agent != "" && b.Name != p.state.Primary && !b.Rebuild &&
+		b.Status != cluster.StatusDetached && b.Status != cluster.StatusRecovering
 }
 
 // reached reports whether a standby counts as reachable. It does unless a majority of the voters failed to
@@ -189,7 +212,7 @@ func (p *pass) syncStandbysFor(candidate string) *cluster.Chosen {
 			available = append(available, o.Old)
 		}
 	}
-	return p.selectStandbys(g.Rule, candidate, available)
+	return p.selectStandbys(g.Rule, candidate, p.byPriority(available))
 }
 
 // commitsAtRisk describes the commits that may exist only on the old primary, or returns "" if there are

@@ -21,7 +21,7 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // directives:
 //
 //	state [primary=NAME|former=NAME] [timeline=N] [agents]
-//	    Sets the state. Each line is NAME STATUS [ROLE] [rebuild] [alone].
+//	    Sets the state. Each line is NAME STATUS [ROLE] [rebuild] [alone] [async] [priority=N].
 //	operator
 //	    Applies one command per line: promote|detach|attach|recover|accept|remove NAME, failover off,
 //	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
@@ -278,6 +278,10 @@ func parseState(t *testing.T, d *datadriven.TestData) cluster.State {
 				b.Rebuild = true
 			} else if w == "alone" {
 				b.Agent = ""
+			} else if w == "async" {
+				b.Preference.Async = true
+			} else if n, _ := fmt.Sscanf(w, "priority=%d", &b.Preference.Rank); n == 1 {
+				b.Preference.Rank -= cluster.DefaultPriority
 			} else if err := b.Role.UnmarshalText([]byte(w)); err != nil {
 				d.Fatalf(t, "%v", err)
 			}

@@ -29,7 +29,11 @@ type Node struct {
 	Why              string     `json:"why,omitempty"`        // why the backend is not up, or which problem it has
 	Reason           string     `json:"reason,omitempty"`     // same as Why, without the part that repeats Status
 	Problem          string     `json:"problem,omitempty"`    // kind of the backend's current problem, if any
-	Was              string     `json:"was,omitempty"`        // last known role, if the responding member has lost its majority
+	// FailoverPriority and Synchronous are the backend's settings. They are omitted if they have their defaults.
+	FailoverPriority *int  `json:"failover_priority,omitempty"`
+	Synchronous      *bool `json:"synchronous,omitempty"`
+
+	Was string `json:"was,omitempty"` // last known role, if the responding member has lost its majority
 }
 
 // Nodes returns the backends in the order of the configuration.
@@ -42,6 +46,12 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 		n := Node{
 			Name: b.Name, Address: b.Address, Status: b.Status.String(), Role: b.Role.String(),
 			Weight: b.Weight, Since: b.Since,
+		}
+		if priority := b.Preference.Priority(); priority != cluster.DefaultPriority {
+			n.FailoverPriority = &priority
+		}
+		if b.Preference.Async {
+			n.Synchronous = new(false)
 		}
 		if !seen {
 			o = cluster.Observation{}

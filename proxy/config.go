@@ -3,6 +3,7 @@ package proxy
 import (
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -127,6 +128,11 @@ type BackendConfig struct {
 	// ReplicationAddress is the host:port that the agents of other servers use for streaming, pg_rewind and
 	// pg_basebackup. Empty means Address. The proxy never connects to it.
 	ReplicationAddress string `yaml:"replication_address"`
+	// FailoverPriority ranks the server for promotion, the synchronous role and the read address. Nil means 1,
+	// and 0 excludes the server from the first two.
+	FailoverPriority *int `yaml:"failover_priority"`
+	// Synchronous is false if pgproxy must not choose the server as a synchronous standby. Nil means true.
+	Synchronous *bool `yaml:"synchronous"`
 }
 
 // HostConfig is one of the two hosts of a server on a DRBD disk.
@@ -206,3 +212,12 @@ func DefaultListen() ListenConfig {
 
 // DefaultAuth returns the default values of the section `auth`.
 func DefaultAuth() AuthConfig { return AuthConfig{Cache: 10 * time.Second} }
+
+// Preference returns FailoverPriority and Synchronous in the form that the cluster state uses.
+func (b *BackendConfig) Preference() cluster.Preference {
+	p := cluster.Preference{Async: b.Synchronous != nil && !*b.Synchronous}
+	if b.FailoverPriority != nil {
+		p.Rank = *b.FailoverPriority - cluster.DefaultPriority
+	}
+	return p
+}

@@ -68,6 +68,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindRenameStandbys: (*edit).renameStandbys,
 	KindTakeover:       (*edit).takeOver,
 	KindResumeStrict:   (*edit).resumeStrict,
+	KindCatchUp:        (*edit).setCatchUp,
 	KindHost:           (*edit).setHost,
 }
 
@@ -189,6 +190,7 @@ func (e *edit) configure(c Command) error {
 			}
 		}
 		b.Name, b.Address, b.Weight, b.Agent, b.MaxConnections, b.Storage = s.Name, s.Address, s.Weight, s.Agent, s.MaxConnections, s.Storage
+		b.Preference = s.Preference
 		next = append(next, b)
 	}
 	if !e.changed && !slices.Equal(names(old), names(next)) {
@@ -235,7 +237,10 @@ func describeChanges(old, next Spec) string {
 
 // Spec returns the configured settings of the backend.
 func (b *Backend) Spec() Spec {
-	return Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage}
+	return Spec{
+		Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage,
+		Preference: b.Preference,
+	}
 }
 
 func names(backends []Backend) []string {

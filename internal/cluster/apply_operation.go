@@ -132,7 +132,7 @@ func (e *edit) advance(c Command) error {
 	if o.Phase == PhaseDrain {
 		e.clearPrimary(o.Kind.String())
 	}
-	o.Phase, o.Since, o.Forced = c.Phase, e.at, o.Forced || c.Forced
+	o.Phase, o.Since, o.Forced, o.CatchUp = c.Phase, e.at, o.Forced || c.Forced, nil
 	e.Operation = &o
 	e.recordWALEnds(c)
 	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason})

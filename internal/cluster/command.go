@@ -86,6 +86,7 @@ const (
 	// stored in the Raft log.
 	KindTakeover
 	KindResumeStrict // ends the suspension of strict replication
+	KindCatchUp      // starts CatchUp, or ends the current one if that is nil; requires Expect
 	KindHost         // records Host; Renew allows that for a host that was removed
 )
 
@@ -124,6 +125,7 @@ var kindNames = []string{
 	KindImpostor:       "impostor",
 	KindTakeover:       "takeover",
 	KindResumeStrict:   "resume strict",
+	KindCatchUp:        "catch up",
 	KindHost:           "host",
 }
 
@@ -192,6 +194,7 @@ type Command struct {
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
 	Override bool      `json:"override,omitempty"`
 	Takeover *Takeover `json:"takeover,omitempty"` // used by KindTakeover
+	CatchUp  *CatchUp  `json:"catch_up,omitempty"` // used by KindCatchUp
 	Host     *Host     `json:"host,omitempty"`     // used by KindHost
 }
 
@@ -201,7 +204,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem):
+	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
+		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):
 		return FourthRelease
 	case c.Kind >= KindSessionsEnded, c.Kind == KindLoss && c.Lost == nil && c.Reason != "",
 		c.Problem != ProblemUnknown, c.Switchover, c.Renew, !c.Until.IsZero(), c.Chosen != nil,
@@ -215,12 +219,13 @@ func (c Command) requiredFormat() int {
 
 // Spec holds the settings of a backend from the configuration file.
 type Spec struct {
-	Name           string `json:"name"`
-	Address        string `json:"address"`
-	Weight         int    `json:"weight"`
-	Agent          string `json:"agent,omitempty"`
-	MaxConnections int    `json:"max_connections,omitempty"`
-	Storage        string `json:"storage,omitempty"`
+	Name           string     `json:"name"`
+	Address        string     `json:"address"`
+	Weight         int        `json:"weight"`
+	Agent          string     `json:"agent,omitempty"`
+	MaxConnections int        `json:"max_connections,omitempty"`
+	Storage        string     `json:"storage,omitempty"`
+	Preference     Preference `json:"preference,omitzero"`
 }
 
 // Difference is a setting whose value differs between two Specs of a backend.
@@ -236,6 +241,8 @@ func (s Spec) Differences(next Spec) (all []Difference) {
 		{"agent", cmp.Or(s.Agent, "none"), cmp.Or(next.Agent, "none")},
 		{"max_connections", s.MaxConnections, next.MaxConnections},
 		{"storage", cmp.Or(s.Storage, "none"), cmp.Or(next.Storage, "none")},
+		{"failover_priority", s.Preference.Priority(), next.Preference.Priority()},
+		{"synchronous", !s.Preference.Async, !next.Preference.Async},
 	} {
 		if d.Was != d.Is {
 			all = append(all, d)
@@ -329,6 +336,12 @@ func (c Command) String() string {
 	case KindHost:
 		if c.Host != nil {
 			fmt.Fprintf(&b, " %s", c.Host.Name)
+		}
+	case KindCatchUp:
+		if c.CatchUp == nil {
+			b.WriteString(" ends")
+		} else {
+			fmt.Fprintf(&b, " %s to %v", c.CatchUp.Backend, c.CatchUp.End)
 		}
 	case KindFault:
 		fmt.Fprintf(&b, " of %s", c.Member)

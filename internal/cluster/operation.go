@@ -79,6 +79,8 @@ type Operation struct {
 	// Forced is true if the old primary of a switchover cannot write its files, so that no clean shutdown is
 	// attempted.
 	Forced bool `json:"forced,omitempty"`
+	// CatchUp is non-nil while a standby fetches WAL from another standby in PhaseDetach. It is immutable.
+	CatchUp *CatchUp `json:"catch_up,omitempty"`
 }
 
 // KnownLog is the end of a backend's WAL as last reported to a leader.

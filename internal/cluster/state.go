@@ -29,7 +29,8 @@ type Backend struct {
 	Until    time.Time `json:"until,omitzero"` // when the operator expects to attach a detached backend; zero if not given
 	// Listed is when pgproxy last added the backend to its synchronous standbys or removed it, or changed the
 	// method (FIRST or ANY) under which it is listed.
-	Listed time.Time `json:"listed,omitzero"`
+	Listed     time.Time  `json:"listed,omitzero"`
+	Preference Preference `json:"preference,omitzero"`
 }
 
 // These are the format levels of pgproxy's releases. A format level is a version of the encoding of State and
@@ -93,7 +94,8 @@ type State struct {
 	Logs      []KnownLog `json:"logs,omitempty"`
 	Takeovers []Takeover `json:"takeovers,omitempty"` // all takeovers of this cluster, oldest first
 	// Successor is the standby that may be promoted even though it may lack acknowledged commits, because an
-	// operator has run takeover --accept-loss on its host.
+	// operator has run takeover --accept-loss on its host, or has named it in promote --accept-loss although its
+	// failover_priority is 0.
 	Successor string `json:"successor,omitempty"`
 	// StrictSuspended is the time since which a takeover has allowed commits without a standby, although
 	// failover.synchronous is strict.

@@ -288,7 +288,7 @@ func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guaran
 func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
 	switch {
-	case e.Guarantee == nil && !disk:
+	case e.Guarantee == nil && !disk && b.Preference.Promotable():
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
 		return errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")
@@ -300,12 +300,15 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 		return fmt.Errorf("%s is the primary and has not failed", e.Primary)
 	case disk:
 		return e.acceptDiskLoss(b, c)
-	case e.Guarantee.Accepted == b.Name:
+	case e.Guarantee == nil && e.Successor == b.Name, e.Guarantee != nil && e.Guarantee.Accepted == b.Name:
 		return nil
+	case e.Guarantee == nil:
+		e.Successor = b.Name
+	default:
+		next := *e.Guarantee
+		next.Accepted = b.Name
+		e.Guarantee = &next
 	}
-	next := *e.Guarantee
-	next.Accepted = b.Name
-	e.Guarantee = &next
 	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason})
 	return nil
 }

@@ -24,7 +24,7 @@ var slots = []string{
 	"ADDRESS", `[\w.:/\[\]%-]*\d`, // address of a backend, or a virtual IP
 	"PATH", `/[^\s:;]*`,
 	"OPERATOR", `[^:;\n]+`,
-	"SETTING", `(?:weight|agent|max_connections|storage)`,
+	"SETTING", `(?:weight|agent|max_connections|storage|failover_priority|synchronous)`,
 	"VALUE", `[\w.-]*`, // value of a SETTING
 	"STATUS", `(?:waiting|down|detached|quarantine|recovering)`,
 }
@@ -87,6 +87,11 @@ it was fenced, and is being started as the primary again
 it is being started again
 it is being started again on the same host
 the only candidate NAME is waiting for a rebuild
+NAME has failover_priority 0
+to promote it nevertheless, run pgproxy promote NAME --accept-loss
+NAME is fetching WAL from NAME, which has failover_priority 0
+to give up that WAL, run pgproxy detach NAME
+NAME has a higher failover_priority
 it has not been seen since the members started, and has DURATION to come up
 it has DURATION to come back
 no standby can be promoted

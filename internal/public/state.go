@@ -46,7 +46,7 @@ func mapSlice[T any](all []T, public func(T) T) (copied []T) {
 
 func backend(b cluster.Backend) cluster.Backend {
 	return cluster.Backend{
-		Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, Storage: b.Storage, Status: b.Status, Role: b.Role,
+		Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, Storage: b.Storage, Preference: b.Preference, Status: b.Status, Role: b.Role,
 		Rebuild: b.Rebuild, Since: b.Since, Until: b.Until, Listed: b.Listed,
 	}
 }

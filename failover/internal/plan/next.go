@@ -383,7 +383,7 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 func (v View) replaceable() bool {
 	for i := range v.State.Backends {
 		b := &v.State.Backends[i]
-		if b.Name != v.Backend && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && !b.Rebuild {
+		if b.Name != v.Backend && b.Status == cluster.StatusUp && b.Role == cluster.RoleStandby && !b.Rebuild && b.Preference.Promotable() {
 			return true
 		}
 	}

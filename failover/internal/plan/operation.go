@@ -138,6 +138,12 @@ func nextOtherStandby(v View, o *cluster.Operation) Step {
 	detaching := o.Kind == cluster.Failover && (o.Phase == cluster.PhaseDetach || o.Phase == cluster.PhasePromote)
 	switch v.Server.State {
 	case cluster.ServerStandby:
+		if c := o.CatchUp; c != nil && c.Backend == v.Backend && !c.ReachedBy(v.Server.Timeline, v.Server.End) {
+			if v.Server.Follows == c.Source {
+				return wait("the server is fetching the last WAL from %s", c.Source)
+			}
+			return Step{Action: ActionFollow, Source: c.Source, Why: c.Source + " has more WAL but must not be promoted"}
+		}
 		if detaching && (v.Server.Follows != "" || v.Server.Receiver || v.Server.Replays) {
 			return Step{Action: ActionDetach, Why: "the primary has failed"}
 		}

@@ -76,11 +76,15 @@ func (f *activeConfig) setBackends(backends []proxy.BackendConfig) {
 		f.specs = []cluster.Spec{} // nil would keep the backends that the cluster state has
 	}
 	for _, b := range backends {
-		f.specs = append(f.specs, cluster.Spec{Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage})
+		f.specs = append(f.specs, cluster.Spec{
+			Name: b.Name, Address: b.Address, Weight: b.Weight, Agent: b.Agent, MaxConnections: b.MaxConnections, Storage: b.Storage,
+			Preference: b.Preference(),
+		})
 	}
-	// Omit an empty Storage field, so that the fingerprint matches that of members of the previous release,
-	// which do not have the field.
-	f.fingerprint = strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), " Storage:}", "}")
+	// Omit Preference and Storage if they are unset, so that the fingerprint matches that of members of
+	// earlier releases, which do not have these fields.
+	text := strings.ReplaceAll(fmt.Sprintf("%+v", f.specs), fmt.Sprintf(" Preference:%+v", cluster.Preference{}), "")
+	f.fingerprint = strings.ReplaceAll(text, " Storage:}", "}")
 	if rule := f.Failover.Rule(); rule != nil {
 		f.fingerprint += fmt.Sprintf(" %+v", *rule)
 	}

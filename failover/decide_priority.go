@@ -1,0 +1,86 @@
+package failover
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// optionalCatchUpWait is how long after the start of PhaseDetach a failover waits for WAL that holds no
+	// synchronous commit.
+	optionalCatchUpWait = 2 * time.Second
+	// preferredWait is how long a standby must have been up, and a role must have stayed where it is, before
+	// that role moves only because of failover_priority.
+	preferredWait = 10 * time.Second
+)
+
+// promotable returns the candidates that a failover may promote. The priority does not apply to the old
+// primary or to the target of a switchover, because an operator has chosen them.
+func promotable(reported []candidate, old string) []candidate {
+	return slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return !c.preference.Promotable() && !c.target && c.name != old })
+}
+
+// bestPromotable returns the best candidate that may be promoted, given that top has the most WAL.
+func bestPromotable(reported []candidate, top candidate, old string) (*candidate, string) {
+	allowed := promotable(reported, old)
+	if len(allowed) == 0 {
+		return nil, fmt.Sprintf("%s has failover_priority 0; to promote it nevertheless, run pgproxy promote %s --accept-loss", top.name, top.name)
+	}
+	best := slices.MaxFunc(allowed, compareCandidates)
+	if best.timeline != top.timeline || best.end != top.end {
+		best.source, best.timeline, best.end = top.name, top.timeline, top.end
+	}
+	return &best, ""
+}
+
+// beginCatchUp has best fetch the WAL of best.source. It returns a standby to promote instead if that WAL is
+// not needed and the failover has waited long enough.
+func (p *pass) beginCatchUp(best *candidate, reported []candidate, old string) *candidate {
+	var without *candidate
+	if p.state.Sync.Method != cluster.SyncNone {
+		without, _ = p.choose(promotable(reported, old), old)
+	}
+	if without != nil && p.timeInPhase() >= optionalCatchUpWait {
+		return without
+	}
+	c := &cluster.CatchUp{Backend: best.name, Source: best.source, Timeline: best.timeline, End: best.end, Optional: without != nil}
+	p.propose(cluster.Command{Kind: cluster.KindCatchUp, CatchUp: c, Reason: describeCatchUp(c)})
+	p.wait("failover: %s", describeCatchUp(c))
+	return nil
+}
+
+// awaitedCatchUp returns the catch-up that the failover has to wait for, or nil if there is none. It ends a
+// catch-up that has lost one of its two servers or is no longer wanted.
+func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
+	c := o.CatchUp
+	if c == nil {
+		return nil
+	}
+	b, source := p.state.Backend(c.Backend), p.state.Backend(c.Source)
+	works := func(b *cluster.Backend) bool { return p.mayBecomePrimary(b) || p.runsWithOldData(b) }
+	if l := p.agentReport(b); works(b) && l.Operation == o.ID && l.Detached && c.ReachedBy(l.Timeline, l.End) {
+		return nil
+	}
+	// The source needs no agent to send its WAL.
+	sends := !p.views[source.Name].down && source.Status != cluster.StatusDetached && !source.Rebuild
+	if works(b) && sends && p.acceptedStandby() == "" && (!c.Optional || p.timeInPhase() < optionalCatchUpWait) {
+		return c
+	}
+	p.propose(cluster.Command{Kind: cluster.KindCatchUp})
+	return nil
+}
+
+func describeCatchUp(c *cluster.CatchUp) string {
+	return fmt.Sprintf("%s is fetching WAL from %s, which has failover_priority 0", c.Backend, c.Source)
+}
+
+// settled reports whether a role may move to the standby b only because of its priority. The role last moved at
+// the time moved, which is on the clock of the leader at that time.
+func (p *pass) settled(b *cluster.Backend, moved time.Time) bool {
+	o, ok := p.readyObservation(b)
+	return ok && o.LagBytes < maxLag && p.state.Operation == nil && b.Status == cluster.StatusUp && p.timeInStatus(b) >= preferredWait &&
+		p.in.Now.Sub(moved).Abs() >= preferredWait
+}
