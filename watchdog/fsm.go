@@ -44,7 +44,7 @@ func (f *fsm) Apply(entry *raft.Log) any {
 	if errors.Is(err, cluster.ErrUnknown) {
 		return f.halt(fmt.Errorf("apply Raft log entry %d: %w", entry.Index, err))
 	}
-	if err == nil && next.Epoch != f.state().Epoch {
+	if was := f.state(); err == nil && (next.Epoch != was.Epoch || next.Outbox != was.Outbox) {
 		f.publish(next)
 	}
 	return applyResult{state: next, err: err}

@@ -11,7 +11,7 @@ import (
 
 // Apply returns the State that results from applying c to s. It is a pure function and never modifies s. If
 // the command changes anything, the epoch increases by one. If the command changes nothing or is rejected,
-// Apply returns s.
+// Apply returns s. KindOutbox is the exception: it replaces State.Outbox and keeps the epoch.
 func Apply(s State, c Command) (State, error) {
 	if s.Format > Format {
 		return s, fmt.Errorf("apply %s: state has format %d: %w", c.Kind, s.Format, ErrUnknown)
@@ -37,9 +37,11 @@ func Apply(s State, c Command) (State, error) {
 		return s, fmt.Errorf("apply %s: %w", c.Kind, err)
 	}
 	if !e.changed {
+		s.Outbox = e.Outbox
 		return s, nil
 	}
 	e.recordChange(&s, c)
+	e.recordNotices(&s)
 	return e.State, nil
 }
 
@@ -70,6 +72,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindResumeStrict:   (*edit).resumeStrict,
 	KindCatchUp:        (*edit).setCatchUp,
 	KindHost:           (*edit).setHost,
+	KindOutbox:         (*edit).changeOutbox,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.

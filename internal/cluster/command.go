@@ -88,6 +88,9 @@ const (
 	KindResumeStrict // ends the suspension of strict replication
 	KindCatchUp      // starts CatchUp, or ends the current one if that is nil; requires Expect
 	KindHost         // records Host; Renew allows that for a host that was removed
+	// KindOutbox applies Outbox to State.Outbox. It is the only command that changes the State and keeps the
+	// epoch.
+	KindOutbox
 )
 
 var kindNames = []string{
@@ -127,6 +130,7 @@ var kindNames = []string{
 	KindResumeStrict:   "resume strict",
 	KindCatchUp:        "catch up",
 	KindHost:           "host",
+	KindOutbox:         "outbox",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -192,10 +196,11 @@ type Command struct {
 	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
 	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
 	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
-	Override bool      `json:"override,omitempty"`
-	Takeover *Takeover `json:"takeover,omitempty"` // used by KindTakeover
-	CatchUp  *CatchUp  `json:"catch_up,omitempty"` // used by KindCatchUp
-	Host     *Host     `json:"host,omitempty"`     // used by KindHost
+	Override bool          `json:"override,omitempty"`
+	Takeover *Takeover     `json:"takeover,omitempty"` // used by KindTakeover
+	CatchUp  *CatchUp      `json:"catch_up,omitempty"` // used by KindCatchUp
+	Host     *Host         `json:"host,omitempty"`     // used by KindHost
+	Outbox   *OutboxChange `json:"outbox,omitempty"`   // used by KindOutbox
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -303,7 +308,7 @@ func (c Command) String() string {
 		if c.Off {
 			b.WriteString(" off")
 		}
-	case KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindOutbox, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {

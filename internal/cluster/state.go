@@ -56,7 +56,7 @@ const (
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
 // change.
 type State struct {
-	Epoch    uint64    `json:"epoch"`  // incremented by every command that changes the State
+	Epoch    uint64    `json:"epoch"`  // incremented by every command that changes more than Outbox
 	Format   int       `json:"format"` // format level of the encoding
 	Backends []Backend `json:"backends"`
 	Primary  string    `json:"primary,omitempty"` // name of the backend that accepts writes; empty if there is none
@@ -103,6 +103,8 @@ type State struct {
 	// Hosts holds what the members have published from their files, the most recently changed entry first.
 	Hosts      []Host `json:"hosts,omitempty"`
 	HostsEpoch uint64 `json:"hosts_epoch,omitempty"` // epoch of the last change of Hosts
+	// Outbox holds the notices for the hooks of on_event. It is nil if no member has a hook.
+	Outbox *Outbox `json:"outbox,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if
