@@ -33,8 +33,9 @@ const patience = time.Minute
 
 // A machine is a booted clean Debian system with a PostgreSQL server.
 type machine struct {
-	t    *testing.T
-	init int // PID of the machine's init process, as seen from outside
+	t     *testing.T
+	init  int             // PID of the machine's init process, as seen from outside
+	ended <-chan struct{} // closed when all processes of the machine have ended
 }
 
 // bootScript boots systemd in new namespaces and its own cgroup, so that it sees only its own processes. It
@@ -94,6 +95,12 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 	if err != nil {
 		t.Fatal(err)
 	}
+	return bootOn(t, host, name, debian)
+}
+
+// bootOn is like boot, but uses the network namespace of host.
+func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
+	t.Helper()
 	if _, err := os.Stat(debian); err != nil {
 		t.Fatalf("no clean Debian (make packages-deps makes it): %v", err)
 	}
@@ -119,7 +126,7 @@ func boot(t *testing.T, lab *netlab.Lab, name, debian string) *machine {
 		_ = cmd.Wait() // The cleanup kills the process, so Wait returns an error.
 		close(ended)
 	}()
-	m := &machine{t: t}
+	m := &machine{t: t, ended: ended}
 	t.Cleanup(func() {
 		// Killing PID 1 of a namespace ends all other processes in it.
 		if m.init == 0 || syscall.Kill(m.init, syscall.SIGKILL) != nil {

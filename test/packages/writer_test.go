@@ -3,6 +3,7 @@ package packages
 import (
 	"context"
 	"errors"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -20,10 +21,12 @@ type writer struct {
 	cancel context.CancelFunc
 	done   chan struct{}
 
-	rows atomic.Int64 // number of acknowledged rows
+	rows    atomic.Int64 // number of acknowledged rows
+	address atomic.Value // string set by redirect
 
 	// The writing goroutine owns these fields until done is closed.
 	acknowledged []int
+	failures     []error
 	worst        time.Duration // longest gap between two acknowledged rows
 }
 
@@ -53,7 +56,7 @@ func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.DialFunc = w.client.DialContext
+	cfg.DialFunc = w.dial
 	err = rig.Poll(ctx, "a client gets in", func(ctx context.Context) (err error) {
 		conn, err = pgx.ConnectConfig(ctx, cfg)
 		return err
@@ -67,15 +70,18 @@ func (w *writer) write(ctx context.Context, conn *pgx.Conn) {
 	defer pace.Stop()
 	for n := 1; ; n++ {
 		<-pace.C
-		if _, err := conn.Exec(ctx, "INSERT INTO written VALUES ($1)", n); err == nil {
+		_, err := conn.Exec(ctx, "INSERT INTO written VALUES ($1)", n)
+		if err == nil {
 			w.acknowledged = append(w.acknowledged, n)
 			w.rows.Add(1)
 			w.worst = max(w.worst, time.Since(last))
 			last = time.Now()
 			continue
 		}
+		if ctx.Err() == nil {
+			w.failures = append(w.failures, err)
+		}
 		_ = conn.Close(ctx) // The connection may already be broken.
-		var err error
 		if conn, err = w.connect(ctx); err != nil {
 			return // The writer was stopped.
 		}
@@ -121,4 +127,15 @@ func (w *writer) stop() time.Duration {
 		w.t.Errorf("of %d acknowledged rows these are lost: %v", len(w.acknowledged), lost)
 	}
 	return w.worst
+}
+
+// redirect makes the writer use another virtual IP from its next connection on.
+func (w *writer) redirect(ip string) { w.address.Store(net.JoinHostPort(ip, "9999")) }
+
+// dial connects to the address that redirect has set, or else to the given one.
+func (w *writer) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if moved, ok := w.address.Load().(string); ok {
+		address = moved
+	}
+	return w.client.DialContext(ctx, network, address)
 }

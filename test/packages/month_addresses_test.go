@@ -1,0 +1,54 @@
+package packages
+
+import "strings"
+
+func (s *site) newAddress() {
+	p := readProcedure(s.t, "administration.md", "Change the address of a host")
+	s.makePrimary("h1")
+	h1, h3 := s.hosts["h1"], s.hosts["h3"]
+	h3.follow("", p.step(2))
+	s.readdress("h3", "10.77.0.23")
+	s.everywhere(p.step(4))
+	h3.follow("", p.step(5))
+	h1.awaitOutput("pgproxy nodes", `^h3 +10\.77\.0\.23:`)
+	h1.follow("", p.step(6))
+	s.awaitProtected()
+	s.makePrimary("h3") // The other standbys must reach h3 at its new address.
+}
+
+func (s *site) newNetwork() {
+	p := readProcedure(s.t, "administration.md", "Move all hosts to a new network")
+	s.listAllHosts()
+	s.awaitProtected()
+	primary := s.primary()
+	s.everywhere(p.step(2))
+	s.hosts[primary].follow("", p.step(3))
+	for name, m := range s.hosts {
+		if name != primary {
+			m.follow("", p.step(3))
+		}
+	}
+	for name, m := range s.hosts {
+		old, _, _ := strings.Cut(ownMember(m.config())["address"].(string), ":")
+		s.readdress(name, strings.Replace(old, "10.77.", "10.88.", 1))
+	}
+	s.everywhere(p.step(5))
+	s.all(func(_ string, m *machine) { m.follow("", p.step(6)) })
+	s.writer.redirect("10.88.0.100")
+	s.awaitProtected()
+	if now := s.primary(); now != primary {
+		s.t.Errorf("the primary was %s and is %s", primary, now)
+	}
+}
+
+// listAllHosts copies each host's own entries in backends and watchdog.members to the files of all hosts.
+func (s *site) listAllHosts() {
+	var backends, members []any
+	s.each(func(m *machine) {
+		file := m.config()
+		backends, members = append(backends, ownBackend(file)), append(members, ownMember(file))
+	})
+	s.each(func(m *machine) {
+		m.edit(func(file document) { file["backends"], file["watchdog"].(document)["members"] = backends, members })
+	})
+}

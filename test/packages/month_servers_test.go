@@ -1,0 +1,75 @@
+package packages
+
+import (
+	"strings"
+	"time"
+)
+
+func (s *site) timedSwitchover() {
+	s.makePrimary("h1")
+	h3 := s.hosts["h3"]
+	command := documented(s.t, "administration.md", "Switchover at a set time", "sudo systemd-run")
+	h3.follow("", command+"\nsystemctl stop switchover.timer") // The name must be free again after a cancellation.
+	at := time.Now().Add(8 * time.Second).Truncate(time.Second)
+	h3.follow("", strings.Replace(command, "2030-01-13 03:00", at.UTC().Format(time.DateTime+" UTC"), 1))
+	h3.awaitOutput("pgproxy status", "^primary h2 ")
+	if early := time.Until(at); early > 0 {
+		s.t.Errorf("the switchover took place %v too early", early)
+	}
+	h3.awaitOutput("journalctl -u switchover", "switchover.service: Deactivated successfully")
+}
+
+// offerUpdate makes apt offer the installed postgresql-15 again, with a higher version. The machines cannot reach a
+// mirror, and a mirror does not always have two minor releases. The upgrade runs Debian's real maintainer scripts.
+const offerUpdate = `
+mkdir -p /srv/updates/tree/DEBIAN; cd /srv/updates
+dpkg -L postgresql-15 | grep -v -e '^/\.$' -e /bitcode -e /locale/ | tar -c --no-recursion --ignore-failed-read -T - | tar -x -C tree
+dpkg -s postgresql-15 | sed '/^Status:/d; s/^Version:.*/&+next/' >tree/DEBIAN/control
+for script in preinst postinst prerm postrm templates config; do
+	if [ -e /var/lib/dpkg/info/postgresql-15.$script ]; then cp /var/lib/dpkg/info/postgresql-15.$script tree/DEBIAN/$script; fi
+done
+dpkg-deb -Znone -b tree next.deb
+{ cat tree/DEBIAN/control; echo "Filename: ./next.deb"; echo "Size: $(stat -c %s next.deb)"; echo "SHA256: $(sha256sum <next.deb | cut -d' ' -f1)"; } >Packages
+rm -r tree
+echo 'deb [trusted=yes] file:/srv/updates ./' >/etc/apt/sources.list`
+
+func (s *site) minorUpgrade() {
+	p := readProcedure(s.t, "upgrades.md", "PostgreSQL minor upgrade")
+	s.makePrimary("h1")
+	upgrade := func(name string) {
+		s.hosts[name].follow("", offerUpdate)
+		s.hosts[name].follow("y\n", p.step(1))
+		s.awaitProtected()
+	}
+	upgrade("h2")
+	upgrade("h3")
+	s.hosts["h1"].follow("", p.step(3))
+	upgrade("h1")
+	s.each(func(m *machine) {
+		m.awaitOutput("dpkg-query -W postgresql-15", `\+next$`)
+		// The link ends in "(deleted)" if the server still runs the old binary.
+		m.awaitOutput("readlink /proc/$("+postmaster+")/exe", "/postgres$")
+	})
+}
+
+func (s *site) secondSite() {
+	p := readProcedure(s.t, "replication.md", "A standby at a second site")
+	s.makePrimary("h2")
+	h1, far := s.hosts["h1"], boot(s.t, s.lab, "h5", debian)
+	defer s.extendAll("vip:\n" + p.step(1))()
+	s.everywhere(p.step(2))
+	far.wait("the address for replication responds", "", "pg_isready -h 10.77.0.102")
+	far.follow(h1.run("cat /etc/pgproxy/repl.password")+"\n", p.step(3))
+
+	s.makePrimary("h1")
+	h1.run(through("app", "app", "CREATE TABLE after_switchover AS SELECT 'arrived'"))
+	far.awaitOutput(locally("app", "TABLE after_switchover"), "^arrived$")
+
+	if err := s.lab.Host("h5").Cut(); err != nil {
+		s.t.Fatal(err)
+	}
+	far.follow("", p.step(4))
+	far.run(locally("app", "INSERT INTO after_switchover VALUES ('written')"))
+	h1.run(locally("postgres", "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = 'site2'"))
+	h1.wait("the slot is dropped", "", locally("postgres", "SELECT pg_drop_replication_slot('site2')"))
+}
