@@ -342,6 +342,9 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
+	if a := s.deps.Cluster.State().Address(address); a != nil && a.Holder != o.Member {
+		s.drainAddress(ctx, *a)
+	}
 	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindHold, Address: address, Member: o.Member})
 	if err != nil {
 		return err
@@ -350,6 +353,25 @@ func (s *Server) moveAddress(ctx context.Context, r *request) error {
 		return conflict("%s already holds %s", o.Member, address)
 	}
 	return r.out.end("%s is moving to %s", address, o.Member)
+}
+
+// MaxMoveDrain limits the wait for transactions before an operator's move of a virtual IP, so that the command
+// completes before its client gives up.
+const MaxMoveDrain = 15 * time.Second
+
+// drainAddress asks the holder of a virtual IP to let the transactions on it finish. It ignores errors, because
+// the address must also move if the holder is unreachable or runs an earlier release.
+func (s *Server) drainAddress(ctx context.Context, a cluster.Address) {
+	if s.deps.DrainAddress == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, MaxMoveDrain+time.Second)
+	defer cancel()
+	if a.Holder == s.deps.Member {
+		s.deps.DrainAddress(ctx, a.Address)
+	} else if why, known := s.otherMembers(ctx)[a.Holder]; known && why == nil {
+		_ = s.callMember(ctx, a.Holder, "drain", a.Address, new(any))
+	}
 }
 
 // checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the

@@ -135,6 +135,14 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 		defer cancel()
 		answer = deps.Blockers(ctx)
+	case "drain":
+		var address string
+		if err := json.Unmarshal(payload, &address); err != nil {
+			return nil, fmt.Errorf("the request is malformed: %w", err)
+		}
+		if deps.DrainAddress != nil {
+			deps.DrainAddress(context.Background(), address)
+		}
 	case "kill":
 		var o killRequest
 		if err := json.Unmarshal(payload, &o); err != nil {

@@ -118,6 +118,9 @@ type Deps struct {
 	Pools        func() []Pool
 	Sessions     func() []Session
 	Kill         func(session uint64) error
+	// DrainAddress lets the transactions on one of this member's virtual IPs finish, for at most MaxMoveDrain.
+	// It may be nil.
+	DrainAddress func(ctx context.Context, address string)
 	// Operate forwards an operator's request to another member, which handles it by calling the function
 	// Answer.
 	Operate func(ctx context.Context, member, verb string, order json.RawMessage) (json.RawMessage, error)

@@ -12,12 +12,26 @@ import (
 )
 
 // addrDrain keeps sessions from starting new transactions on local IP addresses that are about to be removed
-// from this host. The list of addresses is immutable.
+// from this host.
 type addrDrain struct {
-	addrs    []netip.Addr
+	// These fields select the sessions. They do not change once the drain has begun.
+	all     bool
+	addrs   []netip.Addr
+	clients map[*client]bool
+
 	addrLeft atomic.Bool   // true if an address was removed; set before done is closed
 	done     chan struct{} // closed when the drain ends
 	end      func()        // closes done; safe to call more than once
+}
+
+func newAddrDrain() *addrDrain {
+	st := &addrDrain{done: make(chan struct{})}
+	st.end = sync.OnceFunc(func() { close(st.done) })
+	return st
+}
+
+func (st *addrDrain) covers(c *client) bool {
+	return st.all || st.clients[c] || slices.Contains(st.addrs, arrivalAddr(c))
 }
 
 // drainCheckInterval is how often DrainAddrs checks whether the drained sessions are idle. leaveTimeout is
@@ -36,29 +50,47 @@ func arrivalAddr(c *client) netip.Addr { return halfopen.AddrOf(c.raw.LocalAddr(
 // sessions on them wait. It returns when all those sessions are idle or ctx is canceled. To end the drain,
 // call Leave if an address is removed from this host, or ResumeAddrs if none is.
 func (s *Server) DrainAddrs(ctx context.Context, addrs []netip.Addr) {
-	st := &addrDrain{addrs: addrs, done: make(chan struct{})}
-	st.end = sync.OnceFunc(func() { close(st.done) })
-	s.addrDrain.Store(st)
+	st := newAddrDrain()
+	st.addrs = addrs
+	s.drain(ctx, st)
+}
+
+// drain begins st and waits until its sessions are idle. If ctx is canceled first, it returns the busy ones.
+func (s *Server) drain(ctx context.Context, st *addrDrain) (busy []*clientSession) {
+	s.replaceDrain(st)
 	tick := time.NewTicker(drainCheckInterval)
 	defer tick.Stop()
-	for slices.ContainsFunc(s.allSessions(), func(cs *clientSession) bool { return s.addrDrainFor(cs.client) != nil && cs.busy() }) {
+	for {
+		if busy = s.busySessions(st); len(busy) == 0 || ctx.Err() != nil {
+			return busy
+		}
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
-			return
 		}
 	}
 }
 
-// ResumeAddrs ends the drain that DrainAddrs started, so that the waiting sessions continue.
-func (s *Server) ResumeAddrs() {
-	st := s.addrDrain.Swap(nil)
+// busySessions returns the sessions that st covers and that are not idle.
+func (s *Server) busySessions(st *addrDrain) []*clientSession {
+	return slices.DeleteFunc(s.allSessions(), func(cs *clientSession) bool { return !st.covers(cs.client) || !cs.busy() })
+}
+
+// ResumeAddrs ends the drain that DrainAddrs or FinishTransactions started, so that the waiting sessions
+// continue.
+func (s *Server) ResumeAddrs() { s.replaceDrain(nil) }
+
+// replaceDrain ends the current drain, if any, and begins next, which may be nil.
+func (s *Server) replaceDrain(next *addrDrain) {
+	st := s.addrDrain.Swap(next)
 	if st == nil {
 		return
 	}
 	st.end()
 	for _, cs := range s.allSessions() {
-		cs.recheck()
+		if st.covers(cs.client) {
+			cs.recheck()
+		}
 	}
 }
 
@@ -94,6 +126,20 @@ func (s *Server) Leave(addr netip.Addr) {
 	}
 }
 
+// LeaveAll completes a drain of all sessions before a shutdown. It ends the sessions that are still busy and
+// refuses the waiting logins. The shutdown ends the idle sessions.
+func (s *Server) LeaveAll() {
+	st := s.addrDrain.Load()
+	if st == nil {
+		return
+	}
+	st.addrLeft.Store(true)
+	st.end()
+	for _, cs := range s.busySessions(st) {
+		cs.end(cs.shutdownError)
+	}
+}
+
 // HasSessionsAt reports whether a session that began before t is connected to the local address addr.
 func (s *Server) HasSessionsAt(addr netip.Addr, t time.Time) bool {
 	return slices.ContainsFunc(s.allSessions(), func(cs *clientSession) bool { return cs.began.Before(t) && arrivalAddr(cs.client) == addr })
@@ -102,7 +148,7 @@ func (s *Server) HasSessionsAt(addr netip.Addr, t time.Time) bool {
 // addrDrainFor returns the drain that covers the address to which c connected, or nil if that address is not
 // being drained.
 func (s *Server) addrDrainFor(c *client) *addrDrain {
-	if st := s.addrDrain.Load(); st != nil && slices.Contains(st.addrs, arrivalAddr(c)) {
+	if st := s.addrDrain.Load(); st != nil && st.covers(c) {
 		return st
 	}
 	return nil

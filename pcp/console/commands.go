@@ -237,9 +237,9 @@ watchdog" to see which member holds each one.`,
 	vip.AddCommand(&cobra.Command{
 		Use:   "move ADDRESS MEMBER",
 		Short: "Move a virtual IP to another member",
-		Long: `Move a virtual IP to MEMBER, for example before maintenance on the host that holds it. Clients
-that are connected through this IP must reconnect. ADDRESS may be given with or without its
-prefix length.
+		Long: `Move a virtual IP to MEMBER, for example before maintenance on the host that holds it. Running
+transactions on this IP first get listen.drain, but at most 15s, to finish. Clients that are
+connected through it must then reconnect. ADDRESS may be given with or without its prefix length.
 
 The IP stays on MEMBER until that member can no longer hold it. A virtual IP for replication
 cannot be moved, because it always follows the primary.`,

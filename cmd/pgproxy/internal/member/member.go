@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -74,6 +75,7 @@ type member struct {
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
 
+	draining          sync.Mutex // held from the start of a drain of sessions until their address has moved
 	leaving           atomic.Bool
 	namesMain         atomic.Bool // true if main has backends and is not the only cluster
 	lag               lagTracker

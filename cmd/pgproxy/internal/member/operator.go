@@ -93,7 +93,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
-		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
+		DrainAddress: s.member.drainForMove,
+		Stop:         func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,
 	}
 }

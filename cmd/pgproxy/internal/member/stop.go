@@ -2,10 +2,14 @@ package member
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -14,36 +18,83 @@ import (
 // transfer, and for handing back the vote.
 const moveWait = 3 * time.Second
 
-// releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first waits up to
-// hold.drain for work in the sessions on those IPs to finish. If no other member is available, the IPs stay.
-// It returns true if no virtual IP is assigned to this member any more.
+// releaseAddresses lets the leader move this member's virtual IPs before a shutdown. It first lets the
+// transactions on those IPs finish. If no other member is available, the IPs stay and all sessions finish,
+// because their clients have no other member to connect to. It returns true if no virtual IP is assigned to
+// this member any more.
 func (m *member) releaseAddresses(ctx context.Context) bool {
-	held := m.heldAddresses()
-	moves := len(held) > 0 && m.anotherMemberAvailable(ctx)
-	if moves && m.server != nil {
-		within, cancel := context.WithTimeout(ctx, m.running().Hold.Drain)
-		m.server.DrainAddrs(within, held)
-		cancel()
+	cfg := m.running()
+	limit := max(cfg.Listen.Drain, cfg.Hold.Drain)
+	// The sessions on the host's own address get their listen.drain after the virtual IPs have moved.
+	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (limit + cfg.Listen.Drain + afterMoveLimit).Microseconds()))
+	m.draining.Lock()
+	defer m.draining.Unlock()
+	if m.server != nil && !m.anotherMemberAvailable(ctx) {
+		m.finishTransactions(ctx, proxy.Finish{Limit: cfg.Listen.Drain, Hold: cfg.Hold.Drain})
+		m.server.LeaveAll()
+		m.leaving.Store(true)
+		m.main.watchdog.Nudge()
+		return len(m.heldAddresses()) == 0
+	}
+	if m.server != nil && len(m.heldAddresses()) > 0 {
+		m.finishTransactions(ctx, proxy.Finish{Addrs: m.heldAddresses, Limit: limit, Hold: cfg.Hold.Drain})
 	}
 	m.leaving.Store(true)
 	m.main.watchdog.Nudge()
+	moved := m.awaitMove(ctx, func() bool { return len(m.heldAddresses()) == 0 })
+	if !moved && m.server != nil {
+		m.server.ResumeAddrs()
+	}
+	return moved
+}
+
+// finishTransactions lets the transactions that f selects finish, and keeps their sessions from starting more.
+func (m *member) finishTransactions(ctx context.Context, f proxy.Finish) {
+	m.log.Info("waiting for running transactions to finish", "limit", f.Limit)
+	if n := m.server.FinishTransactions(ctx, f); n > 0 {
+		m.log.Warn("some transactions did not finish in time and will be ended; see listen.drain", "sessions", n)
+	}
+}
+
+// awaitMove waits up to moveWait until moved returns true, and returns its last result. moved may depend on the
+// cluster state and on the status of the virtual IPs.
+func (m *member) awaitMove(ctx context.Context, moved func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, moveWait)
 	defer cancel()
-	for moves {
-		changed := m.main.watchdog.Changed()
-		if len(m.heldAddresses()) == 0 {
+	for {
+		state, links := m.main.watchdog.Changed(), m.addresses.LinkChanged()
+		if moved() {
 			return true
 		}
 		select {
-		case <-changed:
+		case <-state:
+		case <-links:
 		case <-ctx.Done():
-			moves = false
+			return false
 		}
 	}
-	if m.server != nil {
-		m.server.ResumeAddrs()
+}
+
+// drainForMove lets the transactions on a virtual IP finish before an operator moves it. The sessions then wait
+// until the address has left this host, or for moveWait if it stays.
+func (m *member) drainForMove(ctx context.Context, address string) {
+	p, err := netip.ParsePrefix(address)
+	if err != nil || m.server == nil || !m.draining.TryLock() { // the operator's move overrides a running drain
+		return
 	}
-	return len(held) == 0
+	cfg := m.running()
+	m.finishTransactions(ctx, proxy.Finish{
+		Addrs: func() []netip.Addr { return []netip.Addr{p.Addr()} },
+		Limit: min(max(cfg.Listen.Drain, cfg.Hold.Drain), pcp.MaxMoveDrain), Hold: cfg.Hold.Drain,
+	})
+	go func() {
+		defer m.draining.Unlock()
+		defer m.server.ResumeAddrs()
+		m.awaitMove(context.WithoutCancel(ctx), func() bool {
+			_, links := m.addresses.Links()
+			return !slices.ContainsFunc(links, func(l cluster.Link) bool { return l.Address == address && l.Held })
+		})
+	}()
 }
 
 // heldAddresses returns the virtual IPs that the cluster state assigns to this member.

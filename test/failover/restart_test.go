@@ -1,0 +1,135 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/installation"
+)
+
+// looper is a client that runs one transaction after another on the virtual IP, and reconnects when it must.
+type looper struct {
+	length     time.Duration // duration of each transaction
+	commits    atomic.Int64
+	reconnects int
+	longestGap time.Duration // longest time between two commits
+	cut        error         // errors inside transactions
+}
+
+func (l *looper) run(ctx context.Context, in *installation.Installation, stop *atomic.Bool) {
+	last := time.Now()
+	for connected := false; !stop.Load() && ctx.Err() == nil; {
+		var conn *pgx.Conn
+		if rig.Poll(ctx, "connect", func(ctx context.Context) (err error) {
+			conn, err = pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second))
+			return err
+		}) != nil {
+			return
+		}
+		if connected {
+			l.reconnects++
+		}
+		connected = true
+		for !stop.Load() && conn.PgConn().Exec(ctx, "BEGIN").Close() == nil {
+			work := fmt.Sprintf("SELECT txid_current(), pg_sleep(%f)", l.length.Seconds())
+			if err := errors.Join(conn.PgConn().Exec(ctx, work).Close(), conn.PgConn().Exec(ctx, "COMMIT").Close()); err != nil {
+				l.cut = errors.Join(l.cut, err)
+				break
+			}
+			l.longestGap, last = max(l.longestGap, time.Since(last)), time.Now()
+			l.commits.Add(1)
+		}
+		_ = conn.Close(ctx)
+	}
+}
+
+// underLoad calls action while clients run transactions of the given lengths, and eight more run short ones. No
+// transaction may fail, and each client must reconnect exactly once. The short transactions must not stand still
+// for longer than maxGap.
+func underLoad(t *testing.T, in *installation.Installation, lengths []time.Duration, maxGap time.Duration, action func()) {
+	var all []*looper
+	var clients sync.WaitGroup
+	var stop atomic.Bool
+	defer clients.Wait()
+	defer stop.Store(true)
+	const short = 5 * time.Millisecond
+	for i := range len(lengths) + 8 {
+		l := &looper{length: short}
+		if i < len(lengths) {
+			l.length = lengths[i]
+		}
+		all = append(all, l)
+		clients.Go(func() { l.run(t.Context(), in, &stop) })
+	}
+	awaitCommits := func() {
+		for _, l := range all {
+			before := l.commits.Load()
+			until(t, "the clients commit", func() bool { return l.commits.Load() > before })
+		}
+	}
+	awaitCommits()
+	action()
+	awaitCommits()
+	stop.Store(true)
+	clients.Wait()
+	for _, l := range all {
+		t.Logf("transactions of %v: %d commits, %d reconnects, longest gap %v", l.length, l.commits.Load(), l.reconnects, l.longestGap)
+		if l.cut != nil || l.reconnects != 1 || l.length == short && l.longestGap > maxGap {
+			t.Errorf("this client was disturbed; errors in its transactions: %v", l.cut)
+		}
+	}
+}
+
+// TestRestartEndsNoTransaction restarts members and moves the virtual IP while long transactions overlap.
+func TestRestartEndsNoTransaction(t *testing.T) {
+	pgtest.Long(t)
+	ctx := t.Context()
+	lengths := []time.Duration{6 * time.Second, 2500 * time.Millisecond}
+	const maxGap = 3 * time.Second // hold.drain, the move and a reconnection
+	restart := func(t *testing.T, in *installation.Installation, h *rig.Host) {
+		t.Helper()
+		if err := errors.Join(h.StopMember(ctx), h.StartMember(), in.AwaitReady(ctx)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Run("three members", func(t *testing.T) {
+		in := start(ctx, t, rig.Options{Drain: "10s"})
+		holder := func() *rig.Host { return hostsWith(t, in, in.VIP)[0] }
+		others := func() (all []*rig.Host) {
+			for _, h := range in.Hosts {
+				if h != holder() {
+					all = append(all, h)
+				}
+			}
+			return all
+		}
+		// The holder is second, so the address must avoid the member whose turn is still to come.
+		for first := range 2 {
+			order := []*rig.Host{others()[first], holder(), others()[1-first]}
+			underLoad(t, in, lengths, maxGap, func() {
+				for _, h := range order {
+					restart(t, in, h)
+				}
+			})
+		}
+		to := others()[0]
+		underLoad(t, in, lengths, maxGap, func() {
+			if out, err := to.PCP(ctx, "vip", "move", in.VIP, to.Name); err != nil {
+				t.Fatal(out, err)
+			}
+		})
+	})
+	t.Run("one member", func(t *testing.T) {
+		in := startWithTimers(ctx, t, rig.Options{Servers: 1, Drain: "10s"})
+		underLoad(t, in, lengths, 5*time.Second, func() { restart(t, in, in.Hosts[0]) })
+	})
+}
