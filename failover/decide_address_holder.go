@@ -152,8 +152,8 @@ func (p *pass) cutFromPrimary(member string) bool {
 }
 
 // fittest returns the member that should get a virtual IP, or "" if none is fit. It prefers members that
-// reach the primary. Among those it prefers the leader, which is known to be running, and then the first by
-// name.
+// reach the primary. Among those it prefers the successors of a stopping holder, then the leader, which is
+// known to be running, and then the first by name.
 func (p *pass) fittest(address string) string {
 	fit := slices.DeleteFunc(slices.Clone(p.in.Voters), func(m string) bool {
 		_, reported := p.in.Reports[m]
@@ -162,6 +162,7 @@ func (p *pass) fittest(address string) string {
 	if reach := slices.DeleteFunc(slices.Clone(fit), p.missesPrimary); len(reach) > 0 {
 		fit = reach
 	}
+	fit = p.successors(address, fit)
 	if slices.Contains(fit, p.in.Self) {
 		return p.in.Self
 	}

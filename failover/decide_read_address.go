@@ -144,7 +144,7 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 	}
 	next := ""
 	if best != nil {
-		next = best.member
+		next = p.readSuccessor(a.Address, all)
 	}
 	if next != a.Holder {
 		p.propose(cluster.Command{Kind: cluster.KindHold, Address: a.Address, Member: next, Reason: why})

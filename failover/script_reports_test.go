@@ -121,6 +121,8 @@ func (s *script) parseItem(t *testing.T, d *datadriven.TestData, r *cluster.Repo
 	case "asks":
 	case "old-file":
 		r.Config = "old"
+	case "version":
+		r.Version = w[1]
 	case "young":
 		r.Up = time.Second
 	default:
