@@ -64,7 +64,7 @@ func (c *Config) ForCluster(e *ClusterConfig) *Config {
 	return &Config{
 		Name: c.Name, DataDir: filepath.Join(c.DataDir, "clusters", e.Name), Listen: c.Listen, Log: c.Log, Unrouted: proxy.UnroutedAllow,
 		Backends: e.Backends, Failover: e.Failover, Auth: e.Auth, BackendTLS: e.BackendTLS, Monitor: e.Monitor,
-		Health: e.Health, Pool: e.Pool, Balance: e.Balance, Hold: e.Hold, Limits: e.Limits,
+		Health: e.Health, Pool: e.Pool, Balance: e.Balance, Hold: e.Hold, Limits: e.Limits, OnEvent: c.OnEvent,
 	}
 }
 

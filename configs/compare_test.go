@@ -39,6 +39,7 @@ var atOnce = strings.Fields(`
 	hold.timeout hold.drain hold.max_clients
 	limits[].user limits[].database limits[].max_clients limits[].max_connections limits[].query
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled
+	on_event[].events on_event[].command on_event[].url on_event[].url_file on_event[].header_file on_event[].timeout on_event[].retries
 	clusters[].max_clients unrouted
 	routes[].database routes[].user routes[].server_name routes[].cluster routes[].dbname routes[].role routes[].password_file
 	vip[].address vip[].interface vip[].mode vip[].role vip[].fallback vip[].check vip[].up vip[].down

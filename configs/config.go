@@ -6,6 +6,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/health"
+	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -37,6 +38,7 @@ type Config struct {
 	Agent      *agent.Config         `yaml:"agent"`    // nil if pgproxy manages no PostgreSQL server on this host
 	Watchdog   *watchdog.Config      `yaml:"watchdog"` // nil for a standalone pgproxy
 	VIP        []vip.Config          `yaml:"vip"`
+	OnEvent    []hook.Config         `yaml:"on_event"`
 	PCP        pcp.Config            `yaml:"pcp"`
 	Metrics    MetricsConfig         `yaml:"metrics"`
 	Log        LogConfig             `yaml:"log"`
@@ -140,6 +142,9 @@ func (c *Config) files() []*string {
 	}
 	for i := range c.Routes {
 		fields = append(fields, &c.Routes[i].PasswordFile)
+	}
+	for i := range c.OnEvent {
+		fields = append(fields, &c.OnEvent[i].URLFile, &c.OnEvent[i].HeaderFile)
 	}
 	if c.Agent != nil {
 		fields = append(fields, &c.Agent.DataDirectory, &c.Agent.ConfigFile, &c.Agent.BinDirectory,

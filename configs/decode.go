@@ -12,6 +12,7 @@ import (
 	"github.com/goccy/go-yaml/ast"
 
 	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -134,6 +135,8 @@ func (d *decoder) newDefault(t reflect.Type) reflect.Value {
 		*p = defaultBackend()
 	case *ClusterConfig:
 		*p = d.file.Config.defaultCluster()
+	case *hook.Config:
+		*p = hook.Default()
 	case *agent.Config:
 		*p = agent.Default()
 	case *watchdog.Config:

@@ -570,6 +570,27 @@ unrouted: allow
   #- {address: 10.77.0.100/24, interface: eth0, mode: "", role: "", fallback: "",
      #check: [], up: [], down: []}
 
+# Commands and webhooks that receive events as JSON (docs/monitoring.md). They apply to all
+# clusters. By default there are none.
+#on_event:
+  # The kinds of events: `failover`, `switchover`, `outage`, `outage_over`, `problem` and
+  # `problem_over`. Empty means all of them.
+  #- events: []
+    # A program with its arguments, which gets the event on standard input. An entry needs exactly
+    # one of `command`, `url` and `url_file`.
+    #command: [/usr/local/bin/notify]
+    # The HTTP or HTTPS address to which pgproxy posts the event.
+    #url: ""
+    # A secret file with that address, for an address that contains a token.
+    #url_file: ""
+    # A secret file with HTTP headers for the webhook, one `Name: value` on each line.
+    #header_file: ""
+    # The time limit for one attempt. Range: 100ms to 10m.
+    #timeout: 10s
+    # How often a failed attempt is repeated. The pause doubles from 1 second to 1 minute.
+    # Range: 0 to 10000.
+    #retries: 10
+
 # The administration API, which `pgproxy status` and the other commands use.
 pcp:
   # The TCP address of the API, which uses TLS. The port is opened only if `watchdog.secret_file`

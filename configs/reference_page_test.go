@@ -105,5 +105,5 @@ func referencePage(text string) string {
 // exampleKeys are the commented-out keys whose value in pgproxy.yaml is an example. TestReferenceIsComplete
 // checks that the values of the others are defaults.
 var exampleKeys = map[string]bool{
-	"routes[].pool": true, "clusters[].name": true, "name": true, "agent.data_directory": true, "agent.storage": true, "watchdog.listen": true, "watchdog.secret_file": true,
+	"on_event[].command": true, "routes[].pool": true, "clusters[].name": true, "name": true, "agent.data_directory": true, "agent.storage": true, "watchdog.listen": true, "watchdog.secret_file": true,
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/internal/patroni"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -79,6 +80,8 @@ func TestReferenceIsComplete(t *testing.T) {
 	want.Clusters = []ClusterConfig{want.defaultCluster()}
 	want.Clusters[0].Name, want.Clusters[0].Backends = "billing", []proxy.BackendConfig{{Name: "b1", Address: "10.77.1.11:5432", Weight: 1}}
 	want.Routes = []proxy.RouteConfig{{Pool: pool.RouteConfig{Mode: pool.Session, Size: new(50), Min: new(0), Bounded: new(false)}}}
+	want.OnEvent = []hook.Config{hook.Default()}
+	want.OnEvent[0].Command = []string{"/usr/local/bin/notify"}
 	want.Agent = &server
 	w := watchdog.Default()
 	w.Listen, w.SecretFile = "10.77.0.12:9000", "/etc/pgproxy/secret"

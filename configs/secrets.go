@@ -21,10 +21,10 @@ import (
 var hidden inputlimit.Hidden
 
 // secretMarker matches text that introduces a secret, such as "password: ", "PGPASSWORD=", "--token x",
-// "secret_file=" or a URL with a password. It does not match a well-formed key such as "password_file: ", or
+// "secret_file=", "url:" or a URL with a password. It does not match a well-formed key such as "password_file: ", or
 // a path that ends in such a word.
 var secretMarker = regexp.MustCompile(`(?i)(?:^|[^/.\w])\w*(?:passw(?:or)?d|pwd|secrets?|token|bearer)` +
-	`(?:["']?\s*[:=]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|[ \t]+[^\s:]))|\w:[^\s/@]+@`)
+	`(?:["']?\s*[:=]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|[ \t]+[^\s:]))|\w:[^\s/@]+@|\burl["']?\s*[:=]`)
 
 // secrets records which parts of a file may be secret.
 type secrets struct {
@@ -53,7 +53,7 @@ func findSecrets(text string) secrets {
 // mentionsSecret is a fast prefilter. It reports true for every text that secretMarker matches.
 func mentionsSecret(text string) bool {
 	text = strings.ToLower(text)
-	for _, part := range []string{"passw", "pwd", "secret", "token", "bearer", "@"} {
+	for _, part := range []string{"passw", "pwd", "secret", "token", "bearer", "@", "url"} {
 		if strings.Contains(text, part) {
 			return true
 		}
@@ -70,7 +70,7 @@ func (s secrets) covers(p position, text string) bool {
 // record remembers the value at path if it may be a secret.
 func (s secrets) record(path string, p position, value string) {
 	// A document that consists of a single value may be a secret file that was passed by mistake.
-	if path == "" || s.covers(p, value) {
+	if path == "" || s.covers(p, value) || strings.HasPrefix(path, "on_event") && strings.Contains(value, "://") {
 		s.values[path] = value
 	}
 	// A base64 secret can begin with a slash, but secrets from pgproxy keygen always end with "=".
@@ -79,7 +79,7 @@ func (s secrets) record(path string, p position, value string) {
 	}
 }
 
-var secretFileKey = regexp.MustCompile(`\.(password|secret|token)_file$`)
+var secretFileKey = regexp.MustCompile(`\.(password|secret|token|url|header)_file$`)
 
 // sprintf formats an error message for path. It hides all arguments if the value at path may be secret.
 // Otherwise it hides only arguments that equal such a value. If a secret file is missing and its name may be

@@ -66,6 +66,7 @@ func (v validator) validate() {
 	v.between("hold.max_clients", v.Hold.MaxClients, 1, 1_000_000)
 	v.clusters()
 	v.routes()
+	v.onEvent()
 	if v.Agent != nil {
 		v.agent()
 	}

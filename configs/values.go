@@ -58,7 +58,7 @@ const longestValue = 60
 
 // Explain appends the old and new value to each changed path, as in "pool.size 50 -> 3". It returns only the
 // path for a whole section or list of sections, and for a value that is long or has several lines. It does
-// the same for the settings of the agent and the virtual IPs, whose commands and options may contain secrets.
+// the same for the settings of the agent, the virtual IPs and on_event, whose commands and URLs may contain secrets.
 func Explain(old, next *Config, changed []string) []string {
 	before, after := valueStrings(old), valueStrings(next)
 	all := make([]string, len(changed))
@@ -70,7 +70,7 @@ func Explain(old, next *Config, changed []string) []string {
 			all[i] += " added"
 		case wholeCluster:
 			all[i] += " removed"
-		case was != "" && is != "" && !strings.HasPrefix(path, "agent.") && !strings.HasPrefix(path, "vip["):
+		case was != "" && is != "" && !strings.HasPrefix(path, "agent.") && !strings.HasPrefix(path, "vip[") && !strings.HasPrefix(path, "on_event["):
 			all[i] += " " + was + " -> " + is
 		}
 	}

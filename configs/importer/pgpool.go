@@ -264,7 +264,7 @@ func (t *translation) pgpoolFailover(servers []server, members []watchdogMember)
 			where = "no member runs on the database host " + servers[elsewhere].host
 		}
 		external(where + ", so another tool must promote a standby; pgproxy follows the new primary")
-		t.addFirstNote(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy does not run failover scripts. "+
+		t.addFirstNote(command, "NOBODY PROMOTES A STANDBY NOW: "+where+". pgproxy does not run failover scripts, and on_event only notifies. "+
 			"Install it on every database host so that its agents can promote (docs/installation.md), or use another failover tool. If a host has two names, use the same one in hostname and backend_hostname")
 	default:
 		t.useAgents = true

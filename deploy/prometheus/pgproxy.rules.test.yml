@@ -39,6 +39,26 @@ tests:
               summary: "h3 is detached for longer than expected"
               runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
 
+  - name: a failover fires at once and for ten minutes, but a switchover does not
+    interval: 1m
+    input_series:
+      - {series: 'pgproxy_failovers_total{job="pg", instance="h1", kind="failover"}', values: 0x4 stale}
+      - {series: 'pgproxy_failovers_total{job="pg", instance="h2", kind="failover"}', values: 0x4 1x30}
+      - {series: 'pgproxy_failovers_total{job="pg", instance="h2", kind="switchover"}', values: 0x19 1x15}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'count by (alertname) (ALERTS)', exp_samples: []}
+      - {eval_time: 5m, expr: 'count by (alertname) (ALERTS{alertstate="firing"})', exp_samples: [{labels: '{alertname="PgproxyFailover"}', value: 1}]}
+      - {eval_time: 21m, expr: 'count by (alertname) (ALERTS)', exp_samples: []}
+
+  - name: an event that was given up fires, but a retry does not
+    interval: 1m
+    input_series:
+      - {series: 'pgproxy_event_deliveries_total{job="pg", instance="h1", hook="on_event[0]", outcome="retried"}', values: 0+1x10}
+      - {series: 'pgproxy_event_deliveries_total{job="pg", instance="h1", hook="on_event[0]", outcome="given_up"}', values: 0x4 1x5}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'count by (alertname) (ALERTS)', exp_samples: []}
+      - {eval_time: 5m, expr: 'count by (alertname) (ALERTS)', exp_samples: [{labels: '{alertname="PgproxyEventNotDelivered"}', value: 1}]}
+
   - name: a note that stays
     interval: 1m
     input_series:

@@ -335,6 +335,19 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} is detached for longer than expected"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      # Only the leader counts a change of the primary. The kind "external" is a promotion by another tool.
+      - alert: PgproxyFailover
+        expr: sum by (job, cluster) (increase(pgproxy_failovers_total{kind!="switchover"}[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A standby has replaced the primary; pgproxy history shows why"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#events
+      - alert: PgproxyEventNotDelivered
+        expr: increase(pgproxy_event_deliveries_total{outcome="given_up"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has given up delivering an event to {{ $labels.hook }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#commands-and-webhooks
       - alert: PgproxyNoQuorum
         expr: pgproxy_watchdog_quorum == 0
         for: 1m

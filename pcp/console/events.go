@@ -15,9 +15,10 @@ import (
 
 // eventFilter selects the events to show.
 type eventFilter struct {
-	node  string        // server name; empty selects all servers
-	since time.Duration // maximum age; 0 means no limit
-	last  int           // maximum number of events; 0 means no limit
+	node    string        // server name; empty selects all servers
+	since   time.Duration // maximum age; 0 means no limit
+	last    int           // maximum number of events; 0 means no limit
+	onlyNew bool          // show no past events
 }
 
 // matches reports whether e satisfies the node and since conditions of the filter.
@@ -28,7 +29,7 @@ func (f eventFilter) matches(e pcp.Event, now time.Time) bool {
 func (f eventFilter) apply(all []pcp.Event, now time.Time) []pcp.Event {
 	chosen := []pcp.Event{}
 	for _, e := range all {
-		if f.matches(e, now) {
+		if !f.onlyNew && f.matches(e, now) {
 			chosen = append(chosen, e)
 		}
 	}
@@ -82,6 +83,7 @@ where they apply.`,
 				f.node = args[0]
 			}
 			if follow {
+				f.onlyNew = f.last == 0 && cmd.Flags().Changed("last")
 				return c.followEvents(cmd.Context(), f)
 			}
 			if f.node != "" { // a server's name is unique only within its cluster
@@ -100,7 +102,7 @@ where they apply.`,
 	}
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events until Ctrl-C; with -o json, print one event per line")
 	cmd.Flags().DurationVar(&f.since, "since", 0, "show only events newer than this duration, such as 12h")
-	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; with --follow, new events come after them")
+	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; with --follow, new events come after them, and 0 shows only new ones")
 	return cmd
 }
 
@@ -108,7 +110,7 @@ func (c *console) followEvents(ctx context.Context, f eventFilter) error {
 	began := time.Now()
 	return c.stream(ctx, func(ctx context.Context, client *pcp.Client) error {
 		var past []pcp.Event
-		if f.node != "" || f.last > 0 {
+		if f.node != "" || f.last > 0 || f.onlyNew {
 			past, _ = client.Events(ctx)
 		}
 		if err := f.checkNode(ctx, client, past); err != nil {

@@ -57,7 +57,7 @@ func (s clusterStatus) Problems() (problems, notes []Problem) {
 // Kinds returns all problems and notes, each with its kind label for the pgproxy_problem metric.
 func (s clusterStatus) Kinds() (all []pcp.Problem) {
 	for i, t := range slices.Concat(s.Trouble, s.Notes) {
-		all = append(all, pcp.Problem{Kind: cmp.Or(t.problem, t.Kind), Node: t.Node, Member: t.Member, Note: i >= len(s.Trouble)})
+		all = append(all, pcp.Problem{Kind: cmp.Or(t.problem, t.Kind), Node: t.Node, Member: t.Member, Text: t.Reason, Note: i >= len(s.Trouble)})
 	}
 	return all
 }

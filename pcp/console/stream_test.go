@@ -223,13 +223,15 @@ func TestFollowLastEvents(t *testing.T) {
 		"GET /v1/events":          respondWith("[" + strings.Join(events[:2], ",") + "]"),
 		"GET /v1/events?follow=1": respondWith(items...),
 	}.serve(t)
-	_, stdout, _ := operate(t.Context(), "--socket", socket, "events", "--follow", "--last", "1")
-	var got []string
-	for line := range strings.Lines(stdout) {
-		words := strings.Fields(line)
-		got = append(got, words[len(words)-1])
-	}
-	if strings.Join(got, " ") != "two three four" {
-		t.Errorf("the output is %q", stdout)
+	for last, want := range map[string]string{"1": "two three four", "0": "three four"} {
+		_, stdout, _ := operate(t.Context(), "--socket", socket, "events", "--follow", "--last", last)
+		var got []string
+		for line := range strings.Lines(stdout) {
+			words := strings.Fields(line)
+			got = append(got, words[len(words)-1])
+		}
+		if strings.Join(got, " ") != want {
+			t.Errorf("with --last %s, the output is %q", last, stdout)
+		}
 	}
 }

@@ -34,6 +34,7 @@ func ReadConfig(path string) (*ConfigFile, error) {
 		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
 		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
 		warnOfUnusedClusters(f.File)
+		checkHooks(f.File)
 	}
 	return f, nil
 }

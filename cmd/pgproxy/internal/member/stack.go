@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/health"
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/internal/identity"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/outcome"
@@ -52,6 +53,7 @@ type stack struct {
 	watchdog   *watchdog.Watchdog
 	monitor    *health.Monitor
 	reconciler *failover.Reconciler
+	hooks      *hook.Dispatcher
 	upstream   *proxy.Upstream  // exists even on a witness, whose health checks need its login settings
 	writes     *outcome.Watcher // nil on a witness
 	patroni    *patroni.Tracker // nil unless failover.mode is patroni
@@ -121,6 +123,9 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 		return nil, err
 	}
 	s.writes = s.newWriteWatcher(deps.byReload)
+	if s.hooks, err = s.newHooks(); err != nil {
+		return nil, err
+	}
 	full := s.operatorDeps()
 	s.public = full.Public()
 	return s, nil
@@ -132,6 +137,7 @@ func (s *stack) start(start func(name string, run func(context.Context) error)) 
 	start("health", s.monitor.Run)
 	start("backends", s.watchTargets)
 	start("failover", s.reconciler.Run)
+	start("on_event", s.hooks.Run)
 	start("report", s.nudgeOnProbeChange)
 	if s.patroni != nil {
 		start("patroni", s.patroni.Run)
@@ -163,6 +169,7 @@ func (s *stack) prepareReload(now *activeConfig) (use func(), err error) {
 	return func() {
 		useProxy()
 		usePatroni()
+		s.hooks.Configure(now.OnEvent)
 		s.activate(now)
 	}, nil
 }

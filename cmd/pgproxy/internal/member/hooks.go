@@ -1,0 +1,91 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/hook"
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/pcp/console"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+// newHooks returns the component that implements on_event.
+func (s *stack) newHooks() (*hook.Dispatcher, error) {
+	deps := s.operatorDeps()
+	deps.Registerer = prometheus.NewRegistry() // keep these queries out of the operator API metrics
+	api, err := pcp.New(pcp.Config{}, deps)
+	if err != nil {
+		return nil, err
+	}
+	client := api.Local("on_event")
+	return hook.New(s.cfg.OnEvent, hook.Deps{
+		Name: s.name, Member: s.cfg.Name, Cluster: s.watchdog, Members: s.runningMembers,
+		Problems: func(ctx context.Context) ([]cluster.Notice, error) { return s.currentProblems(ctx, client) },
+		Brief:    pcp.Brief, Logger: s.log, Registerer: s.registry,
+	})
+}
+
+// runningMembers returns the leader's view of the members, or no leader if the leader does not respond.
+func (s *stack) runningMembers(ctx context.Context) hook.Members {
+	status := s.watchdog.Status(ctx)
+	members := hook.Members{Leader: status.Leader, Running: make(map[string]bool)}
+	for _, m := range status.Members {
+		if !status.Quorum || m.State == watchdog.StateUnknown {
+			return hook.Members{}
+		}
+		members.Running[m.Name] = m.State != watchdog.StateLost && m.State != watchdog.StateNoMember
+	}
+	return members
+}
+
+// currentProblems returns the problems for which the metric pgproxy_problem is 1.
+func (s *stack) currentProblems(ctx context.Context, client *pcp.Client) (all []cluster.Notice, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	status, err := console.ReadStatus(ctx, client)
+	if err != nil {
+		return nil, err
+	}
+	if status.CutOff != nil {
+		return nil, errors.New("this member has no majority")
+	}
+	for _, p := range status.Kinds() {
+		if !p.Note {
+			all = append(all, cluster.Notice{Problem: p.Kind, Backend: p.Node, Member: p.Member, Reason: p.Text})
+		}
+	}
+	// Status includes some kinds in the text of another problem. The outbox ignores the others as duplicates.
+	for _, p := range s.watchdog.State().Standing() {
+		if !p.Note(time.Now()) {
+			all = append(all, cluster.Notice{Problem: p.Kind.String(), Backend: p.Backend, Member: p.Member, Reason: p.Text()})
+		}
+	}
+	return all, nil
+}
+
+// checkHooks reads the files that on_event refers to, and adds their errors and warnings to f.
+func checkHooks(f *configs.File) {
+	for i := range f.Config.OnEvent {
+		h, path := &f.Config.OnEvent[i], fmt.Sprintf("on_event[%d]", i)
+		if _, err := h.Address(); err != nil && h.URLFile != "" {
+			f.AddFault(path+".url_file", "%v", err)
+		}
+		if _, err := h.Headers(); err != nil {
+			f.AddFault(path+".header_file", "%v", err)
+		}
+		if len(h.Command) == 0 {
+			continue
+		}
+		if _, err := exec.LookPath(h.Command[0]); err != nil {
+			f.AddWarning(path+".command", "the first item is not an executable program on this host")
+		}
+	}
+}

@@ -1,0 +1,72 @@
+package hook
+
+import (
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+func secretFile(t *testing.T, content string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
+func TestWebhook(t *testing.T) {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, _ := io.ReadAll(r.Body)
+		switch r.URL.Path {
+		case "/ok":
+			if r.Method != http.MethodPost || string(body) != "{}" || r.Header.Get("Authorization") != "Bearer s3cret" {
+				w.WriteHeader(http.StatusBadRequest)
+			}
+		case "/redirect":
+			http.Redirect(w, r, "/ok", http.StatusTemporaryRedirect)
+		case "/hang":
+			<-r.Context().Done()
+		case "/echo":
+			conn, _, _ := http.NewResponseController(w).Hijack()
+			_, _ = io.WriteString(conn, r.RequestURI+"\r\n\r\n")
+			conn.Close()
+		}
+	}))
+	defer server.Close()
+	untrusted := httptest.NewTLSServer(nil)
+	defer untrusted.Close()
+	headers := secretFile(t, "# comment\nAuthorization: Bearer s3cret\r\n")
+	for _, tt := range []struct{ url, headers, want string }{
+		{server.URL + "/ok", headers, ""},
+		{server.URL + "/ok", "", "status 400"},
+		{server.URL + "/ok", secretFile(t, "Bearer s3cret\n"), "line 1 of"},
+		{server.URL + "/redirect", headers, "status 307"},
+		{server.URL + "/hang", headers, "no result within"},
+		{server.URL + "/echo", headers, "no valid HTTP response"},
+		{server.URL + "/%zz", headers, "want a URL"},
+		{untrusted.URL, headers, "not trusted"},
+	} {
+		c := Config{URLFile: secretFile(t, tt.url+"?s3cret\n"), HeaderFile: tt.headers, Timeout: time.Minute}
+		if strings.HasSuffix(tt.url, "/hang") {
+			c.Timeout = 50 * time.Millisecond
+		}
+		err := c.call(t.Context(), []byte("{}"))
+		if (err == nil) != (tt.want == "") || err != nil && (!strings.Contains(err.Error(), tt.want) || strings.Contains(err.Error(), "s3cret")) {
+			t.Errorf("%s: got %v, want %q and no secret", tt.url, err, tt.want)
+		}
+	}
+}
+
+func TestFailedCommand(t *testing.T) {
+	c := Config{Command: []string{"sh", "-c", "seq 100000 >&2; cat >&2; exit 3"}, Timeout: time.Minute}
+	err := c.call(t.Context(), []byte("{}\n"))
+	if err == nil || !strings.HasPrefix(err.Error(), "exit status 3") || !strings.HasSuffix(err.Error(), "{}") || len(err.Error()) > 2*tailLength {
+		t.Errorf("got %v, want the exit status and the end of the output", err)
+	}
+}

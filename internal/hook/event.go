@@ -1,0 +1,58 @@
+package hook
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Event is the JSON document that a hook receives. docs/monitoring.md describes the fields.
+type Event struct {
+	ID       string             `json:"id"`
+	Kind     cluster.NoticeKind `json:"kind"`
+	Cluster  string             `json:"cluster"`
+	At       time.Time          `json:"at"`
+	Text     string             `json:"text"`
+	Reason   string             `json:"reason,omitempty"`
+	Since    time.Time          `json:"since,omitzero"`
+	From     string             `json:"from,omitempty"`
+	To       string             `json:"to,omitempty"`
+	Timeline uint32             `json:"timeline,omitempty"`
+	Problem  string             `json:"problem,omitempty"`
+	Node     string             `json:"node,omitempty"`
+	Member   string             `json:"member,omitempty"`
+}
+
+// newEvent converts a notice. The result depends only on the arguments, so every member sends the same document.
+func newEvent(clusterName string, n cluster.Notice) Event {
+	e := Event{
+		// The time tells apart the notices of outboxes that have each counted from 1.
+		ID:   fmt.Sprintf("%s-%d-%d", clusterName, n.At.UnixMilli(), n.Number),
+		Kind: n.Kind, Cluster: clusterName, At: n.At, Reason: n.Reason, Since: n.Since,
+		From: n.From, Timeline: n.Timeline, Problem: n.Problem, Node: n.Backend, Member: n.Member,
+	}
+	if n.SystemID != 0 {
+		// Processes that share no Raft log, such as those that serve an entry of clusters, agree on this ID too.
+		e.ID = fmt.Sprintf("%s-%d-%d-%s", clusterName, n.SystemID, n.Timeline, n.Backend)
+	}
+	subject, lasted := cmp.Or(n.Backend, n.Member, "the cluster"), n.At.Sub(n.Since).Round(100*time.Millisecond)
+	switch n.Kind {
+	case cluster.NoticeFailover, cluster.NoticeSwitchover:
+		e.To = n.Backend
+		e.Text = fmt.Sprintf("%s from %s to %s", n.Kind, cmp.Or(n.From, "a removed server"), n.Backend)
+	case cluster.NoticeOutage:
+		e.Text = "no client can write"
+	case cluster.NoticeOutageOver:
+		e.Text = fmt.Sprintf("clients can write again after an outage of %v", lasted)
+	case cluster.NoticeProblem:
+		e.Text = fmt.Sprintf("%s has the problem %s", subject, n.Problem)
+	case cluster.NoticeProblemOver:
+		e.Text = fmt.Sprintf("%s no longer has the problem %s", subject, n.Problem)
+	}
+	if e.Text = clusterName + ": " + e.Text; n.Reason != "" && n.Kind != cluster.NoticeProblemOver && n.Kind != cluster.NoticeOutageOver {
+		e.Text += ": " + n.Reason
+	}
+	return e
+}
