@@ -16,7 +16,7 @@ const MainCluster = "main"
 // server of MainCluster handles them even if the request names another one.
 var memberVerbs = []string{
 	"GET clusters", "GET config", "POST profile", "POST reload", "POST stop",
-	"POST watchdog/add", "POST watchdog/remove", "POST vip/move",
+	"POST watchdog/add", "POST watchdog/remove", "POST vip/move", "POST token",
 	"POST takeover", "POST takeover/plan", "POST watchdog/rejoin",
 }
 

@@ -94,6 +94,7 @@ func (s *Server) verbs() map[string]verb {
 		"POST resume":          s.awaitState(s.resume),
 		"POST watchdog/add":    s.awaitState(s.addMember),
 		"POST watchdog/remove": s.awaitState(s.removeMember),
+		"POST token":           s.awaitState(s.joinToken),
 		"POST vip/move":        s.awaitState(s.moveAddress),
 		"POST takeover":        s.takeover,
 		"POST takeover/plan":   s.planTakeover,

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
 )
@@ -99,6 +100,8 @@ type Deps struct {
 	LeaseEnd     func() time.Time
 	AddMember    func(ctx context.Context, name, address string, witness bool) error
 	RemoveMember func(ctx context.Context, name string) error
+	// NewJoinToken returns a join token and the address of this member's watchdog.
+	NewJoinToken func(ctx context.Context, ttl time.Duration) (invite.Token, string, error)
 	// PlanTakeover, Takeover and Rejoin work without a majority. Takeover returns when this member is the only
 	// voter.
 	PlanTakeover func(ctx context.Context) (TakeoverPlan, error)

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
 // These are the size limits for the bodies of calls between members, in bytes. The largest body is the list
@@ -144,6 +145,10 @@ var codedErrors = map[string]error{
 	"no_leader":  ErrNoLeader,
 	"not_leader": ErrNotLeader,
 	"not_member": ErrNotMember,
+	"claimed":    cluster.ErrClaimed,
+	"expired":    cluster.ErrExpired,
+	"name_taken": invite.ErrNameTaken,
+	"not_empty":  errNotEmpty,
 }
 
 func newCallError(err error) *callError {

@@ -109,6 +109,9 @@ func (w *Watchdog) callHandler() http.Handler {
 	handleLeaderCommand(w, mux, "add", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.add(ctx, q)
 	})
+	handleLeaderCommand(w, mux, "admit", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
+		return struct{}{}, l.admit(ctx, q)
+	})
 	handleLeaderCommand(w, mux, "remove", strict, func(ctx context.Context, l *leadership, _ string, q Member) (struct{}, error) {
 		return struct{}{}, l.remove(ctx, q.Name)
 	})

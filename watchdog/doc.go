@@ -4,7 +4,8 @@
 //
 // The package is built on hashicorp/raft. Members share a secret and connect to each other with mutual TLS
 // (internal/identity). One port carries two protocols: Raft's own, and HTTP with JSON bodies for calls
-// between members. A standalone pgproxy runs the same code as a Raft cluster of one, and opens no port.
+// between members. A host with a join token uses the same port (guests.go).
+// A standalone pgproxy runs the same code as a Raft cluster of one, and opens no port.
 //
 // Terms:
 //   - L is the length of a lease (watchdog.lease).
@@ -40,6 +41,7 @@
 //	Run                         the files and Raft       -                  ctx ends or fail is called
 //	listener.run                the port                 connections        Run returns
 //	listener.admit              one TLS handshake        one connection     it is done, or after 5 s
+//	serveGuest                  one join request         listener.admit     it is done, or after 30 s
 //	serve                       incoming calls           the listener       Run returns
 //	followLeader                tracking the leader      Raft               ctx ends
 //	requestLeases               this member's lease      a timer, Nudge     ctx ends

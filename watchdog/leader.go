@@ -46,6 +46,8 @@ type leadership struct {
 	wrote bool
 	// changing keeps applyMembership from restoring a vote that leave is withdrawing.
 	changing sync.Mutex
+	// admitting keeps two guests from being admitted under one name at the same time.
+	admitting sync.Mutex
 
 	mu struct {
 		sync.Mutex

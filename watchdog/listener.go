@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,10 +16,11 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/invite"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 )
 
-// These are the ALPN names (RFC 7301) of the two protocols that share the members' port.
+// These are the ALPN names (RFC 7301) of the members' two protocols. The port also serves invite.Protocol.
 const (
 	protocolRaft = "pgproxy-raft"
 	protocolCall = "pgproxy-call"
@@ -41,6 +43,9 @@ type listener struct {
 	authFailures prometheus.Counter
 	warnThrottle logthrottle.Throttle
 
+	// serveGuest handles a connection that uses invite.Protocol, and so has no client certificate.
+	serveGuest func(ctx context.Context, conn *tls.Conn, onAuthenticated func()) error
+
 	raft  *connQueue
 	calls *connQueue
 	wg    sync.WaitGroup
@@ -54,9 +59,23 @@ func newListener(port net.Listener, id *identity.Identity, authFailures promethe
 		// When too many handshakes are pending, drop connections that have sent nothing. Members start the
 		// handshake at once, so idle connections cannot lock them out.
 		port: halfopen.Listen(port, halfopen.Limits{Max: maxHandshakes}),
-		tls:  id.ServerTLS(protocolRaft, protocolCall), log: log, authFailures: authFailures,
+		tls:  portTLS(id), log: log, authFailures: authFailures,
 		raft: newConnQueue(port.Addr()), calls: newConnQueue(port.Addr()),
 	}
+}
+
+// portTLS returns the TLS configuration of the members' port. It requires a member's certificate, except from a
+// client that offers only invite.Protocol.
+func portTLS(id *identity.Identity) *tls.Config {
+	config := id.ServerTLS(protocolRaft, protocolCall)
+	forMember := config.GetConfigForClient
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if slices.Equal(hello.SupportedProtos, []string{invite.Protocol}) {
+			return id.GuestTLS(invite.Protocol), nil
+		}
+		return forMember(hello)
+	}
+	return config
 }
 
 // run accepts connections until ctx ends. It then closes all of them, including those already passed to Raft
@@ -91,22 +110,34 @@ func (l *listener) run(ctx context.Context) error {
 }
 
 // admit performs the TLS handshake and queues the connection for its protocol. It calls onAuthenticated if
-// the handshake succeeds.
+// the peer has proved that it has the secret or a join token.
 func (l *listener) admit(ctx context.Context, conn net.Conn, onAuthenticated func()) {
-	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	deadline := time.Now().Add(handshakeTimeout)
+	handshake, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
 	c := tls.Server(conn, l.tls)
-	if err := c.HandshakeContext(ctx); err != nil {
+	if err := c.HandshakeContext(handshake); err != nil {
 		conn.Close()
 		l.logHandshakeFailure(conn.RemoteAddr(), err)
+		return
+	}
+	if c.ConnectionState().NegotiatedProtocol == invite.Protocol {
+		defer conn.Close()
+		err := c.SetDeadline(deadline)
+		if err == nil {
+			err = l.serveGuest(ctx, c, onAuthenticated)
+		}
+		if err != nil {
+			l.logHandshakeFailure(conn.RemoteAddr(), err)
+		}
 		return
 	}
 	onAuthenticated()
 	given := false
 	if c.ConnectionState().NegotiatedProtocol == protocolRaft {
-		given = l.raft.push(ctx, c)
+		given = l.raft.push(handshake, c)
 	} else {
-		given = l.calls.push(ctx, memberConn{c})
+		given = l.calls.push(handshake, memberConn{c})
 	}
 	if !given {
 		conn.Close()

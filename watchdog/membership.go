@@ -423,6 +423,11 @@ func (l *leadership) changeConfiguration(begin func() raft.Future) error {
 	return err
 }
 
+var (
+	errAlreadyMember = errors.New("that member already belongs to the cluster")
+	errNotEmpty      = errors.New("its data_dir is not empty; stop it, delete its data_dir, start it and add it again")
+)
+
 // Add adds a member to the cluster and waits until it has caught up and got its vote. The member must be running
 // at the given address with an empty data_dir.
 func (w *Watchdog) Add(ctx context.Context, name, address string, witness bool) error {
@@ -451,9 +456,9 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	}
 	switch {
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:
-		return fmt.Errorf("cannot add %s: that member already belongs to the cluster", m.Name)
+		return fmt.Errorf("cannot add %s: %w", m.Name, errAlreadyMember)
 	case !h.Empty && (h.Cluster != l.n.clusterID() || l.n.server(h.ID) == nil):
-		return fmt.Errorf("add %s: its data_dir is not empty; stop it, delete its data_dir, start it and add it again", m.Name)
+		return fmt.Errorf("add %s: %w", m.Name, errNotEmpty)
 	}
 	if l.w.State().Host(m.Name).Removed {
 		if err := l.recordHost(ctx, cluster.Host{Name: m.Name, Address: m.Address, Witness: m.Witness}); err != nil {

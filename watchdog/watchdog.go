@@ -16,6 +16,8 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
 	"github.com/pgproxy/pgproxy/internal/suspend"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
@@ -44,6 +46,9 @@ type Deps struct {
 	// Operate handles an operator's request that another member has forwarded. If it is nil, such requests
 	// are refused.
 	Operate func(ctx context.Context, verb string, order json.RawMessage) (json.RawMessage, error)
+	// Offer adds the configuration files, and what follows from them, to the offer for a host that has a join
+	// token. For a preview, the watchdog sends only o.Preview. Offer may be nil.
+	Offer func(ctx context.Context, h invite.Host, o *invite.Offer) error
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
@@ -110,6 +115,9 @@ type Watchdog struct {
 	// member.
 	cancelSlots sync.Map
 
+	guestSlots    chan struct{} // limits the concurrent requests with join tokens
+	guestWarnings logthrottle.Throttle
+
 	peers   peers
 	partner partner
 	// paired is true if the leader's last lease response has confirmed this member's vote.
@@ -155,6 +163,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	}
 	w.disk = newDiskWatch(deps.DataDir, deps.Logger, w.Nudge)
 	w.restarts, w.peers.voting = make(chan *restart), make(chan struct{})
+	w.guestSlots = make(chan struct{}, maxGuests)
 	w.raftDial = w.dial
 	w.dialer = (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext
 	w.listenPort = new(net.ListenConfig).Listen
@@ -254,6 +263,7 @@ func (w *Watchdog) listen(ctx context.Context, wg *sync.WaitGroup) (*listener, e
 		return nil, fmt.Errorf("open watchdog.listen: %w", err)
 	}
 	in := newListener(port, w.deps.Identity, w.metrics.authFailures, w.log)
+	in.serveGuest = w.serveGuest
 	wg.Go(func() {
 		if err := in.run(ctx); err != nil {
 			w.fail(err)

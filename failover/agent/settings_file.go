@@ -18,6 +18,15 @@ var settingLine = regexp.MustCompile(`^\s*([A-Za-z0-9_.-]+)\s*(?:=|\s)\s*(?:'((?
 
 var unquote = regexp.MustCompile(`''|\\(.)`)
 
+// parseSetting returns the name and the unquoted value in a line. It returns false if the line has no setting.
+func parseSetting(line string) (name, value string, ok bool) {
+	m := settingLine.FindStringSubmatch(line)
+	if m == nil {
+		return "", "", false
+	}
+	return m[1], m[3] + unquote.ReplaceAllStringFunc(m[2], func(s string) string { return s[1:] }), true
+}
+
 // readSettings reads a file in the syntax of postgresql.conf, with all files that it includes. A missing file
 // counts as empty. Names are converted to lower case if the file name ends in .conf.
 func readSettings(path string) (map[string]string, error) { return readIncluded(path, 0) }
@@ -35,12 +44,11 @@ func readIncluded(path string, depth int) (map[string]string, error) {
 		return nil, fmt.Errorf("read settings: %w", err)
 	}
 	for line := range strings.Lines(string(content)) {
-		m := settingLine.FindStringSubmatch(strings.TrimRight(line, "\r\n"))
-		if m == nil {
+		name, value, ok := parseSetting(strings.TrimRight(line, "\r\n"))
+		if !ok {
 			// The line is empty, is a comment, or has a syntax error that the server reports itself.
 			continue
 		}
-		name, value := m[1], m[3]+unquote.ReplaceAllStringFunc(m[2], func(s string) string { return s[1:] })
 		if strings.HasSuffix(path, ".conf") {
 			name = strings.ToLower(name)
 		}

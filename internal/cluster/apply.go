@@ -73,6 +73,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindCatchUp:        (*edit).setCatchUp,
 	KindHost:           (*edit).setHost,
 	KindOutbox:         (*edit).changeOutbox,
+	KindClaim:          (*edit).claim,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.

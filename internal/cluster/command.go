@@ -91,6 +91,7 @@ const (
 	// KindOutbox applies Outbox to State.Outbox. It is the only command that changes the State and keeps the
 	// epoch.
 	KindOutbox
+	KindClaim // binds a join token to a host
 )
 
 var kindNames = []string{
@@ -131,6 +132,7 @@ var kindNames = []string{
 	KindCatchUp:        "catch up",
 	KindHost:           "host",
 	KindOutbox:         "outbox",
+	KindClaim:          "claim",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -201,6 +203,7 @@ type Command struct {
 	CatchUp  *CatchUp      `json:"catch_up,omitempty"` // used by KindCatchUp
 	Host     *Host         `json:"host,omitempty"`     // used by KindHost
 	Outbox   *OutboxChange `json:"outbox,omitempty"`   // used by KindOutbox
+	Claim    *Claim        `json:"claim,omitempty"`    // used by KindClaim
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -309,7 +312,7 @@ func (c Command) String() string {
 			b.WriteString(" off")
 		}
 	case KindOutbox, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
-		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindUnknown:
+		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {
 			fmt.Fprintf(&b, ": only the disk of %s receives writes", c.Disk.On)

@@ -79,6 +79,7 @@ const (
 	EventTakeover        // a member continues without the members in Detail; requires FourthRelease
 	EventHostPublished   // a member has published its addresses and backends; requires FourthRelease
 	EventHostRemoved     // an operator has removed a member; requires FourthRelease
+	EventTokenUsed       // the host in Detail has claimed a join token; requires FourthRelease
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -134,6 +135,7 @@ var eventForms = []struct{ name, text string }{
 	EventRebuildCanceled:  {"rebuild_canceled", "is no longer marked for a rebuild"},
 	EventHostPublished:    {"host_published", "published its addresses and backends"},
 	EventHostRemoved:      {"host_removed", "removed from the members"},
+	EventTokenUsed:        {"token_used", "a join token was used by %s"},
 }
 
 var eventNames = func() (words []string) {

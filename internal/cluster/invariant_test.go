@@ -259,6 +259,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 		}
 	case KindHost:
 		c.Host = &Host{Name: c.Backend, Removed: rapid.Bool().Draw(t, "removed")}
+	case KindClaim:
+		c.Claim = claimCommand(rapid.SampledFrom([]string{"x", "y"}).Draw(t, "token"), c.Backend, "key", 0).Claim
 	case KindResumeStrict:
 	case KindRenameStandbys, KindImpostor:
 		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")

@@ -105,6 +105,8 @@ type State struct {
 	HostsEpoch uint64 `json:"hosts_epoch,omitempty"` // epoch of the last change of Hosts
 	// Outbox holds the notices for the hooks of on_event. It is nil if no member has a hook.
 	Outbox *Outbox `json:"outbox,omitempty"`
+	// Claims lists the join tokens that hosts have used recently, oldest first.
+	Claims []Claim `json:"claims,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

@@ -29,6 +29,9 @@ const (
 	// because members with different strings reject each other.
 	authorityInfo = "pgproxy member authority 1"
 
+	// tokenInfo is the HKDF info string for the key that signs join tokens.
+	tokenInfo = "pgproxy join tokens 1"
+
 	// certificateHost is the DNS name in every member's certificate. It exists only because standard TLS
 	// verification needs a name to check. The member name is in the certificate's subject.
 	certificateHost = "member.pgproxy.invalid"
@@ -52,6 +55,7 @@ type Identity struct {
 type credentials struct {
 	authorities *x509.CertPool
 	certificate tls.Certificate
+	tokenKeys   [][]byte // one for each secret
 }
 
 // New returns the identity of the named member, with a certificate derived from secret. It trusts peers whose
@@ -85,6 +89,11 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 			return nil, err
 		}
 		next.authorities.AddCert(authority)
+		tokenKey, err := hkdf.Key(sha256.New, s, nil, tokenInfo, sha256.Size)
+		if err != nil {
+			return nil, fmt.Errorf("derive the key for join tokens: %w", err)
+		}
+		next.tokenKeys = append(next.tokenKeys, tokenKey)
 		if n > 0 {
 			continue
 		}
@@ -201,6 +210,17 @@ func (i *Identity) serverTLS(alpn []string) *tls.Config {
 		},
 	}
 }
+
+// GuestTLS returns the TLS configuration for one connection of a client that has no certificate. The caller must
+// authenticate that client itself.
+func (i *Identity) GuestTLS(alpn string) *tls.Config {
+	config := i.serverTLS([]string{alpn})
+	config.ClientAuth, config.ClientCAs = tls.NoClientCert, nil
+	return config
+}
+
+// TokenKeys returns the keys that verify join tokens. The first one also signs them.
+func (i *Identity) TokenKeys() [][]byte { return i.active.Load().tokenKeys }
 
 // ClientTLS returns the TLS configuration for a client that uses the given ALPN protocol.
 func (i *Identity) ClientTLS(alpn string) *tls.Config {

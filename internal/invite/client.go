@@ -85,10 +85,10 @@ func (c *Client) Admit(ctx context.Context, h Host) error {
 
 // checkPaths returns an error if a path in the offer is relative or contains "..".
 func (o *Offer) checkPaths() error {
-	var paths []string
+	paths := slices.Clone(o.Directories)
 	files := slices.Concat([]File{o.Config}, o.Files, o.Withheld)
 	if p := o.Postgres; p != nil {
-		files, paths = append(files, p.Files...), slices.Clone(p.Directories)
+		files, paths = append(files, p.Files...), append(paths, p.Directories...)
 	}
 	for _, f := range files {
 		paths = append(paths, f.Path)

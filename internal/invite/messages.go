@@ -91,8 +91,11 @@ type Backend struct {
 type Offer struct {
 	Preview
 	Config File `json:"config"` // pgproxy.yaml of the responding member
-	// Files are the files that Config refers to, except those in Withheld. Each path occurs once.
+	// Files are the files that Config refers to, except those in Withheld. Each path occurs once. A file that
+	// the HBA or ident file includes has no Key.
 	Files []File `json:"files,omitempty"`
+	// Directories lists the targets of include_dir in Files, which must exist even if they are empty.
+	Directories []string `json:"directories,omitempty"`
 	// Postgres is nil for a witness, and if the primary has no agent.
 	Postgres *Postgres `json:"postgres,omitempty"`
 }

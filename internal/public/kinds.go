@@ -154,6 +154,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventRebuildCanceled:  {nil, Text},
 	cluster.EventHostPublished:    {reason: Text},
 	cluster.EventHostRemoved:      {reason: Text},
+	cluster.EventTokenUsed:        {},
 	cluster.EventTakeover:         {listOf(pattern("NAME")), Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},

@@ -47,6 +47,7 @@ primary. The command also succeeds if the cluster is not paused.`,
 			}),
 		},
 		c.watchdogCommand(),
+		c.tokenCommand(),
 		c.vipCommand(),
 		{
 			Use:   "kill SESSION",

@@ -89,7 +89,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
 		Cluster: s.watchdog, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.watchdog.Remove,
-		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin,
+		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
@@ -152,6 +152,9 @@ func (s *stack) activity(ctx context.Context, backend string, pids []uint32) (ma
 
 // operate handles a request that another member has forwarded, for an operator or for its status page.
 func (s *stack) operate(_ context.Context, verb string, order json.RawMessage) (json.RawMessage, error) {
+	if verb == postgresVerb {
+		return s.member.answerPostgresVerb()
+	}
 	if verb == page.LoadVerb && s.page != nil {
 		return s.page.Answer()
 	}

@@ -1,0 +1,185 @@
+package member
+
+import (
+	"context"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// postgresVerb is the request with which a member asks another for the configuration files of its server.
+const postgresVerb = "postgres configuration"
+
+// offer adds the configuration of this member and of the primary to the offer for a joining host.
+func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) error {
+	if m.reloader == nil {
+		return errors.New("this member has no configuration file")
+	}
+	if err := offerConfig(m.reloader.path, h, o); err != nil {
+		return fmt.Errorf("%s: %w", m.cfg.Name, err)
+	}
+	if h.Witness {
+		return nil
+	}
+	var err error
+	if o.Postgres, err = m.primaryConfiguration(ctx, o.Primary); err != nil {
+		return fmt.Errorf("%w: %w", invite.ErrUnavailable, err)
+	}
+	if o.Postgres != nil {
+		o.Major = o.Postgres.Major
+	}
+	return nil
+}
+
+// offerConfig adds the configuration file at path, and the files that it refers to.
+func offerConfig(path string, h invite.Host, o *invite.Offer) error {
+	path, err := filepath.Abs(path)
+	if err != nil {
+		return err
+	}
+	f, err := ReadConfig(path)
+	if err != nil {
+		return err
+	}
+	if len(f.Faults) > 0 {
+		return errors.New("the configuration file has an error: run pgproxy check there, or join through another member")
+	}
+	o.Config, o.FailoverMode = invite.File{Path: path, Mode: 0o644, Content: f.data}, string(f.Config.Failover.Mode)
+	return offerFiles(f.Config, h, o)
+}
+
+// offerFiles adds the files that the configuration c refers to.
+func offerFiles(c *configs.Config, h invite.Host, o *invite.Offer) error {
+	paths := offeredFiles(c)
+	own := ownKeyPairs(paths, c, h)
+	var files invite.Collector
+	keys := map[string]string{} // by path
+	for _, key := range slices.Sorted(maps.Keys(paths)) {
+		path := filepath.Clean(paths[key])
+		if paths[key] == "" || keys[path] != "" {
+			continue
+		}
+		if keys[path] = key; own[paths[key]] {
+			o.Withheld = append(o.Withheld, invite.File{Path: path, Key: key})
+			continue
+		}
+		var parse func(string) []invite.Reference
+		if strings.HasSuffix(key, ".hba_file") || strings.HasSuffix(key, ".ident_file") {
+			parse = invite.RuleReferences
+		}
+		if err := files.Add(invite.Include(path), parse); err != nil {
+			return fmt.Errorf("read %s: %w", key, err)
+		}
+	}
+	o.Files, o.Directories = files.Files, files.Directories
+	for i := range o.Files {
+		o.Files[i].Key = keys[o.Files[i].Path]
+	}
+	return nil
+}
+
+// offeredFiles returns the paths of all files that a member with configuration c reads, by configuration key.
+func offeredFiles(c *configs.Config) map[string]string {
+	files := func(c *configs.Config) map[string]string {
+		paths := referencedFiles(c)
+		if p := c.Failover.Patroni; p != nil {
+			paths["failover.patroni.ca_file"], paths["failover.patroni.cert_file"], paths["failover.patroni.key_file"] = p.CAFile, p.CertFile, p.KeyFile
+		}
+		return paths
+	}
+	paths := files(c)
+	for i := range c.Clusters {
+		for key, path := range files(c.ForCluster(&c.Clusters[i])) {
+			if path != paths[key] {
+				paths[fmt.Sprintf("clusters[%d].%s", i, key)] = path
+			}
+		}
+	}
+	return paths
+}
+
+// ownKeyPairs returns the paths of the certificates that are valid for this host but not for the joining one, and
+// of their keys. Any other certificate names a role or a service that the hosts share.
+func ownKeyPairs(paths map[string]string, c *configs.Config, h invite.Host) map[string]bool {
+	hostname, _ := os.Hostname() // an empty name matches no certificate
+	self := []string{c.Name, hostname}
+	if m := c.Member(); m != nil {
+		self = append(self, m.Addresses()...)
+	}
+	own := map[string]bool{}
+	for key, cert := range paths {
+		section, ok := strings.CutSuffix(key, "cert_file")
+		if !ok || cert == "" {
+			continue
+		}
+		keyFile := paths[section+"key_file"]
+		pair, err := certfile.LoadKeyPair(cert, keyFile)
+		if err != nil || namesAny(pair.Leaf, self) && !namesAny(pair.Leaf, []string{h.Name, h.Address}) {
+			own[cert], own[keyFile] = true, true
+		}
+	}
+	return own
+}
+
+// namesAny reports whether a certificate names one of the hosts, in full or as the first label of a DNS name.
+func namesAny(cert *x509.Certificate, hosts []string) bool {
+	return slices.ContainsFunc(hosts, func(host string) bool {
+		if h, _, err := net.SplitHostPort(host); err == nil {
+			host = h
+		}
+		matches := func(name string) bool { return strings.HasPrefix(strings.ToLower(name)+".", strings.ToLower(host)+".") }
+		return host != "" && (cert.VerifyHostname(host) == nil || matches(cert.Subject.CommonName) || slices.ContainsFunc(cert.DNSNames, matches))
+	})
+}
+
+// primaryConfiguration returns the configuration files of the primary. It returns nil if the primary has no agent.
+func (m *member) primaryConfiguration(ctx context.Context, name string) (*invite.Postgres, error) {
+	s := m.main.watchdog.State()
+	primary := s.Backend(name)
+	switch {
+	case primary == nil && slices.ContainsFunc(s.Backends, func(b cluster.Backend) bool { return b.Agent != "" }):
+		return nil, errors.New("there is no primary")
+	case primary == nil || primary.Agent == "":
+		return nil, nil
+	case primary.Agent == m.cfg.Name:
+		return m.serverConfiguration()
+	}
+	var p invite.Postgres
+	data, err := m.main.watchdog.Operate(ctx, primary.Agent, postgresVerb, nil)
+	if err == nil {
+		err = json.Unmarshal(data, &p)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("fetch the configuration of the primary: %w", err)
+	}
+	return &p, nil
+}
+
+// serverConfiguration returns the configuration files of this host's server.
+func (m *member) serverConfiguration() (*invite.Postgres, error) {
+	if m.agent == nil {
+		return nil, fmt.Errorf("%s has no agent", m.cfg.Name)
+	}
+	return m.agent.Configuration()
+}
+
+// answerPostgresVerb handles postgresVerb.
+func (m *member) answerPostgresVerb() (json.RawMessage, error) {
+	p, err := m.serverConfiguration()
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(p)
+}

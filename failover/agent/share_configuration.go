@@ -1,0 +1,44 @@
+package agent
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// Configuration returns the configuration files of the local server, for a host that joins the cluster.
+func (a *Agent) Configuration() (*invite.Postgres, error) { return a.savedLayout.Load().share() }
+
+func (l *layout) share() (*invite.Postgres, error) {
+	if l.ConfigFile == "" {
+		return nil, errors.New("the agent has not connected to its server yet")
+	}
+	var c invite.Collector
+	dir := filepath.Dir(l.ConfigFile)
+	err := errors.Join(
+		c.Add(invite.Include(l.ConfigFile), settingReferences),
+		c.Add(invite.Include(l.HBAFile), invite.RuleReferences),
+		c.Add(invite.IncludeIfExists(l.IdentFile), invite.RuleReferences),
+		c.Add(invite.IncludeIfExists(filepath.Join(dir, "environment")), nil),
+		c.Add(invite.IncludeIfExists(filepath.Join(dir, "pg_ctl.conf")), nil),
+	)
+	if err != nil {
+		return nil, fmt.Errorf("read the server's configuration: %w", err)
+	}
+	return &invite.Postgres{
+		Major: l.Version / 10000, DataDirectory: l.DataDirectory, ConfigFile: l.ConfigFile, HBAFile: l.HBAFile, IdentFile: l.IdentFile,
+		Files: c.Files, Directories: c.Directories,
+	}, nil
+}
+
+// settingReferences returns the include directive in a line of postgresql.conf, if there is one.
+func settingReferences(line string) []invite.Reference {
+	name, value, _ := parseSetting(line)
+	if name = strings.ToLower(name); !invite.IsInclude(name) {
+		return nil
+	}
+	return []invite.Reference{{Directive: name, Path: value}}
+}
