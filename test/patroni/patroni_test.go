@@ -117,8 +117,9 @@ func TestFrozenLeader(t *testing.T) {
 	ca := fake.NewAuthority(t)
 	s := start(t, lab.Options{Issue: ca.Issue, CAFile: ca.File, NoLoadBalance: "h3"})
 	h1, standbys := s.Members[0], s.Members[1:]
-	p := s.pgproxy("main", s.Failover(h1))
-	entry := s.pgproxy("entry", "clusters: [{name: shop, "+s.Failover(h1)+"}]", "routes: [{cluster: shop}]")
+	const hook = `on_event: [{events: [failover], command: [sh, -c, "cat >>events"]}]`
+	p := s.pgproxy("main", s.Failover(h1), hook)
+	entry := s.pgproxy("entry", "clusters: [{name: shop, "+s.Failover(h1)+"}]", "routes: [{cluster: shop}]", hook)
 	writers := []*lab.Writer{s.writer(p), s.writer(entry)}
 	s.await(p, "nodes -o json", `"name": "h2"`, `"name": "h3"`, `"weight": 0`)
 	s.await(p, "promote h2", "use patronictl switchover")
@@ -143,4 +144,11 @@ func TestFrozenLeader(t *testing.T) {
 		}
 		s.wantNoLoss(w, leader)
 	}
+	s.must(rig.Poll(s.ctx, "both hooks have received the failover", func(context.Context) error {
+		events, err := s.Read("events")
+		if err == nil && strings.Count(events, ": failover from h1 to "+leader.Name) != 2 {
+			err = fmt.Errorf("the events are:\n%s", events)
+		}
+		return err
+	}))
 }

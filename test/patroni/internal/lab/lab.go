@@ -160,6 +160,12 @@ func (l *Lab) path(name string) string { return filepath.Join(l.dir, name) }
 // to these files.
 func (l *Lab) Write(name, content string) error { return l.bin.WriteFile(l.path(name), content) }
 
+// Read returns the content of a file in the working directory of the programs.
+func (l *Lab) Read(name string) (string, error) {
+	data, err := os.ReadFile(l.path(name))
+	return string(data), err
+}
+
 // Process is a program that runs on a host.
 type Process struct {
 	process *os.Process
