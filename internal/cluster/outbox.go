@@ -174,8 +174,14 @@ func (e *edit) recordNotices(before *State) {
 		e.Outbox = e.Outbox.editable()
 		e.Outbox.add(n, kind, e.at)
 	}
-	if before.SystemID != 0 && e.Primary != "" && e.Primary != before.LastPrimary() {
-		add(e.primaryNotice(before))
+	from := before.LastPrimary()
+	if n := len(before.PrimaryTerms); from == "" && n > 0 && e.Timeline != before.Timeline {
+		// The last primary has been removed from the backends, as happens when Patroni no longer lists it. On the
+		// same timeline, the new primary is that server again, possibly under another name.
+		from = before.PrimaryTerms[n-1].Backend
+	}
+	if from != "" && e.Primary != "" && e.Primary != from {
+		add(e.primaryNotice(before, from))
 	}
 	switch was, is := before.Outage, e.Outage; {
 	case was == nil && is != nil:
@@ -187,8 +193,8 @@ func (e *edit) recordNotices(before *State) {
 
 // primaryNotice describes a change of the primary. A change that another tool has made counts as a failover,
 // because pgproxy cannot tell whether it was planned.
-func (e *edit) primaryNotice(before *State) (NoticeKind, Notice) {
-	n := Notice{Backend: e.Primary, From: before.LastPrimary(), Timeline: e.Timeline}
+func (e *edit) primaryNotice(before *State, from string) (NoticeKind, Notice) {
+	n := Notice{Backend: e.Primary, From: from, Timeline: e.Timeline}
 	if e.Timeline > before.Timeline {
 		n.SystemID = e.SystemID
 	}

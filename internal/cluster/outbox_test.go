@@ -73,9 +73,7 @@ func TestNotices(t *testing.T) {
 	apply := func(c Command) {
 		t.Helper()
 		var err error
-		if c.At = testStart; c.Kind == KindAdvance {
-			c.Expect = s.Epoch
-		}
+		c.At = testStart
 		if s, err = Apply(s, c); err != nil {
 			t.Fatal(err)
 		}
@@ -83,10 +81,13 @@ func TestNotices(t *testing.T) {
 	lost := []Notice{{Problem: "member_lost", Member: "a"}}
 	for _, c := range []Command{
 		{Kind: KindOutbox, Outbox: &OutboxChange{Member: "a", Keys: []string{"k"}}},
+		{Kind: KindConfigure, Backends: []Spec{{Name: "renamed"}}},
+		{Kind: KindAdoptPrimary, Backend: "renamed", Timeline: 1, SystemID: 7},
 		{Kind: KindConfigure, Backends: []Spec{{Name: "a"}, {Name: "b"}}},
 		{Kind: KindAdoptPrimary, Backend: "a", Timeline: 1, SystemID: 7},
 		{Kind: KindOutage, Reason: "one cause"},
 		{Kind: KindOutage, Reason: "another cause"},
+		{Kind: KindConfigure, Backends: []Spec{{Name: "b"}}},
 		{Kind: KindAdoptPrimary, Backend: "b", Timeline: 2, SystemID: 7},
 		{Kind: KindOutage, Off: true},
 		{Kind: KindOutbox, Outbox: &OutboxChange{Began: lost}},

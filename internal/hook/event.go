@@ -41,7 +41,7 @@ func newEvent(clusterName string, n cluster.Notice) Event {
 	switch n.Kind {
 	case cluster.NoticeFailover, cluster.NoticeSwitchover:
 		e.To = n.Backend
-		e.Text = fmt.Sprintf("%s from %s to %s", n.Kind, cmp.Or(n.From, "a removed server"), n.Backend)
+		e.Text = fmt.Sprintf("%s from %s to %s", n.Kind, n.From, n.Backend)
 	case cluster.NoticeOutage:
 		e.Text = "no client can write"
 	case cluster.NoticeOutageOver:
