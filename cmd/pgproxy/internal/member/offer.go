@@ -100,6 +100,9 @@ func offeredFiles(c *configs.Config) map[string]string {
 		return paths
 	}
 	paths := files(c)
+	for i, h := range c.OnEvent {
+		paths[fmt.Sprintf("on_event[%d].url_file", i)], paths[fmt.Sprintf("on_event[%d].header_file", i)] = h.URLFile, h.HeaderFile
+	}
 	for i := range c.Clusters {
 		for key, path := range files(c.ForCluster(&c.Clusters[i])) {
 			if path != paths[key] {
