@@ -63,6 +63,9 @@ type Options struct {
 	Drain    string            // listen.drain; default 1s
 	Disk     int64             // size in bytes of each host's own disk; with 0, hosts use this machine's disk
 
+	// OwnHostOnly makes each file list only its own host. Start then starts only the member of h1.
+	OwnHostOnly bool
+
 	SplitDisks bool // gives pgproxy's data_dir, PGDATA and pg_wal separate disks of that size
 	Gateway    bool // makes the client host the gateway in vip.check
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
@@ -231,7 +234,15 @@ func (c *Cluster) Start(ctx context.Context) error {
 	if err := c.StartServers(ctx); err != nil {
 		return err
 	}
-	for _, h := range c.Hosts {
+	members := c.Hosts
+	if c.o.OwnHostOnly {
+		members = members[:1]
+		// This is the file of watchdog.PermitNewCluster, which this package may not import.
+		if err := c.bin.WriteFile(filepath.Join(members[0].MemberDir, "create-cluster"), ""); err != nil {
+			return err
+		}
+	}
+	for _, h := range members {
 		if err := h.StartMember(); err != nil {
 			return err
 		}

@@ -28,16 +28,23 @@ metrics: {listen: "*:%d"}
 pcp: {listen: "127.0.0.1:9898", unix_socket: %s, %s}
 log: {level: %s}
 `, h.Name, h.MemberDir, ProxyPort, c.o.Drain, pgserver.MonitorUser, h.credentialFile(MonitorPassword), metricsPort, h.pcpSocket(), c.o.PCPKeys, c.o.LogLevel)
+	listed, watchdog := c.Hosts, c.o.Watchdog
+	if c.o.OwnHostOnly {
+		listed, watchdog = []*Host{h}, watchdog+"bootstrap: false\n"
+	}
 	fmt.Fprintln(&b, "backends:")
-	for _, s := range c.Servers() {
+	for _, s := range listed {
+		if !s.HasServer {
+			continue
+		}
 		fmt.Fprintf(&b, "  - {name: %s, %s, weight: 1, agent: %s}\n", s.Name, s.backendAddresses(), s.Name)
 	}
 	listen := h.IP
 	if h.hasNetworks() {
 		listen = "*"
 	}
-	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", listen, watchdogPort, h.credentialFile(MembersSecret), indented(c.o.Watchdog))
-	for _, m := range c.Hosts {
+	fmt.Fprintf(&b, "watchdog:\n  listen: \"%s:%d\"\n  secret_file: %s\n%s  members:\n", listen, watchdogPort, h.credentialFile(MembersSecret), indented(watchdog))
+	for _, m := range listed {
 		witness := ""
 		if !m.HasServer {
 			witness = ", witness: true"

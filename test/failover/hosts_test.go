@@ -1,0 +1,177 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// writeSteadily commits on one connection until the returned function is called. Any error fails the test.
+func (p *pair) writeSteadily() (stop func()) {
+	p.t.Helper()
+	conn, err := pgx.ConnectConfig(p.t.Context(), p.ClientConfig(p.VIP, rig.ProxyPort, time.Minute))
+	p.must(err)
+	stopping, done := make(chan struct{}), make(chan error, 1)
+	var longest time.Duration
+	go func() {
+		defer conn.Close(context.Background())
+		for {
+			began := time.Now()
+			_, err := conn.Exec(p.t.Context(), "SELECT txid_current(), pg_logical_emit_message(true, 'test', '')")
+			if longest = max(longest, time.Since(began)); err != nil {
+				done <- err
+				return
+			}
+			select {
+			case <-stopping:
+				done <- nil
+				return
+			case <-time.After(20 * time.Millisecond):
+			}
+		}
+	}()
+	return func() {
+		p.t.Helper()
+		close(stopping)
+		p.must(<-done)
+		p.t.Logf("the longest commit took %v", longest)
+	}
+}
+
+func (p *pair) edit(h *rig.Host, pattern, replacement string) {
+	p.t.Helper()
+	text, err := os.ReadFile(h.Config)
+	p.must(err)
+	p.must(os.WriteFile(h.Config, regexp.MustCompile(pattern).ReplaceAll(text, []byte(replacement)), 0o644))
+}
+
+// consistsOf waits until each of the hosts uses exactly their servers, and reports no problem or difference.
+func (p *pair) consistsOf(hosts ...*rig.Host) {
+	p.t.Helper()
+	p.await("the backends", func(ctx context.Context) error {
+		nodes, err := p.Nodes(ctx)
+		if err == nil && len(nodes) != len(hosts) {
+			return fmt.Errorf("the backends are %v", nodes)
+		}
+		return err
+	})
+	if len(hosts) == 1 {
+		return // status reports that no standby confirms commits
+	}
+	for _, h := range hosts {
+		p.await("no problem on "+h.Name, func(ctx context.Context) error {
+			out, err := h.PCP(ctx, "status")
+			if err == nil && (strings.Contains(out, "restart") || strings.Contains(out, "file")) {
+				return errors.New(out)
+			}
+			return err
+		})
+	}
+}
+
+func (p *pair) add(h *rig.Host) {
+	p.t.Helper()
+	p.must(h.StartMember())
+	p.says(h, "watchdog", h.Name)
+	p.order(p.h1, "watchdog", "add", h.Name, h.IP+":9000")
+}
+
+// remove removes a host, and waits until the other hosts have dropped its replication slots.
+func (p *pair) remove(h *rig.Host, others ...*rig.Host) {
+	p.t.Helper()
+	p.must(h.StopMember(p.t.Context()))
+	p.order(others[0], "watchdog", "remove", h.Name, "--yes")
+	p.must(h.StopServer(p.t.Context(), "fast"))
+	p.consistsOf(others...)
+	for _, o := range others {
+		p.await("no slot on "+o.Name, func(ctx context.Context) error {
+			n, err := o.Query(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE '%"+h.Name+"%'")
+			if err == nil && n != "0" {
+				return errors.New("the slot exists")
+			}
+			return err
+		})
+	}
+}
+
+// TestHostsDescribeThemselves grows and shrinks a cluster whose files each list only their own host.
+func TestHostsDescribeThemselves(t *testing.T) {
+	pgtest.Long(t)
+	in := startWithTimers(t.Context(), t, rig.Options{Servers: 4, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("on")})
+	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
+	h3, h4 := in.Hosts[2], in.Hosts[3]
+	p.await("a table", func(ctx context.Context) error {
+		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
+	})
+	stop := p.writeSteadily()
+	for i, h := range in.Hosts[1:] {
+		p.add(h)
+		p.consistsOf(in.Hosts[:i+2]...)
+	}
+	p.edit(h3, "weight: 1", "weight: 7")
+	p.says(p.h2, "events", "weight 1 -> 7")
+	p.refused(p.h2, "host of the primary", "watchdog", "remove", "h1", "--yes")
+	p.remove(h4, p.h1, p.h2, h3)
+	stop()
+
+	for _, h := range in.Hosts[:3] {
+		p.must(h.KillMember())
+		<-h.MemberEnded()
+	}
+	p.must(errors.Join(p.h1.DeleteMemberData(), p.h1.StartMember(), p.h2.StartMember(), h3.StartMember()))
+	p.writes()
+	p.consistsOf(p.h1, p.h2, h3)
+	if out, err := p.h1.PCP(t.Context(), "events"); err != nil || regexp.MustCompile(`h[123]\W+removed`).MatchString(out) {
+		t.Fatalf("the restart has removed a backend (%v):\n%s", err, out)
+	}
+
+	p.remove(h3, p.h1, p.h2)
+	p.whole(p.h1)
+	p.must(powerOff(p.h1))
+	p.says(p.h2, "status", "HAS NO MAJORITY")
+	p.order(p.h2, "takeover", "--yes", "--accept-loss")
+	p.writes()
+	p.powerOn(p.h1)
+	p.whole(p.h2)
+	stop = p.writeSteadily()
+	p.remove(p.h1, p.h2)
+	stop()
+	p.writes()
+}
+
+// TestHostJoinsCompleteFiles replaces a host of a cluster whose files list all hosts by one that lists only
+// itself, and then removes it although the other files still list it.
+func TestHostJoinsCompleteFiles(t *testing.T) {
+	pgtest.Long(t)
+	in := startWithTimers(t.Context(), t, rig.Options{Watchdog: pairWatchdog, Sections: synchronousFailover("on")})
+	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
+	h3 := in.Hosts[2]
+	p.must(errors.Join(h3.StopMember(t.Context()), h3.DeleteMemberData()))
+	p.order(p.h1, "watchdog", "remove", "h3", "--yes")
+	for _, h := range in.Hosts[:2] {
+		p.edit(h, `(?m)^ *- \{name: h3, .*\n`, "")
+	}
+	p.consistsOf(p.h1, p.h2)
+	if out, err := p.h1.PCP(t.Context(), "events"); err != nil || strings.Contains(out, "published") {
+		t.Fatalf("hosts were published although each file listed each member (%v):\n%s", err, out)
+	}
+	stop := p.writeSteadily()
+	p.edit(h3, `(?m)^ *- \{name: h[12], .*\n`, "")
+	p.edit(h3, "  members:", "  bootstrap: false\n  members:")
+	p.add(h3)
+	p.consistsOf(p.h1, p.h2, h3)
+	p.edit(p.h1, "backends:\n", fmt.Sprintf("backends:\n  - {name: h3, address: \"%s:%d\", agent: h3}\n", h3.IP, rig.ServerPort))
+	p.order(p.h1, "reload")
+	p.remove(h3, p.h1, p.h2)
+	stop()
+}
