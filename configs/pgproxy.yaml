@@ -506,11 +506,12 @@ unrouted: allow
   # A secret file with the output of `pgproxy keygen`. It must be the same on all members. While
   # you rotate the secret, put the other secret on a second line.
   #secret_file: /etc/pgproxy/secret
-  # All members, including this one, with unique names and addresses. The list determines the
-  # voters only at the first start; later, also run `pgproxy watchdog add` or `remove`. A member
-  # with `witness: true` votes and runs health checks, but has no server, clients or virtual IP.
-  # `other_addresses` lists a member's addresses on further networks, which are used if one network
-  # fails. That member's `listen` must then have the host `*`. A reload applies changed addresses.
+  # This member and any of the others, with unique names and addresses. A member that is not listed
+  # publishes its own entry and backend. The list determines the voters only when a cluster is
+  # created; later, run `pgproxy watchdog add` or `remove`. A member with `witness: true` votes and
+  # runs health checks, but has no server, clients or virtual IP. `other_addresses` lists a member's
+  # addresses on further networks, which are used if one network fails. That member's `listen` must
+  # then have the host `*`. A reload applies the list.
   #members:
     #- {name: h1, address: "10.77.0.11:9000", other_addresses: ["10.79.0.11:9000"]}
     #- {name: h2, address: "10.77.0.12:9000"}

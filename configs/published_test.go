@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // partialFile returns the configuration of a host that lists only itself as a member.
@@ -83,4 +84,18 @@ func TestAllBackends(t *testing.T) {
 	s.Hosts[1] = cluster.Host{Name: "h3", Removed: true}
 	check(lister, "z=z:1 b=b:1 remote=r:1")
 	check(files[2], "z=z:1 b=b:1 a=a:1 remote=r:1")
+}
+
+// TestReloadChangesMembers checks that a reload applies the list of members, except for the own witness flag.
+func TestReloadChangesMembers(t *testing.T) {
+	old, next := partialFile(t, "h1", "", ""), partialFile(t, "h1", "", "")
+	next.Watchdog.Members = append(next.Watchdog.Members, watchdog.Member{Name: "w", Witness: true})
+	if _, restart := compare(old, next); len(restart) > 0 || len(AfterReload(old, next).Watchdog.Members) != 2 {
+		t.Errorf("the new member is not in effect; restart for %q", restart)
+	}
+	next.Member().Witness = true
+	now := AfterReload(old, next)
+	if _, restart := compare(now, next); len(restart) == 0 || now.Witness() {
+		t.Error("the member has become a witness without a restart")
+	}
 }

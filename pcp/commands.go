@@ -279,6 +279,7 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 	if len(members) == 1 {
 		return conflict("cannot remove %s: it is the only member", o.Name)
 	}
+	before := s.deps.Cluster.State()
 	if err := s.changeMembership(ctx, func(ctx context.Context) error { return s.deps.RemoveMember(ctx, o.Name) }); err != nil {
 		return err
 	}
@@ -291,7 +292,19 @@ func (s *Server) removeMember(ctx context.Context, r *request) error {
 			return fmt.Errorf("%s was removed, but its problems could not be cleared from pgproxy status: %w", o.Name, err)
 		}
 	}
-	return r.out.end("%s was removed from the cluster", o.Name)
+	return r.out.end("%s was removed from the cluster%s", o.Name, afterRemoval(before, o.Name))
+}
+
+// afterRemoval tells the operator what happens to the backend of a removed member. It returns "" if there is none.
+func afterRemoval(s *cluster.State, member string) string {
+	switch b := s.BackendOf(member); {
+	case b == nil:
+		return ""
+	case s.PublishesHosts() && b.Storage == "":
+		return fmt.Sprintf(", with backend %s; files that still list them need no change. Stop that server, so that its replication slots are dropped", b.Name)
+	default:
+		return fmt.Sprintf("; backend %s remains until you delete it from the files that list it", b.Name)
+	}
 }
 
 // changeMembership calls change with a timeout, after checking that a majority of the members is connected.

@@ -12,6 +12,8 @@
 //   - S1 to S9 are the safety rules in docs/failover.md. The later rules are in docs/two-hosts.md.
 //   - A Raft server is one incarnation of a member. A member becomes a new Raft server whenever it starts
 //     with an empty data_dir. It is "empty" until it joins a cluster.
+//   - A published host is a member that has described itself in the cluster state, so that the files of the
+//     others need not list it. hosts.go combines both sources.
 //   - A link is the way to one address of another member. links.go describes how a lost link is replaced.
 //   - In a quorum round, the leader sends a fresh nonce to all voters, and a majority must echo it (S1).
 //   - The barrier is the point in a failover or switchover after which no lease may name the old primary
@@ -46,6 +48,7 @@
 //	followLeader                tracking the leader      Raft               ctx ends
 //	requestLeases               this member's lease      a timer, Nudge     ctx ends
 //	cancelOnNewLeader           aborting one request     leaderChanged      the request ends
+//	followHosts                 the published hosts      the cluster state  ctx ends
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends
 //	watchPartner                watchdog.two_hosts       a timer            ctx ends

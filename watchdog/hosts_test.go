@@ -111,7 +111,9 @@ func TestMembersThatListOnlyThemselves(t *testing.T) {
 				o.mustStop(false)
 			}
 			g.until("the lease has ended", func() bool { return !m.quorum() && time.Now().After(m.LeaseEnd()) })
-			m.mustTakeOver()
+			if err := m.Takeover(g.t.Context(), true, "test"); err != nil {
+				g.t.Fatal(err)
+			}
 			m.leases("a")
 			for _, o := range others {
 				o.start()

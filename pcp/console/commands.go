@@ -148,7 +148,8 @@ func (c *console) watchdogCommand() *cobra.Command {
 		Long: `Add a voting member to the cluster. NAME and ADDRESS (host:port) must match name and
 watchdog.listen in the new member's configuration file.
 
-Also add the member to watchdog.members in the configuration files of the other members.`,
+The new member must be running with an empty data_dir. It gets its vote when it has caught up,
+and the other members learn its backend from it. Their files need no change.`,
 		Example: "  pgproxy watchdog add h4 10.77.0.14:9000",
 		Args:    exactArgs("NAME", "ADDRESS"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
@@ -163,7 +164,9 @@ Also add the member to watchdog.members in the configuration files of the other 
 member is still running, stop it first. The majority is then counted among the remaining
 members.
 
-Also remove the member from watchdog.members in the configuration files of the other members.`,
+If every member's file has always listed every member, also delete the host from backends and
+watchdog.members in those files. Otherwise its backend is removed with it, and must not be the
+primary.`,
 		Args: exactArgs("NAME"),
 		RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, args []string) (string, error) {
 			if err := c.prompt.confirm(func() string {

@@ -2,10 +2,12 @@ package member
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -52,6 +54,21 @@ func (m *member) replicationAddress(backend string) string {
 		now = m.main.completed(now)
 	}
 	return now.replicationAddress(backend)
+}
+
+// removeMember removes a member, unless the primary would be removed with it because only that member has
+// published it. The cluster state itself protects only a primary that names the member as its agent.
+func (s *stack) removeMember(ctx context.Context, name string) error {
+	before := s.watchdog.State()
+	after := *before
+	after.Hosts = slices.DeleteFunc(slices.Clone(before.Hosts), func(h cluster.Host) bool { return h.Name == name })
+	hasPrimary := func(state *cluster.State) bool {
+		return slices.ContainsFunc(new(configs.Config).AllBackends(state), func(b proxy.BackendConfig) bool { return b.Name == state.LastPrimary() })
+	}
+	if b := before.Backend(before.LastPrimary()); b != nil && b.Agent != name && hasPrimary(before) && !hasPrimary(&after) {
+		return fmt.Errorf("only the file of %s lists the primary %s; add it to backends on another member first", name, b.Name)
+	}
+	return s.watchdog.Remove(ctx, name)
 }
 
 // followHosts puts the published backends into effect whenever they change, until ctx is canceled.
