@@ -146,6 +146,7 @@ var steps = []func(*pass){
 	markDivergedTimelines,
 	quarantineStandbysAhead,
 	quarantineDivergedStandbys,
+	finishStandbyRestart,
 	finishRebuilds,
 	markPrimaryUp,
 	markStandbysUp,

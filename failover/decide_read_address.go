@@ -114,6 +114,10 @@ func (p *pass) holdReadAddress(a cluster.Address) {
 		// The leader is new and has no report from the holder yet, so leave the virtual IP where it is.
 		return
 	case i < 0:
+	case all[i].server != nil && p.restarting(all[i].server.Name):
+		// The holder's sessions use another server or wait during the restart. Moving the virtual IP would end
+		// them.
+		return
 	case all[i].standby() && all[i].reads.Late == 0:
 		if p.readPriority(best) <= p.readPriority(&all[i]) || !best.reads.Near || !p.settled(best.server, a.Since) ||
 			p.in.Reports[best.member].Up < preferredWait {

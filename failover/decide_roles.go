@@ -13,7 +13,7 @@ import (
 // that responds with an error is not down (S4).
 func markBackendsDown(p *pass) {
 	for _, b := range p.activeBackends() {
-		if l := p.views[b.Name]; l.down && !p.failoverImminent(b) && !p.hasNoServer(b) {
+		if l := p.views[b.Name]; l.down && !p.failoverImminent(b) && !p.hasNoServer(b) && !p.state.Restarting(b.Name) {
 			if p.stoppedForSwitchover(b) {
 				p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
 			} else {
@@ -298,7 +298,7 @@ func markStandbysUp(p *pass) {
 			continue
 		}
 		p.setRole(b, cluster.RoleStandby)
-		if !b.Rebuild && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
+		if !b.Rebuild && !p.state.Restarting(b.Name) && (b.Status == cluster.StatusUp || p.followsPrimary(b, o)) {
 			p.setStatus(b, cluster.StatusUp, "it responds")
 		}
 	}

@@ -19,7 +19,7 @@ func finishCheckpointPhase(p *pass) {
 	}
 	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ok := p.readyObservation(p.state.Backend(o.Target))
-	far := p.bothAgentsReport(o) && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
+	far := p.bothAgentsReport(o) && !o.InPlace() && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
 	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
 	case why != "":
 		p.end("%s", why)
@@ -83,6 +83,8 @@ func (p *pass) whyNoSwitchover(o *cluster.Operation, agents time.Duration) strin
 		return cmp.Or(p.memberError(o.Old), p.memberError(o.Target))
 	case old != nil && old.Server == cluster.ServerStandby:
 		return o.Old + " runs as a standby"
+	case o.InPlace() && old != nil:
+		// The remaining checks concern a standby or a missing agent.
 	case target != nil && target.Server != cluster.ServerStandby || p.views[o.Target].down:
 		return o.Target + " is not a reachable standby"
 	case ready && !seen.Streaming && !p.storageFails(o):
@@ -130,6 +132,8 @@ func finishStopPhase(p *pass) {
 	mine := l != nil && l.Operation == o.ID
 	unclean := mine && l.Failed != "" || p.timeInPhase() >= p.in.StopWait && !(mine && l.Stopped)
 	switch {
+	case o.InPlace() && mine && l.Stopped:
+		p.advance(cluster.PhaseRestart, "", "")
 	case p.state.Format >= cluster.FourthRelease && l != nil && (o.Forced || unclean && l.Storage != ""):
 		p.advance(cluster.PhaseDetach, "", o.Old+" cannot write its files, and so cannot shut down cleanly")
 	case mine && l.Failed != "":
@@ -150,8 +154,8 @@ func finishStopPhase(p *pass) {
 	}
 }
 
-// finishRestartPhase ends a failed switchover when the old primary is running as a primary again, or has
-// failed to restart.
+// finishRestartPhase ends a failed switchover or a restart in place when the old primary is running as a
+// primary again, or has failed to restart.
 func finishRestartPhase(p *pass) {
 	o := p.state.Operation
 	if o == nil || o.Phase != cluster.PhaseRestart {
@@ -161,9 +165,15 @@ func finishRestartPhase(p *pass) {
 	seen, ok := p.readyObservation(old)
 	switch {
 	case ok && seen.Role == cluster.RolePrimary && p.sameCluster(seen) && seen.Timeline == p.state.Timeline && p.restarted(old, o.ID):
-		p.adopt(seen, "the switchover failed")
+		if o.InPlace() {
+			p.adopt(seen, "it was restarted")
+		} else {
+			p.adopt(seen, "the switchover failed")
+		}
 	case p.views[old.Name].down && p.timeInPhase() >= p.in.StopWait:
 		p.end("%s did not start again", o.Old)
+	case o.InPlace():
+		p.wait("%s: %s is being started again", o.Kind, o.Old)
 	default:
 		p.wait("%s failed: %s is being started again", o.Kind, o.Old)
 	}

@@ -75,7 +75,7 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 		b := &p.state.Backends[i]
 		streams := slices.Contains(primary.Followers, b.Name)
 		switch {
-		case !p.mayConfirm(b), p.stalled(b), primary.RemoteApply && p.delayed(b):
+		case !p.mayConfirm(b), p.state.Restarting(b.Name), p.stalled(b), primary.RemoteApply && p.delayed(b):
 		case p.state.Guarantee.By(b.Name) != nil && p.staysSynchronous(b, streams):
 			now = append(now, b.Name)
 		case streams && p.reached(b):

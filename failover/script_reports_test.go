@@ -321,6 +321,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.History = []cluster.Fork{{Timeline: s.state.Timeline, End: l.End}}
 		case "stopped":
 			l.Operation, l.Stopped, l.Clean = id, true, true
+		case "restart": // the agent has handled pgproxy restart; a value is the reason for a failure
+			l.Restart = cluster.RestartResult{Request: s.state.Restart.Request, Failed: value}
 		case "flushed":
 			l.Operation, l.Flushed = id, true
 		case "restarted":

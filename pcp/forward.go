@@ -143,6 +143,14 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		if deps.DrainAddress != nil {
 			deps.DrainAddress(context.Background(), address)
 		}
+	case checkRestartVerb:
+		ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
+		defer cancel()
+		check, err := deps.CheckRestart(ctx)
+		if err != nil {
+			return nil, err
+		}
+		answer = check
 	case "kill":
 		var o killRequest
 		if err := json.Unmarshal(payload, &o); err != nil {

@@ -89,6 +89,8 @@ func (s *Server) verbs() map[string]verb {
 		"POST detach":          s.awaitState(s.detach),
 		"POST recover":         s.awaitState(s.recover),
 		"POST promote":         s.awaitState(s.promote),
+		"POST restart":         s.awaitState(s.restart),
+		"POST restart/plan":    s.awaitState(s.planRestart),
 		"POST failover":        s.awaitState(s.failover),
 		"POST pause":           s.awaitState(s.pause),
 		"POST resume":          s.awaitState(s.resume),

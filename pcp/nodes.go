@@ -70,7 +70,7 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 
 // reasonKinds maps each backend status to the kinds of events that can explain it.
 var reasonKinds = map[cluster.Status][]cluster.EventKind{
-	cluster.StatusWaiting:     {cluster.EventNodeWaiting, cluster.EventNodeAdded, cluster.EventNodeChanged, cluster.EventNodeAttached, cluster.EventNodeRecovered},
+	cluster.StatusWaiting:     {cluster.EventNodeWaiting, cluster.EventNodeAdded, cluster.EventNodeChanged, cluster.EventNodeAttached, cluster.EventNodeRecovered, cluster.EventNodeRestarting, cluster.EventNodeRestartFailed},
 	cluster.StatusDown:        {cluster.EventNodeDown, cluster.EventNodeStopped, cluster.EventFailoverBegins},
 	cluster.StatusDetached:    {cluster.EventNodeDetached},
 	cluster.StatusQuarantined: {cluster.EventNodeQuarantined, cluster.EventNodeToRebuild},

@@ -132,6 +132,8 @@ type Deps struct {
 	// Blockers describes the sessions that block WAL replay on this host's server. It returns "" if there are
 	// none.
 	Blockers func(ctx context.Context) string
+	// CheckRestart describes what a restart would change on this host's server.
+	CheckRestart func(ctx context.Context) (cluster.RestartCheck, error)
 	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still
 	// running on the primary.
 	Paused  func() (active bool, running int)

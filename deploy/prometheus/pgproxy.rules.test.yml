@@ -113,6 +113,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_hole", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_backlog", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="command_line", backend="h2"}', values: 0x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="settings_differ", backend="h2"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_fails", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="archive_late", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="certificate_expires", backend="", member="h2"}', values: 1x90}
@@ -148,6 +149,7 @@ tests:
           - {labels: '{alertname="PgproxyArchiveHole", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveBacklog", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyCommandLine", backend="h2", severity="info"}', value: 1}
+          - {labels: '{alertname="PgproxySettingsDiffer", backend="h2", severity="info"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveFails", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyArchiveLate", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyCertificateExpires", member="h2", severity="warning"}', value: 1}

@@ -254,6 +254,13 @@ groups:
         annotations:
           summary: "The command line of {{ $labels.backend }} overrides its configuration files"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxySettingsDiffer
+        expr: max by (job, cluster, backend) (pgproxy_problem{kind="settings_differ"}) >= 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.backend }} runs with other settings than the primary"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyArchiveFails
         expr: max by (job, cluster, backend) (pgproxy_problem{kind="archive_fails"}) == 1
         for: 1m

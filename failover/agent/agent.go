@@ -319,7 +319,8 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		err = errors.Join(err, a.reenableRestore(ctx))
 	}
 	err = errors.Join(err, a.saveLayout(s), forgetOwnOptions(a.dataDir()))
-	if state.Primary != "" && time.Since(a.problems.prerequisitesCheckedAt) >= prerequisitesInterval {
+	outdated := a.problems.restarted.Swap(false) && len(a.problems.missingPrerequisites) > 0
+	if state.Primary != "" && (outdated || time.Since(a.problems.prerequisitesCheckedAt) >= prerequisitesInterval) {
 		a.problems.logMissingPrerequisites(ctx)
 	}
 	err = errors.Join(err, a.problems.find(ctx, &s))

@@ -420,6 +420,15 @@ func (l *loop) taskEnded(err error) {
 		l.noReceiverSince = l.taskEndedAt
 	}
 	l.a.metrics.count(s.Action, err)
+	if s.Action == ActionRestartStandby || s.Action == ActionStopClean {
+		l.a.problems.forget()
+	}
+	if s.Restart != 0 {
+		// A requested restart is tried only once.
+		if l.view.Restart = (cluster.RestartResult{Request: s.Restart}); err != nil {
+			l.view.Restart.Failed = err.Error()
+		}
+	}
 	if err == nil {
 		delete(l.view.Tried, s.Action)
 		if s.Action == ActionCheckpoint {

@@ -53,6 +53,10 @@ type problemFinder struct {
 	// found holds the problems that housekeeping last found on the server. It is nil until the first
 	// check.
 	found atomic.Pointer[[]cluster.LocalProblem]
+	// settings holds cluster.Local.Settings as of the last check. It is nil until then.
+	settings atomic.Pointer[map[string]string]
+	// restarted is true if the server has been restarted since the last housekeeping run.
+	restarted atomic.Bool
 	// readOnly and remoteApply cache the values that the agent reports to the leader as
 	// cluster.Local.ReadOnly and RemoteApply. The periodic housekeeping run updates them.
 	readOnly, remoteApply atomic.Bool
@@ -74,6 +78,9 @@ type problemFinder struct {
 // report adds the results of the last check to the report l.
 func (f *problemFinder) report(l *cluster.Local) {
 	l.RemoteApply, l.ReadOnly = f.remoteApply.Load(), l.Server == cluster.ServerPrimary && f.readOnly.Load()
+	if settings := f.settings.Load(); settings != nil {
+		l.Settings = *settings
+	}
 	if found := f.found.Load(); found != nil {
 		switch l.Server {
 		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
@@ -82,6 +89,13 @@ func (f *problemFinder) report(l *cluster.Local) {
 		case cluster.ServerMissing, cluster.ServerStopped, cluster.ServerStarting, cluster.ServerBusy:
 		}
 	}
+}
+
+// forget discards the results of the last check. They are outdated after a restart, which applies new settings.
+func (f *problemFinder) forget() {
+	f.found.Store(nil)
+	f.settings.Store(nil)
+	f.restarted.Store(true)
 }
 
 // find detects the problems of the running server that no step of the agent resolves, and stores them
@@ -147,6 +161,11 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
+	settings, err := comparedSettings(ctx, &f.a.localConn)
+	if err != nil {
+		return err
+	}
+	f.settings.Store(&settings)
 	found, err := f.settingProblems(ctx)
 	// Update the list of problematic settings only if the check succeeded. Otherwise keep reporting the
 	// previous list.

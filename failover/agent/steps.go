@@ -76,6 +76,11 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return a.startPrimary(ctx)
 	case ActionRestartStandby:
+		if t.step.Restart != 0 {
+			if err := a.drainStandby(ctx, t); err != nil {
+				return err
+			}
+		}
 		return a.restartStandby(ctx, source)
 	case ActionStopClean:
 		if err := a.stopClean(ctx, t.state.Operation.Target); err != nil {
@@ -202,8 +207,8 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 	return a.startWithArchive(ctx)
 }
 
-// restartStandby restarts a running standby of source, to raise settings such as max_connections to the
-// primary's values.
+// restartStandby restarts a running standby of source, for pgproxy restart or to raise settings such as
+// max_connections to the primary's values.
 func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) error {
 	if err := a.checkRestart(ctx); err != nil {
 		return err

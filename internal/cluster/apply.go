@@ -69,6 +69,8 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindOutage:         (*edit).setOutage,
 	KindRenameStandbys: (*edit).renameStandbys,
 	KindTakeover:       (*edit).takeOver,
+	KindRestart:        (*edit).planRestart,
+	KindRestartStandby: (*edit).restartStandby,
 	KindResumeStrict:   (*edit).resumeStrict,
 	KindCatchUp:        (*edit).setCatchUp,
 	KindHost:           (*edit).setHost,

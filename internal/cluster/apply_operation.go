@@ -68,6 +68,8 @@ func (e *edit) checkTarget(old *Backend, target string) error {
 		return fmt.Errorf("%s is not the primary", old.Name)
 	case t == nil:
 		return fmt.Errorf("no backend %q", target)
+	case t.Name == e.Primary && e.Restart != nil && !e.OnDisk(t.Name):
+		// pgproxy restart restarts the primary in place (see Operation.InPlace).
 	case t.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", t.Name)
 	case e.Shares(old.Name, t.Name):
@@ -111,7 +113,7 @@ func (e *edit) advance(c Command) error {
 			return fmt.Errorf("no backend %q", c.Backend)
 		case b.Rebuild || b.Status == StatusDetached || b.Status == StatusRecovering && e.Format < SecondRelease:
 			return fmt.Errorf("%s cannot be promoted (status: %s, needs a rebuild: %t)", b.Name, b.Status, b.Rebuild)
-		case o.Kind == Switchover && b.Name != o.Target:
+		case o.Kind == Switchover && (b.Name != o.Target || o.InPlace()):
 			return fmt.Errorf("%s is not the target %s", b.Name, o.Target)
 		}
 		if err := e.transferDisk(o.Old, b); err != nil {
@@ -128,6 +130,10 @@ func (e *edit) advance(c Command) error {
 			e.setStatusAndRole(b, StatusWaiting, RoleStandby)
 			e.addEvent(Event{Kind: EventRecoveryFailed, Backend: b.Name, Reason: "it is promoted with its old data"})
 		}
+	}
+	// The old primary is stopped now, and reads its files when it starts again.
+	if c.Phase == PhasePromote || c.Phase == PhaseRestart && o.InPlace() && c.Reason == "" {
+		e.markRestarted(o.Old)
 	}
 	if o.Phase == PhaseDrain {
 		e.clearPrimary(o.Kind.String())

@@ -85,6 +85,10 @@ const (
 	// KindTakeover records Takeover. It is applied to the snapshot that begins the new cluster, and is never
 	// stored in the Raft log.
 	KindTakeover
+	KindRestart // begins a run of pgproxy restart for the backends in Due, or ends it if Off is true
+	// KindRestartStandby has the standby Backend restarted. If Off is true, it records the end of that restart,
+	// which has failed if there is a Reason.
+	KindRestartStandby
 	KindResumeStrict // ends the suspension of strict replication
 	KindCatchUp      // starts CatchUp, or ends the current one if that is nil; requires Expect
 	KindHost         // records Host; Renew allows that for a host that was removed
@@ -128,6 +132,8 @@ var kindNames = []string{
 	KindRenameStandbys: "rename standbys",
 	KindImpostor:       "impostor",
 	KindTakeover:       "takeover",
+	KindRestart:        "restart",
+	KindRestartStandby: "restart standby",
 	KindResumeStrict:   "resume strict",
 	KindCatchUp:        "catch up",
 	KindHost:           "host",
@@ -191,7 +197,8 @@ type Command struct {
 	Chosen *Chosen     `json:"chosen,omitempty"`
 	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
 	// The following fields require FourthRelease.
-	SQLState string `json:"sqlstate,omitempty"` // used by KindOutage
+	SQLState string   `json:"sqlstate,omitempty"` // used by KindOutage
+	Due      []string `json:"due,omitempty"`      // used by KindRestart
 	// Forced is set in a KindAdvance to PhaseDrain if the old primary cannot write its files, so that no
 	// clean shutdown is attempted.
 	Forced bool   `json:"forced,omitempty"`
@@ -307,7 +314,7 @@ func (c Command) String() string {
 		b.WriteString(map[bool]string{false: " on", true: " off"}[c.Off])
 	case KindFormat:
 		fmt.Fprintf(&b, " %d", c.Format)
-	case KindMarkRebuild:
+	case KindMarkRebuild, KindRestart, KindRestartStandby:
 		if c.Off {
 			b.WriteString(" off")
 		}

@@ -80,6 +80,13 @@ const (
 	EventHostPublished   // a member has published its addresses and backends; requires FourthRelease
 	EventHostRemoved     // an operator has removed a member; requires FourthRelease
 	EventTokenUsed       // the host in Detail has claimed a join token; requires FourthRelease
+
+	// The events of pgproxy restart require FourthRelease.
+	EventRestartBegins
+	EventRestartEnded
+	EventNodeRestarting
+	EventNodeRestarted
+	EventNodeRestartFailed
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -136,6 +143,12 @@ var eventForms = []struct{ name, text string }{
 	EventHostPublished:    {"host_published", "published its addresses and backends"},
 	EventHostRemoved:      {"host_removed", "removed from the members"},
 	EventTokenUsed:        {"token_used", "a join token was used by %s"},
+
+	EventRestartBegins:     {"restart_begins", "rolling restart begins"},
+	EventRestartEnded:      {"restart_ended", "rolling restart is complete"},
+	EventNodeRestarting:    {"node_restarting", "out of service for a restart"},
+	EventNodeRestarted:     {"node_restarted", "restarted"},
+	EventNodeRestartFailed: {"node_restart_failed", "restart failed"},
 }
 
 var eventNames = func() (words []string) {

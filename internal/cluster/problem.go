@@ -65,18 +65,19 @@ const (
 	// ProblemArchiveBacklog means that WAL from before the last change of the primary, which the agent has
 	// kept, is not archived yet. Detail has the reason.
 	ProblemArchiveBacklog
-	ProblemArchiveFails  // archive_command fails; Detail is the first file that is waiting
-	ProblemArchiveLate   // archive_command does not fail, but WAL has waited for longer than Detail
-	ProblemCertificate   // a member's certificate is about to expire; Detail has the file and the expiry time
-	ProblemUnprepared    // a prerequisite for failover is missing; Detail names it
-	ProblemDurability    // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
-	ProblemCommandLine   // options on a server's command line override its configuration files; Detail names them
-	ProblemRestart       // a member must be restarted to apply the configuration keys in Detail
-	ProblemServerRestart // a server must be restarted to apply the settings in Detail
-	ProblemNoReaders     // the primary gets all reads; Detail has the reason for each standby
-	ProblemSyncChanged   // synchronous_standby_names was changed outside of pgproxy; Detail is the value
-	ProblemPatroniPaused // Patroni is in maintenance mode
-	ProblemSlow          // a backend responds slowly; Detail is the evidence
+	ProblemArchiveFails   // archive_command fails; Detail is the first file that is waiting
+	ProblemArchiveLate    // archive_command does not fail, but WAL has waited for longer than Detail
+	ProblemCertificate    // a member's certificate is about to expire; Detail has the file and the expiry time
+	ProblemUnprepared     // a prerequisite for failover is missing; Detail names it
+	ProblemDurability     // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
+	ProblemCommandLine    // options on a server's command line override its configuration files; Detail names them
+	ProblemRestart        // a member must be restarted to apply the configuration keys in Detail
+	ProblemServerRestart  // a server must be restarted to apply the settings in Detail
+	ProblemSettingsDiffer // a standby runs with other settings than the primary; Detail has the values
+	ProblemNoReaders      // the primary gets all reads; Detail has the reason for each standby
+	ProblemSyncChanged    // synchronous_standby_names was changed outside of pgproxy; Detail is the value
+	ProblemPatroniPaused  // Patroni is in maintenance mode
+	ProblemSlow           // a backend responds slowly; Detail is the evidence
 
 	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
 	// derives them from other fields, so they are never stored in State.Problems.
@@ -132,6 +133,7 @@ var problemForms = []struct {
 	ProblemCommandLine:        {"command_line", "the server's command line overrides its configuration files: %s", true},
 	ProblemRestart:            {"needs_restart", "pgproxy has to be restarted to apply %s", true},
 	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted to apply %s", true},
+	ProblemSettingsDiffer:     {"settings_differ", "its settings differ from those of the primary: %s", true},
 	ProblemNoReaders:          {"no_readers", "the primary gets all reads: %s", true},
 	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value", true},
 	ProblemSlow:               {"slow", "%s", true},
@@ -146,6 +148,7 @@ var fourthReleaseProblems = []ProblemKind{
 	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
 	ProblemTwoHosts,
 	ProblemStrictSuspended,
+	ProblemSettingsDiffer,
 	ProblemNoAuthQuery,
 	ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown,
 }
@@ -312,7 +315,7 @@ func (k ProblemKind) resolvedText() string {
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
-		ProblemTwoHosts,
+		ProblemTwoHosts, ProblemSettingsDiffer,
 		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
 	}
 	return "responds in time again"

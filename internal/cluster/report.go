@@ -304,6 +304,11 @@ type Local struct {
 	Recovery uint64 `json:"recovery,omitempty"`
 	Rebuilt  bool   `json:"rebuilt,omitempty"`
 
+	Restart RestartResult `json:"restart,omitzero"` // result of the last restart that pgproxy restart requested
+	// Settings holds the values of the settings that should be the same on all servers, except those that have
+	// their default value. It contains no secrets, and is nil if the settings are unknown.
+	Settings map[string]string `json:"settings,omitzero"`
+
 	Task     string  `json:"task,omitempty"`     // running task, such as "rewind" or "rebuild"; empty if there is none
 	Progress float64 `json:"progress,omitempty"` // progress of Task, from 0 to 1
 	Detail   string  `json:"detail,omitempty"`   // description of Task for the operator

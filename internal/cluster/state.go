@@ -77,6 +77,7 @@ type State struct {
 	Guarantee   *Guarantee      `json:"guarantee,omitempty"`
 	Disk        *diskowner.Disk `json:"disk,omitempty"`      // DRBD disk that two backends share, or nil; immutable
 	Operation   *Operation      `json:"operation,omitempty"` // current failover or switchover, or nil; immutable
+	Restart     *Restart        `json:"restart,omitempty"`   // unfinished run of pgproxy restart, or nil; immutable
 	Addresses   []Address       `json:"addresses,omitempty"`
 	FailoverOff bool            `json:"failover_off,omitempty"` // an operator has disabled automatic failover
 	Paused      *Pause          `json:"paused,omitempty"`       // non-nil while an operator has paused the primary; immutable

@@ -68,6 +68,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemArchiveBacklog:     nil, // contains the output of archive_command
 	cluster.ProblemDurability:         nil, // contains names of roles, databases and subscriptions
 	cluster.ProblemCommandLine:        nil, // contains values of settings
+	cluster.ProblemSettingsDiffer:     nil, // contains values of settings; never in the State
 	cluster.ProblemUnprotected:        nil,
 	cluster.ProblemTwoHosts:           nil, // never in the State
 	cluster.ProblemStrictSuspended:    nil,
@@ -158,6 +159,12 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventTakeover:         {listOf(pattern("NAME")), Text},
 	cluster.EventStandbyNames:     {detail: oneOf("the standbys change to unique ones", "only the unique ones confirm commits")},
 	cluster.EventDiskCurrent:      {reason: Text},
+
+	cluster.EventRestartBegins:     {reason: Text},
+	cluster.EventRestartEnded:      {reason: Text},
+	cluster.EventNodeRestarting:    {reason: Text},
+	cluster.EventNodeRestarted:     {},
+	cluster.EventNodeRestartFailed: {}, // the reason quotes the server log
 }
 
 const (

@@ -128,6 +128,7 @@ it has received all WAL
 it has WAL up to LSN on timeline NUMBER
 NUMBER bytes
 the switchover failed
+it was restarted
 it was a standby for a moment and is the primary again
 it is lost
 not promoted within DURATION

@@ -33,6 +33,7 @@ A server that failed and has come back does not need this command. It rejoins au
 		c.adoptCommand(),
 		c.recoverCommand(),
 		c.promoteCommand(),
+		c.restartCommand(),
 		c.takeoverCommand(),
 		c.failoverCommand(),
 		c.pauseCommand(),

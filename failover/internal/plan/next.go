@@ -112,6 +112,8 @@ type View struct {
 
 	CrashedAgain bool // true if the server is down after its second crash within cluster.CrashWindow
 
+	Restart cluster.RestartResult // result of the last restart that pgproxy restart requested
+
 	PrimaryOf uint32 // timeline on which this server was last known to be the primary; 0 if it was not the primary
 
 	// NotStreamingSince is since when a standby has neither streamed nor obtained WAL in another way. It is
@@ -183,6 +185,9 @@ func Next(v View) Step {
 // runs immediately.
 func (v View) purpose(s Step) string {
 	p := fmt.Sprintf("%s from=%q operation=%d recovery=%d in-place=%t", s.Action, s.Source, s.Operation, s.Recovery, s.InPlace)
+	if s.Restart != 0 {
+		p += fmt.Sprintf(" restart=%d", s.Restart)
+	}
 	if v.State != nil {
 		p += fmt.Sprintf(" primary=%q timeline=%d", v.State.Primary, v.State.Timeline)
 	}
@@ -498,6 +503,8 @@ func nextRunningStandby(v View, b *cluster.Backend) Step {
 		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", s.Timeline))
 	case !v.canFollow():
 		return rewindStep(v, v.describeDivergence())
+	case v.State.Restarting(v.Backend) && v.State.Restart.Request != v.Restart.Request && v.State.Operation == nil:
+		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Restart: v.State.Restart.Request, Why: "a restart was requested"}
 	case s.Insufficient != "" && v.State.Operation == nil:
 		return Step{Action: ActionRestartStandby, Source: v.State.Primary, Why: "WAL replay is paused: " + s.Insufficient}
 	case s.Follows != v.State.Primary:

@@ -85,10 +85,14 @@ func nextAsCandidate(v View) Step {
 // nextSwitchoverOldPrimary returns the step for the old primary of a switchover.
 func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	state := v.Server.State
+	stopWhy, startWhy := o.Target+" becomes the primary", "the switchover has failed"
+	if o.InPlace() {
+		stopWhy, startWhy = "a restart was requested", "a restart was requested"
+	}
 	switch o.Phase {
 	case cluster.PhaseStop:
 		if state == cluster.ServerPrimary {
-			return Step{Action: ActionStopClean, Why: o.Target + " becomes the primary"}
+			return Step{Action: ActionStopClean, Why: stopWhy}
 		}
 	case cluster.PhasePromote:
 		if state == cluster.ServerPrimary {
@@ -97,12 +101,12 @@ func nextSwitchoverOldPrimary(v View, o *cluster.Operation) Step {
 	case cluster.PhaseRestart:
 		switch {
 		case state == cluster.ServerStopped:
-			return Step{Action: ActionStartPrimary, Why: "the switchover has failed"}
+			return Step{Action: ActionStartPrimary, Why: startWhy}
 		case state == cluster.ServerStandby:
-			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed"}
+			return Step{Action: ActionRestartPrimary, Why: startWhy}
 		case v.Server.Stopping:
 			// The shutdown is waiting for the archiver, or for a standby that lags far behind.
-			return Step{Action: ActionRestartPrimary, Why: "the switchover has failed, and the server is still shutting down"}
+			return Step{Action: ActionRestartPrimary, Why: startWhy + ", and the server is still shutting down"}
 		}
 	case cluster.PhaseUnknown, cluster.PhaseCheckpoint, cluster.PhaseDrain, cluster.PhaseBarrier, cluster.PhaseDetach:
 	}
@@ -186,7 +190,7 @@ func Report(v View) cluster.Local {
 	l := cluster.Local{
 		Backend: v.Backend, Server: s.State, Clean: s.Clean, WasPrimary: s.State == cluster.ServerStopped && s.WasPrimary && !s.Backup,
 		SystemID: s.SystemID, Timeline: s.Timeline, End: s.End, History: s.History, Marker: v.Files.Marker, DiskSlow: s.DiskSlow,
-		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby, Restores: s.Restores,
+		Delayed: s.Delayed, Fenced: v.Files.Fenced, NoHotStandby: s.NoHotStandby, Restores: s.Restores, Restart: v.Restart,
 	}
 	if v.State == nil {
 		return l

@@ -87,6 +87,7 @@ type Step struct {
 	Source    string // backend to replicate, rewind or rebuild from
 	Operation uint64 // ID of the failover or switchover that the step belongs to, or 0
 	Recovery  uint64 // ID of the rebuild request (cluster.Recovery) that the step belongs to, or 0
+	Restart   uint64 // ID of the restart request (cluster.Restart.Request) that the step belongs to, or 0
 	InPlace   bool   // true if ActionRebuild removes the old data first
 	// For identifies the step and the cluster state that it is meant for. If it equals Attempt.For, the step
 	// is a retry.

@@ -83,6 +83,8 @@ type host interface {
 	suspectsWrites(primary string) bool
 	// blockers describes the sessions that block WAL replay on the local server.
 	blockers(ctx context.Context) string
+	// checkRestart describes what a restart would change on the local server.
+	checkRestart(ctx context.Context) (cluster.RestartCheck, error)
 }
 
 // stackDeps holds what differs between the stacks, other than their configuration.

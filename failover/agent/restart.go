@@ -1,0 +1,180 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// restartDrainTimeout is how long the requested restart of a standby waits for its running transactions.
+	restartDrainTimeout = 30 * time.Second
+	// restartHandoverTimeout is how long that restart waits for another synchronous standby to take over. In
+	// strict mode there may be none.
+	restartHandoverTimeout = 5 * time.Second
+)
+
+// busySessionsQuery reports whether a client is running a statement or a transaction.
+const busySessionsQuery = `SELECT EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND state <> 'idle' AND pid <> pg_backend_pid())`
+
+// drainStandby waits until this standby can be restarted without affecting clients. The cluster state has
+// already taken the standby out of service. drainStandby fails if the restart is no longer wanted.
+func (a *Agent) drainStandby(ctx context.Context, t *task) error {
+	t.progress.set(0, "waiting for the running transactions")
+	for began := time.Now(); ; {
+		// The first wait gives all members the time to stop sending reads.
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaseLength / 2):
+		}
+		state := a.deps.State()
+		if !state.Restarting(a.deps.Backend) {
+			return errStateChanged
+		}
+		g := state.Guarantee
+		if g != nil && len(g.Standbys) > 0 && (g.By(a.deps.Backend) != nil || !g.InForce) && time.Since(began) < restartHandoverTimeout {
+			continue
+		}
+		row, err := query(ctx, &a.localConn, busySessionsQuery)
+		if err != nil || row[0] == "f" || time.Since(began) >= restartDrainTimeout {
+			return err
+		}
+	}
+}
+
+// pendingQuery returns the settings that a restart would change, except those from the command line. Reading
+// pg_file_settings compares the files with the running server, so it needs no reload. That view has no name
+// for a setting that was removed from the files.
+const pendingQuery = `WITH files AS MATERIALIZED (SELECT lower(name) AS name, error FROM pg_file_settings)
+	SELECT s.name FROM pg_settings s WHERE context = 'postmaster' AND source <> 'command line' AND s.name NOT LIKE 'recovery\_target%' AND
+	(lower(s.name) IN (SELECT name FROM files WHERE error IS NOT NULL) OR
+	source = 'configuration file' AND NOT EXISTS (SELECT FROM files WHERE files.name = lower(s.name)))`
+
+// CheckRestart describes what a restart would change on the running server. It returns an error if the
+// configuration files would keep the server from starting. It changes nothing.
+func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, err error) {
+	host, err := a.startup()
+	if err != nil {
+		return check, err
+	}
+	options := slices.Concat(a.configOption(), host.Options)
+	// Use a separate connection, because reading pg_file_settings sets pending_restart in the session.
+	conn, err := a.connect(ctx)
+	if err != nil {
+		return check, err
+	}
+	defer closeConn(conn)
+	if err := a.checkStartFiles(ctx, conn, options); err != nil {
+		return check, err
+	}
+	if check.Limits, err = a.restartLimits(ctx, conn, options); err != nil {
+		return check, err
+	}
+	if check.Pending, err = pendingSettings(ctx, conn, check.Limits); err != nil {
+		return check, err
+	}
+	row, err := query(ctx, conn, "SELECT extract(epoch FROM pg_postmaster_start_time())")
+	if err != nil {
+		return check, err
+	}
+	check.Started, check.Overrides = row[0], a.cfg.StartCommand == ""
+	return check, nil
+}
+
+// checkStartFiles returns an error if the settings or the HBA file are invalid, or a library to preload is
+// missing.
+func (a *Agent) checkStartFiles(ctx context.Context, conn execer, options []string) error {
+	libraries, err := a.configuredValue(ctx, options, "shared_preload_libraries")
+	if err != nil {
+		return err
+	}
+	row, err := query(ctx, conn, `SELECT (SELECT min(line_number) FROM pg_hba_file_rules WHERE error IS NOT NULL),
+		(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`)
+	if err != nil {
+		return err
+	}
+	if row[0] != "" {
+		// The text of the error is left out, because it can quote a password.
+		return errors.New("the server's HBA file has an error in line " + row[0] + "; see pg_hba_file_rules")
+	}
+	for name := range strings.SplitSeq(libraries, ",") {
+		name = strings.TrimPrefix(strings.Trim(name, ` "`), "$libdir/")
+		if path := filepath.Join(row[1], name); name != "" && row[1] != "" && !strings.Contains(name, "/") && !exists(path) && !exists(path+".so") {
+			return fmt.Errorf("shared_preload_libraries names %s, which is not in %s", name, row[1])
+		}
+	}
+	return nil
+}
+
+// restartLimits returns the values of standbyLimits now and after a restart.
+func (a *Agent) restartLimits(ctx context.Context, conn execer, options []string) ([]cluster.Limit, error) {
+	running, err := queryLimits(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	c, err := a.readControl(ctx)
+	if err != nil {
+		return nil, err
+	}
+	all := make([]cluster.Limit, len(standbyLimits))
+	for i, l := range standbyLimits {
+		value, err := a.configuredValue(ctx, options, l.name)
+		if err != nil {
+			return nil, err
+		}
+		configured, err := strconv.ParseUint(value, 10, 31)
+		if err != nil {
+			return nil, fmt.Errorf("read %s: %w", l.name, err)
+		}
+		all[i] = cluster.Limit{Name: l.name, Running: running[i], Configured: configured, Replayed: c.limits[i]}
+	}
+	return all, nil
+}
+
+// pendingSettings returns the sorted names of the settings that a restart would change. They include the limits
+// that the agent has raised on the command line.
+func pendingSettings(ctx context.Context, conn execer, limits []cluster.Limit) (names []string, err error) {
+	rows, err := queryRows(ctx, conn, pendingQuery)
+	if err != nil {
+		return nil, err
+	}
+	for _, row := range rows {
+		names = append(names, row[0])
+	}
+	for _, l := range limits {
+		if l.Running != l.Configured {
+			names = append(names, l.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names), nil
+}
+
+// comparedSettingsQuery returns the settings that should be the same on all servers, if they do not have their
+// default value. It includes only a few settings of type string, because those can contain secrets, and most
+// are paths or addresses. It also omits the settings that depend on the host or on the server's role.
+const comparedSettingsQuery = `SELECT name, current_setting(name) FROM pg_settings
+	WHERE source IN ('configuration file', 'command line') AND setting <> boot_val
+	AND (vartype <> 'string' OR name IN ('shared_preload_libraries', 'session_preload_libraries', 'TimeZone', 'default_text_search_config'))
+	AND name !~ '^(port$|unix_socket_|recovery_|hot_standby|max_standby_|wal_receiver_|sync_replication_slots$|archive_mode$|default_transaction_read_only$|max_stack_depth$|huge_page)'`
+
+// comparedSettings returns the value of cluster.Local.Settings.
+func comparedSettings(ctx context.Context, conn execer) (map[string]string, error) {
+	rows, err := queryRows(ctx, conn, comparedSettingsQuery)
+	if err != nil {
+		return nil, fmt.Errorf("read the server's settings: %w", err)
+	}
+	all := make(map[string]string, len(rows))
+	for _, row := range rows {
+		all[row[0]] = row[1]
+	}
+	return all, nil
+}

@@ -1,0 +1,96 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+)
+
+// Restart is the progress of pgproxy restart. It stays in the State after an interruption, so that the next
+// run can continue. The leader and the agents finish the step that has begun, but never begin another one.
+type Restart struct {
+	ID    uint64    `json:"id"` // epoch at which the current run began; never reused
+	Since time.Time `json:"since"`
+	Due   []string  `json:"due,omitempty"` // backends that have not been restarted yet
+	// Standby is the standby that is being restarted, or "". Request is the epoch at which the last restart
+	// of a standby was requested, and Failed is the reason why that restart failed.
+	Standby string `json:"standby,omitempty"`
+	Request uint64 `json:"request,omitempty"`
+	Failed  string `json:"failed,omitempty"`
+}
+
+// RestartResult is an agent's report that it has handled the request with the ID Restart.Request.
+type RestartResult struct {
+	Request uint64 `json:"request"`
+	Failed  string `json:"failed,omitempty"` // empty if the server was restarted
+}
+
+// Restarting reports whether the named standby is out of service for pgproxy restart.
+func (s *State) Restarting(name string) bool {
+	return s.Restart != nil && name != "" && s.Restart.Standby == name
+}
+
+// InPlace reports whether the operation restarts the primary instead of replacing it. That is a switchover
+// whose target is the primary itself, and it always continues from PhaseStop to PhaseRestart.
+func (o *Operation) InPlace() bool { return o.Kind == Switchover && o.Target == o.Old }
+
+// planRestart begins a run of pgproxy restart, which supersedes any earlier run, or ends the run.
+func (e *edit) planRestart(c Command) error {
+	switch {
+	case e.Restart != nil && e.Restart.Standby != "":
+		return fmt.Errorf("%s is being restarted", e.Restart.Standby)
+	case !c.Off:
+		e.addEvent(Event{Kind: EventRestartBegins, Reason: c.Reason})
+		e.Restart = &Restart{ID: e.Epoch, Since: e.at, Due: slices.Clone(c.Due)}
+	case e.Restart != nil:
+		e.addEvent(Event{Kind: EventRestartEnded, Reason: c.Reason})
+		e.Restart = nil
+	}
+	return nil
+}
+
+// restartStandby takes a standby out of service, so that its agent restarts it. With c.Off it records the
+// result instead. The backend may have been removed by then.
+func (e *edit) restartStandby(c Command) error {
+	if e.Restart == nil {
+		return errors.New("no rolling restart is in progress")
+	}
+	r := *e.Restart
+	switch b := e.UpStandby(c.Backend); {
+	case c.Off && !e.Restarting(c.Backend):
+		return fmt.Errorf("%s is not being restarted", c.Backend)
+	case c.Off:
+		r.Standby, r.Failed = "", c.Reason
+		if e.Restart = &r; c.Reason != "" {
+			e.addEvent(Event{Kind: EventNodeRestartFailed, Backend: c.Backend, Reason: c.Reason})
+			return nil
+		}
+		e.addEvent(Event{Kind: EventNodeRestarted, Backend: c.Backend})
+		e.markRestarted(c.Backend)
+	case e.Operation != nil:
+		return fmt.Errorf("a %s is under way", e.Operation.Kind)
+	case r.Standby != "":
+		return fmt.Errorf("%s is being restarted", r.Standby)
+	case b == nil || b.Agent == "" || e.UpPrimary() == nil:
+		return fmt.Errorf("%s must be a standby with an agent, and it and the primary must be up", c.Backend)
+	default:
+		e.setStatusAndRole(b, StatusWaiting, RoleStandby)
+		e.addEvent(Event{Kind: EventNodeRestarting, Backend: b.Name, Reason: c.Reason})
+		r.Standby, r.Request, r.Failed = b.Name, e.Epoch, ""
+		e.Restart = &r
+	}
+	return nil
+}
+
+// markRestarted removes a backend from Restart.Due.
+func (e *edit) markRestarted(name string) {
+	if e.Restart == nil {
+		return
+	}
+	r := *e.Restart
+	if r.Due = slices.DeleteFunc(slices.Clone(r.Due), func(due string) bool { return due == name }); len(r.Due) == 0 {
+		r.Due = nil
+	}
+	e.Restart = &r
+}

@@ -1,0 +1,85 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+func (c *console) restartCommand() *cobra.Command {
+	var pending, dryRun bool
+	cmd := &cobra.Command{
+		Use:   "restart",
+		Short: "Restart all PostgreSQL servers, one at a time",
+		Long: `Restart all PostgreSQL servers, for example to apply changed settings. The command checks the
+configuration files of all servers, shows its plan and asks for confirmation. It does not restart
+pgproxy itself.
+
+The standbys are restarted one at a time. A switchover to the standby with the highest
+failover_priority then restarts the primary. The primary is restarted in place instead if no
+standby may be promoted, or if a setting such as max_connections is lowered. Clients experience
+that like a switchover. Detached servers and servers without an agent are left out.
+
+The command stops at the first failure. After Ctrl-C or a lost connection, the cluster completes
+the current step. Run the command again within a day to continue with the remaining servers.`,
+		Example: "  pgproxy restart --pending --dry-run",
+		Args:    exactArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			client, err := c.client()
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			return c.restart(cmd.Context(), client, pending, dryRun)
+		},
+	}
+	cmd.Flags().BoolVar(&pending, "pending", false, "restart only the servers on which a changed setting waits for a restart")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the plan and change nothing")
+	return c.confirmable(cmd)
+}
+
+func (c *console) restart(ctx context.Context, client *pcp.Client, pending, dryRun bool) error {
+	plan, err := client.PlanRestart(ctx, pending, c.printEvent)
+	if err != nil {
+		return err
+	}
+	if err := c.printRestartPlan(plan); err != nil {
+		return err
+	}
+	switch {
+	case dryRun && len(plan.Steps) == 0:
+		return c.printResult("no server needs a restart")
+	case dryRun:
+		return c.printResult("nothing was changed")
+	case len(plan.Steps) > 0:
+		if err := c.prompt.confirm(func() string { return "Restart these servers?" }); err != nil {
+			return err
+		}
+	}
+	sentence, err := client.Restart(ctx, pcp.RestartOptions{Pending: pending, Steps: plan.Steps}, c.printEvent)
+	if err == nil {
+		return c.printResult(sentence)
+	}
+	if ctx.Err() != nil || errors.Is(err, pcp.ErrInterrupted) {
+		return errors.New("interrupted: the cluster completes the current step; run pgproxy restart again to continue")
+	}
+	return err
+}
+
+func (c *console) printRestartPlan(plan pcp.RestartPlan) error {
+	if c.json() {
+		return c.printJSON(plan, "")
+	}
+	text := ""
+	for _, note := range plan.Notes {
+		text += printable(note) + "\n"
+	}
+	for i, step := range plan.Steps {
+		text += fmt.Sprintf("  %d. %s\n", i+1, printable(step.String()))
+	}
+	return c.print(text)
+}

@@ -1,0 +1,382 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+const (
+	// checkRestartVerb is the forwarded request for Deps.CheckRestart.
+	checkRestartVerb = "check-restart"
+	// resumeWithin is how long the progress of an interrupted restart remains valid. After that, the next
+	// command is probably meant for another purpose, and begins again.
+	resumeWithin = 24 * time.Hour
+	// settleWait is how long a restart waits for a server to stream again, or to replay the primary's new
+	// limits. It exceeds the longest time between two attempts of an agent to start its server.
+	settleWait = 2 * time.Minute
+)
+
+// RestartOptions is the body of the restart command.
+type RestartOptions struct {
+	Pending bool `json:"pending,omitempty"` // restart only the servers on which a setting waits for a restart
+	// Steps is the plan that the operator has confirmed. If it is not nil, the command fails if its own plan
+	// is different.
+	Steps []RestartStep `json:"steps,omitzero"`
+}
+
+// RestartPlan describes what the restart command would do.
+type RestartPlan struct {
+	Steps []RestartStep `json:"steps"`
+	Notes []string      `json:"notes,omitempty"`
+}
+
+// restartItem is the stream item of the restart command. Exactly one field is set.
+type restartItem struct {
+	Plan  *RestartPlan `json:"plan,omitempty"`
+	Event *Event       `json:"event,omitempty"`
+}
+
+// PlanRestart returns the steps that Restart would take. It changes nothing, but waits for the current step of
+// an interrupted restart. fn is called with a notice about such a wait.
+func (c *Client) PlanRestart(ctx context.Context, pending bool, fn func(Event) error) (plan RestartPlan, err error) {
+	_, err = c.streamRestart(ctx, "restart/plan", RestartOptions{Pending: pending}, &plan, fn)
+	return plan, err
+}
+
+// Restart restarts the PostgreSQL servers one at a time, and passes its progress to fn. If ctx is canceled or
+// the connection is lost, the current step is completed, and another call continues with the next one.
+func (c *Client) Restart(ctx context.Context, o RestartOptions, fn func(Event) error) (string, error) {
+	return c.streamRestart(ctx, "restart", o, new(RestartPlan), fn)
+}
+
+func (c *Client) streamRestart(ctx context.Context, path string, o RestartOptions, plan *RestartPlan, fn func(Event) error) (string, error) {
+	done, err := stream(ctx, c, http.MethodPost, path, o, func(item restartItem) error {
+		if item.Plan != nil {
+			*plan = *item.Plan
+		}
+		if item.Event == nil {
+			return nil
+		}
+		return fn(*item.Event)
+	})
+	if isUnknownRequest(err) {
+		err = errors.New("this member runs an earlier release that has no restart command; nothing was changed")
+	}
+	return done, err
+}
+
+// restartRun is one request to plan or run a rolling restart.
+type restartRun struct {
+	s       *Server
+	r       *request
+	options RestartOptions
+	id      uint64   // cluster.Restart.ID, once the run has begun
+	primary string   // the primary that the next step expects
+	due     []string // servers that the plan restarts
+	// started holds the RestartCheck.Started of each server at the time of planning.
+	started map[string]string
+}
+
+// planRestart responds with the plan of a rolling restart.
+func (s *Server) planRestart(ctx context.Context, r *request) error {
+	plan, err := (&restartRun{s: s, r: r}).plan(ctx)
+	if err != nil {
+		return err
+	}
+	if err := r.out.item(restartItem{Plan: &plan}); err != nil {
+		return err
+	}
+	return r.out.end("nothing was changed")
+}
+
+// restart restarts the servers one at a time, and stops at the first failure. Each step is one command in the
+// Raft log that the leader and the agents complete by themselves, so an interruption leaves nothing to undo.
+func (s *Server) restart(ctx context.Context, r *request) error {
+	run := &restartRun{s: s, r: r}
+	plan, err := run.plan(ctx)
+	if err != nil {
+		return err
+	}
+	if run.options.Steps != nil && !slices.Equal(run.options.Steps, plan.Steps) {
+		return conflict("the plan has changed since it was shown; nothing was changed, so run pgproxy restart again")
+	}
+	if len(plan.Steps) == 0 && s.deps.Cluster.State().Restart == nil {
+		return r.out.end("no server needs a restart")
+	}
+	next, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindRestart, Due: run.due})
+	if err != nil {
+		return err
+	}
+	run.id = next.Restart.ID
+	for i, step := range plan.Steps {
+		if err := run.say(step.Node, "restart_step", fmt.Sprintf("step %d of %d: %s", i+1, len(plan.Steps), step)); err != nil {
+			return err
+		}
+		if err := run.perform(ctx, step); err != nil {
+			return fmt.Errorf("step %d of %d failed: %w; remove the cause and run pgproxy restart again to continue", i+1, len(plan.Steps), err)
+		}
+	}
+	return run.finish(ctx)
+}
+
+// say streams a line of progress.
+func (run *restartRun) say(node, kind, text string) error {
+	return run.r.out.item(restartItem{Event: &Event{At: time.Now(), Epoch: run.s.deps.Cluster.State().Epoch, Node: node, Kind: kind, Text: text}})
+}
+
+// plan decodes the request, checks all servers, and returns the steps.
+func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
+	if err := run.r.decode(&run.options); err != nil {
+		return plan, err
+	}
+	state := run.s.deps.Cluster.State()
+	if err := run.s.checkRestartable(state); err != nil {
+		return plan, err
+	}
+	wait := reportWait
+	if state.Restart != nil {
+		wait = settleWait
+	}
+	if err := run.settle(ctx, wait); err != nil {
+		return plan, fmt.Errorf("%w; nothing was changed", err)
+	}
+	state = run.s.deps.Cluster.State()
+	servers, err := run.checkServers(ctx, state)
+	if err != nil {
+		return plan, fmt.Errorf("%w; nothing was changed", err)
+	}
+	resumes := state.Restart != nil && time.Since(state.Restart.Since) < resumeWithin
+	if resumes {
+		plan.Notes = append(plan.Notes, "this continues an interrupted restart")
+	}
+	run.primary, run.started = state.Primary, make(map[string]string)
+	for _, s := range servers {
+		run.started[s.name] = s.Started
+		if s.due = len(s.Pending) > 0; s.due {
+			plan.Notes = append(plan.Notes, s.describePending())
+		}
+		if s.due = s.due || !run.options.Pending && (!resumes || slices.Contains(state.Restart.Due, s.name)); s.due {
+			run.due = append(run.due, s.name)
+		}
+	}
+	for i := range state.Backends {
+		if b := &state.Backends[i]; !takesPart(b) {
+			plan.Notes = append(plan.Notes, b.Name+" is left out, because it is detached or has no agent")
+		}
+	}
+	if plan.Steps, err = orderRestart(servers[0], servers[1:]); plan.Steps == nil {
+		plan.Steps = []RestartStep{}
+	}
+	return plan, err
+}
+
+// takesPart reports whether a rolling restart includes b.
+func takesPart(b *cluster.Backend) bool { return b.Agent != "" && b.Status != cluster.StatusDetached }
+
+// checkRestartable returns an error if pgproxy cannot restart the servers of this cluster.
+func (s *Server) checkRestartable(state *cluster.State) error {
+	switch primary := state.Backend(state.LastPrimary()); {
+	case s.deps.Patroni:
+		return usePatroni("restart")
+	case !s.deps.Managed:
+		return conflict("restart requires failover.mode: managed")
+	case primary == nil:
+		return conflict("cannot restart the servers: there is no primary")
+	case primary.Agent == "":
+		return conflict("cannot restart the servers: the primary %s has no agent", primary.Name)
+	case state.OnDisk(primary.Name):
+		return conflict("restart does not support a DRBD disk; pgproxy promote restarts the server on the other host")
+	case state.Format < cluster.FourthRelease:
+		return conflict("restart requires all members to run this release; see pgproxy watchdog")
+	}
+	return nil
+}
+
+// await waits until why returns "". After limit it fails with the last result of why. It tells the operator
+// about a wait that is not short, and fails if another run has superseded this one.
+func (run *restartRun) await(ctx context.Context, limit time.Duration, why func(*cluster.State) string) error {
+	began, said := time.Now(), ""
+	return run.s.follow(ctx, run.r, func(state *cluster.State) (bool, error) {
+		if run.id != 0 && state.Epoch >= run.id && (state.Restart == nil || state.Restart.ID != run.id) {
+			return true, conflict("another pgproxy restart has taken over")
+		}
+		switch text, waited := why(state), time.Since(began); {
+		case text == "":
+			return true, nil
+		case waited >= limit:
+			return true, conflict("%s", text)
+		case waited >= keepAliveInterval && text != said:
+			said = text
+			return false, run.say("", "restart_waits", "waiting, because "+text)
+		}
+		return false, nil
+	})
+}
+
+// settle waits for a failover, a switchover or the restart of a standby to end. It then waits up to limit until
+// the primary is up and all standbys are streaming.
+func (run *restartRun) settle(ctx context.Context, limit time.Duration) error {
+	if err := run.await(ctx, promoteWait+time.Minute, whyBusy); err != nil {
+		return err
+	}
+	return run.await(ctx, limit, func(state *cluster.State) string {
+		if state.UpPrimary() == nil {
+			return "no primary is up"
+		}
+		streaming := run.s.streamingStandbys(state)
+		for i := range state.Backends {
+			if b := &state.Backends[i]; takesPart(b) && b.Name != state.Primary && !slices.Contains(streaming, b.Name) {
+				return fmt.Sprintf("%s is not streaming from %s (see pgproxy health, or detach it to leave it out)", b.Name, state.Primary)
+			}
+		}
+		return whyBusy(state)
+	})
+}
+
+// whyBusy describes the change to the servers that is in progress, or returns "" if there is none.
+func whyBusy(state *cluster.State) string {
+	switch {
+	case state.Operation != nil:
+		return "a " + state.Operation.Kind.String() + " is in progress"
+	case state.Restart != nil && state.Restart.Standby != "":
+		return state.Restart.Standby + " is being restarted"
+	}
+	return ""
+}
+
+// checkServers asks the agents what a restart would change. The primary is the first server of the result.
+func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) ([]*restartServer, error) {
+	if p := state.UpPrimary(); p == nil || !takesPart(p) {
+		return nil, conflict("no primary with an agent is up")
+	}
+	reports, err := run.s.reports(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := run.r.out.keepAlive(); err != nil {
+		return nil, err
+	}
+	servers, failures := []*restartServer{nil}, make([]error, len(state.Backends))
+	var asked sync.WaitGroup
+	for i := range state.Backends {
+		b := &state.Backends[i]
+		if !takesPart(b) {
+			continue
+		}
+		s := &restartServer{name: b.Name, priority: b.Preference.Priority()}
+		if l := agentReport(reports, b.Agent, b.Name); l != nil && l.Delayed {
+			s.priority = 0
+		}
+		if b.Name == state.Primary {
+			servers[0] = s
+		} else {
+			servers = append(servers, s)
+		}
+		asked.Go(func() { s.RestartCheck, failures[i] = run.checkServer(ctx, b) })
+	}
+	asked.Wait()
+	return servers, errors.Join(failures...)
+}
+
+func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (check cluster.RestartCheck, err error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if b.Agent == run.s.deps.Member {
+		check, err = run.s.deps.CheckRestart(ctx)
+	} else {
+		err = run.s.callMember(ctx, b.Agent, checkRestartVerb, nil, &check)
+	}
+	if err != nil {
+		return check, conflict("cannot restart %s: %v", b.Name, err)
+	}
+	return check, nil
+}
+
+// perform carries out one step, and waits until all standbys are streaming again.
+func (run *restartRun) perform(ctx context.Context, step RestartStep) error {
+	if err := run.prepare(ctx, step); err != nil {
+		return err
+	}
+	c := cluster.Command{Kind: cluster.KindRestartStandby, Backend: step.Node}
+	if step.Action != restartStandby {
+		c = cluster.Command{Kind: cluster.KindBegin, Backend: step.Node, Operation: cluster.Switchover, Target: step.Node}
+		if step.Action == restartSwitchover {
+			c.Target = step.To
+		}
+		run.primary = c.Target
+	}
+	begun, _, err := run.s.propose(ctx, run.r, c)
+	if err != nil {
+		return err
+	}
+	var failed error
+	err = run.await(ctx, promoteWait+time.Minute, func(state *cluster.State) string {
+		switch {
+		case state.Epoch < begun.Epoch:
+			return "the command has not reached this member"
+		case step.Action != restartStandby:
+			_, failed = switchoverResult(state, begun.Epoch, c.Target)
+		case state.Restart.Failed != "":
+			failed = conflict("%s: %s", step.Node, state.Restart.Failed)
+		}
+		return whyBusy(state)
+	})
+	if err := errors.Join(err, failed); err != nil {
+		return err
+	}
+	return run.settle(ctx, settleWait)
+}
+
+// prepare checks that the step is still safe. The files may have been edited since the plan was made. Before a
+// standby's limits are lowered, it must have replayed the WAL record with the primary's new values.
+func (run *restartRun) prepare(ctx context.Context, step RestartStep) error {
+	var failed error
+	err := run.await(ctx, settleWait, func(state *cluster.State) string {
+		var servers []*restartServer
+		if servers, failed = run.checkServers(ctx, state); failed != nil {
+			return ""
+		}
+		if state.Primary != run.primary {
+			failed = conflict("%s has become the primary", state.Primary)
+			return ""
+		}
+		for _, s := range servers[1:] {
+			if i := servers[0].below(running, s, replayed); s.name == step.Node && i >= 0 {
+				return fmt.Sprintf("%s has not replayed the primary's new value of %s yet", s.name, s.Limits[i].Name)
+			}
+		}
+		return ""
+	})
+	return errors.Join(err, failed)
+}
+
+// finish verifies that the servers were restarted and run with the values of their files, and ends the run.
+func (run *restartRun) finish(ctx context.Context) error {
+	servers, err := run.checkServers(ctx, run.s.deps.Cluster.State())
+	if err != nil {
+		return err
+	}
+	for _, s := range servers {
+		if slices.Contains(run.due, s.name) && s.Started == run.started[s.name] {
+			return conflict("%s was not restarted; see pgproxy events", s.name)
+		}
+		if text := s.describePending(); text != "" {
+			return conflict("all steps are done, but %s; run pgproxy restart again", text)
+		}
+	}
+	if _, _, err := run.s.propose(ctx, run.r, cluster.Command{Kind: cluster.KindRestart, Off: true}); err != nil {
+		return err
+	}
+	if len(run.due) == 0 {
+		return run.r.out.end("the restart is complete; %s is the primary", servers[0].name)
+	}
+	return run.r.out.end("restarted %s; %s is the primary", strings.Join(run.due, ", "), servers[0].name)
+}

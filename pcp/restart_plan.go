@@ -1,0 +1,121 @@
+package pcp
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// These are the values of RestartStep.Action.
+const (
+	restartStandby    = "restart_standby"
+	restartPrimary    = "restart_primary"
+	restartSwitchover = "switchover"
+)
+
+// RestartStep is one step of a rolling restart.
+type RestartStep struct {
+	Action string `json:"action"`       // "restart_standby", "restart_primary" or "switchover"
+	Node   string `json:"node"`         // server that the step restarts
+	To     string `json:"to,omitempty"` // new primary of a switchover
+}
+
+// String describes the step for the operator.
+func (s RestartStep) String() string {
+	switch s.Action {
+	case restartPrimary:
+		return "restart the primary " + s.Node + " in place, while writes wait"
+	case restartSwitchover:
+		return "switch over to " + s.To + ", which restarts " + s.Node + " as a standby"
+	}
+	return "restart the standby " + s.Node
+}
+
+// restartServer is a server that takes part in a rolling restart.
+type restartServer struct {
+	cluster.RestartCheck
+	name     string
+	priority int  // failover_priority, or 0 if the server should not become the primary
+	due      bool // true if the server has to be restarted
+}
+
+// These functions select one value of a limit.
+func running(l cluster.Limit) uint64    { return l.Running }
+func configured(l cluster.Limit) uint64 { return l.Configured }
+func replayed(l cluster.Limit) uint64   { return l.Replayed }
+
+// below returns the index of a limit whose value own on s is lower than its value theirs on other, or -1.
+func (s *restartServer) below(own func(cluster.Limit) uint64, other *restartServer, theirs func(cluster.Limit) uint64) int {
+	for i, l := range s.Limits[:min(len(s.Limits), len(other.Limits))] {
+		if own(l) < theirs(other.Limits[i]) {
+			return i
+		}
+	}
+	return -1
+}
+
+// orderRestart returns the steps that restart the servers that are due. PostgreSQL requires each standby's
+// limits, such as max_connections, to be at least as high as the primary's. That holds after every step, and at
+// the end each server runs with the limits of its own files.
+func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartStep, error) {
+	if target := switchoverTarget(primary, standbys); primary.due && target != nil {
+		var steps []RestartStep
+		for _, s := range standbys {
+			if s.due {
+				steps = append(steps, RestartStep{Action: restartStandby, Node: s.name})
+			}
+		}
+		return append(steps, RestartStep{Action: restartSwitchover, Node: primary.name, To: target.name}), nil
+	}
+	var before, after []RestartStep
+	for _, s := range standbys {
+		if i := s.below(configured, primary, configured); i >= 0 {
+			return nil, conflict("%s is %d in the files of %s, but a standby needs at least the %d of the primary %s; make the change on every server",
+				s.Limits[i].Name, s.Limits[i].Configured, s.name, primary.Limits[i].Configured, primary.name)
+		}
+		step := RestartStep{Action: restartStandby, Node: s.name}
+		lowered, raised := s.below(configured, primary, running), s.below(running, primary, configured)
+		switch {
+		case !s.due:
+		case lowered < 0:
+			before = append(before, step)
+		case raised < 0:
+			after = append(after, step)
+		case s.Overrides:
+			// At the first restart, the agent keeps the limits that are to be lowered at the primary's values.
+			before, after = append(before, step), append(after, step)
+		default:
+			return nil, conflict("%s cannot raise %s and lower %s at once, because it has agent.start_command; make one change, run pgproxy restart, and then make the other",
+				s.name, s.Limits[raised].Name, s.Limits[lowered].Name)
+		}
+	}
+	if primary.due {
+		before = append(before, RestartStep{Action: restartPrimary, Node: primary.name})
+	}
+	return append(before, after...), nil
+}
+
+// switchoverTarget returns the standby with the highest priority that all other servers can follow after their
+// restarts. It returns nil if there is none, or if a standby has to wait for the primary to lower a limit.
+func switchoverTarget(primary *restartServer, standbys []*restartServer) *restartServer {
+	if slices.ContainsFunc(standbys, func(s *restartServer) bool { return s.below(configured, primary, running) >= 0 }) {
+		return nil
+	}
+	all := append([]*restartServer{primary}, standbys...)
+	for _, target := range slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return cmp.Compare(b.priority, a.priority) }) {
+		if target.priority > 0 && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
+			return target
+		}
+	}
+	return nil
+}
+
+// describePending lists the settings that a restart would change on s, or returns "" if there are none.
+func (s *restartServer) describePending() string {
+	if len(s.Pending) == 0 {
+		return ""
+	}
+	return s.name + " needs a restart for " + strings.Join(s.Pending, ", ")
+}

@@ -1,0 +1,141 @@
+package pcp
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// restartModel is a cluster that follows PostgreSQL's rule for the limits of standbys.
+type restartModel struct {
+	servers []*restartServer // the primary comes first
+	uniform bool             // all servers have the same files
+}
+
+func randomRestartModel(r *rand.Rand) *restartModel {
+	m := &restartModel{uniform: r.IntN(3) > 0}
+	all, overrides := r.IntN(2) == 0, r.IntN(4) > 0
+	for i := range 1 + r.IntN(4) {
+		s := &restartServer{name: fmt.Sprint("h", i+1), priority: r.IntN(3), due: all}
+		s.Overrides = overrides
+		for j := range 2 {
+			l := cluster.Limit{Name: fmt.Sprint("limit", j), Running: 1 + r.Uint64N(3), Configured: 1 + r.Uint64N(4)}
+			if i > 0 {
+				primary := m.servers[0].Limits[j]
+				if l.Running = primary.Running + r.Uint64N(4)/3; m.uniform {
+					l.Configured = primary.Configured
+				}
+			}
+			s.Limits, s.due = append(s.Limits, l), s.due || l.Running != l.Configured
+		}
+		m.servers = append(m.servers, s)
+	}
+	return m
+}
+
+// apply performs a step as the agents would, and returns an error if a server would not start or would pause
+// its replay.
+func (m *restartModel) apply(step RestartStep) error {
+	find := func(name string) int {
+		return slices.IndexFunc(m.servers, func(s *restartServer) bool { return s.name == name })
+	}
+	s := m.servers[find(step.Node)]
+	if (s == m.servers[0]) == (step.Action == restartStandby) {
+		return fmt.Errorf("%s has the wrong role", s.name)
+	}
+	floor := slices.Clone(m.servers[0].Limits)
+	if step.Action == restartSwitchover {
+		i := find(step.To)
+		if m.servers[i].priority == 0 || m.servers[i].due {
+			return fmt.Errorf("%s must not be promoted", step.To)
+		}
+		m.servers[0], m.servers[i] = m.servers[i], m.servers[0]
+	}
+	s.due = false
+	for j := range s.Limits {
+		l := &s.Limits[j]
+		if l.Running = l.Configured; step.Action != restartPrimary && l.Running < floor[j].Running {
+			if !s.Overrides {
+				return fmt.Errorf("%s does not start", s.name)
+			}
+			l.Running, s.due = floor[j].Running, true
+		}
+		for _, standby := range m.servers[1:] {
+			if standby.Limits[j].Running < m.servers[0].Limits[j].Running {
+				return fmt.Errorf("%s pauses its replay", standby.name)
+			}
+		}
+	}
+	return nil
+}
+
+// check runs a rolling restart that is interrupted and planned again at random. It returns the steps taken.
+func (m *restartModel) check(r *rand.Rand) (taken []RestartStep, err error) {
+	for {
+		steps, err := orderRestart(m.servers[0], m.servers[1:])
+		if err != nil {
+			// A refusal is right only at the start, for files that no order can satisfy.
+			if len(taken) == 0 && (!m.uniform || !m.servers[0].Overrides) {
+				return nil, nil
+			}
+			return taken, err
+		}
+		n := min(len(steps), 1+r.IntN(8))
+		for _, step := range steps[:n] {
+			if taken = append(taken, step); len(taken) >= 2*len(m.servers) {
+				return taken, fmt.Errorf("%d steps are too many", len(taken))
+			}
+			if err := m.apply(step); err != nil {
+				return taken, err
+			}
+		}
+		if n < len(steps) {
+			continue
+		}
+		if i := slices.IndexFunc(m.servers, func(s *restartServer) bool { return s.due }); i >= 0 {
+			return taken, fmt.Errorf("%s still needs a restart", m.servers[i].name)
+		}
+		return taken, nil
+	}
+}
+
+func TestRestartOrder(t *testing.T) {
+	seen := make(map[string]int)
+	for seed := range uint64(20000) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		m := randomRestartModel(r)
+		primary, best, lowered := *m.servers[0], 0, false
+		needless := make(map[string]bool)
+		for i, s := range m.servers {
+			needless[s.name] = !s.due
+			if i > 0 {
+				best = max(best, s.priority)
+			}
+		}
+		for _, l := range primary.Limits {
+			lowered = lowered || l.Configured < l.Running
+		}
+		taken, err := m.check(r)
+		if err != nil {
+			t.Fatalf("seed %d: %v: %v", seed, taken, err)
+		}
+		waits := 0
+		for _, step := range taken {
+			if seen[step.Action]++; step.Action != restartStandby {
+				waits++
+			}
+			if needless[step.Node] || waits > 1 {
+				t.Fatalf("seed %d: %v: needless step: %v", seed, taken, step)
+			}
+		}
+		if now := m.servers[0]; m.uniform && primary.due && !lowered && best > 0 && (now.name == primary.name || now.priority != best) {
+			t.Fatalf("seed %d: %v: the primary is %s, but the highest priority was %d", seed, taken, now.name, best)
+		}
+	}
+	if len(seen) != 3 {
+		t.Errorf("the generated cases cover only %v", seen)
+	}
+}
