@@ -96,7 +96,8 @@ listen:
   # The number of event loops. Each loop uses at most one CPU. Unneeded loops increase the CPU
   # time per transaction. Range: 0 to 64; 0 means one loop for every two CPUs.
   loops: 0
-  # The time that busy sessions get to finish when pgproxy shuts down. Range: 0 to 24h.
+  # The time that running transactions get to finish when pgproxy shuts down. `pgproxy vip move`
+  # also waits this long, but at most 15s. Range: 0 to 24h.
   drain: 10s
 
 # Client authentication.
@@ -372,7 +373,8 @@ hold:
   # with 0, it fails immediately. With `failover.mode: patroni`, the default is 90s.
   timeout: 30s
   # How long a switchover waits for transactions on the old primary. After that they fail with
-  # SQLSTATE 40001, or with 08007 if their outcome is unknown. Range: 0 to 1m.
+  # SQLSTATE 40001, or with 08007 if their outcome is unknown. It is also how long new
+  # transactions wait at a time before a virtual IP is handed over. Range: 0 to 1m.
   drain: 1s
   # The maximum number of clients that wait for a primary. Further statements fail immediately
   # with SQLSTATE 57P03. Range: 1 to 1000000.

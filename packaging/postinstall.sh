@@ -6,12 +6,12 @@ configure | 1 | 2) ;;
 *) exit 0 ;; # dpkg is rolling back a failed operation.
 esac
 
-# An upgrade does not restart the service. A restart ends this host's sessions and moves the virtual IP if it is here.
-# Unattended upgrades could also restart all hosts at the same time.
+# An upgrade does not restart the service. A restart closes this host's sessions between transactions and moves the virtual IP
+# if it is here. Unattended upgrades could also restart all hosts at the same time.
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true
 	if systemctl is-active --quiet pgproxy.service; then
-		echo "pgproxy: the service is still running the previous version. Restart it on one host at a time, and on the leader last:"
+		echo "pgproxy: the service is still running the previous version. Restart it on one host at a time, and on the holder of the virtual IP last:"
 		echo "    sudo systemctl restart pgproxy"
 		if systemctl is-active --quiet pgproxy-disk.service; then
 			echo "    sudo systemctl restart pgproxy-disk"
