@@ -101,6 +101,7 @@ func listenTCP(ctx context.Context, address string, keepalive KeepaliveConfig, r
 		if err != nil {
 			return listeners, 0, err
 		}
+		_ = keepSending(l.(*net.TCPListener)) // this fails without the capabilities that virtual IPs need anyway
 		listeners = append(listeners, &listener{Listener: l, readOnly: readOnly})
 		port = l.Addr().(*net.TCPAddr).Port
 		service = strconv.Itoa(port)

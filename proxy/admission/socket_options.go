@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,18 @@ func setNoDelay(socket controller) error {
 	return control(socket, func(fd int) error {
 		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1)
 	})
+}
+
+// keepSending lets the connections of a listening socket send from a virtual IP that has left this host (ip(7),
+// IP_TRANSPARENT). A client that reconnects during a move may still reach the old holder. Without a response it
+// would wait forever, because all that it has sent is acknowledged. The option is set after bind, because it
+// would also allow binding to an address of another host.
+func keepSending(socket syscall.Conn) error {
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return err
+	}
+	return control(raw, func(fd int) error { return unix.SetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_TRANSPARENT, 1) })
 }
 
 // setListenerKeepalive sets the keepalive options of a listening socket. Future connections inherit them

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -99,4 +100,45 @@ func testReloadOfAddresses(ctx context.Context, t *testing.T, in *installation.I
 	}
 	works("the session on the closed port", reader)
 	works("the session on the first address", bystander)
+}
+
+// TestResponseFromARemovedAddress checks that a client still gets the response that it is waiting for when its
+// address has left the interface. A client that reconnects during a move would otherwise wait forever. A down
+// command that blocks keeps the address away, without ending the session.
+func TestResponseFromARemovedAddress(t *testing.T) {
+	pgtest.Long(t)
+	ctx := t.Context()
+	in := start(ctx, t, rig.Options{Servers: 1})
+	h := in.Hosts[0]
+	waiting, blocker := dial(ctx, t, in, in.VIP, rig.ProxyPort), dial(ctx, t, in, h.IP, rig.ProxyPort)
+	if _, err := blocker.Exec(ctx, "BEGIN; SELECT pg_advisory_xact_lock(1)"); err != nil {
+		t.Fatal(err)
+	}
+	response := waiting.PgConn().Exec(ctx, "SELECT pg_advisory_xact_lock(1)")
+	data, err := os.ReadFile(h.Config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, keys := range []string{", down: [/bin/sleep, '9']", ""} {
+		text := strings.Replace(string(data), "interface: eth0", "interface: eth0"+keys, 1)
+		if err := os.WriteFile(h.Config, []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		if out, err := h.PCP(ctx, "reload"); err != nil {
+			t.Fatal(out, err)
+		}
+		if keys != "" {
+			until(t, "the address is acquired again", func() bool {
+				log, err := os.ReadFile(h.MemberLog)
+				return err == nil && strings.Count(string(log), "virtual IP acquired") == 2
+			})
+		}
+	}
+	until(t, "the address is released", func() bool { return len(hostsWith(t, in, in.VIP)) == 0 })
+	if _, err := blocker.Exec(ctx, "COMMIT"); err != nil {
+		t.Fatal(err)
+	}
+	if err := response.Close(); err != nil || len(hostsWith(t, in, in.VIP)) > 0 {
+		t.Errorf("the response did not arrive while the address was away: %v", err)
+	}
 }
