@@ -136,8 +136,12 @@ func TestMembersThatListOnlyThemselves(t *testing.T) {
 			t.Run(name+" "+what, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					g := grown(t, "h1", "h2", "h3")
+					began := time.Now()
 					change(g, g.members[name])
 					g.complete()
+					if took := time.Since(began); took > 30*time.Second {
+						t.Errorf("the members took %v to find each other", took)
+					}
 				})
 			})
 		}
