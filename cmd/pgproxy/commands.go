@@ -16,6 +16,8 @@ func commands() []*cobra.Command {
 		newDemoCommand(),
 		newSetupSQLCommand(),
 		newKeygenCommand(),
+		newJoinCommand(),
+		newLeaveCommand(),
 		newDiskCommand(),
 		newFencePeerCommand(),
 		newUnfencePeerCommand(),

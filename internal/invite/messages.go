@@ -63,6 +63,7 @@ type Preview struct {
 	Major        int      `json:"major,omitempty"`
 	VIPs         []string `json:"vips,omitempty"` // virtual IPs, as in the cluster state
 	FailoverMode string   `json:"failover_mode"`  // value of failover.mode
+	Needs        Needs    `json:"needs,omitzero"`
 	// Withheld lists the certificates and private keys that the configuration refers to, but that belong to the
 	// responding host. They have no Content. The new host needs its own.
 	Withheld []File    `json:"withheld,omitempty"`

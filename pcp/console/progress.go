@@ -2,6 +2,7 @@ package console
 
 import (
 	"fmt"
+	"io"
 	"math"
 	"strings"
 	"unicode/utf8"
@@ -87,4 +88,11 @@ func plainProgress(node string, p pcp.Progress) string {
 		}
 	}
 	return printable(strings.Join(parts, " "))
+}
+
+// NewProgressBar returns the progress bar of pgproxy recover for other commands. Pass show to pcp.Client.Recover,
+// and call end afterward.
+func NewProgressBar(out io.Writer, node string) (show func(pcp.Progress) error, end func() error) {
+	b := (&console{out: out}).newBar(node)
+	return b.show, b.end
 }

@@ -30,8 +30,8 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 	if err := offerConfig(m.reloader.path, h, o); err != nil {
 		return fmt.Errorf("%s: %w", m.cfg.Name, err)
 	}
-	if h.Witness {
-		return nil
+	if err := m.offerNeeds(ctx, h, &o.Preview); err != nil || h.Witness {
+		return err
 	}
 	var err error
 	if o.Postgres, err = m.primaryConfiguration(ctx, o.Primary); err != nil {

@@ -1,0 +1,48 @@
+package member
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// needsQuery returns the fields of invite.Needs that describe a server, as JSON. It leaves out what the role may
+// not read.
+const needsQuery = `SET search_path = pg_catalog; SET statement_timeout = 0;
+WITH spaces AS (SELECT pg_tablespace_location(oid) AS dir,
+	CASE WHEN pg_has_role('pg_read_all_stats', 'USAGE') THEN pg_tablespace_size(oid) ELSE 0 END AS bytes FROM pg_tablespace)
+SELECT json_build_object(
+	'bytes', (SELECT sum(bytes) FROM spaces WHERE dir NOT LIKE '/%'),
+	'tablespaces', (SELECT json_object_agg(dir, bytes) FROM spaces WHERE dir LIKE '/%'),
+	'locales', ARRAY(SELECT datcollate::text FROM pg_database UNION SELECT datctype::text FROM pg_database
+		UNION SELECT setting FROM pg_settings WHERE name IN ('lc_messages', 'lc_monetary', 'lc_numeric', 'lc_time')),
+	'libraries', ARRAY(SELECT trim(' "' FROM entry) FROM pg_settings, unnest(string_to_array(setting, ',')) AS entry
+		WHERE name = 'shared_preload_libraries'))`
+
+// offerNeeds describes what a joining host must provide.
+func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Preview) error {
+	c := m.running().Config
+	p.Needs = invite.Needs{MonitorUser: c.Monitor.User, MonitorDatabase: c.Monitor.Database}
+	if h.Witness || c.Agent == nil || p.PrimaryAddress == "" {
+		return nil
+	}
+	p.Needs.ReplicationUser = c.Agent.Replication.User
+	config, err := m.main.upstream.MonitorConfig(p.PrimaryAddress)
+	if err != nil {
+		return err
+	}
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return fmt.Errorf("%w: connect to the primary: %w", invite.ErrUnavailable, err)
+	}
+	defer conn.Close(ctx)
+	results, err := conn.Exec(ctx, needsQuery).ReadAll()
+	if err != nil {
+		return fmt.Errorf("%w: query the primary: %w", invite.ErrUnavailable, err)
+	}
+	return json.Unmarshal(results[len(results)-1].Rows[0][0], &p.Needs)
+}

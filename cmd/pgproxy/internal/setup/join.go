@@ -1,0 +1,311 @@
+package setup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
+)
+
+// joinFile records what a repeated pgproxy join cannot observe. It remains until pgproxy leave.
+const joinFile = ConfigDirectory + "/.join.json"
+
+// Join implements pgproxy join.
+type Join struct {
+	Dialog
+	Member string // host or host:port of any member
+	Token  string
+	Server ServerFlags
+	Role   Role
+}
+
+// Role holds the options of pgproxy join that end up in the configuration file.
+type Role struct {
+	Name             string
+	Address          string // empty for the address that leads to the member
+	Witness          bool
+	Weight           int
+	FailoverPriority int
+	Synchronous      bool
+}
+
+// entry returns the entry of backends for a server at the given address.
+func (r Role) entry(address string) mapping {
+	m := mapping{}.with("name", r.Name).with("address", address).with("agent", r.Name).with("weight", r.Weight)
+	if r.FailoverPriority != 1 {
+		m = m.with("failover_priority", r.FailoverPriority)
+	}
+	if !r.Synchronous {
+		m = m.with("synchronous", false)
+	}
+	return m
+}
+
+// Validate returns an error if a configuration file could not have these values.
+func (r Role) Validate() error {
+	member := mapping{}.with("name", r.Name).with("address", "192.0.2.1:9000")
+	text, err := render(mapping{}.with("name", r.Name).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
+		with("watchdog.listen", "*:9000").with("watchdog.secret_file", SecretFile).with("watchdog.members", []mapping{member}))
+	if err != nil {
+		return err
+	}
+	if faults := configs.Parse(ConfigFile, text).Faults; len(faults) > 0 {
+		return fmt.Errorf("invalid option: %s: %s", faults[0].Path, faults[0].Message)
+	}
+	return nil
+}
+
+// joinProgress is the content of joinFile.
+type joinProgress struct {
+	Key  string // identifies this host to the cluster, so that it can use its token again
+	Role Role
+	// Unused is the data directory in which the catalogs had no user data, and Settings holds its values of
+	// hostSettings. Neither can be read again once the directory has been renamed.
+	Unused   string
+	Settings map[string]string
+	Prepared bool // all files have been written, so the data directory now belongs to the cluster
+}
+
+func (p *joinProgress) save() error {
+	data, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	return WriteFile(joinFile, data, Owner{}, 0o600)
+}
+
+// joining is the state of one run of pgproxy join.
+type joining struct {
+	*Join
+	client   *invite.Client
+	progress joinProgress
+	host     newcomer
+	server   *Server // nil for a witness
+	owner    Owner
+	files    delivery
+}
+
+// Run adds this host to the cluster, or continues an interrupted attempt.
+func (c *Join) Run(ctx context.Context) error {
+	client, err := invite.NewClient(c.Member, c.Token)
+	if err != nil {
+		return err
+	}
+	unlock, err := Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	j := &joining{Join: c, client: client}
+	if err := j.loadProgress(); err != nil {
+		return err
+	}
+	plan := Plan{Heading: "This host has already been prepared as " + c.Role.Name + ". The remaining steps are:"}
+	if !j.progress.Prepared {
+		if plan, err = j.preparation(ctx); err != nil {
+			return err
+		}
+	}
+	plan.Add(StartService(responds), Step{Title: "Become a member of the cluster", Do: j.enter})
+	if !c.Role.Witness {
+		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.copyPrimary})
+	}
+	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
+		return err
+	}
+	c.Printf("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
+	return nil
+}
+
+// loadProgress reads the record of an earlier run. Without one, the host must not belong to a cluster.
+func (j *joining) loadProgress() error {
+	if exists(leavingFile) {
+		return errors.New("pgproxy leave was interrupted on this host; run it again first")
+	}
+	data, err := os.ReadFile(joinFile)
+	if err == nil {
+		err = json.Unmarshal(data, &j.progress)
+	}
+	resumes := err == nil && j.progress.Prepared == exists(ConfigFile) || err == nil && strings.HasPrefix(readText(ConfigFile), joinHeader)
+	switch {
+	case err != nil && !errors.Is(err, fs.ErrNotExist):
+		return fmt.Errorf("read %s: %w", joinFile, err)
+	case resumes && j.progress.Prepared && j.progress.Role != j.Role:
+		return fmt.Errorf("this host was prepared as %s with other options; repeat the command with those, or undo it with pgproxy leave", j.progress.Role.Name)
+	case resumes:
+		return nil
+	case exists(ConfigFile):
+		return fmt.Errorf("this host already has %s; if it belongs to a cluster, run pgproxy leave first, and otherwise move the file away", ConfigFile)
+	case !isEmptyDirectory(StateDirectory):
+		return fmt.Errorf("%s holds the state of an earlier cluster; stop pgproxy and move the directory away", StateDirectory)
+	}
+	j.progress = joinProgress{Key: invite.NewHostKey()}
+	return nil
+}
+
+// identity describes this host to the cluster.
+func (j *joining) identity() invite.Host {
+	h := invite.Host{Name: j.Role.Name, Key: j.progress.Key, Witness: j.Role.Witness}
+	if j.host.address.IsValid() {
+		h.Address = j.host.withPortOf(j.client.Address())
+	}
+	return h
+}
+
+// inspectHost finds this host's address and server.
+func (j *joining) inspectHost(ctx context.Context) (err error) {
+	h, r := &j.host, j.Role
+	h.name = r.Name
+	if h.networks, err = localNetworks(); err != nil {
+		return err
+	}
+	if h.address, err = joiningAddress(r.Address, j.client.Address(), h.networks); err != nil || r.Witness {
+		return err
+	}
+	if j.server, err = FindServer(ctx, j.Server); err != nil {
+		return fmt.Errorf("%w; a host without a server joins with --witness", err)
+	}
+	s := j.server
+	j.owner = s.Owner
+	h.backend = r.entry(net.JoinHostPort(h.address.String(), strconv.Itoa(s.Port)))
+	h.agent = mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
+	if s.LogFile != "" {
+		h.agent = h.agent.with("log_file", s.LogFile)
+	}
+	if j.progress.Unused == s.DataDirectory && !s.Running(ctx) {
+		return j.checkStillUnused()
+	}
+	j.progress.Unused, j.progress.Settings = "", ownSettings(ctx, s)
+	return checkUnused(ctx, s)
+}
+
+// checkStillUnused checks the files of the stopped server, in case a client has written since it was examined.
+func (j *joining) checkStillUnused() error {
+	if isEmptyDirectory(j.server.DataDirectory) {
+		return nil
+	}
+	return refuseData(j.server, checkUnusedFiles(j.server.DataDirectory))
+}
+
+// inspectCluster checks that the host fits the cluster, without using the token. It returns notes for the plan.
+func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes []string, err error) {
+	if p, err = whenAvailable(ctx, func() (*invite.Preview, error) { return j.client.Preview(ctx, j.identity()) }); err != nil {
+		return nil, nil, err
+	}
+	major := 0
+	if j.server != nil {
+		major = j.server.Version
+	}
+	if err := checkPlace(p, j.host.name, j.host.address, major); err != nil {
+		return nil, nil, err
+	}
+	for _, f := range p.Withheld {
+		if !exists(f.Path) {
+			return nil, nil, fmt.Errorf("%s of %s is valid only for that host; install one for this host as %s", f.Key, p.Member, f.Path)
+		}
+	}
+	if notes, err = j.checkLogins(ctx, p); err != nil || j.server == nil {
+		return p, notes, err
+	}
+	for _, address := range p.VIPs {
+		if j.host.deviceFor(vip.Config{Address: address}) == "" {
+			notes = append(notes, "This host is not in the subnet of the virtual IP "+address+", and will never announce it.")
+		}
+	}
+	return p, notes, checkCapacity(ctx, j.server, p.Needs)
+}
+
+// preparation checks the host and the cluster, and returns the steps that precede the start of the service.
+func (j *joining) preparation(ctx context.Context) (Plan, error) {
+	if err := j.inspectHost(ctx); err != nil {
+		return Plan{}, err
+	}
+	p, notes, err := j.inspectCluster(ctx)
+	if err != nil {
+		return Plan{}, err
+	}
+	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, notes), "\n")}
+	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
+	if j.server != nil {
+		plan.Add(j.serverSteps()...)
+	} else if _, err := ServiceOwner(ctx); err != nil {
+		plan.Add(Step{Title: "Create the system user postgres, as which the service runs", Do: func(ctx context.Context) error {
+			_, err := execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", serviceUser))
+			return err
+		}})
+	}
+	plan.Add(Step{Title: "Write " + ConfigFile + " and the secret files", Do: j.writeConfig})
+	return plan, nil
+}
+
+func (j *joining) summary(p *invite.Preview) string {
+	var names []string
+	for _, m := range p.Members {
+		names = append(names, m.Name)
+	}
+	role := "a witness"
+	if j.server != nil {
+		role = fmt.Sprintf("a standby of %s (PostgreSQL %d, %d MB)", p.Primary, p.Major, p.Needs.Bytes>>20)
+	}
+	text := fmt.Sprintf("%s (%s) will join the cluster of %s as %s.", j.host.name, j.host.address, strings.Join(names, ", "), role)
+	if p.Replaces {
+		text += "\nIt replaces the member " + j.host.name + ", which is not running. Never start pgproxy on the old host again."
+	}
+	return text
+}
+
+func (j *joining) serverSteps() []Step {
+	s := j.server
+	data := resolved(s.DataDirectory)
+	stop := Step{Title: "Stop the local PostgreSQL server, which has no user data", Do: func(ctx context.Context) error {
+		if s.Running(ctx) { // The operator may have taken long to confirm the plan.
+			if err := checkUnused(ctx, s); err != nil {
+				return err
+			}
+		}
+		j.progress.Unused = s.DataDirectory
+		if err := j.progress.save(); err != nil {
+			return err
+		}
+		return s.Stop(ctx)
+	}}
+	rename := Step{Title: "Rename the unused data directory", Do: func(context.Context) error {
+		if err := j.checkStillUnused(); err != nil {
+			return err
+		}
+		return setAside(data, beforeJoin, s.Owner)
+	}}
+	if rename.Details = []string{data + " becomes " + unusedName(data, beforeJoin)}; isEmptyDirectory(data) {
+		rename.Title, rename.Details = "Prepare the empty data directory "+data, nil
+	}
+	settings := Step{Title: "Take over the primary's settings and HBA rules", Do: j.writePostgres, Details: []string{
+		"write them to " + filepath.Dir(s.ConfigFile) + "; a replaced file is kept as FILE" + beforeJoin,
+		"keep this host's paths, port and certificate",
+	}}
+	return []Step{s.DisableAtBoot(), stop, rename, settings}
+}
+
+// claim binds the token to this host, and converts the files that it receives.
+func (j *joining) claim(ctx context.Context) error {
+	j.progress.Role = j.Role
+	if err := errors.Join(os.MkdirAll(ConfigDirectory, 0o755), j.progress.save()); err != nil {
+		return err
+	}
+	offer, err := whenAvailable(ctx, func() (*invite.Offer, error) { return j.client.Claim(ctx, j.identity()) })
+	if err != nil {
+		return err
+	}
+	return j.prepareFiles(ctx, offer)
+}

@@ -1,0 +1,176 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// joiningAddress returns the address at which the other hosts reach this one: the given address, or else the one
+// from which this host reaches the member.
+func joiningAddress(given, member string, networks []network) (netip.Addr, error) {
+	if given != "" {
+		address, err := netip.ParseAddr(given)
+		if err != nil || !slices.ContainsFunc(networks, func(n network) bool { return n.prefix.Addr() == address }) {
+			return address, fmt.Errorf("--address %s is not an IP address of this host", given)
+		}
+		return address, nil
+	}
+	conn, err := net.Dial("udp", member) // This only chooses a route. It sends nothing.
+	if err != nil {
+		return netip.Addr{}, fmt.Errorf("find a route to %s: %w", member, err)
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
+}
+
+// checkPlace returns an error if the cluster has no place for the host. major is 0 for a witness.
+func checkPlace(p *invite.Preview, name string, address netip.Addr, major int) error {
+	isOurs := func(hostPort string) bool {
+		host, _, _ := net.SplitHostPort(hostPort)
+		return host == address.String()
+	}
+	if address.IsLoopback() || slices.ContainsFunc(p.VIPs, func(v string) bool { return strings.HasPrefix(v, address.String()+"/") }) {
+		return fmt.Errorf("the other hosts cannot use %s to reach this host; choose an address with --address", address)
+	}
+	for _, m := range p.Members {
+		switch {
+		case m.Name != name && isOurs(m.Address):
+			return fmt.Errorf("%s is the address of the member %s; to replace that host, add --name %[2]s", address, m.Name)
+		}
+	}
+	for _, b := range p.Backends {
+		switch {
+		case b.Agent == name && b.Name == p.Primary:
+			return fmt.Errorf("%s still has the primary; wait for the failover, or choose another name with --name", name)
+		case b.Agent == name && (major == 0 || b.Name != name):
+			return fmt.Errorf("this host cannot take over the server %s; run pgproxy watchdog remove %s on a member first", b.Name, name)
+		case major == 0:
+		case b.Storage != "":
+			return errors.New("the cluster uses a DRBD disk; add a host with a server by hand, as drbd.md describes")
+		case b.Agent != name && b.Name == name:
+			return fmt.Errorf("the cluster already has a server named %s; choose another name with --name", name)
+		case b.Agent != name && isOurs(b.Address):
+			return fmt.Errorf("%s is the address of the server %s; remove that server from backends first", address, b.Name)
+		}
+	}
+	switch {
+	case major == 0:
+		return nil
+	case p.FailoverMode != "managed" || p.Major == 0:
+		return errors.New("pgproxy does not manage the servers of this cluster, so it cannot create a standby; only a witness can join")
+	case p.Needs.ReplicationUser == "":
+		return fmt.Errorf("%s has no server; join through a host that has one", p.Member)
+	case p.Major != major:
+		return fmt.Errorf("the primary runs PostgreSQL %d, but this host has PostgreSQL %d; install version %[1]d", p.Major, major)
+	}
+	return nil
+}
+
+// checkLogins checks that the servers admit this host. It returns a note for each standby that is unreachable.
+func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []string, err error) {
+	logins := []login{{user: p.Needs.MonitorUser, database: p.Needs.MonitorDatabase}}
+	if j.server != nil {
+		user := p.Needs.ReplicationUser
+		logins = append(logins, login{user: user, database: "postgres"}, login{user: user, replication: true})
+	}
+	for _, b := range p.Backends {
+		if b.Agent == j.host.name {
+			continue
+		}
+		var err error
+		for _, l := range logins {
+			if err = l.probe(ctx, b.Address); err != nil {
+				break
+			}
+		}
+		switch {
+		case errors.Is(err, errNotAdmitted):
+			lines := ""
+			for _, l := range logins {
+				lines += "\n  " + l.hbaLine(netip.PrefixFrom(j.host.address, j.host.address.BitLen()).String())
+			}
+			return nil, fmt.Errorf("server %s: %w\nAdd these lines, and one for your applications, on every server, and reload PostgreSQL:%s", b.Name, err, lines)
+		case err != nil && b.Name == p.Primary:
+			return nil, fmt.Errorf("this host cannot reach the primary %s: %w", b.Name, err)
+		case err != nil:
+			notes = append(notes, "This host cannot reach the server "+b.Name+" now.")
+		}
+	}
+	return notes, nil
+}
+
+// checkCapacity checks that this host can hold and run a copy of the primary.
+func checkCapacity(ctx context.Context, s *Server, needs invite.Needs) error {
+	data := resolved(s.DataDirectory)
+	if isMountPoint(data) {
+		return fmt.Errorf("%s is a mount point, which cannot be renamed; use a directory below it as the data directory", data)
+	}
+	parent := filepath.Dir(data)
+	if _, err := execute(s.Owner.Command(ctx, "test", "-w", parent)); err != nil {
+		return fmt.Errorf("the user postgres cannot write to %s, where the copy of the primary is made", parent)
+	}
+	sizes := map[string]uint64{parent: needs.Bytes}
+	for dir, size := range needs.Tablespaces {
+		if _, err := execute(s.Owner.Command(ctx, "test", "-w", filepath.Dir(dir))); err != nil || !isEmptyDirectory(dir) {
+			return fmt.Errorf("the primary has a tablespace in %s; on this host, that directory must be empty or missing, and the user postgres must be able to write to %s", dir, filepath.Dir(dir))
+		}
+		sizes[filepath.Dir(dir)] += size
+	}
+	return errors.Join(checkSpace(sizes), checkLocales(ctx, needs.Locales...), checkLibraries(s, needs.Libraries))
+}
+
+// checkSpace returns an error if the file systems of the directories lack room for the given numbers of bytes.
+func checkSpace(sizes map[string]uint64) error {
+	needed := map[syscall.Fsid]uint64{}
+	for dir, size := range sizes {
+		var disk syscall.Statfs_t
+		if err := syscall.Statfs(dir, &disk); err != nil {
+			return fmt.Errorf("read the free space of %s: %w", dir, err)
+		}
+		needed[disk.Fsid] += size
+		if free := disk.Bavail * uint64(disk.Bsize); free < needed[disk.Fsid] {
+			return fmt.Errorf("the copy of the primary needs %d MB in %s, but only %d MB are free", needed[disk.Fsid]>>20+1, dir, free>>20)
+		}
+	}
+	return nil
+}
+
+// checkLocales returns an error if the C library lacks one of the locales. PostgreSQL would not start, or would
+// refuse connections to a database.
+func checkLocales(ctx context.Context, locales ...string) error {
+	for _, name := range locales {
+		cmd := exec.CommandContext(ctx, "locale", "charmap")
+		cmd.Env = []string{"LC_ALL=" + name}
+		if out, _ := cmd.CombinedOutput(); strings.Contains(string(out), "Cannot set LC_") {
+			return fmt.Errorf("the primary uses the locale %s, which this host lacks; install it, for example with dpkg-reconfigure locales", strconv.Quote(name))
+		}
+	}
+	return nil
+}
+
+// checkLibraries returns an error if this host lacks a library that the primary preloads. It checks nothing if the
+// directory of PostgreSQL's libraries is in an unknown place.
+func checkLibraries(s *Server, libraries []string) error {
+	found := glob(filepath.Dir(s.BinDirectory), "lib*/plpgsql.so")
+	if found = append(found, glob(filepath.Dir(s.BinDirectory), "lib*/*/plpgsql.so")...); len(found) == 0 {
+		return nil
+	}
+	for _, name := range libraries {
+		path := absoluteFrom(filepath.Dir(found[0]), strings.TrimPrefix(name, "$libdir/"))
+		if !exists(path) && !exists(path+".so") {
+			return fmt.Errorf("the primary has %s in shared_preload_libraries, but this host lacks that library; install it", name)
+		}
+	}
+	return nil
+}

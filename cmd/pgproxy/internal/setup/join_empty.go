@@ -1,0 +1,192 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// firstUserOID is FirstNormalObjectId in PostgreSQL. Only initdb creates objects with a lower OID.
+const firstUserOID = 16384
+
+// userObjectsQuery names an object in the current database that initdb has not created.
+const userObjectsQuery = `SELECT * FROM (
+	SELECT 'the database ' || datname FROM pg_database WHERE oid >= 16384 AND datname NOT IN ('postgres', 'template0', 'template1')
+	UNION ALL SELECT 'the role ' || rolname FROM pg_roles WHERE oid >= 16384
+	UNION ALL SELECT 'the relation ' || relname FROM pg_class WHERE oid >= 16384
+	UNION ALL SELECT 'the schema ' || nspname FROM pg_namespace WHERE oid >= 16384 AND nspname NOT LIKE 'pg\_%'
+	UNION ALL SELECT 'the function ' || proname FROM pg_proc WHERE oid >= 16384
+	UNION ALL SELECT 'the type ' || typname FROM pg_type WHERE oid >= 16384
+	UNION ALL SELECT 'the extension ' || extname FROM pg_extension WHERE oid >= 16384
+	UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata) AS found LIMIT 1`
+
+var (
+	relationFile = regexp.MustCompile(`^\d+`)
+	nextOID      = regexp.MustCompile(`NextOID:\s+(\d+)`)
+	cleanStop    = regexp.MustCompile(`(?m)cluster state:\s+shut down$`)
+)
+
+// isEmptyDirectory reports whether a directory is empty or missing.
+func isEmptyDirectory(path string) bool {
+	entries, err := os.ReadDir(path)
+	return len(entries) == 0 && (err == nil || errors.Is(err, fs.ErrNotExist))
+}
+
+// checkUnused returns an error unless the local data directory is missing, empty, or holds nothing but what
+// initdb has created. It changes nothing, and does not start the server.
+func checkUnused(ctx context.Context, s *Server) error {
+	if isEmptyDirectory(s.DataDirectory) {
+		return nil
+	}
+	err := checkUnusedFiles(s.DataDirectory)
+	switch {
+	case err != nil:
+	case s.Running(ctx):
+		err = checkUnusedCatalogs(ctx, s)
+	default:
+		var control string
+		if control, err = s.Program(ctx, "pg_controldata", "-D", s.DataDirectory); err == nil {
+			err = checkUnusedControl(control)
+		}
+	}
+	return refuseData(s, err)
+}
+
+// refuseData explains a reason why the data directory may be in use. It returns nil if the reason is nil.
+func refuseData(s *Server, reason error) error {
+	if reason == nil {
+		return nil
+	}
+	return fmt.Errorf("%s may contain user data: %w\npgproxy join replaces only an unused cluster. If you do not need this one, stop its server and move the directory away",
+		s.DataDirectory, reason)
+}
+
+// checkUnusedFiles looks for files that show that a cluster has been used.
+func checkUnusedFiles(dir string) error {
+	switch {
+	case !exists(filepath.Join(dir, "PG_VERSION")) || !exists(filepath.Join(dir, "global", "pg_control")):
+		return errors.New("it has files, but is not a complete data directory")
+	case exists(filepath.Join(dir, "standby.signal")) || exists(filepath.Join(dir, "recovery.signal")) || exists(filepath.Join(dir, "backup_label")):
+		return errors.New("it is a standby or a backup of another server")
+	case !isEmptyDirectory(filepath.Join(dir, "pg_tblspc")):
+		return errors.New("it has a tablespace")
+	}
+	databases := glob(dir, "base/[0-9]*")
+	if len(databases) != 3 {
+		return fmt.Errorf("it has %d databases, and a new cluster has 3", len(databases))
+	}
+	for _, database := range databases {
+		entries, err := os.ReadDir(database)
+		if err != nil {
+			return err
+		}
+		for _, e := range entries {
+			if n, _ := strconv.ParseUint(relationFile.FindString(e.Name()), 10, 64); n >= firstUserOID {
+				return fmt.Errorf("it has a table, in the file base/%s/%s", filepath.Base(database), e.Name())
+			}
+		}
+	}
+	return nil
+}
+
+// checkUnusedCatalogs asks a running server for objects that have no file of their own.
+func checkUnusedCatalogs(ctx context.Context, s *Server) error {
+	for _, database := range []string{"postgres", "template1"} {
+		found, err := s.SQL(ctx, database, userObjectsQuery)
+		if err != nil {
+			return fmt.Errorf("its running server cannot be examined: %w", err)
+		}
+		if found != "" {
+			return errors.New("it has " + found)
+		}
+	}
+	return nil
+}
+
+// checkUnusedControl decides from the output of pg_controldata whether a stopped cluster has ever had an object.
+func checkUnusedControl(control string) error {
+	const advice = "; start its server and repeat the command, so that it can be examined"
+	m := nextOID.FindStringSubmatch(control)
+	if m == nil || !cleanStop.MatchString(control) {
+		return errors.New("it was not shut down cleanly" + advice)
+	}
+	if n, err := strconv.ParseUint(m[1], 10, 64); err != nil || n > firstUserOID {
+		return errors.New("objects have been created in it" + advice)
+	}
+	return nil
+}
+
+// resolved returns path without symbolic links, or path itself if it does not exist.
+func resolved(path string) string {
+	if target, err := filepath.EvalSymlinks(path); err == nil {
+		return target
+	}
+	if target, err := os.Readlink(path); err == nil { // An interrupted run may have renamed the target.
+		return absoluteFrom(filepath.Dir(path), target)
+	}
+	return path
+}
+
+func absoluteFrom(dir, path string) string {
+	if filepath.IsAbs(path) {
+		return filepath.Clean(path)
+	}
+	return filepath.Join(dir, path)
+}
+
+func isMountPoint(dir string) bool {
+	var own, parent syscall.Stat_t
+	return syscall.Stat(dir, &own) == nil && syscall.Stat(filepath.Dir(dir), &parent) == nil && own.Dev != parent.Dev
+}
+
+// unusedName returns path with the suffix, and with a number if that name exists.
+func unusedName(path, suffix string) string {
+	name := path + suffix
+	for n := 2; exists(name); n++ {
+		name = path + suffix + "-" + strconv.Itoa(n)
+	}
+	return name
+}
+
+// setAside renames a directory that has content, and leaves an empty directory in its place.
+func setAside(dir, suffix string, owner Owner) error {
+	dir = resolved(dir)
+	if !isEmptyDirectory(dir) {
+		if err := os.Rename(dir, unusedName(dir, suffix)); err != nil {
+			return err
+		}
+	}
+	if err := makeOwnedDirectory(dir, owner, 0o700); err != nil {
+		return err
+	}
+	return errors.Join(os.Chown(dir, owner.UID, owner.GID), syncDirectory(filepath.Dir(dir)))
+}
+
+// makeOwnedDirectory creates a directory and its missing parents. It does not change existing ones.
+func makeOwnedDirectory(dir string, owner Owner, mode fs.FileMode) error {
+	if exists(dir) {
+		return nil
+	}
+	if err := makeOwnedDirectory(filepath.Dir(dir), owner, mode); err != nil {
+		return err
+	}
+	// The directory gets its name last, so that an interrupted run cannot leave it with the wrong owner.
+	temporary := dir + ".pgproxy-mkdir"
+	if err := os.MkdirAll(temporary, mode); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Chown(temporary, owner.UID, owner.GID), os.Chmod(temporary, mode)); err != nil {
+		return err
+	}
+	return os.Rename(temporary, dir)
+}
+
+// isWithin reports whether path is dir or lies below it.
+func isWithin(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }

@@ -1,0 +1,231 @@
+package setup
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
+)
+
+// beforeJoin is the suffix of the files and directories that join has replaced.
+const beforeJoin = ".before-join"
+
+// A delivery holds the files that a joining host is going to write.
+type delivery struct {
+	config      []byte                 // pgproxy.yaml
+	secrets     map[string][]byte      // the files that pgproxy.yaml refers to, by path
+	postgres    map[string]invite.File // PostgreSQL's configuration files, by path
+	directories []string               // targets of include_dir
+}
+
+// prepareFiles converts the offer of a member into this host's files, and checks them. It writes nothing.
+func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
+	relocate := strings.NewReplacer(filepath.Dir(o.Config.Path)+"/", ConfigDirectory+"/").Replace
+	text := []byte(relocate(string(o.Config.Content)))
+	theirs := configs.Parse(ConfigFile, text)
+	if len(theirs.Faults) > 0 {
+		return fmt.Errorf("this host cannot use the configuration of %s; install the same release of pgproxy: %s", o.Member, theirs.Faults.Error())
+	}
+	theirs.Config.Name = o.Member
+	if err := j.checkSource(o, theirs.Config); err != nil {
+		return err
+	}
+	config, err := j.host.configuration(text, theirs.Config)
+	if err != nil {
+		return err
+	}
+	own := configs.Parse(ConfigFile, config)
+	if len(own.Faults) > 0 {
+		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
+	}
+	j.files = delivery{config: config, secrets: map[string][]byte{}}
+	for _, f := range o.Files {
+		if j.server != nil || !strings.HasPrefix(f.Key, "agent.") {
+			j.files.secrets[relocate(f.Path)] = f.Content
+		}
+	}
+	for _, l := range own.Config.Listeners() {
+		if err := checkListenable(l.Address); err != nil {
+			return fmt.Errorf("%s: %w", l.Key, err)
+		}
+	}
+	if j.server == nil {
+		return nil
+	}
+	return j.preparePostgres(ctx, o, own.Config.Agent.Replication)
+}
+
+// checkSource returns an error if the configuration of the responding member lacks something that this host needs.
+func (j *joining) checkSource(o *invite.Offer, theirs *configs.Config) error {
+	if j.server == nil {
+		return nil
+	}
+	if theirs.Agent == nil || o.Postgres == nil {
+		return fmt.Errorf("%s manages no server; join through a host that does", o.Member)
+	}
+	for _, address := range o.VIPs {
+		listed := slices.ContainsFunc(theirs.VIP, func(v vip.Config) bool { return v.Address == address })
+		if !listed && j.host.deviceFor(vip.Config{Address: address}) != "" {
+			return fmt.Errorf("%s does not have the virtual IP %s in its configuration; join through a host that does", o.Member, address)
+		}
+	}
+	return nil
+}
+
+// checkListenable returns an error if another program listens on address.
+func checkListenable(address string) error {
+	l, err := net.Listen("tcp", strings.TrimPrefix(address, "*"))
+	if errors.Is(err, syscall.EADDRINUSE) {
+		return fmt.Errorf("another program already listens on %s", address)
+	}
+	if err != nil { // For example, the address is a virtual IP.
+		return nil
+	}
+	return l.Close()
+}
+
+// preparePostgres converts the primary's configuration. It logs in as the replication role to read the files in
+// the primary's data directory, which also proves that the standby will be able to log in.
+func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.ReplicationConfig) error {
+	l := login{user: r.User, database: "postgres", options: r.Options}
+	if content, sent := j.files.secrets[r.PasswordFile]; sent {
+		var err error
+		if l.password, err = secretfile.Parse(bytes.NewReader(content), r.PasswordFile); err != nil {
+			return err
+		}
+	}
+	conn, err := l.connect(ctx, o.PrimaryAddress)
+	if err != nil {
+		return fmt.Errorf("log in to the primary: %w", err)
+	}
+	defer conn.Close(ctx)
+	auto, err := readServerFile(ctx, conn, autoConf)
+	if err != nil {
+		return err
+	}
+	t := translation{primary: o.Postgres, server: j.server, own: j.progress.Settings, address: j.host.address}
+	j.files.postgres = t.convert(auto)
+	for _, dir := range o.Postgres.Directories {
+		j.files.directories = append(j.files.directories, t.localPath(dir))
+	}
+	for name, path := range t.neededFiles() {
+		content, err := os.ReadFile(path)
+		inData := isWithin(path, j.server.DataDirectory)
+		if err != nil && inData { // A base backup would bring the primary's file too.
+			content, err = readServerFile(ctx, conn, strings.TrimPrefix(path, j.server.DataDirectory+"/"))
+		}
+		if err != nil {
+			return fmt.Errorf("the primary's setting %s needs the file %s on this host; install it, and repeat the command", name, path)
+		}
+		if inData {
+			j.files.postgres[path] = invite.File{Mode: 0o600, Content: content}
+		}
+	}
+	return nil
+}
+
+// readServerFile returns a file in the data directory of a server.
+func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]byte, error) {
+	const binary = 1
+	r := conn.ExecParams(ctx, "SELECT pg_catalog.pg_read_binary_file($1)", [][]byte{[]byte(name)}, nil, nil, []int16{binary}).Read()
+	if r.Err != nil {
+		return nil, fmt.Errorf("read %s from the primary: %w; see pgproxy check --servers there", name, r.Err)
+	}
+	return r.Rows[0][0], nil
+}
+
+// writePostgres installs PostgreSQL's configuration. The files for the data directory go to the agent, which puts
+// them into the base backup.
+func (j *joining) writePostgres(context.Context) error {
+	s, saved := j.server, agent.SavedConfiguration(StateDirectory)
+	place := func(path string) (string, fs.FileMode) {
+		if isWithin(path, s.DataDirectory) {
+			return saved + strings.TrimPrefix(path, s.DataDirectory), 0o700
+		}
+		return path, 0o755
+	}
+	if err := errors.Join(makeOwnedDirectory(StateDirectory, j.owner, 0o700), os.RemoveAll(saved)); err != nil {
+		return err
+	}
+	for _, dir := range j.files.directories {
+		target, mode := place(dir)
+		if err := makeOwnedDirectory(target, j.owner, mode); err != nil {
+			return err
+		}
+		// A file that only this host has would override the primary's settings.
+		for _, path := range glob(target, "*.conf") {
+			if _, sent := j.files.postgres[path]; !sent && isWithin(path, filepath.Dir(s.ConfigFile)) {
+				if err := os.Rename(path, unusedName(path, beforeJoin)); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	for path, f := range j.files.postgres {
+		target, mode := place(path)
+		if err := replaceFile(target, f.Content, j.owner, f.Mode|0o400, mode); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// replaceFile writes a file and its directory. It keeps a copy of the first version that it replaces.
+func replaceFile(path string, content []byte, owner Owner, mode, directoryMode fs.FileMode) error {
+	path = resolved(path)
+	old, err := os.ReadFile(path)
+	switch {
+	case err == nil && bytes.Equal(old, content):
+		return nil
+	case err == nil && !exists(path+beforeJoin):
+		err = WriteFile(path+beforeJoin, old, owner, 0o600)
+	case errors.Is(err, fs.ErrNotExist):
+		err = makeOwnedDirectory(filepath.Dir(path), owner, directoryMode)
+	}
+	if err != nil {
+		return err
+	}
+	return WriteFile(path, content, owner, mode)
+}
+
+// writeConfig installs pgproxy.yaml and the files that it refers to. It keeps an existing file outside pgproxy's
+// directory, such as the system's list of certificate authorities.
+func (j *joining) writeConfig(ctx context.Context) (err error) {
+	if j.owner, err = ServiceOwner(ctx); err != nil {
+		return err
+	}
+	for path, content := range j.files.secrets {
+		if isWithin(path, ConfigDirectory) || !exists(path) {
+			if err := replaceFile(path, content, j.owner, 0o600, 0o755); err != nil {
+				return err
+			}
+		}
+	}
+	if err := WriteFile(ConfigFile, j.files.config, Owner{GID: j.owner.GID}, 0o644); err != nil {
+		return err
+	}
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if _, err := execute(j.owner.Command(ctx, program, "check", "-c", ConfigFile)); err != nil {
+		return err
+	}
+	j.progress.Prepared = true
+	return j.progress.save()
+}

@@ -1,0 +1,80 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/pgaddr"
+)
+
+// loginTimeout limits one attempt to log in to another server.
+const loginTimeout = 5 * time.Second
+
+// errNotAdmitted means that the HBA file of a server has no rule that admits this host.
+var errNotAdmitted = errors.New("its pg_hba.conf does not admit this host")
+
+// A login is one kind of connection that this host makes to the other servers.
+type login struct {
+	user, database string
+	replication    bool
+	password       string
+	options        string // further libpq options
+}
+
+// connect opens the connection to the server at address. Without a password, it gives up as soon as the server
+// asks for one.
+func (l login) connect(ctx context.Context, address string) (*pgconn.PgConn, error) {
+	at, err := pgaddr.Parse(address)
+	if err != nil {
+		return nil, err
+	}
+	cfg, err := libpq.ParseConfig(fmt.Sprintf("host=%s port=%s passfile=/dev/null application_name=pgproxy %s", quoteConninfo(at.Host), quoteConninfo(at.Port), l.options))
+	if err != nil {
+		return nil, err
+	}
+	cfg.User, cfg.Database, cfg.Password, cfg.ConnectTimeout = l.user, l.database, l.password, loginTimeout
+	if l.replication {
+		cfg.RuntimeParams["replication"] = "true"
+	}
+	if l.password == "" {
+		cfg.RequireAuth = "none"
+	}
+	return pgconn.ConnectConfig(ctx, cfg)
+}
+
+// probe checks that the server at address is reachable and has an HBA rule for the login. It needs no password,
+// because PostgreSQL chooses the rule before it asks for one.
+func (l login) probe(ctx context.Context, address string) error {
+	conn, err := l.connect(ctx, address)
+	if err == nil {
+		return conn.Close(ctx)
+	}
+	if strings.Contains(err.Error(), "require_auth check failed") {
+		return nil
+	}
+	pg, refused := errors.AsType[*pgconn.PgError](err)
+	switch {
+	case !refused || pg.Code != pgerrcode.InvalidAuthorizationSpecification:
+		return errors.New(strings.Join(strings.Fields(err.Error()), " "))
+	case pg.Routine != "ClientAuthentication" || strings.Contains(pg.Message, "certificate"):
+		// A rule exists, but it wants a client certificate, which this probe does not send.
+		return nil
+	}
+	return fmt.Errorf("%w (%s)", errNotAdmitted, pg.Message)
+}
+
+// hbaLine returns a line for pg_hba.conf that admits the login from the given network.
+func (l login) hbaLine(network string) string {
+	database := l.database
+	if l.replication {
+		database = "replication"
+	}
+	return fmt.Sprintf("host %s %s %s scram-sha-256", database, l.user, network)
+}

@@ -1,0 +1,229 @@
+package setup
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+const autoConf = "postgresql.auto.conf"
+
+// hostSettings describe a host and not the cluster, so a joining host keeps its own values.
+var hostSettings = []string{
+	"data_directory", "hba_file", "ident_file", "external_pid_file", "cluster_name", "port", "unix_socket_directories",
+	"stats_temp_directory", "ssl_cert_file", "ssl_key_file",
+}
+
+// tlsFiles maps the settings that name a file that the server needs if ssl is on to their defaults.
+var tlsFiles = map[string]string{
+	"ssl_cert_file": "server.crt", "ssl_key_file": "server.key", "ssl_ca_file": "", "ssl_crl_file": "", "ssl_dh_params_file": "",
+}
+
+var (
+	assignment  = regexp.MustCompile(`^\s*([A-Za-z0-9_.]+)\s*(?:=|\s)\s*(?:'((?:[^'\\]|''|\\.)*)'|([^\s'#]+))\s*(?:#.*)?$`)
+	escapedRune = regexp.MustCompile(`''|\\.`)
+)
+
+// ownSettings returns this host's values of hostSettings. It omits a certificate that does not exist.
+func ownSettings(ctx context.Context, s *Server) map[string]string {
+	own := map[string]string{}
+	for _, name := range hostSettings {
+		value, err := s.Setting(ctx, name)
+		if err != nil { // There is no data directory, or this version lacks the setting.
+			value = settingIn(s.ConfigFile, name)
+		}
+		if value != "" {
+			own[name] = value
+		}
+	}
+	for _, name := range []string{"ssl_cert_file", "ssl_key_file"} {
+		if own[name] == "" || !exists(absoluteFrom(s.DataDirectory, own[name])) {
+			delete(own, "ssl_cert_file")
+			delete(own, "ssl_key_file")
+		}
+	}
+	own["port"] = strconv.Itoa(s.Port)
+	if own["unix_socket_directories"] == "" {
+		own["unix_socket_directories"] = s.SocketDirectory
+	}
+	// A path in the data directory would be wrong as soon as an operator moves that directory.
+	for _, name := range []string{"data_directory", "hba_file", "ident_file"} {
+		if isWithin(own[name], s.DataDirectory) && isWithin(s.ConfigFile, s.DataDirectory) {
+			delete(own, name)
+		}
+	}
+	return own
+}
+
+// A translation converts the configuration files of the primary into those of this host.
+type translation struct {
+	primary *invite.Postgres
+	server  *Server
+	own     map[string]string // this host's values of hostSettings
+	address netip.Addr
+
+	written map[string]bool   // the keys of own that a converted file sets
+	values  map[string]string // the settings of the converted files
+}
+
+// convert returns this host's files, by path. auto is the primary's postgresql.auto.conf.
+func (t *translation) convert(auto []byte) map[string]invite.File {
+	t.written, t.values = map[string]bool{}, map[string]string{}
+	all := map[string]invite.File{}
+	for _, f := range t.primary.Files {
+		all[t.localPath(f.Path)] = f
+	}
+	if t.server.StartFile == "" { // Only Debian's tools read these files.
+		delete(all, t.localPath(filepath.Join(filepath.Dir(t.primary.ConfigFile), "environment")))
+		delete(all, t.localPath(filepath.Join(filepath.Dir(t.primary.ConfigFile), "pg_ctl.conf")))
+	}
+	t.convertFile(all, t.server.ConfigFile, map[string]bool{})
+	main := all[t.server.ConfigFile]
+	for _, name := range slices.Sorted(maps.Keys(t.own)) {
+		if !t.written[name] {
+			main.Content = append(main.Content, t.convertLine(name+" = ''", "")+"\n"...)
+		}
+	}
+	all[t.server.ConfigFile] = main
+	path := filepath.Join(t.server.DataDirectory, autoConf)
+	all[path] = invite.File{Path: filepath.Join(t.primary.DataDirectory, autoConf), Mode: 0o600, Content: auto}
+	t.convertFile(all, path, map[string]bool{})
+	return all
+}
+
+// convertFile converts a settings file and the files that it includes, in the order in which the server reads them.
+func (t *translation) convertFile(all map[string]invite.File, path string, seen map[string]bool) {
+	f, sent := all[path]
+	if !sent || seen[path] {
+		return
+	}
+	seen[path] = true
+	var text strings.Builder
+	for line := range strings.Lines(string(f.Content)) {
+		line = t.convertLine(strings.TrimRight(line, "\r\n"), f.Path)
+		text.WriteString(line + "\n")
+		name, value := parseAssignment(line)
+		switch target := absoluteFrom(filepath.Dir(path), value); name {
+		case "include", "include_if_exists":
+			t.convertFile(all, target, seen)
+		case "include_dir":
+			for _, other := range slices.Sorted(maps.Keys(all)) {
+				if filepath.Dir(other) == target && strings.HasSuffix(other, ".conf") {
+					t.convertFile(all, other, seen)
+				}
+			}
+		}
+	}
+	f.Content = []byte(text.String())
+	all[path] = f
+}
+
+// parseAssignment returns the lower-case name and the value in a line of a settings file, or two empty strings.
+func parseAssignment(line string) (name, value string) {
+	m := assignment.FindStringSubmatch(line)
+	if m == nil {
+		return "", ""
+	}
+	return strings.ToLower(m[1]), m[3] + escapedRune.ReplaceAllStringFunc(m[2], func(s string) string { return s[1:] })
+}
+
+// convertLine converts one line of the primary's file at path. It keeps a line whose value is right for this host.
+func (t *translation) convertLine(line, path string) string {
+	name, theirs := parseAssignment(line)
+	if name == "" {
+		return line
+	}
+	value, isOwn := t.own[name]
+	switch {
+	case isOwn:
+		t.written[name] = true
+	case strings.HasPrefix(name, "include"):
+		value = t.localInclude(path, theirs)
+	case name == "listen_addresses":
+		value = t.listenAddresses(theirs)
+	case slices.Contains(hostSettings, name) && !strings.HasPrefix(name, "ssl_"):
+		return "#" + line
+	default:
+		value = t.localValue(theirs)
+	}
+	if t.values[name] = value; value == theirs {
+		return line
+	}
+	return fmt.Sprintf("%s = '%s'", name, strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value))
+}
+
+// listenAddresses keeps a list that includes all interfaces. Any other list names addresses of the primary's host.
+func (t *translation) listenAddresses(theirs string) string {
+	for host := range strings.SplitSeq(theirs, ",") {
+		if host = strings.TrimSpace(host); host == "*" || host == "0.0.0.0" && t.address.Is4() || host == "::" && t.address.Is6() {
+			return theirs
+		}
+	}
+	return "localhost," + t.address.String()
+}
+
+// localPath returns where this host keeps a configuration file or directory of the primary.
+func (t *translation) localPath(path string) string {
+	theirs, ours := filepath.Dir(t.primary.ConfigFile), filepath.Dir(t.server.ConfigFile)
+	ownFile := func(name, standard string) string {
+		if t.own[name] == "" {
+			return filepath.Join(ours, standard)
+		}
+		return absoluteFrom(t.server.DataDirectory, t.own[name])
+	}
+	switch {
+	case path == t.primary.ConfigFile:
+		return t.server.ConfigFile
+	case path == t.primary.HBAFile:
+		return ownFile("hba_file", "pg_hba.conf")
+	case path == t.primary.IdentFile:
+		return ownFile("ident_file", "pg_ident.conf")
+	case isWithin(path, theirs):
+		return ours + strings.TrimPrefix(path, theirs)
+	case isWithin(path, t.primary.DataDirectory):
+		return t.server.DataDirectory + strings.TrimPrefix(path, t.primary.DataDirectory)
+	}
+	return path
+}
+
+// localInclude converts the target of an include directive in the primary's file at path.
+func (t *translation) localInclude(path, target string) string {
+	local := t.localPath(absoluteFrom(filepath.Dir(path), target))
+	if absoluteFrom(filepath.Dir(t.localPath(path)), target) == local {
+		return target
+	}
+	return local
+}
+
+// localValue replaces the primary's directories in a value, such as archive_command, with those of this host.
+func (t *translation) localValue(value string) string {
+	return strings.NewReplacer(
+		t.primary.DataDirectory+"/", t.server.DataDirectory+"/",
+		filepath.Dir(t.primary.ConfigFile)+"/", filepath.Dir(t.server.ConfigFile)+"/",
+	).Replace(value)
+}
+
+// neededFiles returns the paths of the TLS files that the converted configuration requires, by setting.
+func (t *translation) neededFiles() map[string]string {
+	needed := map[string]string{}
+	if !slices.Contains([]string{"on", "true", "yes", "1"}, strings.ToLower(t.values["ssl"])) {
+		return needed
+	}
+	for name, path := range tlsFiles {
+		if value, set := t.values[name]; set {
+			path = value
+		}
+		if path != "" {
+			needed[name] = absoluteFrom(t.server.DataDirectory, path)
+		}
+	}
+	return needed
+}

@@ -1,0 +1,183 @@
+package setup
+
+import (
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// wantError checks that err contains the text, or is nil if the text is empty.
+func wantError(t *testing.T, name string, err error, text string) {
+	t.Helper()
+	if (err == nil) != (text == "") || err != nil && !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: got the error %v, want %q", name, err, text)
+	}
+}
+
+const memberFile = `name: h1
+listen: {address: "10.77.0.11:9999", read_only: "*:9998"}
+backends:
+  - {name: h1, address: "10.77.0.11:5432", agent: h1}
+pool: {size: 7}
+failover: {synchronous: on, slot_keep: 2GB, stop_wait: 20s}
+agent: {data_directory: /theirs, start_command: a, stop_command: b, replication: {user: copier}}
+watchdog:
+  listen: "10.77.0.11:9001"
+  secret_file: /etc/pgproxy/secret
+  members: [{name: h1, address: "10.77.0.11:9001"}]
+vip:
+  - {address: 10.77.0.100/24, interface: eth0}
+`
+
+func TestJoinConfiguration(t *testing.T) {
+	theirs := configs.Parse(ConfigFile, []byte(memberFile)).Config
+	for _, name := range []string{"h2", "null", "007", "on"} {
+		for _, address := range []string{"10.77.0.12", "10.78.0.12", "fd00::12"} {
+			for _, witness := range []bool{false, true} {
+				ip := netip.MustParseAddr(address)
+				n := newcomer{name: name, address: ip, networks: []network{{netip.PrefixFrom(ip, 24), "ens3"}}}
+				if !witness {
+					n.backend, n.agent = Role{Name: name}.entry(n.withPortOf(":5432")), mapping{}.with("data_directory", "/ours")
+				}
+				text, err := n.configuration([]byte(memberFile), theirs)
+				f := configs.Parse(ConfigFile, text)
+				if err != nil || len(f.Faults) > 0 {
+					t.Fatalf("%v %v\n%s", err, f.Faults, text)
+				}
+				c, holds := f.Config, !witness && address == "10.77.0.12"
+				for what, right := range map[string]bool{
+					"shared sections": reflect.DeepEqual(c.Pool, theirs.Pool) && c.Failover == theirs.Failover && c.Listen.ReadOnly == "*:9998",
+					"own addresses":   !strings.Contains(string(text), "10.77.0.11") && c.Watchdog.Listen == n.withPortOf(":9001"),
+					"member":          c.Name == name && len(c.Watchdog.Members) == 1 && c.Witness() == witness && !c.Watchdog.Bootstrap,
+					"virtual IP":      holds == (len(c.VIP) == 1) && (!holds || c.VIP[0].Interface == "ens3"),
+					"agent":           witness || c.Agent.DataDirectory == "/ours" && c.Agent.StartCommand == "" && c.Agent.Replication.User == "copier",
+					"backend":         witness || len(c.Backends) == 1 && c.Backends[0].Weight == 0 && *c.Backends[0].FailoverPriority == 0 && !*c.Backends[0].Synchronous,
+				} {
+					if !right {
+						t.Errorf("wrong %s in:\n%s", what, text)
+					}
+				}
+			}
+		}
+	}
+}
+
+func TestRoleValidate(t *testing.T) {
+	wantError(t, "defaults", Role{Name: "h2", Weight: 1, FailoverPriority: 1, Synchronous: true}.Validate(), "")
+	wantError(t, "no name", Role{}.Validate(), "name")
+	wantError(t, "weight", Role{Name: "h2", Weight: -1}.Validate(), "weight")
+	wantError(t, "priority", Role{Name: "h2", FailoverPriority: -1}.Validate(), "failover_priority")
+}
+
+// TestTranslateBetweenLayouts converts the files of each layout into those of each layout.
+func TestTranslateBetweenLayouts(t *testing.T) {
+	type layout struct{ data, conf string }
+	layouts := []layout{{"/var/lib/postgresql/15/main", "/etc/postgresql/15/main"}, {"/var/lib/pgsql/15/data", "/var/lib/pgsql/15/data"}, {"/srv/pg", "/etc/pg"}}
+	for _, from := range layouts {
+		for _, to := range layouts {
+			primary := &invite.Postgres{DataDirectory: from.data, ConfigFile: from.conf + "/postgresql.conf", HBAFile: from.conf + "/pg_hba.conf", Files: []invite.File{
+				{Path: from.conf + "/postgresql.conf", Content: []byte("data_directory = '" + from.data + "'\nPort 5433 # theirs\ncluster_name = 'theirs'\nssl = on\n" +
+					"archive_command = 'cp %p " + from.data + "/it''s/%f'\ninclude_dir = '" + from.conf + "/conf.d'\nwork_mem = 7MB # tuned")},
+				{Path: from.conf + "/conf.d/a.conf", Content: []byte("ssl_cert_file = '/etc/ssl/h1.crt'\nssl_ca_file = 'root.crt'\n")},
+				{Path: from.conf + "/pg_hba.conf", Content: []byte("local all\n")},
+			}}
+			own := map[string]string{"port": "5432", "ssl_cert_file": "/etc/ssl/h2.crt", "ssl_key_file": "/etc/ssl/h2.key"}
+			if to.data != to.conf {
+				own["data_directory"], own["hba_file"] = to.data, to.conf+"/pg_hba.conf"
+			}
+			tr := translation{primary: primary, own: own, address: netip.MustParseAddr("10.77.0.12"), server: &Server{DataDirectory: to.data, ConfigFile: to.conf + "/postgresql.conf"}}
+			files := tr.convert([]byte("listen_addresses = '10.77.0.11'\n"))
+			got := map[string]string{}
+			for _, path := range []string{to.conf + "/postgresql.conf", to.conf + "/conf.d/a.conf", to.data + "/" + autoConf} {
+				for line := range strings.SplitSeq(string(files[path].Content), "\n") {
+					if name, value := parseAssignment(line); name != "" {
+						got[name] = value
+					}
+				}
+			}
+			want := map[string]string{
+				"ssl": "on", "work_mem": "7MB", "ssl_ca_file": "root.crt", "include_dir": to.conf + "/conf.d",
+				"archive_command": "cp %p " + to.data + "/it's/%f", "listen_addresses": "localhost,10.77.0.12",
+			}
+			maps.Copy(want, own)
+			if !maps.Equal(got, want) || string(files[to.conf+"/pg_hba.conf"].Content) != "local all\n" || len(files) != 4 {
+				t.Errorf("%v to %v: %d files with\n%v, want\n%v", from, to, len(files), got, want)
+			}
+			if needed := tr.neededFiles(); len(needed) != 3 || needed["ssl_ca_file"] != to.data+"/root.crt" {
+				t.Errorf("%v to %v needs %v", from, to, needed)
+			}
+		}
+	}
+}
+
+func TestUnusedCluster(t *testing.T) {
+	fresh := []string{"PG_VERSION", "global/pg_control", "base/1/1259", "base/4/1259_fsm", "base/5/pg_filenode.map", "base/pgsql_tmp/x"}
+	for extra, want := range map[string]string{
+		"base/5/13000.1": "", "base/5/16384": "a table", "base/1/20000_vm": "a table", "base/16400/1259": "4 databases",
+		"standby.signal": "standby", "backup_label": "backup", "pg_tblspc/16500": "tablespace",
+	} {
+		dir := t.TempDir()
+		for _, name := range append([]string{extra}, fresh...) {
+			path := filepath.Join(dir, name)
+			if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+				t.Fatal(err)
+			}
+			if err := os.WriteFile(path, nil, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		wantError(t, extra, checkUnusedFiles(dir), want)
+		wantError(t, "other files", checkUnusedFiles(filepath.Join(dir, "base")), "not a complete data directory")
+	}
+	for control, want := range map[string]string{
+		"Database cluster state:   shut down\nLatest checkpoint's NextOID:  13500\n":             "",
+		"Database cluster state:   shut down\nLatest checkpoint's NextOID:  16385\n":             "objects",
+		"Database cluster state:   in production\nLatest checkpoint's NextOID:  13500\n":         "cleanly",
+		"Database cluster state:   shut down in recovery\nLatest checkpoint's NextOID:  13500\n": "cleanly",
+	} {
+		wantError(t, control, checkUnusedControl(control), want)
+	}
+}
+
+func TestCheckPlace(t *testing.T) {
+	for _, c := range []struct {
+		name, address string
+		major         int
+		want          string
+	}{
+		{"h3", "10.77.0.13", 15, ""},
+		{"h3", "10.77.0.13", 0, ""},
+		{"h2", "10.77.0.12", 15, ""},
+		{"h2", "10.77.0.19", 15, ""},
+		{"h2", "10.77.0.12", 0, "cannot take over"},
+		{"h1", "10.77.0.19", 15, "still has the primary"},
+		{"h3", "10.77.0.12", 15, "--name h2"},
+		{"h3", "10.77.0.100", 15, "--address"},
+		{"h3", "10.77.0.13", 16, "install version 15"},
+		{"far", "10.77.0.13", 15, "already has a server"},
+		{"h3", "10.77.0.50", 15, "address of the server far"},
+	} {
+		p := &invite.Preview{
+			Primary: "h1", Major: 15, FailoverMode: "managed", VIPs: []string{"10.77.0.100/24"}, Needs: invite.Needs{ReplicationUser: "repl"},
+			Members: []invite.Member{{Name: "h1", Address: "10.77.0.11:9000"}, {Name: "h2", Address: "10.77.0.12:9000"}},
+			Backends: []invite.Backend{
+				{Name: "h1", Address: "10.77.0.11:5432", Agent: "h1"}, {Name: "h2", Address: "10.77.0.12:5432", Agent: "h2"}, {Name: "far", Address: "10.77.0.50:5432"},
+			},
+		}
+		wantError(t, c.name+" at "+c.address, checkPlace(p, c.name, netip.MustParseAddr(c.address), c.major), c.want)
+	}
+}
+
+func TestCheckResources(t *testing.T) {
+	wantError(t, "small", checkSpace(map[string]uint64{t.TempDir(): 1}), "")
+	wantError(t, "huge", checkSpace(map[string]uint64{t.TempDir(): 1 << 60}), "are free")
+	wantError(t, "built-in locales", checkLocales(t.Context(), "C", "POSIX", ""), "")
+	wantError(t, "unknown locale", checkLocales(t.Context(), "C", "xx_YY.UTF-8"), "xx_YY")
+}

@@ -1,0 +1,183 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/proxy"
+)
+
+const (
+	// afterLeave is the suffix of the files and directories that leave has put out of use.
+	afterLeave = ".left"
+	// leavingFile is the name of the configuration file from the removal of the member until the end of leave.
+	leavingFile = ConfigFile + ".leaving"
+)
+
+// Leave implements pgproxy leave.
+type Leave struct {
+	Dialog
+	Local bool // change only this host, because the cluster has already removed it or never admitted it
+}
+
+// leaving is the state of one run of pgproxy leave.
+type leaving struct {
+	*Leave
+	cfg    *configs.Config
+	server *Server // nil if the host has none
+	owner  Owner
+}
+
+// ownBackend returns the entry of this host's server in backends, or a zero value.
+func ownBackend(cfg *configs.Config) proxy.BackendConfig {
+	if i := slices.IndexFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent == cfg.Name }); i >= 0 && cfg.Agent != nil {
+		return cfg.Backends[i]
+	}
+	return proxy.BackendConfig{}
+}
+
+// Run removes this host from its cluster, or continues an interrupted attempt.
+func (c *Leave) Run(ctx context.Context) error {
+	unlock, err := Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	path := ConfigFile
+	switch {
+	case exists(leavingFile):
+		path = leavingFile
+	case exists(ConfigFile):
+	case exists(ConfigFile + afterLeave):
+		c.Printf("This host has already left its cluster.\n")
+		return nil
+	default:
+		return fmt.Errorf("this host belongs to no cluster: %s does not exist", ConfigFile)
+	}
+	l := &leaving{Leave: c}
+	if err := l.inspectHost(ctx, path); err != nil {
+		return err
+	}
+	plan := Plan{Heading: l.cfg.Name + " will stop using its cluster. The other hosts are not changed."}
+	if path == ConfigFile && !c.Local {
+		if plan, err = l.clusterPlan(ctx); err != nil {
+			return err
+		}
+	}
+	plan.Add(l.hostSteps()...)
+	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
+		return err
+	}
+	c.Printf("\n%s has left the cluster. To join again, run pgproxy token on a member, and the command that it prints on this host.\n", l.cfg.Name)
+	return nil
+}
+
+func (l *leaving) inspectHost(ctx context.Context, path string) (err error) {
+	if l.cfg, err = readOwnConfig(path); err != nil {
+		return err
+	}
+	if l.owner, err = ServiceOwner(ctx); err != nil {
+		return err
+	}
+	a := l.cfg.Agent
+	switch {
+	case a == nil:
+		return nil
+	case a.Storage != nil || l.cfg.Failover.Mode != "managed":
+		return errors.New(`pgproxy leave does not handle a DRBD disk, or a server that another tool manages; see "Remove a host" in administration.md`)
+	}
+	l.server, err = FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory})
+	return err
+}
+
+// stopServer returns the step after which the local server does not run and cannot start as a primary.
+func (l *leaving) stopServer() Step {
+	s := l.server
+	return Step{Title: "Stop PostgreSQL on this host", Do: func(ctx context.Context) error {
+		if exists(filepath.Join(s.DataDirectory, "PG_VERSION")) {
+			if err := WriteFile(filepath.Join(s.DataDirectory, "standby.signal"), nil, s.Owner, 0o600); err != nil {
+				return err
+			}
+		}
+		return s.Stop(ctx)
+	}}
+}
+
+// hostSteps returns the steps that follow the removal of the member.
+func (l *leaving) hostSteps() []Step {
+	steps := []Step{{Title: "Stop the service pgproxy, and keep it and PostgreSQL from starting at boot", Do: func(ctx context.Context) error {
+		if err := ignoreMissing(os.Rename(ConfigFile, leavingFile)); err != nil {
+			return err
+		}
+		if _, err := Systemctl(ctx, "disable", "--now", "pgproxy.service"); err != nil || l.server == nil {
+			return err
+		}
+		return l.server.DisableAtBoot().Do(ctx)
+	}}}
+	if l.server != nil {
+		steps = append(steps, l.retireData())
+	}
+	return append(steps, Step{
+		Title:   "Delete this host's copy of the cluster state and of the secrets",
+		Details: []string{"keep the configuration as " + ConfigFile + afterLeave},
+		Do:      l.forget,
+	})
+}
+
+// retireData returns the step that renames the data directory, which lets the host join again.
+func (l *leaving) retireData() Step {
+	data := resolved(l.server.DataDirectory)
+	step := Step{Title: "Rename the data directory; delete it yourself when you no longer need it", Do: func(ctx context.Context) error {
+		// The agent is gone now, so nothing can start the server again.
+		if err := l.stopServer().Do(ctx); err != nil || isMountPoint(data) {
+			return err
+		}
+		return setAside(data, afterLeave, l.owner)
+	}}
+	step.Details = []string{data + " becomes " + unusedName(data, afterLeave)}
+	if isMountPoint(data) {
+		step.Title, step.Details = "Keep the data directory, which is a mount point, and allow it to start only as a standby", nil
+	}
+	return step
+}
+
+// forget removes what would let the host act as a member. Renaming the configuration file completes the command.
+func (l *leaving) forget(context.Context) error {
+	c := l.cfg
+	var err error
+	// A data_dir in another place may hold other files, and the package's may hold a data directory by mistake.
+	if c.DataDir == StateDirectory && len(glob(c.DataDir, "*/PG_VERSION")) == 0 && (c.Agent == nil || !isWithin(resolved(c.Agent.DataDirectory), resolved(c.DataDir))) {
+		for _, path := range glob(c.DataDir, "*") {
+			err = errors.Join(err, os.RemoveAll(path))
+		}
+	} else {
+		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
+	}
+	secrets := []string{joinFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile}
+	if c.Agent != nil {
+		secrets = append(secrets, c.Agent.Replication.PasswordFile)
+	}
+	for _, path := range secrets {
+		if strings.HasPrefix(path, ConfigDirectory+"/") {
+			err = errors.Join(err, ignoreMissing(os.Remove(path)))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(leavingFile, ConfigFile+afterLeave), syncDirectory(ConfigDirectory))
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,194 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+const (
+	// handOverTimeout is how long leave waits for another standby to become the synchronous one.
+	handOverTimeout = 5 * time.Second
+	// slotTimeout is how long leave waits for the agents to drop the slots of this host's server.
+	slotTimeout = 30 * time.Second
+)
+
+// withCluster calls do with the local member and its current view of the cluster.
+func (l *leaving) withCluster(ctx context.Context, do func(*pcp.Client, departure) error) error {
+	local, err := pcp.NewClient(pcp.Target{Socket: l.cfg.PCP.UnixSocket})
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	if len(l.cfg.Clusters) > 0 {
+		local = local.Cluster("main")
+	}
+	d := departure{member: l.cfg.Name, backend: ownBackend(l.cfg).Name, failover: l.cfg.Failover}
+	if d.cluster, err = local.Watchdog(ctx); ignoreCutOff(err) == nil {
+		d.nodes, err = local.Nodes(ctx)
+	}
+	if ignoreCutOff(err) != nil {
+		return err
+	}
+	return do(local, d)
+}
+
+// clusterStep returns a step that acts on the cluster as it is when the step runs.
+func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client, departure) error) Step {
+	return Step{Title: title, Do: func(ctx context.Context) error {
+		return l.withCluster(ctx, func(local *pcp.Client, d departure) error {
+			if err := d.refusal(); err != nil {
+				return err
+			}
+			return do(ctx, local, d)
+		})
+	}}
+}
+
+// clusterPlan checks that the cluster can do without this host, and returns the steps up to its removal.
+func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
+	const advice = "If the cluster has already removed this host or has never admitted it, use pgproxy leave --local"
+	var d departure
+	if err := l.withCluster(ctx, func(_ *pcp.Client, now departure) error { d = now; return nil }); err != nil {
+		return Plan{}, fmt.Errorf("%w\nStart the service pgproxy first. %s", err, advice)
+	}
+	plan := Plan{Heading: d.member + " will leave the cluster."}
+	if d.self() != nil {
+		if err := d.refusal(); err != nil && !d.cluster.Quorum {
+			return plan, fmt.Errorf("%w\n%s", err, advice)
+		} else if err != nil {
+			return plan, err
+		}
+		plan.Add(l.handOverSteps(d)...)
+		if len(d.otherMembers()) == 2 {
+			plan.Heading += " Two members will remain, so the loss of either one will stop writes unless watchdog.two_hosts is set."
+		}
+	}
+	if l.server != nil {
+		plan.Add(Step{Title: "Wait until the other servers have dropped the replication slot " + agent.SlotName(d.backend), Do: func(ctx context.Context) error {
+			return l.awaitSlots(ctx, d)
+		}})
+	}
+	return plan, nil
+}
+
+// handOverSteps returns the steps that pass this host's duties to others, and remove its member.
+func (l *leaving) handOverSteps(d departure) (steps []Step) {
+	if d.server().Role == "primary" {
+		steps = append(steps, l.clusterStep("Switch over to "+d.successor(), switchAway))
+	}
+	if !d.self().Witness && len(l.cfg.VIP) > 0 {
+		steps = append(steps, l.clusterStep("Move the virtual IPs that this host holds to another member", moveAddresses))
+	}
+	if l.server != nil {
+		steps = append(steps, l.clusterStep("Detach the server "+d.backend, l.detach), l.stopServer())
+	}
+	return append(steps, l.clusterStep("Remove "+d.member+" from the cluster", l.remove))
+}
+
+func switchAway(ctx context.Context, local *pcp.Client, d departure) error {
+	if d.server().Role != "primary" {
+		return nil
+	}
+	_, err := local.Promote(ctx, d.successor(), 0, func(pcp.Event) error { return nil })
+	return err
+}
+
+// moveAddresses gives each virtual IP of this member to the first member that accepts it.
+func moveAddresses(ctx context.Context, local *pcp.Client, d departure) error {
+	if d.self() == nil {
+		return nil
+	}
+	for _, address := range d.self().VIP {
+		var refusals []error
+		if !slices.ContainsFunc(d.otherMembers(), func(m pcp.Member) bool {
+			_, err := local.MoveAddress(ctx, address, m.Name)
+			refusals = append(refusals, err)
+			return err == nil
+		}) {
+			return fmt.Errorf("no other member can hold %s:\n%w", address, errors.Join(refusals...))
+		}
+	}
+	return nil
+}
+
+// detach takes the server out of use, and gives the leader time to choose another synchronous standby.
+func (l *leaving) detach(ctx context.Context, local *pcp.Client, d departure) error {
+	if own := d.server(); own.Name != "" && own.Status != "detached" {
+		if _, err := local.Detach(ctx, d.backend, 0); err != nil {
+			return err
+		}
+	}
+	if d.failover.Rule() == nil {
+		return nil
+	}
+	// After the timeout, stopping the server makes the leader choose. Commits then wait for about a second.
+	_ = Await(ctx, handOverTimeout, func(ctx context.Context) error {
+		return l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+			if isSynchronous(d.server()) {
+				return errors.New("the server is still a synchronous standby")
+			}
+			return nil
+		})
+	})
+	return nil
+}
+
+// remove removes the local member. A member that removes itself may lose the response, so the result counts.
+func (l *leaving) remove(ctx context.Context, local *pcp.Client, d departure) error {
+	_, err := local.RemoveMember(ctx, d.member)
+	if err != nil && Await(ctx, handOverTimeout, func(ctx context.Context) error {
+		return l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+			if d.self() != nil {
+				return errors.New("still a member")
+			}
+			return nil
+		})
+	}) == nil {
+		return nil
+	}
+	return err
+}
+
+// awaitSlots waits until no running server has a slot for this host's server. It only warns about a remaining
+// slot, because the member is already removed, and a repetition could not do more.
+func (l *leaving) awaitSlots(ctx context.Context, d departure) error {
+	slot := agent.SlotName(d.backend)
+	monitor := login{user: l.cfg.Monitor.User, database: l.cfg.Monitor.Database}
+	monitor.password, _ = secretfile.Read(l.cfg.Monitor.PasswordFile) // The role may need none.
+	var remaining []string
+	bounded, cancel := context.WithTimeout(ctx, slotTimeout)
+	defer cancel()
+	for _, n := range d.otherServers() {
+		if n.Status == "up" && Await(bounded, slotTimeout, func(ctx context.Context) error { return monitor.lacksSlot(ctx, n.Address, slot) }) != nil {
+			remaining = append(remaining, n.Name)
+		}
+	}
+	if len(remaining) > 0 && ctx.Err() == nil {
+		l.Printf("Warning: the slot %s may still exist on %s, and retain WAL. Remove %s from backends in every pgproxy.yaml that lists it; pgproxy then drops the slot.\n",
+			slot, strings.Join(remaining, ", "), d.backend)
+	}
+	return ctx.Err()
+}
+
+// lacksSlot returns nil if the server at address has no replication slot with the given name.
+func (l login) lacksSlot(ctx context.Context, address, slot string) error {
+	conn, err := l.connect(ctx, address)
+	if err != nil {
+		return err
+	}
+	defer conn.Close(ctx)
+	results, err := conn.Exec(ctx, "SELECT FROM pg_catalog.pg_replication_slots WHERE slot_name = "+sqlquote.Literal(slot)).ReadAll()
+	if err == nil && len(results[0].Rows) > 0 {
+		err = errors.New("the slot exists")
+	}
+	return err
+}

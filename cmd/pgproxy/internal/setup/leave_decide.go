@@ -1,0 +1,130 @@
+package setup
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// A departure is the cluster as the member that wants to leave it sees it.
+type departure struct {
+	member   string
+	backend  string // name of this host's server; empty if it has none
+	cluster  pcp.Watchdog
+	nodes    []pcp.Node
+	failover failover.Config
+}
+
+func isConnected(m pcp.Member) bool { return m.State == "leader" || m.State == "follower" }
+
+func isMember(m pcp.Member) bool { return m.State != "not a member" }
+
+func isSynchronous(n pcp.Node) bool { return n.SyncState == "sync" || n.SyncState == "quorum" }
+
+func isStreaming(n pcp.Node) bool { return n.Status == "up" && n.ReplicationState == "streaming" }
+
+func priorityOf(n pcp.Node) int {
+	if n.FailoverPriority == nil {
+		return 1
+	}
+	return *n.FailoverPriority
+}
+
+func mayBeSynchronous(n pcp.Node) bool {
+	return priorityOf(n) > 0 && (n.Synchronous == nil || *n.Synchronous)
+}
+
+// self returns the entry of this member, or nil if it has been removed from the cluster.
+func (d departure) self() *pcp.Member {
+	i := slices.IndexFunc(d.cluster.Members, func(m pcp.Member) bool { return m.Name == d.member && isMember(m) })
+	if i < 0 {
+		return nil
+	}
+	return &d.cluster.Members[i]
+}
+
+// server returns the entry of this host's server, or a zero Node if the cluster has none.
+func (d departure) server() pcp.Node {
+	if i := slices.IndexFunc(d.nodes, func(n pcp.Node) bool { return n.Name == d.backend }); i >= 0 {
+		return d.nodes[i]
+	}
+	return pcp.Node{}
+}
+
+func (d departure) otherMembers() []pcp.Member {
+	return slices.DeleteFunc(slices.Clone(d.cluster.Members), func(m pcp.Member) bool { return m.Name == d.member || !isMember(m) })
+}
+
+func (d departure) otherServers() []pcp.Node {
+	return slices.DeleteFunc(slices.Clone(d.nodes), func(n pcp.Node) bool { return n.Name == d.backend })
+}
+
+// refusal returns the reason why the cluster cannot do without this host now, or nil.
+func (d departure) refusal() error {
+	others := d.otherMembers()
+	var lost []string
+	for _, m := range others {
+		if !isConnected(m) {
+			lost = append(lost, m.Name)
+		}
+	}
+	switch {
+	case !slices.ContainsFunc(others, func(m pcp.Member) bool { return !m.Witness }), d.backend != "" && len(d.otherServers()) == 0:
+		return errors.New("this is the last host of the cluster; to stop using pgproxy, follow uninstall.md in the manual")
+	case !d.cluster.Quorum:
+		return errors.New("this member is not connected to a majority of the members; see pgproxy status")
+	case 2*len(lost) >= len(others):
+		return fmt.Errorf("the remaining members would have no majority without %s; start the missing members, or remove them with pgproxy watchdog remove", strings.Join(lost, " and "))
+	case d.cluster.Operation != nil:
+		return fmt.Errorf("a %s is in progress; repeat the command when it has ended", d.cluster.Operation.Kind)
+	case d.server().Name == "":
+		return nil
+	case !slices.ContainsFunc(d.nodes, func(n pcp.Node) bool { return n.Role == "primary" && n.Status == "up" }):
+		return errors.New("the cluster has no running primary, and this host's server may have the latest commits; see pgproxy status")
+	case d.server().Role == "primary" && d.successor() == "":
+		return errors.New("this host has the primary, and no streaming standby with a failover_priority above 0 can replace it; see pgproxy nodes")
+	}
+	return d.synchronousRefusal()
+}
+
+// successor returns the standby that should replace the primary, or "" if there is none. It prefers the highest
+// failover_priority, and then a synchronous standby.
+func (d departure) successor() string {
+	fit := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) || priorityOf(n) == 0 })
+	if len(fit) == 0 {
+		return ""
+	}
+	rank := map[bool]int{true: 1}
+	return slices.MaxFunc(fit, func(a, b pcp.Node) int {
+		return cmp.Or(cmp.Compare(priorityOf(a), priorityOf(b)), cmp.Compare(rank[isSynchronous(a)], rank[isSynchronous(b)]))
+	}).Name
+}
+
+// synchronousRefusal returns an error if commits would wait forever without this host's server.
+func (d departure) synchronousRefusal() error {
+	standbys := slices.DeleteFunc(d.otherServers(), func(n pcp.Node) bool { return !isStreaming(n) })
+	own := d.server()
+	if own.Role == "primary" {
+		successor := d.successor()
+		own = standbys[slices.IndexFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })]
+		standbys = slices.DeleteFunc(standbys, func(n pcp.Node) bool { return n.Name == successor })
+	}
+	rule := d.failover.Rule()
+	if rule == nil {
+		// The operator manages synchronous_standby_names. Another listed standby must be able to step in.
+		if isSynchronous(own) && !slices.ContainsFunc(standbys, func(n pcp.Node) bool { return n.SyncState == "potential" || n.SyncState == "quorum" }) {
+			return errors.New("commits would wait forever, because no other standby in synchronous_standby_names could confirm them; change that setting first")
+		}
+		return nil
+	}
+	remaining := len(slices.DeleteFunc(standbys, func(n pcp.Node) bool { return !mayBeSynchronous(n) }))
+	if rule.Strict && remaining < rule.Standbys {
+		return fmt.Errorf("commits would wait forever: failover.synchronous is strict and needs %d synchronous standbys, but %d would remain; join another host first, or change the setting", rule.Standbys, remaining)
+	}
+	return nil
+}

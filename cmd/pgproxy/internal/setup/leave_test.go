@@ -1,0 +1,83 @@
+package setup
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/pcp"
+)
+
+// departureOf describes a cluster that its first host wants to leave. Each word is a host, and is also its name.
+func departureOf(hosts string, synchronous failover.Synchronous) departure {
+	d := departure{failover: failover.Default(), cluster: pcp.Watchdog{Quorum: true}}
+	d.failover.Synchronous = synchronous
+	for i, host := range strings.Fields(hosts) {
+		is := func(word string) bool { return strings.Contains(host, word) }
+		m := pcp.Member{Name: host, State: "follower", Witness: is("witness")}
+		n := pcp.Node{Name: host, Status: "up", Role: "standby", ReplicationState: "streaming", SyncState: "async"}
+		switch {
+		case is("primary"):
+			n.Role, n.ReplicationState, n.SyncState = "primary", "", ""
+		case is("lost"):
+			m.State, n.Status = "lost", "down"
+		case is("never"):
+			n.FailoverPriority = new(0)
+		case is("preferred"):
+			n.FailoverPriority = new(5)
+		case is("async"):
+			n.Synchronous = new(false)
+		case is("sync"), is("potential"):
+			n.SyncState = host
+		}
+		d.cluster.Members = append(d.cluster.Members, m)
+		if !m.Witness {
+			d.nodes = append(d.nodes, n)
+		}
+		if i == 0 {
+			if d.member = host; !m.Witness {
+				d.backend = host
+			}
+		}
+	}
+	return d
+}
+
+func TestLeaveRefusals(t *testing.T) {
+	const off, on, strict = failover.SynchronousOff, failover.SynchronousOn, failover.SynchronousStrict
+	for _, c := range []struct {
+		hosts       string
+		synchronous failover.Synchronous
+		want        string
+	}{
+		{"primary", off, "last host"},
+		{"primary witness", off, "last host"},
+		{"witness primary", strict, ""},
+		{"primary a", off, ""},
+		{"a primary lost", off, "no majority"},
+		{"a primary b lost", off, ""},
+		{"a primary b lost1 lost2", off, "no majority"},
+		{"a b c", off, "no running primary"},
+		{"primary never witness", off, "can replace it"},
+		{"sync primary witness", on, ""},
+		{"sync primary witness", strict, "wait forever"},
+		{"sync primary never", strict, "wait forever"},
+		{"sync primary async", strict, "wait forever"},
+		{"sync primary a", strict, ""},
+		{"primary sync witness", strict, "wait forever"},
+		{"primary sync a", strict, ""},
+		{"sync primary a", off, "synchronous_standby_names"},
+		{"primary sync a", off, "synchronous_standby_names"},
+		{"sync primary potential", off, ""},
+	} {
+		wantError(t, c.hosts+", "+string(c.synchronous), departureOf(c.hosts, c.synchronous).refusal(), c.want)
+	}
+}
+
+func TestLeaveSuccessor(t *testing.T) {
+	for hosts, want := range map[string]string{"primary never lost a b": "a", "primary a sync": "sync", "primary sync preferred": "preferred"} {
+		if got := departureOf(hosts, failover.SynchronousOn).successor(); got != want {
+			t.Errorf("%s: the successor is %q, want %q", hosts, got, want)
+		}
+	}
+}

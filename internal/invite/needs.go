@@ -1,0 +1,15 @@
+package invite
+
+// Needs describes what a host must provide to join, so that it can check that before it claims a token.
+type Needs struct {
+	// The servers' HBA rules must admit these logins from the host.
+	MonitorUser     string `json:"monitor_user"`
+	MonitorDatabase string `json:"monitor_database"`
+	ReplicationUser string `json:"replication_user,omitempty"`
+
+	// The remaining fields describe the primary. They are empty for a witness.
+	Bytes       uint64            `json:"bytes,omitempty"`       // size of the data directory, without WAL
+	Tablespaces map[string]uint64 `json:"tablespaces,omitempty"` // sizes of the other tablespaces, by directory
+	Locales     []string          `json:"locales,omitempty"`     // locales of the C library that are in use
+	Libraries   []string          `json:"libraries,omitempty"`   // entries of shared_preload_libraries
+}
