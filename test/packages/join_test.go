@@ -96,7 +96,7 @@ func TestJoinAndLeave(t *testing.T) {
 	h2.run(asPostgres + "-c 'CREATE ROLE precious'")
 	h2.refuses(join, "the role precious")
 	h2.run("systemctl stop postgresql@15-main")
-	h2.refuses(join, "objects have been created")
+	h2.refuses(join, "the role precious")
 	h2.run("systemctl start postgresql@15-main; " + asPostgres + "-c 'DROP ROLE precious'")
 	h2.refuses(join+" --name h1", "already has this name")
 	h1.run("sed -i '1i host all all 10.77.0.12/32 reject' /etc/postgresql/15/main/pg_hba.conf; " + asPostgres + "-c 'SELECT pg_reload_conf()'")

@@ -27,10 +27,13 @@ const userObjectsQuery = `SELECT * FROM (
 	UNION ALL SELECT 'the extension ' || extname FROM pg_extension WHERE oid >= 16384
 	UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata) AS found LIMIT 1`
 
+// maxUnusedSize is the size in bytes above which the databases cannot be those of initdb, which take about 25 MB.
+const maxUnusedSize = 200 << 20
+
 var (
 	relationFile = regexp.MustCompile(`^\d+`)
-	nextOID      = regexp.MustCompile(`NextOID:\s+(\d+)`)
-	cleanStop    = regexp.MustCompile(`(?m)cluster state:\s+shut down$`)
+	// singleUserRow matches a value in the output of a server in single-user mode.
+	singleUserRow = regexp.MustCompile(`(?s)\?column\? = "(.*?)"\s+\(typeid`)
 )
 
 // isEmptyDirectory reports whether a directory is empty or missing.
@@ -49,12 +52,9 @@ func checkUnused(ctx context.Context, s *Server) error {
 	switch {
 	case err != nil:
 	case s.Running(ctx):
-		err = checkUnusedCatalogs(ctx, s)
+		err = checkUnusedCatalogs(func(database string) (string, error) { return s.SQL(ctx, database, userObjectsQuery) })
 	default:
-		var control string
-		if control, err = s.Program(ctx, "pg_controldata", "-D", s.DataDirectory); err == nil {
-			err = checkUnusedControl(control)
-		}
+		err = checkUnusedCopy(ctx, s)
 	}
 	return refuseData(s, err)
 }
@@ -82,6 +82,7 @@ func checkUnusedFiles(dir string) error {
 	if len(databases) != 3 {
 		return fmt.Errorf("it has %d databases, and a new cluster has 3", len(databases))
 	}
+	var size int64
 	for _, database := range databases {
 		entries, err := os.ReadDir(database)
 		if err != nil {
@@ -91,17 +92,23 @@ func checkUnusedFiles(dir string) error {
 			if n, _ := strconv.ParseUint(relationFile.FindString(e.Name()), 10, 64); n >= firstUserOID {
 				return fmt.Errorf("it has a table, in the file base/%s/%s", filepath.Base(database), e.Name())
 			}
+			if info, err := e.Info(); err == nil {
+				size += info.Size()
+			}
 		}
+	}
+	if size > maxUnusedSize {
+		return fmt.Errorf("its databases take %d MB", size>>20)
 	}
 	return nil
 }
 
-// checkUnusedCatalogs asks a running server for objects that have no file of their own.
-func checkUnusedCatalogs(ctx context.Context, s *Server) error {
+// checkUnusedCatalogs looks for objects that have no file of their own. query runs userObjectsQuery in a database.
+func checkUnusedCatalogs(query func(database string) (string, error)) error {
 	for _, database := range []string{"postgres", "template1"} {
-		found, err := s.SQL(ctx, database, userObjectsQuery)
+		found, err := query(database)
 		if err != nil {
-			return fmt.Errorf("its running server cannot be examined: %w", err)
+			return fmt.Errorf("it cannot be examined: %w", err)
 		}
 		if found != "" {
 			return errors.New("it has " + found)
@@ -110,17 +117,24 @@ func checkUnusedCatalogs(ctx context.Context, s *Server) error {
 	return nil
 }
 
-// checkUnusedControl decides from the output of pg_controldata whether a stopped cluster has ever had an object.
-func checkUnusedControl(control string) error {
-	const advice = "; start its server and repeat the command, so that it can be examined"
-	m := nextOID.FindStringSubmatch(control)
-	if m == nil || !cleanStop.MatchString(control) {
-		return errors.New("it was not shut down cleanly" + advice)
+// checkUnusedCopy examines a stopped cluster. It runs a server in single-user mode on a temporary copy, so that the
+// cluster itself stays as it is.
+func checkUnusedCopy(ctx context.Context, s *Server) error {
+	dir := resolved(s.DataDirectory) + ".pgproxy-inspect"
+	defer os.RemoveAll(dir)
+	const script = `rm -rf "$2" && cp -RL "$1" "$2" && cd "$2" && rm -f postmaster.pid postgresql.conf postgresql.auto.conf && touch postgresql.conf && chmod 700 .`
+	if _, err := execute(s.Owner.Command(ctx, "sh", "-c", script, "sh", resolved(s.DataDirectory), dir)); err != nil {
+		return fmt.Errorf("it cannot be examined: %w", err)
 	}
-	if n, err := strconv.ParseUint(m[1], 10, 64); err != nil || n > firstUserOID {
-		return errors.New("objects have been created in it" + advice)
-	}
-	return nil
+	return checkUnusedCatalogs(func(database string) (string, error) {
+		cmd := s.Owner.Command(ctx, filepath.Join(s.BinDirectory, "postgres"), "--single", "-F", "-D", dir, "-c", "exit_on_error=on", database)
+		cmd.Stdin = strings.NewReader(strings.ReplaceAll(userObjectsQuery, "\n", " ") + "\n")
+		out, err := execute(cmd)
+		if m := singleUserRow.FindStringSubmatch(out); m != nil {
+			return m[1], err
+		}
+		return "", err
+	})
 }
 
 // resolved returns path without symbolic links, or path itself if it does not exist.

@@ -136,14 +136,6 @@ func TestUnusedCluster(t *testing.T) {
 		wantError(t, extra, checkUnusedFiles(dir), want)
 		wantError(t, "other files", checkUnusedFiles(filepath.Join(dir, "base")), "not a complete data directory")
 	}
-	for control, want := range map[string]string{
-		"Database cluster state:   shut down\nLatest checkpoint's NextOID:  13500\n":             "",
-		"Database cluster state:   shut down\nLatest checkpoint's NextOID:  16385\n":             "objects",
-		"Database cluster state:   in production\nLatest checkpoint's NextOID:  13500\n":         "cleanly",
-		"Database cluster state:   shut down in recovery\nLatest checkpoint's NextOID:  13500\n": "cleanly",
-	} {
-		wantError(t, control, checkUnusedControl(control), want)
-	}
 }
 
 func TestCheckPlace(t *testing.T) {
