@@ -296,13 +296,14 @@ func (p *pass) configsAgree() bool {
 }
 
 // agreedAddresses returns the configured virtual IPs if all members that could hold one have the same list.
-// Otherwise it returns the virtual IPs in the State.
+// Otherwise it returns the virtual IPs in the State. Where the hosts describe themselves, a member that lists none
+// does not count, because it may be in another subnet.
 func (p *pass) agreedAddresses() []string {
 	var now, all []string
 	for _, a := range p.state.Addresses {
 		now = append(now, a.Address)
 	}
-	asked := false
+	asked, none := false, false
 	for _, v := range p.in.Voters {
 		r, ok := p.in.Reports[v]
 		if !p.in.present(v) || r.Witness {
@@ -310,6 +311,10 @@ func (p *pass) agreedAddresses() []string {
 		}
 		if !ok {
 			return now
+		}
+		if len(r.Links) == 0 && p.state.PublishesHosts() {
+			none = true
+			continue
 		}
 		var own []string
 		for _, l := range r.Links {
@@ -322,7 +327,7 @@ func (p *pass) agreedAddresses() []string {
 			asked, all = true, own
 		}
 	}
-	if !asked || slices.Equal(slices.Sorted(slices.Values(all)), slices.Sorted(slices.Values(now))) {
+	if !asked && !none || slices.Equal(slices.Sorted(slices.Values(all)), slices.Sorted(slices.Values(now))) {
 		return now
 	}
 	return all

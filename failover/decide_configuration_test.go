@@ -15,6 +15,9 @@ func TestConfigured(t *testing.T) {
 	changed := []cluster.Spec{{Name: "h1", Address: "h1:5432", Weight: 5}}
 	agreed := applyAll(t, cluster.State{}, []cluster.Command{{Kind: cluster.KindConfigure, Backends: old, Addresses: []string{vip}}})
 
+	published := agreed
+	published.Hosts = []cluster.Host{{Name: "m1"}}
+
 	file := func(config string, addresses ...string) cluster.Report {
 		r := cluster.Report{Config: config}
 		for _, a := range addresses {
@@ -36,6 +39,8 @@ func TestConfigured(t *testing.T) {
 		{"the leader has read it and not said so yet", agreed, map[string]cluster.Report{"m1": file("old", vip), "m2": file("old", vip), "m3": file("old", vip)}, 0, []string{vip}},
 		{"all have it", agreed, map[string]cluster.Report{"m1": file("new"), "m2": file("new"), "m3": file("new")}, 5, nil},
 		{"a witness leads and names no address", agreed, map[string]cluster.Report{"m1": witness("new"), "m2": file("new", vip), "m3": file("new", vip)}, 5, []string{vip}},
+		{"a host in another subnet does not block a change", published, map[string]cluster.Report{"m1": file("new", "10.0.0.8/24"), "m2": file("new"), "m3": file("new", "10.0.0.8/24")}, 5, []string{"10.0.0.8/24"}},
+		{"no self-described host has an address", published, map[string]cluster.Report{"m1": file("new"), "m2": file("new"), "m3": file("new")}, 5, nil},
 		{"one names another address", agreed, map[string]cluster.Report{"m1": file("new"), "m2": file("new", vip), "m3": file("new")}, 5, []string{vip}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
