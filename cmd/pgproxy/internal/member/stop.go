@@ -29,18 +29,22 @@ func (m *member) releaseAddresses(ctx context.Context) bool {
 	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (limit + cfg.Listen.Drain + afterMoveLimit).Microseconds()))
 	m.draining.Lock()
 	defer m.draining.Unlock()
-	if m.server != nil && !m.anotherMemberAvailable(ctx) {
+	stays := false
+	switch {
+	case m.server == nil || len(m.heldAddresses()) == 0:
+		// The listener closes at once, so that a load balancer or the client itself chooses another pgproxy.
+	case m.anotherMemberAvailable(ctx):
+		m.finishTransactions(ctx, proxy.Finish{Addrs: m.heldAddresses, Limit: limit, Hold: cfg.Hold.Drain})
+	default:
 		m.finishTransactions(ctx, proxy.Finish{Limit: cfg.Listen.Drain, Hold: cfg.Hold.Drain})
 		m.server.LeaveAll()
-		m.leaving.Store(true)
-		m.main.watchdog.Nudge()
-		return len(m.heldAddresses()) == 0
-	}
-	if m.server != nil && len(m.heldAddresses()) > 0 {
-		m.finishTransactions(ctx, proxy.Finish{Addrs: m.heldAddresses, Limit: limit, Hold: cfg.Hold.Drain})
+		stays = true
 	}
 	m.leaving.Store(true)
 	m.main.watchdog.Nudge()
+	if stays {
+		return false
+	}
 	moved := m.awaitMove(ctx, func() bool { return len(m.heldAddresses()) == 0 })
 	if !moved && m.server != nil {
 		m.server.ResumeAddrs()
