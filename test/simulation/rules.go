@@ -252,6 +252,9 @@ func (s *sim) assertDecision(m *member, commands []cluster.Command) {
 		if b := state.Backend(c.Backend); b.Rebuild {
 			s.fail("S6: %s is the candidate and is to be rebuilt", c.Backend)
 		}
+		if !state.Backend(c.Backend).Preference.Promotable() && c.Backend != o.Target && c.Backend != o.Old {
+			s.fail("S5: %s is the candidate and has failover_priority 0", c.Backend)
+		}
 		if o.Kind == cluster.Failover && best.receiver != nil {
 			s.fail("S5: %s is the candidate and still gets log from %s", best.name, best.receiver.from.name)
 		}

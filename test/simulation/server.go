@@ -116,6 +116,9 @@ func (s *sim) specs() []cluster.Spec {
 	for _, v := range s.servers {
 		if v != nil {
 			all = append(all, cluster.Spec{Name: v.name, Address: v.name, Weight: 1, Agent: v.name})
+			if s.shape.excludes && len(all) == len(s.servers) {
+				all[len(all)-1].Preference.Rank = -cluster.DefaultPriority
+			}
 			if s.disks != nil {
 				all[len(all)-1].Storage = diskConfig.Kind
 			}
