@@ -45,7 +45,7 @@ var atOnce = strings.Fields(`
 	vip[].address vip[].interface vip[].mode vip[].role vip[].fallback vip[].check vip[].up vip[].down
 	routes[].refuse routes[].read_only routes[].pool.mode routes[].pool.size routes[].pool.min routes[].pool.bounded
 	watchdog.bootstrap watchdog.members[].name watchdog.members[].witness watchdog.members[].address watchdog.members[].other_addresses
-	log.level log.connections`)
+	log.level log.connections log.slow`)
 
 // TestEveryKeyIsDecided checks that every key is classified as either applied by a reload or needing a
 // restart.

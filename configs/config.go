@@ -2,6 +2,7 @@ package configs
 
 import (
 	"os"
+	"time"
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
@@ -75,6 +76,8 @@ type LogConfig struct {
 	Format LogFormat `yaml:"format"`
 	// Connections enables a log line for each client login and disconnection.
 	Connections bool `yaml:"connections"`
+	// Slow is the duration from which a statement is logged. With 0, none is.
+	Slow time.Duration `yaml:"slow"`
 }
 
 // Default returns the default configuration. It has no backends and no clusters.

@@ -631,3 +631,6 @@ log:
   # authentication method and server process. The server log shows only pgproxy's address, not the
   # client's.
   connections: true
+  # pgproxy logs each statement that takes at least this long, including its wait in pgproxy. The
+  # line has no constants or parameter values. With 0, none is logged. Range: 0 to 24h.
+  slow: 0s

@@ -90,6 +90,7 @@ func (v validator) validate() {
 			v.fault(l.Key, "the port is already used by %s (%s)", other.Key, other.Address)
 		}
 	})
+	v.duration("log.slow", v.Log.Slow, 0, day)
 	oneOf(v, "log.level", v.Log.Level, LogDebug, LogInfo, LogWarn, LogError)
 	oneOf(v, "log.format", v.Log.Format, LogText, LogJSON)
 }

@@ -96,7 +96,10 @@ func (c *Classifier) Classify(cat *Catalog, settings LexSettings, sql []byte, sc
 	hash := maphash.Bytes(c.seed, scratch.key)
 	e := c.cache.get(hash, scratch.key)
 	if e == nil {
-		e = newEntry(hash, scratch.key, c.verdict(cat, scratch.key[:scratch.fingerprint]))
+		fingerprint := scratch.key[:scratch.fingerprint]
+		v := c.verdict(cat, fingerprint)
+		v.Summary = summarize(fingerprint)
+		e = newEntry(hash, scratch.key, v)
 		c.cache.put(e)
 	}
 	// Match balance.primary_patterns on every call instead of caching the result. A pattern may depend on

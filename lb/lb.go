@@ -25,6 +25,9 @@ type Verdict struct {
 	Evaluates bool
 	// Why is a human-readable reason why Read is false. It is "" if Read is true.
 	Why string
+	// Summary is the beginning of the query string without its comments and constants, for the pgproxy log. It
+	// is "" if the query string cannot be tokenized reliably.
+	Summary string
 	// Statements is the number of statements (0 for an empty query). If Unread is true, the statements were
 	// not counted and the value is 2.
 	Statements int

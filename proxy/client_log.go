@@ -19,7 +19,7 @@ const (
 	loginLogDelay = 100 * time.Millisecond
 )
 
-// loginLog logs client logins and disconnects in the background, so that a slow log never delays a client.
+// loginLog logs client logins, disconnects and slow statements in the background, so that a slow log never delays a client.
 // Lines keep their order and their original timestamps.
 type loginLog struct {
 	log   *slog.Logger
@@ -37,7 +37,11 @@ func newLoginLog(log *slog.Logger, on func() bool) *loginLog {
 }
 
 func (l *loginLog) add(at time.Time, message string, about []slog.Attr) {
-	line := slog.NewRecord(at, slog.LevelInfo, message, 0)
+	l.addAt(slog.LevelInfo, at, message, about)
+}
+
+func (l *loginLog) addAt(level slog.Level, at time.Time, message string, about []slog.Attr) {
+	line := slog.NewRecord(at, level, message, 0)
 	line.AddAttrs(about...)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -85,7 +89,7 @@ func (l *loginLog) write() {
 		}
 	}
 	if missed > 0 {
-		l.log.Warn("log output is too slow; some client login and disconnect lines were dropped", "lines", missed)
+		l.log.Warn("log output is too slow; some lines about clients were dropped", "lines", missed)
 	}
 }
 
@@ -119,9 +123,13 @@ func (l *loginLog) loggedOut(c *client) {
 }
 
 func (c *client) describe() []slog.Attr {
-	about := append(make([]slog.Attr, 0, 8),
-		slog.String("user", c.User), slog.String("database", c.Database), slog.String("client", c.Addr()), slog.String("method", c.Method.String()),
-		slog.Bool("tls", c.raw != c.conn || c.sock != nil && c.sock.tls != nil))
+	return c.identify(slog.String("method", c.Method.String()), slog.Bool("tls", c.raw != c.conn || c.sock != nil && c.sock.tls != nil))
+}
+
+// identify returns the attributes that say who the client is, with more after its address.
+func (c *client) identify(more ...slog.Attr) []slog.Attr {
+	about := append(make([]slog.Attr, 0, 8), slog.String("user", c.User), slog.String("database", c.Database), slog.String("client", c.Addr()))
+	about = append(about, more...)
 	if len(c.upstream.server.upstreams()) > 1 {
 		about = append(about, slog.String("cluster", c.upstream.name))
 	}

@@ -33,6 +33,8 @@ type Config struct {
 	ReadAddresses []ReadAddress
 	// LogConnections enables a log line for each client login and disconnect (log.connections).
 	LogConnections bool
+	// LogSlow is the duration from which a statement is logged (log.slow). With 0, none is.
+	LogSlow time.Duration
 	// OwnRoles lists the roles that pgproxy itself connects as. The built-in HBA rules reject clients that
 	// use these roles.
 	OwnRoles []string

@@ -58,6 +58,7 @@ type clientSession struct {
 		// draining primary. It is nil if none are waiting there.
 		pauseTimer *time.Timer
 		sampleWait sampleWait
+		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
 		// releasing it. It is zero if the session is not doing so.
 		lingerUntil        time.Time
@@ -226,5 +227,6 @@ func (s *clientSession) noteState() {
 	default:
 		s.state.store(stateIdle)
 	}
+	s.timeStatement(s.clock.answered)
 	s.clock.note(s.env.time(), was, s.state.Load(), s.mu.core.InTransaction())
 }

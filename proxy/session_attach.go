@@ -3,9 +3,11 @@ package proxy
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/proxy/internal/monotonic"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
@@ -152,7 +154,9 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 		err = errCanceled
 	}
 	s.mu.attaching = session.None
-	s.io.waitsSince.Store(0)
+	if since := s.io.waitsSince.Swap(0); since != 0 {
+		s.logPoolTimeout(err, time.Duration(monotonic.Now()-since))
+	}
 	switch {
 	case s.over(), s.mu.core.Closed():
 		return

@@ -70,6 +70,7 @@ func (s *clientSession) shutdownError() *pgError {
 func (s *clientSession) markOver() {
 	s.mu.stage = max(s.mu.stage, stageOver)
 	s.stopPauseTimer()
+	s.timeStatement(false) // the session may end during a slow statement
 	if s.mu.attaching != session.None {
 		s.mu.cancelAttach(context.Canceled)
 	}

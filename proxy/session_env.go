@@ -303,7 +303,10 @@ func (e *sessionEnv) SuspectPrimary() {
 }
 
 // Routed records the time at which a query or pipeline was sent to a server, for the duration metrics.
-func (e *sessionEnv) Routed(session.Slot) { e.batchSentAt = e.time() }
+func (e *sessionEnv) Routed(session.Slot) {
+	e.batchSentAt = e.time()
+	e.session.noteRouted()
+}
 
 // Answered updates the duration metrics and statistics when a server has completed a batch.
 func (e *sessionEnv) Answered(slot session.Slot) {

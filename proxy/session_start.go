@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgerrcode"
 
@@ -32,6 +33,7 @@ func (u *Upstream) startSession(ctx context.Context, c *client) error {
 	s := u.newSession(ctx, c)
 	first, err := s.firstServer(ctx)
 	if err != nil {
+		s.logPoolTimeout(err, time.Since(s.began))
 		return errors.Join(err, c.send(fatalResponse(err)))
 	}
 	// Without the catalog, no function that the session calls could be classified.

@@ -152,7 +152,7 @@ var pgpoolRules = []rule{
 	{NotNeeded, "log.connections is on by default", nil, []string{"log_connections=off", "log_disconnections=off"}},
 	{NotNeeded, "the pgproxy log identifies clients by IP address", nil, []string{"log_hostname=off"}},
 	{NotNeeded, `"pgproxy events" shows which user ran each administrative command`, nil, []string{"log_pcp_processes=off"}},
-	{Unsupported, `set log_statement in PostgreSQL instead; "pgproxy sessions" shows the running statements`, nil, []string{"log_statement=off"}},
+	{Unsupported, `set log_statement in PostgreSQL instead; log.slow logs slow statements, and "pgproxy sessions" shows the running ones`, nil, []string{"log_statement=off"}},
 	{Unsupported, "run SHOW pgproxy_route in a session to see where its last statement ran, and why", nil, []string{"log_per_node_statement=off", "notice_per_node_statement=off"}},
 	{Unsupported, "pgproxy does not log protocol messages; for more detail in its log, set log.level to debug", nil, []string{"log_client_messages=off", "log_backend_messages=none"}},
 	{NotNeeded, "systemd tracks the process without a PID file", nil, []string{"pid_file_name=/var/run/pgpool/pgpool.pid"}},

@@ -205,3 +205,24 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	}
 	return 0, true
 }
+
+// QueuedSummary returns lb.Verdict.Summary for the first statement that the queued messages run or, failing
+// that, prepare. It is meant to be called from Env.Routed.
+func (c *Core) QueuedSummary() (summary string) {
+	for i := range c.input.queued {
+		switch m := &c.input.queued[i]; {
+		case m.typ == pgwire.Bind && m.st != nil && m.st.verdict != nil:
+			return m.st.verdict.Summary
+		case m.verdict == nil:
+		case m.typ != pgwire.Parse:
+			return m.verdict.Summary
+		case summary == "":
+			summary = m.verdict.Summary
+		}
+	}
+	return summary
+}
+
+// Unsent reports whether client messages have been routed but not sent yet, for example because the core is
+// still preparing the server connection for them.
+func (c *Core) Unsent() bool { return len(c.input.queued) > 0 && c.input.batch.slot != None }

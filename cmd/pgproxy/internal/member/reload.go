@@ -181,7 +181,7 @@ func (f *activeConfig) proxy() proxy.Config {
 		Pool: f.Pool, Balance: f.Balance, Hold: f.Hold, Limits: f.Limits,
 		Routes: f.Routes, Unrouted: f.Unrouted, NoMain: !f.HasMain(), MaxClients: f.maxClients,
 		Member: f.Name, ReadAddresses: readAddresses(f.Config),
-		LogConnections: f.Log.Connections, OwnRoles: ownRoles(f.Config), FirstRelease: f.firstRelease,
+		LogConnections: f.Log.Connections, LogSlow: f.Log.Slow, OwnRoles: ownRoles(f.Config), FirstRelease: f.firstRelease,
 	}
 }
 
