@@ -151,8 +151,9 @@ func (l *ledger) marks(t *rapid.T, c Command, changed bool, next *State) {
 	}
 }
 
-// primaryChange checks that only the last primary becomes the primary on the recorded timeline. Any other new
-// primary must be on a newer timeline, and during an operation it must be the candidate (S2, S6).
+// primaryChange checks that only the last primary, or the other host of its DRBD disk, becomes the primary on the
+// recorded timeline. Any other new primary must be on a newer timeline. During an operation it must be the
+// candidate (S2, S6).
 func primaryChange(t *rapid.T, s *State, c Command, next *State) {
 	last := s.LastPrimary()
 	if next.Primary == "" || next.Primary == s.Primary {
@@ -161,11 +162,12 @@ func primaryChange(t *rapid.T, s *State, c Command, next *State) {
 	if c.Kind != KindAdoptPrimary {
 		t.Fatalf("%v made %s the primary", c, next.Primary)
 	}
-	if last != "" && next.Primary != last && next.Timeline <= s.Timeline {
+	sameData := next.Primary == last || s.Shares(last, next.Primary)
+	if last != "" && !sameData && next.Timeline <= s.Timeline {
 		t.Fatalf("%v: %s is the primary on timeline %d after %s on %d", c, next.Primary, next.Timeline, last, s.Timeline)
 	}
 	o := s.Operation
-	if o != nil && (o.Phase != PhasePromote || next.Primary != o.Candidate || next.Timeline <= s.Timeline && next.Primary != o.Old) &&
+	if o != nil && (o.Phase != PhasePromote || next.Primary != o.Candidate || next.Timeline <= s.Timeline && !sameData) &&
 		(o.Phase != PhaseRestart || next.Primary != o.Old || next.Timeline != s.Timeline) {
 		t.Fatalf("%v: %s is the primary in %+v", c, next.Primary, *o)
 	}
