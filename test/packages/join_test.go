@@ -90,6 +90,7 @@ func TestJoinAndLeave(t *testing.T) {
 	h1.run("echo \"work_mem = 7MB\" >/etc/postgresql/15/main/conf.d/ours.conf; pgproxy init --yes --vip 10.77.0.100/24")
 	h1.run(asPostgres + `-c "ALTER SYSTEM SET listen_addresses = 'localhost, 10.77.0.11'" -c "ALTER SYSTEM SET temp_buffers = '9MB'"`)
 	h1.refuses("pgproxy leave --yes", "last host")
+	h1.refuses("pgproxy leave --yes --local", "active member")
 
 	phase("refusals")
 	join := h1.invitation()

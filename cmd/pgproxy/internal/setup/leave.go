@@ -66,10 +66,15 @@ func (c *Leave) Run(ctx context.Context) error {
 		return err
 	}
 	plan := Plan{Heading: l.cfg.Name + " will stop using its cluster. The other hosts are not changed."}
-	if path == ConfigFile && !c.Local {
-		if plan, err = l.clusterPlan(ctx); err != nil {
-			return err
-		}
+	switch {
+	case path == leavingFile:
+	case c.Local:
+		err = l.checkAbandoned(ctx)
+	default:
+		plan, err = l.clusterPlan(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	plan.Add(l.hostSteps()...)
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
@@ -91,7 +96,7 @@ func (l *leaving) inspectHost(ctx context.Context, path string) (err error) {
 	case a == nil:
 		return nil
 	case a.Storage != nil || l.cfg.Failover.Mode != "managed":
-		return errors.New(`pgproxy leave does not handle a DRBD disk, or a server that another tool manages; see "Remove a host" in administration.md`)
+		return errors.New(`pgproxy leave does not handle a DRBD disk, or a server that another tool manages; see "Remove a dead host" in administration.md`)
 	}
 	l.server, err = FindServer(ctx, ServerFlags{DataDirectory: a.DataDirectory, ConfigFile: a.ConfigFile, BinDirectory: a.BinDirectory})
 	return err

@@ -53,6 +53,19 @@ func (l *leaving) clusterStep(title string, do func(context.Context, *pcp.Client
 	}}
 }
 
+// checkAbandoned returns an error if the local member still works in a cluster, which may depend on it.
+func (l *leaving) checkAbandoned(ctx context.Context) error {
+	active := false
+	_ = l.withCluster(ctx, func(_ *pcp.Client, d departure) error { // A member that does not respond is not active.
+		active = d.cluster.Quorum && d.self() != nil
+		return nil
+	})
+	if active {
+		return errors.New("this host is an active member of its cluster; run pgproxy leave without --local")
+	}
+	return nil
+}
+
 // clusterPlan checks that the cluster can do without this host, and returns the steps up to its removal.
 func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	const advice = "If the cluster has already removed this host or has never admitted it, use pgproxy leave --local"
