@@ -1,6 +1,7 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,8 +17,8 @@ import (
 // firstUserOID is FirstNormalObjectId in PostgreSQL. Only initdb creates objects with a lower OID.
 const firstUserOID = 16384
 
-// userObjectsQuery names an object in the current database that initdb has not created.
-const userObjectsQuery = `SELECT * FROM (
+// userObjectsQuery names an object in the current database that initdb has not created, or returns "nothing".
+const userObjectsQuery = `SELECT coalesce((SELECT * FROM (
 	SELECT 'the database ' || datname FROM pg_database WHERE oid >= 16384 AND datname NOT IN ('postgres', 'template0', 'template1')
 	UNION ALL SELECT 'the role ' || rolname FROM pg_roles WHERE oid >= 16384
 	UNION ALL SELECT 'the relation ' || relname FROM pg_class WHERE oid >= 16384
@@ -25,7 +26,7 @@ const userObjectsQuery = `SELECT * FROM (
 	UNION ALL SELECT 'the function ' || proname FROM pg_proc WHERE oid >= 16384
 	UNION ALL SELECT 'the type ' || typname FROM pg_type WHERE oid >= 16384
 	UNION ALL SELECT 'the extension ' || extname FROM pg_extension WHERE oid >= 16384
-	UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata) AS found LIMIT 1`
+	UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata) AS found LIMIT 1), 'nothing')`
 
 // maxUnusedSize is the size in bytes above which the databases cannot be those of initdb, which take about 25 MB.
 const maxUnusedSize = 200 << 20
@@ -33,7 +34,7 @@ const maxUnusedSize = 200 << 20
 var (
 	relationFile = regexp.MustCompile(`^\d+`)
 	// singleUserRow matches a value in the output of a server in single-user mode.
-	singleUserRow = regexp.MustCompile(`(?s)\?column\? = "(.*?)"\s+\(typeid`)
+	singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
 )
 
 // isEmptyDirectory reports whether a directory is empty or missing.
@@ -110,7 +111,7 @@ func checkUnusedCatalogs(query func(database string) (string, error)) error {
 		if err != nil {
 			return fmt.Errorf("it cannot be examined: %w", err)
 		}
-		if found != "" {
+		if found != "nothing" {
 			return errors.New("it has " + found)
 		}
 	}
@@ -133,7 +134,7 @@ func checkUnusedCopy(ctx context.Context, s *Server) error {
 		if m := singleUserRow.FindStringSubmatch(out); m != nil {
 			return m[1], err
 		}
-		return "", err
+		return "", cmp.Or(err, errors.New("the server returned no result"))
 	})
 }
 
