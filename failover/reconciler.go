@@ -284,6 +284,10 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
 		cluster.KindClaim:
+	case cluster.KindRestart, cluster.KindRestartStandby:
+		if c.Off && c.Reason != "" {
+			return slog.LevelWarn
+		}
 	case cluster.KindOutage:
 		if !c.Off {
 			return slog.LevelError

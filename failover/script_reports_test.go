@@ -321,8 +321,10 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.History = []cluster.Fork{{Timeline: s.state.Timeline, End: l.End}}
 		case "stopped":
 			l.Operation, l.Stopped, l.Clean = id, true, true
-		case "restart": // the agent has handled pgproxy restart; a value is the reason for a failure
-			l.Restart = cluster.RestartResult{Request: s.state.Restart.Request, Failed: value}
+		case "restart": // the agent has handled the request of pgproxy restart; with a value, it has failed
+			if l.Restart.Request = s.state.Restart.Request; value != "" {
+				l.Restart.Failed = "it did not work"
+			}
 		case "flushed":
 			l.Operation, l.Flushed = id, true
 		case "restarted":

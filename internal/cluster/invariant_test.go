@@ -233,6 +233,8 @@ func drawCommand(t *rapid.T, s *State) Command {
 				}
 			}
 		}
+	case KindRestart, KindRestartStandby:
+		c.Off = rapid.Bool().Draw(t, "off")
 	case KindAdvance:
 		c.Phase = Phase(rapid.IntRange(int(PhaseUnknown), int(PhaseRestart)).Draw(t, "phase"))
 	case KindHold:

@@ -164,7 +164,7 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventRestartEnded:      {reason: Text},
 	cluster.EventNodeRestarting:    {reason: Text},
 	cluster.EventNodeRestarted:     {},
-	cluster.EventNodeRestartFailed: {}, // the reason quotes the server log
+	cluster.EventNodeRestartFailed: {reason: Text},
 }
 
 const (

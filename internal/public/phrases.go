@@ -129,6 +129,9 @@ it has WAL up to LSN on timeline NUMBER
 NUMBER bytes
 the switchover failed
 it was restarted
+the primary is down or is being replaced
+the server was taken out of service
+the server is not streaming after DURATION
 it was a standby for a moment and is the primary again
 it is lost
 not promoted within DURATION

@@ -160,7 +160,7 @@ func (c *console) historyCommand() *cobra.Command {
 		Short: "Show past failovers, switchovers and outages",
 		Long: `Show the last 50 changes of primary and outages, oldest first. Use it to see how long writes
 were unavailable and whether commits were lost. A row with the same server in FROM and TO is an
-outage after which that server remained the primary.
+outage after which that server remained the primary, or a restart by "pgproxy restart".
 
 Columns:
   WHEN       time at which writes were possible again
