@@ -29,7 +29,9 @@ if [ -d /run/systemd/system ]; then
 	fi
 fi
 if [ ! -e /etc/pgproxy/pgproxy.yaml ]; then
-	echo "pgproxy: write /etc/pgproxy/pgproxy.yaml, then run: sudo systemctl enable --now pgproxy"
+	echo "pgproxy: to start a cluster on this host, run: sudo pgproxy init --vip ADDRESS"
+	echo "pgproxy: to add this host to a cluster, run the command that pgproxy token prints on a member"
+	echo "pgproxy: or write /etc/pgproxy/pgproxy.yaml, then run: sudo systemctl enable --now pgproxy"
 fi
 if ! getent passwd postgres >/dev/null; then
 	echo "pgproxy: the service runs as the user postgres, which does not exist. Install PostgreSQL, or create the user:"

@@ -10,15 +10,15 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// founderFile in data_dir permits the member to create a cluster of its own, once.
-const founderFile = "create-cluster"
+// PermissionFile in data_dir permits the member to create a cluster of its own, once.
+const PermissionFile = "create-cluster"
 
 // PermitNewCluster lets the member that uses dataDir create a cluster in which it is the only member, even if
 // watchdog.bootstrap is false. The permission ends as soon as the member belongs to a cluster, so the call has no
 // effect on a member that already does. The directory must exist, and the member must be able to write to it.
 func PermitNewCluster(dataDir string) error {
 	const text = "pgproxy creates a new cluster at its next start, and then deletes this file.\n"
-	if err := os.WriteFile(filepath.Join(dataDir, founderFile), []byte(text), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dataDir, PermissionFile), []byte(text), 0o600); err != nil {
 		return fmt.Errorf("write data_dir: %w", err)
 	}
 	return nil
@@ -27,7 +27,7 @@ func PermitNewCluster(dataDir string) error {
 // usePermission creates a cluster if PermitNewCluster has allowed that and the member has never been in one. It
 // then withdraws the permission.
 func (w *Watchdog) usePermission(n *node) error {
-	path := filepath.Join(w.deps.DataDir, founderFile)
+	path := filepath.Join(w.deps.DataDir, PermissionFile)
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 // console.
 func commands() []*cobra.Command {
 	return []*cobra.Command{
+		newInitCommand(),
 		newRunCobraCommand(),
 		newCheckCommand(),
 		newImportCommand(),

@@ -2,6 +2,7 @@
 // systemd and PostgreSQL in namespaces, so nothing is installed on the machine that runs the tests. It
 // covers:
 //   - installing the deb with the commands in the README, and removing it;
+//   - pgproxy init, join and leave with the commands in the README;
 //   - the ten steps of docs/installation.md on three hosts;
 //   - upgrading those hosts while a client writes;
 //   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;

@@ -147,7 +147,7 @@ func TestInstallAndRemove(t *testing.T) {
 		}
 	}
 
-	answer := m.readme("Install")
+	answer := m.readme("Install only the pooler")
 	if !regexp.MustCompile(`(?m)^ *0 +\| 127\.0\.0\.1 +\| 5432 \| up +\| up .*\| primary +\|`).MatchString(answer) {
 		t.Errorf("SHOW pool_nodes answers\n%s", answer)
 	}

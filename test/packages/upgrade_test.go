@@ -79,7 +79,7 @@ func TestUpgradeAlone(t *testing.T) {
 	m := boot(t, network(t), "h1", debian)
 	m.put(oldDeb(t))
 	m.server()
-	m.readme("Install")
+	m.readme("Install only the pooler")
 	m.upgrade()
 }
 

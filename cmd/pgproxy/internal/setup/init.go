@@ -1,0 +1,241 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+// Init implements pgproxy init, which makes this host the first member of a new cluster.
+//
+// The configuration file is written after every other change. If it exists, an earlier run has therefore done
+// everything except start the service, and other hosts may have joined. Init then leaves the server alone.
+type Init struct {
+	Dialog
+	Server          ServerFlags
+	Name            string   // name of the member and the backend; empty for the host name
+	VIP             string   // virtual IP, with or without a prefix length; empty for none
+	Address         string   // this host's address; empty to derive it
+	Interface       string   // interface of the virtual IP; empty to derive it
+	Allow           []string // further networks of later hosts
+	Synchronous     bool
+	MonitorUser     string
+	ReplicationUser string
+
+	RolesSQL   string // sets up both roles, as pgproxy setup-sql --replication does
+	TriggerSQL string // sets up one database, as pgproxy setup-sql --trigger-only does
+	Secret     string // new secret for the members
+}
+
+// Run sets up the host and prints the commands for the next hosts.
+func (c *Init) Run(ctx context.Context) error {
+	unlock, err := Lock()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	written := readText(ConfigFile)
+	if exists(ConfigFile) && !strings.HasPrefix(written, initHeader) {
+		return fmt.Errorf("this host is already set up: %s exists, and pgproxy init did not write it; to add a host to its cluster, run pgproxy token", ConfigFile)
+	}
+	server, err := FindServer(ctx, c.Server)
+	if err != nil {
+		return err
+	}
+	networks, err := localNetworks()
+	if err != nil {
+		return err
+	}
+	host, err := c.describeHost(networks)
+	if err != nil {
+		return err
+	}
+	config, err := c.configuration(host, server)
+	if err != nil {
+		return err
+	}
+	var plan Plan
+	if written != "" {
+		plan, err = resumedPlan(ctx, host, server, written == config)
+	} else {
+		plan, err = c.plan(ctx, host, server, config)
+	}
+	if err != nil {
+		return err
+	}
+	plan.Add(StartService(awaitPrimary))
+	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
+		return err
+	}
+	return c.printNext(ctx, host)
+}
+
+// resumedPlan returns the empty plan for a host whose configuration file an earlier run has written. It fails if
+// the options ask for a change, because that change would be lost without notice.
+func resumedPlan(ctx context.Context, host firstHost, server *Server, sameConfig bool) (Plan, error) {
+	if !sameConfig {
+		return Plan{}, fmt.Errorf("pgproxy init has already set up this host, with other options or before %s was edited; "+
+			"to change the set-up, edit that file; to add a host, run pgproxy token", ConfigFile)
+	}
+	if file, err := server.Setting(ctx, "hba_file"); err == nil {
+		for _, network := range host.allowed {
+			if !strings.Contains(readText(file), network.String()) {
+				return Plan{}, fmt.Errorf("pgproxy init has already set up this host, without the network %s; add its lines to %s on every host", network, file)
+			}
+		}
+	}
+	return Plan{Heading: "pgproxy init has already configured this host. It will only:"}, nil
+}
+
+// plan inspects a host that has no configuration file, and returns the steps up to writing that file.
+func (c *Init) plan(ctx context.Context, host firstHost, server *Server, config string) (Plan, error) {
+	if err := errors.Join(checkNoMember(), host.checkFree(), checkOwnPrimary(server)); err != nil {
+		return Plan{}, err
+	}
+	if err := c.ensureRunning(ctx, server); err != nil {
+		return Plan{}, err
+	}
+	found, err := inspectPrimary(ctx, server)
+	if err != nil {
+		return Plan{}, err
+	}
+	roles, err := c.roleStep(server, found)
+	if err != nil {
+		return Plan{}, err
+	}
+	settings, err := settingSteps(ctx, server, found)
+	if err != nil {
+		return Plan{}, err
+	}
+	plan := Plan{Heading: fmt.Sprintf("pgproxy init will make %s (%s) the first host of a new cluster.\nIts primary is PostgreSQL %d in %s, which keeps its data.",
+		host.name, host.address, server.Version, server.DataDirectory)}
+	plan.Add(roles, c.triggerStep(server, found), c.hbaStep(server, found, host.allowed))
+	plan.Add(settings...)
+	plan.Add(server.DisableAtBoot(), c.configStep(server.Owner, config))
+	return plan, nil
+}
+
+// checkNoMember returns an error if the state directory belongs to a member. An interrupted init leaves only the
+// permission to create a cluster there.
+func checkNoMember() error {
+	entries, _ := os.ReadDir(StateDirectory) // A missing directory has no state.
+	if slices.ContainsFunc(entries, func(e os.DirEntry) bool { return e.Name() != watchdog.PermissionFile && e.Name() != "lost+found" }) {
+		return fmt.Errorf("this host belongs to a cluster, or did so: %s is not empty; if that cluster is gone, move the directory away", StateDirectory)
+	}
+	return nil
+}
+
+// checkOwnPrimary returns an error if the data directory shows that the server cannot be the first primary.
+func checkOwnPrimary(s *Server) error {
+	has := func(name string) bool { return exists(filepath.Join(s.DataDirectory, name)) }
+	switch {
+	case !has("PG_VERSION"):
+		return fmt.Errorf("%s has no database cluster; create one with pg_createcluster, postgresql-%d-setup initdb or initdb", s.DataDirectory, s.Version)
+	case has("standby.signal") || has("recovery.signal"):
+		return errStandby
+	case has("patroni.dynamic.json"):
+		return fmt.Errorf("the server is managed by Patroni, because %s has a file patroni.dynamic.json; see migrate-patroni.md", s.DataDirectory)
+	}
+	return nil
+}
+
+var errStandby = errors.New("the server on this host is a standby or in recovery; run pgproxy init on the primary's host")
+
+// ensureRunning starts a stopped server, with a plan of its own, because the real plan depends on the server's
+// answers. It first waits for a restart that an interrupted run has left to systemd.
+func (c *Init) ensureRunning(ctx context.Context, s *Server) error {
+	if s.Unit != "" {
+		if err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
+			jobs, err := Systemctl(ctx, "list-jobs", "--no-legend", s.Unit)
+			if err == nil && strings.Contains(jobs, s.Unit) {
+				err = errors.New("systemd is starting or stopping " + s.Unit)
+			}
+			return err
+		}); err != nil {
+			return err
+		}
+	}
+	if s.Running(ctx) {
+		return nil
+	}
+	if c.DryRun {
+		return fmt.Errorf("the server in %s is not running, and the plan depends on its settings; start it first", s.DataDirectory)
+	}
+	return c.Dialog.Run(ctx, Plan{
+		Heading: "PostgreSQL is not running. Before it shows the rest of its plan, pgproxy init will:",
+		Steps:   []Step{{Title: "Start PostgreSQL in " + s.DataDirectory, Do: s.Start}},
+	})
+}
+
+// configStep returns the step that writes the secret, the permission to create the cluster, and the configuration.
+func (c *Init) configStep(owner Owner, config string) Step {
+	return Step{
+		Title:   "Write a new " + SecretFile + ", and " + ConfigFile,
+		Details: strings.Split(strings.TrimSpace(strings.TrimPrefix(config, initHeader)), "\n"),
+		Do: func(context.Context) error {
+			if err := WriteFile(SecretFile, []byte(c.Secret+"\n"), owner, 0o600); err != nil {
+				return err
+			}
+			if err := os.MkdirAll(StateDirectory, 0o700); err != nil {
+				return err
+			}
+			_ = os.Remove(filepath.Join(StateDirectory, watchdog.PermissionFile)) // Root must not write through a link.
+			if err := errors.Join(watchdog.PermitNewCluster(StateDirectory), os.Chown(StateDirectory, owner.UID, owner.GID)); err != nil {
+				return err
+			}
+			// The permission must survive a power failure if the configuration does.
+			if err := errors.Join(syncDirectory(StateDirectory), syncDirectory(filepath.Dir(StateDirectory))); err != nil {
+				return err
+			}
+			return WriteFile(ConfigFile, []byte(config), Owner{}, 0o644)
+		},
+	}
+}
+
+// awaitPrimary returns nil once the cluster has a primary that clients can write to.
+func awaitPrimary(ctx context.Context, local *pcp.Client) error {
+	nodes, err := local.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(nodes, func(n pcp.Node) bool { return n.Role == "primary" && n.Status == "up" }) {
+		return errors.New("the cluster has no primary; pgproxy status shows the reason")
+	}
+	return nil
+}
+
+// printNext prints the commands for the two hosts that a failover needs.
+func (c *Init) printNext(ctx context.Context, host firstHost) error {
+	local, err := LocalMember()
+	if err != nil {
+		return err
+	}
+	defer local.Close()
+	var commands string
+	for _, which := range []string{"second", "third"} {
+		if err := Await(ctx, serviceTimeout, func(ctx context.Context) error {
+			token, err := local.JoinToken(ctx, 0)
+			if err == nil {
+				commands += fmt.Sprintf("    sudo %s    # on the %s host\n", token.Command, which)
+			}
+			return err
+		}); err != nil {
+			return fmt.Errorf("the cluster is running, but pgproxy token is %w", err)
+		}
+	}
+	entry := host.address
+	if host.vip.IsValid() {
+		entry = host.vip.Addr()
+	}
+	c.Printf("\nThe cluster is running. Clients connect to %s, port %d.\n"+
+		"A failover needs two more hosts. Install PostgreSQL and pgproxy on them, and run:\n\n%s\n"+
+		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", entry, clientPort, commands)
+	return nil
+}

@@ -1,0 +1,142 @@
+package setup
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
+)
+
+// roleComment marks the roles that init has created, and whose passwords it may therefore replace.
+const roleComment = "Created by pgproxy init"
+
+// A primaryState is the part of a running server's state that the plan of init depends on.
+type primaryState struct {
+	Standby   bool              `json:"standby"`
+	Settings  map[string]string `json:"settings"`  // current values
+	Fixed     []string          `json:"fixed"`     // settings from the postmaster's command line
+	Pending   []string          `json:"pending"`   // settings that wait for a restart
+	Roles     map[string]string `json:"roles"`     // comment of each role
+	MD5Roles  []string          `json:"md5_roles"` // roles that can log in, but have no SCRAM verifier
+	Databases []string          `json:"databases"` // databases that accept connections
+	Slots     int               `json:"slots"`
+}
+
+const primaryStateQuery = `SELECT json_build_object(
+  'standby', pg_is_in_recovery(),
+  'settings', (SELECT json_object_agg(name, setting) FROM pg_settings),
+  'fixed', ARRAY(SELECT name FROM pg_settings WHERE source = 'command line'),
+  'pending', ARRAY(SELECT name FROM pg_settings WHERE pending_restart),
+  'roles', (SELECT json_object_agg(rolname, coalesce(shobj_description(oid, 'pg_authid'), '')) FROM pg_roles),
+  'md5_roles', ARRAY(SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1),
+  'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1),
+  'slots', (SELECT count(*) FROM pg_replication_slots))`
+
+func inspectPrimary(ctx context.Context, s *Server) (found primaryState, err error) {
+	if err := s.Query(ctx, "postgres", primaryStateQuery, &found); err != nil {
+		return found, fmt.Errorf("connect to PostgreSQL: %w\npgproxy needs the superuser postgres, the database postgres, and the line \"local all postgres peer\" in pg_hba.conf", err)
+	}
+	if other := found.Settings["data_directory"]; !pgproc.SameFile(other, s.DataDirectory) {
+		return found, fmt.Errorf("the server on port %d has the data directory %s, not %s; check --data-directory", s.Port, other, s.DataDirectory)
+	}
+	if other := found.Settings["config_file"]; !pgproc.SameFile(other, s.ConfigFile) {
+		return found, fmt.Errorf("the server does not use %s; add --postgresql-conf %s", s.ConfigFile, other)
+	}
+	if found.Standby {
+		return found, errStandby
+	}
+	return found, nil
+}
+
+// roleStep returns the step that creates pgproxy's roles. A repeated step chooses new passwords, which is safe
+// because no configuration refers to them yet.
+func (c *Init) roleStep(s *Server, found primaryState) (Step, error) {
+	roles := []struct{ name, flag, options, file string }{
+		{c.MonitorUser, "--monitor-user", "LOGIN", MonitorPasswordFile},
+		{c.ReplicationUser, "--replication-user", "LOGIN REPLICATION", ReplicationPasswordFile},
+	}
+	step := Step{Title: fmt.Sprintf("Create the roles %s and %s with random passwords", c.MonitorUser, c.ReplicationUser)}
+	for _, r := range roles {
+		if comment, ok := found.Roles[r.name]; ok && comment != roleComment {
+			return step, fmt.Errorf("the role %s already exists, and pgproxy init does not change its password; choose a new role with %s", r.name, r.flag)
+		}
+		step.Details = append(step.Details, fmt.Sprintf("write the password of %s to %s", r.name, r.file))
+	}
+	step.Details = append(step.Details, "grant them the privileges that pgproxy setup-sql --replication prints")
+	step.Do = func(ctx context.Context) error {
+		if err := os.MkdirAll(ConfigDirectory, 0o755); err != nil {
+			return err
+		}
+		script := "BEGIN;\n"
+		for _, r := range roles {
+			password, name := rand.Text(), pgx.Identifier{r.name}.Sanitize()
+			verifier, err := scramVerifier(password)
+			if err != nil {
+				return err
+			}
+			if err := WriteFile(r.file, []byte(password+"\n"), s.Owner, 0o600); err != nil {
+				return err
+			}
+			if _, ok := found.Roles[r.name]; !ok {
+				script += fmt.Sprintf("CREATE ROLE %s; COMMENT ON ROLE %[1]s IS %s;\n", name, sqlquote.Literal(roleComment))
+			}
+			script += fmt.Sprintf("ALTER ROLE %s %s PASSWORD %s;\n", name, r.options, sqlquote.Literal(verifier))
+		}
+		_, err := s.SQL(ctx, "postgres", script+"COMMIT;\n"+c.RolesSQL)
+		return err
+	}
+	return step, nil
+}
+
+// scramVerifier returns the form in which PostgreSQL stores a password (RFC 5803), so that the server never sees
+// the password itself. The password must be ASCII.
+func scramVerifier(password string) (string, error) {
+	const iterations = 4096
+	salt := make([]byte, 16)
+	rand.Read(salt)
+	salted, err := pbkdf2.Key(sha256.New, password, salt, iterations, sha256.Size)
+	if err != nil {
+		return "", fmt.Errorf("hash a password: %w", err)
+	}
+	key := func(name string) []byte {
+		mac := hmac.New(sha256.New, salted)
+		mac.Write([]byte(name))
+		return mac.Sum(nil)
+	}
+	stored, encode := sha256.Sum256(key("Client Key")), base64.StdEncoding.EncodeToString
+	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), nil
+}
+
+// triggerStep returns the step that installs the event triggers. New databases inherit them from template1.
+func (c *Init) triggerStep(s *Server, found primaryState) Step {
+	return Step{
+		Title:   "Install the event triggers that report schema changes, in every database",
+		Details: []string{fmt.Sprintf("%q", found.Databases), "PostgreSQL then rejects PREPARE TRANSACTION after a schema change"},
+		Do: func(ctx context.Context) error {
+			for _, database := range found.Databases {
+				if _, err := s.SQL(ctx, database, c.TriggerSQL); err != nil {
+					return fmt.Errorf("database %q: %w", database, err)
+				}
+			}
+			return nil
+		},
+	}
+}
+
+// md5Note returns a line for the plan if some roles could not log in through pgproxy.
+func md5Note(roles []string) []string {
+	if len(roles) == 0 {
+		return nil
+	}
+	return []string{"these roles have md5 passwords, which must be set again before they can log in through pgproxy: " + strings.Join(roles, ", ")}
+}
