@@ -1,8 +1,13 @@
 package packages
 
 import (
+	"context"
+	"fmt"
+	"regexp"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 func (s *site) timedSwitchover() {
@@ -72,4 +77,60 @@ func (s *site) secondSite() {
 	far.run(locally("app", "INSERT INTO after_switchover VALUES ('written')"))
 	h1.run(locally("postgres", "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = 'site2'"))
 	h1.wait("the slot is dropped", "", locally("postgres", "SELECT pg_drop_replication_slot('site2')"))
+}
+
+func (s *site) changeSettings() {
+	restart := documented(s.t, "administration.md", "Change PostgreSQL settings", "pgproxy restart") + " --yes"
+	for _, to := range []struct{ connections, buffers string }{{"150", "160MB"}, {"100", "128MB"}} {
+		s.everywhere("printf 'max_connections = " + to.connections + `\nshared_buffers = ` + to.buffers + `\n' >/etc/postgresql/15/main/conf.d/sizes.conf`)
+		s.hosts["h1"].follow("", restart)
+		s.each(func(m *machine) {
+			const query = "SELECT current_setting('max_connections'), current_setting('shared_buffers')"
+			if got, want := m.run(locally("postgres", query)), to.connections+"|"+to.buffers+"\n"; got != want {
+				s.t.Errorf("a server runs with %q, want %q", got, want)
+			}
+		})
+		s.awaitProtected()
+	}
+}
+
+// excludeAndNotify uses one failover for two procedures. Without the first, the failover would promote h2.
+func (s *site) excludeAndNotify() {
+	s.makePrimary("h1")
+	h1 := s.hosts["h1"]
+	notify := readProcedure(s.t, "administration.md", "Send a message after a failover")
+	s.everywhere(notify.step(1))
+	defer s.extendAll(notify.step(2))()
+	s.everywhere(notify.step(3))
+
+	exclude := readProcedure(s.t, "administration.md", "Prefer or exclude a standby")
+	s.each(func(m *machine) {
+		m.edit(func(file document) {
+			for _, b := range file["backends"].([]any) {
+				if b := b.(document); b["name"] == "h2" {
+					merge(b, m.parse(exclude.step(1)))
+				}
+			}
+		})
+	})
+	s.everywhere(exclude.step(2))
+	h1.awaitOutput("pgproxy nodes", `^h2 .* async `)
+	h1.awaitOutput("pgproxy nodes", `^h3 .* sync `)
+	s.awaitProtected()
+
+	h1.run("kill -9 $(" + postmaster + ")")
+	h1.awaitHealthy("h3")
+	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	defer cancel()
+	err := rig.Poll(ctx, "a host has the message", func(context.Context) error {
+		var journals string
+		s.each(func(m *machine) { journals += m.run("journalctl -q -o cat -t pgproxy-event") })
+		if !regexp.MustCompile(`"kind":"failover".*"to":"h3"`).MatchString(journals) {
+			return fmt.Errorf("the journals have:\n%s", journals)
+		}
+		return nil
+	})
+	if err != nil {
+		s.t.Error(err)
+	}
 }

@@ -24,12 +24,18 @@ type task struct {
 var tasks = []task{
 	{name: "switchover at a set time", do: (*site).timedSwitchover},
 	{name: "passwords", do: (*site).rotatePasswords},
-	{name: "certificate", do: (*site).replaceCertificate},
 	{name: "cluster secret", do: (*site).rotateSecret, disconnects: true},
 	{name: "own pool", do: (*site).ownPool},
 	{name: "second cluster", do: (*site).secondCluster},
 	{name: "minor upgrade", do: (*site).minorUpgrade},
 	{name: "second site", do: (*site).secondSite},
+	{name: "settings", do: (*site).changeSettings},
+	{name: "priority and message", do: (*site).excludeAndNotify, disconnects: true},
+	{name: "add and remove", do: (*site).addAndRemoveHost},
+	{name: "add by hand and remove dead", do: (*site).addByHandAndRemoveDead},
+	{name: "replace", do: (*site).replaceHost, disconnects: true},
+	{name: "two hosts lost", do: (*site).loseTwoHosts, disconnects: true},
+	{name: "certificate", do: (*site).replaceCertificate},
 	{name: "new address", do: (*site).newAddress, disconnects: true},
 	{name: "new network", do: (*site).newNetwork, disconnects: true},
 }
@@ -42,6 +48,7 @@ type site struct {
 	nets  map[string]*netlab.Host // network namespace of each host
 	deb   []byte
 
+	booted int     // number of machines that bootAgain has started
 	writer *writer // client of the current task
 }
 
@@ -50,6 +57,20 @@ func TestMonthByHand(t *testing.T) {
 	pgtest.Long(t)
 	s := bootSite(t)
 	s.tenSteps(s.deb)
+	s.followTasks()
+}
+
+// TestMonthAfterInit follows the same tasks on a cluster from init and join, in which each file lists only its host.
+func TestMonthAfterInit(t *testing.T) {
+	pgtest.Long(t)
+	s := bootSite(t)
+	h1 := s.hosts["h1"]
+	h1.server()
+	h1.put(s.deb)
+	h1.run("apt-get install -y " + downloaded + " && pgproxy init --vip 10.77.0.100/24 --yes")
+	for _, name := range []string{"h2", "h3"} {
+		s.joinByManual(readProcedure(t, "administration.md", "Add a host"), 1, s.hosts[name])
+	}
 	s.followTasks()
 }
 
@@ -161,9 +182,8 @@ func (s *site) readdress(name, address string) {
 
 // powerOff ends all processes of a host and disconnects it for good. The processes end first, so that the writer,
 // which has no statement timeout, sees its connection close.
-func (s *site) powerOff(name string) {
+func (s *site) powerOff(name string, m *machine) {
 	s.t.Helper()
-	m := s.hosts[name]
 	if err := syscall.Kill(m.init, syscall.SIGKILL); err != nil {
 		s.t.Fatal(err)
 	}

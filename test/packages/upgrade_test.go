@@ -112,7 +112,8 @@ func (m *machine) upgrade() {
 	session := client("SELECT pg_backend_pid()")
 
 	m.put(deb)
-	if out := m.run("apt-get install -y " + downloaded); !strings.Contains(out, "sudo systemctl restart pgproxy") {
+	manual := readProcedure(t, "upgrades.md", "Upgrading pgproxy")
+	if out := m.run(manual.step(1)); !strings.Contains(out, "sudo systemctl restart pgproxy") {
 		t.Errorf("the upgrade does not say what is left to do:\n%s", out)
 	}
 	if got := m.run("pgproxy version"); got != version {
@@ -130,7 +131,8 @@ func (m *machine) upgrade() {
 	if now := m.files("/etc/pgproxy"); now != config {
 		t.Errorf("the configuration was\n%s\nis\n%s", config, now)
 	}
-	m.run("sudo systemctl restart pgproxy")
+	m.follow("", manual.step(2))
+	m.wait("the member has rejoined", "", manual.step(4))
 	build := version[:strings.LastIndex(version, ", ")] // Drop the last field, which is "io_uring" or "epoll".
 	if out := m.wait("a client gets in", "", "psql -h localhost -p 9999 -U app -At -c 'SHOW pool_version' app"); !strings.Contains(out, build) {
 		t.Errorf("after the restart %q runs, want %q", out, build)
