@@ -65,6 +65,7 @@ func (s *site) secondSite() {
 	s.everywhere(p.step(2))
 	far.wait("the address for replication responds", "", "pg_isready -h 10.77.0.102")
 	far.follow(h1.run("cat /etc/pgproxy/repl.password")+"\n", p.step(3))
+	s.each(func(m *machine) { m.awaitOutput(strings.TrimSpace(p.step(4)), "site2") })
 
 	s.makePrimary("h1")
 	h1.run(through("app", "app", "CREATE TABLE after_switchover AS SELECT 'arrived'"))
@@ -73,7 +74,7 @@ func (s *site) secondSite() {
 	if err := s.lab.Host("h5").Cut(); err != nil {
 		s.t.Fatal(err)
 	}
-	far.follow("", p.step(4))
+	far.follow("", p.step(5))
 	far.run(locally("app", "INSERT INTO after_switchover VALUES ('written')"))
 	h1.run(locally("postgres", "SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE slot_name = 'site2'"))
 	h1.wait("the slot is dropped", "", locally("postgres", "SELECT pg_drop_replication_slot('site2')"))
