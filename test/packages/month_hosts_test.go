@@ -55,6 +55,9 @@ func (s *site) addByHandAndRemoveDead() {
 		maps.Copy(file["watchdog"].(document), own["watchdog"].(document))
 	})
 	h4.follow("", add.step(3))
+	for name := range s.hosts {
+		s.onNetwork(name, "ip neighbor flush to 10.77.0.14") // The previous task had another machine at this address.
+	}
 	h1.follow("", add.step(4))
 	h1.awaitOutput("pgproxy nodes", "^h4 ")
 	h1.follow("", add.step(5))

@@ -174,7 +174,12 @@ func locally(database, query string) string {
 // readdress replaces the addresses of a host's interface.
 func (s *site) readdress(name, address string) {
 	s.t.Helper()
-	script := "ip -4 address flush dev eth0; ip address add " + address + "/24 dev eth0"
+	s.onNetwork(name, "ip -4 address flush dev eth0; ip address add "+address+"/24 dev eth0")
+}
+
+// onNetwork runs a script in a host's network namespace, with the programs of the test machine.
+func (s *site) onNetwork(name, script string) {
+	s.t.Helper()
 	if out, err := s.nets[name].Command(s.t.Context(), "sh", "-ec", script).CombinedOutput(); err != nil {
 		s.t.Fatalf("%s: %v\n%s", script, err, out)
 	}
