@@ -56,7 +56,11 @@ func offerConfig(path string, h invite.Host, o *invite.Offer) error {
 	if len(f.Faults) > 0 {
 		return errors.New("the configuration file has an error: run pgproxy check there, or join through another member")
 	}
-	o.Config, o.FailoverMode = invite.File{Path: path, Mode: 0o644, Content: f.data}, string(f.Config.Failover.Mode)
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	o.Config, o.FailoverMode = invite.File{Path: path, Mode: info.Mode().Perm(), Content: f.data}, string(f.Config.Failover.Mode)
 	return offerFiles(f.Config, h, o)
 }
 

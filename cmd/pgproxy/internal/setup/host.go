@@ -2,6 +2,7 @@ package setup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -100,8 +101,14 @@ func execute(cmd *exec.Cmd) (string, error) {
 	return string(bytes.TrimSpace(out)), err
 }
 
-// WriteFile replaces a file atomically and durably. The content is never readable with a wider mode.
+// WriteFile replaces a file atomically and durably. The content is never readable with a wider mode. In a
+// directory that another user than root controls, that user writes and owns the file.
 func WriteFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
+	user := controller(path)
+	return user.As(func() error { return writeFile(path, data, cmp.Or(user, owner), mode) })
+}
+
+func writeFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
 	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".pgproxy-new")
 	_ = os.Remove(temporary) // An interrupted run may have left it. If it remains, OpenFile fails.
 	f, err := os.OpenFile(temporary, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
@@ -122,6 +129,10 @@ func WriteFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
 // EditFile replaces the content of an existing file with the result of edit. It keeps the owner and mode, and
 // follows symbolic links.
 func EditFile(path string, edit func(old string) string) error {
+	return controller(path).As(func() error { return editFile(path, edit) })
+}
+
+func editFile(path string, edit func(old string) string) error {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return err

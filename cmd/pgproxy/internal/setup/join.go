@@ -73,9 +73,11 @@ type joinProgress struct {
 	Role Role
 	// Unused is the data directory in which the catalogs had no user data, and Settings holds its values of
 	// hostSettings. Neither can be read again once the directory has been renamed.
-	Unused   string
-	Settings map[string]string
-	Prepared bool // all files have been written, so the data directory now belongs to the cluster
+	Unused    string
+	Settings  map[string]string
+	Renamed   string   // new name of that directory
+	Delivered []string // the files from the cluster in ConfigDirectory, which pgproxy leave deletes
+	Prepared  bool     // all files have been written, so the data directory now belongs to the cluster
 }
 
 func (p *joinProgress) save() error {
@@ -179,6 +181,10 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 	}
 	s := j.server
 	j.owner = s.Owner
+	if port, err := strconv.Atoi(j.progress.Settings["port"]); err == nil && j.progress.Unused == s.DataDirectory && isEmptyDirectory(s.DataDirectory) {
+		first, _, _ := strings.Cut(j.progress.Settings["unix_socket_directories"], ",")
+		s.Port, s.SocketDirectory = port, strings.TrimSpace(first)
+	}
 	h.backend = r.entry(net.JoinHostPort(h.address.String(), strconv.Itoa(s.Port)))
 	h.agent = mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
 	if s.LogFile != "" {
@@ -285,7 +291,13 @@ func (j *joining) serverSteps() []Step {
 		if err := j.checkStillUnused(); err != nil {
 			return err
 		}
-		return setAside(data, beforeJoin, s.Owner)
+		if !isEmptyDirectory(data) {
+			j.progress.Renamed = unusedName(data, beforeJoin)
+		}
+		if err := j.progress.save(); err != nil {
+			return err
+		}
+		return setAside(s.DataDirectory, beforeJoin, s.Owner)
 	}}
 	if rename.Details = []string{data + " becomes " + unusedName(data, beforeJoin)}; isEmptyDirectory(data) {
 		rename.Title, rename.Details = "Prepare the empty data directory "+data, nil

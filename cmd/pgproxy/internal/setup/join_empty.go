@@ -172,16 +172,18 @@ func unusedName(path, suffix string) string {
 
 // setAside renames a directory that has content, and leaves an empty directory in its place.
 func setAside(dir, suffix string, owner Owner) error {
-	dir = resolved(dir)
-	if !isEmptyDirectory(dir) {
-		if err := os.Rename(dir, unusedName(dir, suffix)); err != nil {
+	return controller(dir).As(func() error {
+		dir = resolved(dir)
+		if !isEmptyDirectory(dir) {
+			if err := os.Rename(dir, unusedName(dir, suffix)); err != nil {
+				return err
+			}
+		}
+		if err := makeOwnedDirectory(dir, owner, 0o700); err != nil {
 			return err
 		}
-	}
-	if err := makeOwnedDirectory(dir, owner, 0o700); err != nil {
-		return err
-	}
-	return errors.Join(os.Chown(dir, owner.UID, owner.GID), syncDirectory(filepath.Dir(dir)))
+		return errors.Join(os.Chown(dir, owner.UID, owner.GID), syncDirectory(filepath.Dir(dir)))
+	})
 }
 
 // makeOwnedDirectory creates a directory and its missing parents. It does not change existing ones.

@@ -27,7 +27,8 @@ const beforeJoin = ".before-join"
 
 // A delivery holds the files that a joining host is going to write.
 type delivery struct {
-	config      []byte                 // pgproxy.yaml
+	config      []byte // pgproxy.yaml
+	configMode  fs.FileMode
 	secrets     map[string][]byte      // the files that pgproxy.yaml refers to, by path
 	postgres    map[string]invite.File // PostgreSQL's configuration files, by path
 	directories []string               // targets of include_dir
@@ -53,7 +54,7 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 	if len(own.Faults) > 0 {
 		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
 	}
-	j.files = delivery{config: config, secrets: map[string][]byte{}}
+	j.files = delivery{config: config, configMode: o.Config.Mode&0o004 | 0o640, secrets: map[string][]byte{}}
 	for _, f := range o.Files {
 		if j.server != nil || !strings.HasPrefix(f.Key, "agent.") {
 			j.files.secrets[relocate(f.Path)] = f.Content
@@ -124,7 +125,7 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		j.files.directories = append(j.files.directories, t.localPath(dir))
 	}
 	for name, path := range t.neededFiles() {
-		content, err := os.ReadFile(path)
+		content, err := j.readOwnFile(path)
 		inData := isWithin(path, j.server.DataDirectory)
 		if err != nil && inData { // A base backup would bring the primary's file too.
 			content, err = readServerFile(ctx, conn, strings.TrimPrefix(path, j.server.DataDirectory+"/"))
@@ -137,6 +138,18 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		}
 	}
 	return nil
+}
+
+// readOwnFile returns a file of the local server, even if an earlier run has renamed its data directory.
+func (j *joining) readOwnFile(path string) (content []byte, err error) {
+	if data := j.server.DataDirectory; j.progress.Renamed != "" && isWithin(path, data) && isEmptyDirectory(data) {
+		path = j.progress.Renamed + strings.TrimPrefix(path, data)
+	}
+	err = j.owner.As(func() (err error) {
+		content, err = os.ReadFile(path)
+		return err
+	})
+	return content, err
 }
 
 // readServerFile returns a file in the data directory of a server.
@@ -152,6 +165,22 @@ func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]by
 // writePostgres installs PostgreSQL's configuration. The files for the data directory go to the agent, which puts
 // them into the base backup.
 func (j *joining) writePostgres(context.Context) error {
+	if err := makeOwnedDirectory(StateDirectory, j.owner, 0o700); err != nil {
+		return err
+	}
+	// The other member chooses the paths, so they get no more than the rights of the user postgres.
+	return explainPermission(j.owner.As(j.writePostgresFiles))
+}
+
+// explainPermission adds advice to an error about a file of the cluster that the user postgres may not write.
+func explainPermission(err error) error {
+	if errors.Is(err, fs.ErrPermission) {
+		return fmt.Errorf("%w; copy this file or directory from another host yourself, and repeat the command", err)
+	}
+	return err
+}
+
+func (j *joining) writePostgresFiles() error {
 	s, saved := j.server, agent.SavedConfiguration(StateDirectory)
 	place := func(path string) (string, fs.FileMode) {
 		if isWithin(path, s.DataDirectory) {
@@ -159,7 +188,7 @@ func (j *joining) writePostgres(context.Context) error {
 		}
 		return path, 0o755
 	}
-	if err := errors.Join(makeOwnedDirectory(StateDirectory, j.owner, 0o700), os.RemoveAll(saved)); err != nil {
+	if err := os.RemoveAll(saved); err != nil {
 		return err
 	}
 	for _, dir := range j.files.directories {
@@ -185,15 +214,15 @@ func (j *joining) writePostgres(context.Context) error {
 	return nil
 }
 
-// replaceFile writes a file and its directory. It keeps a copy of the first version that it replaces.
+// replaceFile writes a file and its directory. It keeps a copy of the version that it replaces.
 func replaceFile(path string, content []byte, owner Owner, mode, directoryMode fs.FileMode) error {
 	path = resolved(path)
 	old, err := os.ReadFile(path)
 	switch {
 	case err == nil && bytes.Equal(old, content):
 		return nil
-	case err == nil && !exists(path+beforeJoin):
-		err = WriteFile(path+beforeJoin, old, owner, 0o600)
+	case err == nil:
+		err = WriteFile(unusedName(path, beforeJoin), old, owner, 0o600)
 	case errors.Is(err, fs.ErrNotExist):
 		err = makeOwnedDirectory(filepath.Dir(path), owner, directoryMode)
 	}
@@ -210,13 +239,19 @@ func (j *joining) writeConfig(ctx context.Context) (err error) {
 		return err
 	}
 	for path, content := range j.files.secrets {
-		if isWithin(path, ConfigDirectory) || !exists(path) {
-			if err := replaceFile(path, content, j.owner, 0o600, 0o755); err != nil {
-				return err
-			}
+		write := func() error { return replaceFile(path, content, j.owner, 0o600, 0o755) }
+		switch {
+		case isWithin(path, ConfigDirectory):
+			j.progress.Delivered = append(j.progress.Delivered, path)
+			err = errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), controller(path).As(write))
+		case !exists(path):
+			err = explainPermission(j.owner.As(write))
+		}
+		if err != nil {
+			return err
 		}
 	}
-	if err := WriteFile(ConfigFile, j.files.config, Owner{GID: j.owner.GID}, 0o644); err != nil {
+	if err := WriteFile(ConfigFile, j.files.config, Owner{GID: j.owner.GID}, j.files.configMode); err != nil {
 		return err
 	}
 	program, err := os.Executable()

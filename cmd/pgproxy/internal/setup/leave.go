@@ -2,6 +2,7 @@ package setup
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -144,7 +145,12 @@ func (l *leaving) retireData() Step {
 		if err := l.stopServer().Do(ctx); err != nil || isMountPoint(data) {
 			return err
 		}
-		return setAside(data, afterLeave, l.owner)
+		err := setAside(l.server.DataDirectory, afterLeave, l.owner)
+		if errors.Is(err, fs.ErrPermission) {
+			l.Printf("The user postgres may not rename %s. It can start only as a standby; move it away before this host joins again.\n", data)
+			return nil
+		}
+		return err
 	}}
 	step.Details = []string{data + " becomes " + unusedName(data, afterLeave)}
 	if isMountPoint(data) {
@@ -165,7 +171,9 @@ func (l *leaving) forget(context.Context) error {
 	} else {
 		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
 	}
-	secrets := []string{joinFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile}
+	var joined joinProgress
+	_ = json.Unmarshal([]byte(readText(joinFile)), &joined) // A host that has not used join has no such file.
+	secrets := append(joined.Delivered, joinFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)
 	if c.Agent != nil {
 		secrets = append(secrets, c.Agent.Replication.PasswordFile)
 	}
