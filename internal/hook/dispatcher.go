@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"os/exec"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -121,6 +122,11 @@ func (d *Dispatcher) Run(ctx context.Context) error {
 // updateSenders starts a sender for each new hook and stops those of removed hooks. It returns the hooks' keys.
 func (d *Dispatcher) updateSenders(ctx context.Context, senders map[string]context.CancelFunc, running *sync.WaitGroup) (keys []string) {
 	for _, c := range *d.hooks.Load() {
+		if len(c.Command) > 0 {
+			if _, err := exec.LookPath(c.Command[0]); err != nil {
+				continue // Leave the events to a member that has the program. The configuration check warns of this.
+			}
+		}
 		key := c.Key()
 		if keys = append(keys, key); senders[key] == nil {
 			var own context.Context

@@ -220,6 +220,19 @@ func TestNextMemberRepeatsAnUnconfirmedEvent(t *testing.T) {
 	}
 }
 
+func TestMemberWithoutTheProgramTakesNoEvents(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		missing := webhook("x")
+		missing.URL, missing.Command = "", []string{t.TempDir() + "/missing"}
+		d, _ := w.start("a", missing, webhook("y"))
+		w.outage()
+		w.expect(10*time.Minute, "y", "outage outage_over")
+		if n := givenUp(t, d); n != 0 {
+			t.Errorf("%v events were given up", n)
+		}
+	})
+}
+
 func TestReloadKeepsWaitingEventsAndReplaysNone(t *testing.T) {
 	inWorld(t, func(t *testing.T, w *world) {
 		w.broken["old"] = "fails"
