@@ -63,6 +63,13 @@ func (w *Watchdog) Configure(next *Config) {
 	w.updateDirectory(func(d *directory) { d.file = *d.file.AfterReload(next, w.deps.Name) })
 }
 
+// bootstrapsAlone reports whether this member's file lets it create a cluster without asking any other member.
+func (w *Watchdog) bootstrapsAlone() bool {
+	w.directory.Lock()
+	defer w.directory.Unlock()
+	return w.directory.file.Bootstrap && len(w.directory.file.Members) == 1
+}
+
 // config returns the configuration with the current members, including the published hosts.
 func (w *Watchdog) config() *Config { return w.current.Load() }
 

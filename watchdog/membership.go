@@ -259,6 +259,9 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 	if len(added) > 0 {
 		parts = append(parts, fmt.Sprintf("in the cluster but not in the configuration: %s (use pgproxy watchdog remove)", strings.Join(added, ", ")))
 	}
+	if len(n.servers()) > 1 && w.bootstrapsAlone() {
+		parts = append(parts, "the file lists only this member, which would create a second cluster if it lost its data_dir (set watchdog.bootstrap: false)")
+	}
 	return strings.Join(parts, "; ")
 }
 
