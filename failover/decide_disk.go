@@ -17,15 +17,18 @@ func (p *pass) otherHost(b *cluster.Backend) *cluster.Backend {
 	return p.state.Backend(p.state.Disk.Other(b.Name))
 }
 
-// backendSpecs returns the backends in the leader's configuration. It clears their storage setting, which
-// marks a DRBD host, until all members run a release that can decode it.
+// backendSpecs returns the backends in the leader's configuration. It clears their preferences, and the
+// storage setting that marks a DRBD host, until all members run a release that can decode them.
 func (p *pass) backendSpecs() []cluster.Spec {
-	if p.state.Format >= cluster.ThirdRelease {
+	if p.state.Format >= cluster.FourthRelease {
 		return p.in.Backends
 	}
 	all := slices.Clone(p.in.Backends)
 	for i := range all {
-		all[i].Storage = ""
+		all[i].Preference = cluster.Preference{}
+		if p.state.Format < cluster.ThirdRelease {
+			all[i].Storage = ""
+		}
 	}
 	return all
 }

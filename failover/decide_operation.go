@@ -250,7 +250,9 @@ func abandonFailedCandidate(p *pass) {
 		return
 	}
 	for i := range p.state.Backends {
-		if other := &p.state.Backends[i]; other.Name != b.Name && other.Name != o.Old && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
+		other := &p.state.Backends[i]
+		allowed := other.Preference.Promotable() || other.Name == p.acceptedStandby()
+		if other.Name != b.Name && other.Name != o.Old && allowed && p.mayBecomePrimary(other) && p.canReplaceCandidate(o, other, slow) {
 			p.propose(cluster.Command{Kind: cluster.KindAbandon, Backend: b.Name, Reason: why})
 			return
 		}

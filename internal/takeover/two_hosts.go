@@ -59,7 +59,8 @@ func (s Situation) fencingOrder() (place int) {
 // only add to the outage.
 func (s Situation) promotable() bool {
 	own := s.State.BackendOf(s.Member)
-	if own == nil || own.Rebuild || s.State.FailoverOff || own.Status != cluster.StatusUp && own.Status != cluster.StatusWaiting {
+	if own == nil || own.Rebuild || !own.Preference.Promotable() || s.State.FailoverOff ||
+		own.Status != cluster.StatusUp && own.Status != cluster.StatusWaiting {
 		return false
 	}
 	asynchronous := s.State.Guarantee == nil && s.State.Disk == nil

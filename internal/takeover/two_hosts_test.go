@@ -43,3 +43,14 @@ func TestUnusableStandbyDoesNotFence(t *testing.T) {
 		}
 	}
 }
+
+func TestExcludedStandbyDoesNotFence(t *testing.T) {
+	for priority := range 3 {
+		standby := cluster.Backend{Name: "h2", Agent: "h2", Status: cluster.StatusUp, Preference: cluster.Preference{Rank: priority - cluster.DefaultPriority}}
+		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, standby}}
+		s := Situation{Member: "h2", State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence}
+		if fences := s.Next(time.Hour, time.Second, time.Second) != None; fences != (priority > 0) {
+			t.Errorf("a standby with priority %d fences: %t", priority, fences)
+		}
+	}
+}
