@@ -125,18 +125,19 @@ func TestJoinAndLeave(t *testing.T) {
 	h1.awaitHealthy("h1")
 
 	phase("a lost host is replaced")
-	h3.run("systemctl kill -s KILL pgproxy; systemctl stop pgproxy; ip link set eth0 down")
+	h3.run("systemctl kill -s KILL pgproxy; systemctl stop pgproxy")
 	h1.wait("h3 is lost", "", "pgproxy watchdog | grep 'h3.*lost'")
 	h2.refuses("pgproxy leave --yes", "no majority")
 	h4 := bootWithPackage(t, lab, "h4")
 	h4.run(h1.invitation() + " --name h3")
+	h3.run("pgproxy leave --yes --local")
 	h1.awaitHealthy("h1")
 
 	phase("the primary's host leaves")
 	h4.run("pgproxy vip move 10.77.0.100/24 h3")
 	h4.run("echo '*:*:*:*:" + password + "' >.pgpass; chmod 600 .pgpass")
 	const psql = "psql -qAt 'host=10.77.0.100 port=9999 user=app dbname=app connect_timeout=3' "
-	h4.wait("the address has moved", "", "ip address | grep 10.77.0.100 && "+psql+"-c 'CREATE TABLE t (n int)'")
+	h4.wait("the address has moved", "", "grep 10.77.0.100 /proc/net/fib_trie && "+psql+"-c 'CREATE TABLE t (n int)'")
 	writing := h4.command(t.Context(), `until test -e done; do echo 'INSERT INTO t VALUES (1);'; sleep 0.05; done | `+psql+"-v ON_ERROR_STOP=1")
 	written := make(chan error, 1)
 	go func() {
