@@ -214,7 +214,8 @@ func (j *joining) writePostgresFiles() error {
 	return nil
 }
 
-// replaceFile writes a file and its directory. It keeps a copy of the version that it replaces.
+// replaceFile writes a file and its directory. It keeps a copy of the version that it replaces. The
+// caller chooses whose rights apply (see Owner.As).
 func replaceFile(path string, content []byte, owner Owner, mode, directoryMode fs.FileMode) error {
 	path = resolved(path)
 	old, err := os.ReadFile(path)
@@ -222,14 +223,14 @@ func replaceFile(path string, content []byte, owner Owner, mode, directoryMode f
 	case err == nil && bytes.Equal(old, content):
 		return nil
 	case err == nil:
-		err = WriteFile(unusedName(path, beforeJoin), old, owner, 0o600)
+		err = writeFile(unusedName(path, beforeJoin), old, owner, 0o600)
 	case errors.Is(err, fs.ErrNotExist):
 		err = makeOwnedDirectory(filepath.Dir(path), owner, directoryMode)
 	}
 	if err != nil {
 		return err
 	}
-	return WriteFile(path, content, owner, mode)
+	return writeFile(path, content, owner, mode)
 }
 
 // writeConfig installs pgproxy.yaml and the files that it refers to. It keeps an existing file outside pgproxy's
