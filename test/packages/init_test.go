@@ -76,7 +76,7 @@ func TestThreeCommands(t *testing.T) {
 	w.awaitProgress()
 	// A client's connection ends with the host that holds the virtual IP, so another host leaves.
 	leaving := "h1"
-	if _, err := h1.try("", "grep -q '10.77.0.100$' /proc/net/fib_trie"); err == nil {
+	if h1.hasVirtualIP() {
 		leaving = strings.TrimSpace(h4.run(`sudo pgproxy nodes | awk '/^h[23] .* standby /{ print $1 }'`))
 	}
 	c.hosts[leaving].run("sudo pgproxy leave --yes")

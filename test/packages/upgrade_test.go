@@ -6,7 +6,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -55,7 +54,7 @@ func TestUpgradeCluster(t *testing.T) {
 	h1 := c.hosts["h1"]
 
 	w := startWriter(t, client)
-	for _, name := range c.leaderLast() {
+	for _, name := range c.holderLast() {
 		c.hosts[name].upgrade()
 		c.hosts[name].awaitHealthy("h1")
 		w.awaitProgress()
@@ -83,17 +82,21 @@ func TestUpgradeAlone(t *testing.T) {
 	m.upgrade()
 }
 
-// leaderLast returns the host names in upgrade order, with the leader last.
-func (c cluster) leaderLast() []string {
+// holderLast returns the names of the hosts, ending with the one that has the virtual IP.
+func (c cluster) holderLast() []string {
 	c.t.Helper()
-	members := c.hosts["h1"].run("sudo pgproxy watchdog")
 	for _, order := range [][]string{{"h3", "h2", "h1"}, {"h3", "h1", "h2"}, {"h2", "h1", "h3"}} {
-		if regexp.MustCompile(`(?m)^` + order[2] + `\b.* leader `).MatchString(members) {
+		if c.hosts[order[2]].hasVirtualIP() {
 			return order
 		}
 	}
-	c.t.Fatalf("nobody leads:\n%s", members)
+	c.t.Fatal("no host has the virtual IP")
 	return nil
+}
+
+func (m *machine) hasVirtualIP() bool {
+	_, err := m.try("", "grep -q '10.77.0.100$' /proc/net/fib_trie")
+	return err == nil
 }
 
 // upgrade installs the new package over the old one and then restarts the service. It checks that sessions
