@@ -165,7 +165,8 @@ func readServerFile(ctx context.Context, conn *pgconn.PgConn, name string) ([]by
 // writePostgres installs PostgreSQL's configuration. The files for the data directory go to the agent, which puts
 // them into the base backup.
 func (j *joining) writePostgres(context.Context) error {
-	if err := makeOwnedDirectory(StateDirectory, j.owner, 0o700); err != nil {
+	// A former witness has the directory already, but installing PostgreSQL may have given postgres another ID.
+	if err := errors.Join(makeOwnedDirectory(StateDirectory, j.owner, 0o700), os.Chown(StateDirectory, j.owner.UID, j.owner.GID)); err != nil {
 		return err
 	}
 	// The other member chooses the paths, so they get no more than the rights of the user postgres.
