@@ -5,14 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
@@ -53,11 +56,24 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 		nodes, _ := h1.PCP(ctx, "nodes")
 		return strings.Contains(nodes, " sync ") && healthy()
 	})
-	for _, sql := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'mine'", "SELECT pg_reload_conf()"} {
-		if err := h1.Exec(ctx, sql); err != nil {
-			t.Fatal(err)
+	// A new cluster changes the setting itself, to the standbys' unique names. The agent corrects a manual change
+	// during that time without reporting it, so the change is repeated.
+	var changed time.Time
+	until(t, "the agent reports a manual change", func() bool {
+		if all, _ := currentProblems(ctx, t, h1); slices.ContainsFunc(all, func(p pcp.Problem) bool { return p.Kind == "synchronous_changed" }) {
+			return true
 		}
-	}
+		if time.Since(changed) < 3*time.Second {
+			return false // the agent needs time to report it, or to verify its own setting
+		}
+		changed = time.Now()
+		for _, sql := range []string{"ALTER SYSTEM SET synchronous_standby_names = 'mine'", "SELECT pg_reload_conf()"} {
+			if err := h1.Exec(ctx, sql); err != nil {
+				t.Fatal(err)
+			}
+		}
+		return false
+	})
 	awaitProblems(ctx, t, h1, false, "synchronous_changed h1 note")
 	order := func(verb string) {
 		for _, standby := range []string{"h2", "h3"} {
