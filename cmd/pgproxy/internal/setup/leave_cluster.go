@@ -17,6 +17,8 @@ import (
 const (
 	// handOverTimeout is how long leave waits for another standby to become the synchronous one.
 	handOverTimeout = 5 * time.Second
+	// operationTimeout is how long leave waits for a failover or switchover that is in progress.
+	operationTimeout = 30 * time.Second
 	// slotTimeout is how long leave waits for the agents to drop the slots of this host's server.
 	slotTimeout = 30 * time.Second
 )
@@ -69,6 +71,7 @@ func (l *leaving) checkAbandoned(ctx context.Context) error {
 // clusterPlan checks that the cluster can do without this host, and returns the steps up to its removal.
 func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 	const advice = "If the cluster has already removed this host or has never admitted it, use pgproxy leave --local"
+	l.awaitOperation(ctx)
 	var d departure
 	if err := l.withCluster(ctx, func(_ *pcp.Client, now departure) error { d = now; return nil }); err != nil {
 		return Plan{}, fmt.Errorf("%w\nStart the service pgproxy first. %s", err, advice)
@@ -91,6 +94,20 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 		}})
 	}
 	return plan, nil
+}
+
+// awaitOperation waits for the end of a switchover, which an interrupted run may have started. The caller reports
+// one that takes too long, and a member that does not respond.
+func (l *leaving) awaitOperation(ctx context.Context) {
+	_ = Await(ctx, operationTimeout, func(ctx context.Context) (running error) {
+		_ = l.withCluster(ctx, func(_ *pcp.Client, d departure) error {
+			if d.cluster.Operation != nil && d.cluster.Quorum {
+				running = errors.New("an operation is in progress")
+			}
+			return nil
+		})
+		return running
+	})
 }
 
 // handOverSteps returns the steps that pass this host's duties to others, and remove its member.
