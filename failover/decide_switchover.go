@@ -20,7 +20,11 @@ func finishCheckpointPhase(p *pass) {
 	l, target := p.agentReport(p.state.Backend(o.Old)), p.agentReport(p.state.Backend(o.Target))
 	seen, ok := p.readyObservation(p.state.Backend(o.Target))
 	far := p.bothAgentsReport(o) && !o.InPlace() && !p.state.Shares(o.Old, o.Target) && (l.End > target.End+maxLag || ok && seen.LagBytes > maxLag)
+	// The members probe at different times, so they can disagree about a target that has just begun to stream.
+	disputed := ok && !seen.Streaming && slices.ContainsFunc(p.views[o.Target].probes, func(s *memberProbe) bool { return s.Streaming })
 	switch why := p.whyNoSwitchover(o, p.in.StopWait); {
+	case why != "" && disputed && !o.InPlace() && p.timeInPhase() < min(2*p.in.Interval, p.in.StopWait):
+		p.wait("%s: not all members see %s streaming", o.Kind, o.Target)
 	case why != "":
 		p.end("%s", why)
 	case far && p.timeInPhase() >= max(p.in.StopWait, p.in.PromoteWait):
