@@ -1,12 +1,19 @@
 package main
 
 import (
+	"cmp"
 	"errors"
+	"io"
+	"maps"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 func TestPercentilesOfAllThreads(t *testing.T) {
@@ -87,10 +94,10 @@ func TestMediansCount(t *testing.T) {
 	}
 }
 
-// TestTargetsAreOfWhatIsMeasured checks that every case and system named by a target exists. A target with a
-// misspelled name would never be measured.
-func TestTargetsAreOfWhatIsMeasured(t *testing.T) {
-	o, err := parseOptions([]string{"-targets"})
+// selected returns the pairs of a case and a system that the flags select.
+func selected(t *testing.T, args ...string) (options, map[[2]string]bool) {
+	t.Helper()
+	o, err := parseOptions(args)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,10 +109,69 @@ func TestTargetsAreOfWhatIsMeasured(t *testing.T) {
 			}
 		}
 	}
+	return o, measured
+}
+
+// TestTargetsAreOfWhatIsMeasured checks that a run without flags evaluates every target. A target with a
+// misspelled name would never be measured.
+func TestTargetsAreOfWhatIsMeasured(t *testing.T) {
+	for _, args := range [][]string{nil, {"-targets"}, {"-quick"}} {
+		o, measured := selected(t, args...)
+		for _, target := range targets(o) {
+			for _, system := range []string{target.of, cmp.Or(target.baseline, target.of)} {
+				if !measured[[2]string{target.benchCase, system}] {
+					t.Errorf("%v: no stage measures %q on %q", args, target.benchCase, system)
+				}
+			}
+		}
+	}
+}
+
+func TestSelection(t *testing.T) {
+	o, measured := selected(t)
+	for name, systems := range manualTable(o) {
+		for _, system := range systems {
+			if !measured[[2]string{name, system}] {
+				t.Errorf("a run without flags does not measure %q on %q", name, system)
+			}
+			delete(measured, [2]string{name, system})
+		}
+	}
+	if len(measured) > 0 {
+		t.Errorf("a run without flags also measures %v", measured)
+	}
+	const row = "select simple, c=1"
+	_, measured = selected(t, "-run", "^"+row+"$", "-other", "old", "-systems", "pgproxy,pgproxy-other")
+	if want := (map[[2]string]bool{{row, pgproxy}: true, {row, other}: true}); !maps.Equal(measured, want) {
+		t.Errorf("measured %v, want %v", measured, want)
+	}
+	if _, measured = selected(t, "-run", "^"+row+"$"); len(measured) != len(systemNames())-1 {
+		t.Errorf("-run measures %v, want all systems but %s", measured, other)
+	}
+}
+
+// TestMissedTargetFailsTheCommand changes each target's result in turn. main exits with status 1 if publish returns
+// an error.
+func TestMissedTargetFailsTheCommand(t *testing.T) {
+	o, _ := selected(t, "-o", filepath.Join(t.TempDir(), "bench.json"))
+	all := func(v float64) measurement { return measurement{Throughput: v, CPU: v, StandbyShare: v} }
 	for _, target := range targets(o) {
-		baseCase, baseSystem := target.base()
-		if !measured[[2]string{target.benchCase, target.of}] || !measured[[2]string{baseCase, baseSystem}] {
-			t.Errorf("no stage measures %q of %q and %q of %q", target.benchCase, target.of, baseCase, baseSystem)
+		good, bad := all(target.bound*1.01), all(target.bound*0.99)
+		if !target.metric.higherIsBetter {
+			good, bad = bad, good
+		}
+		for _, m := range []measurement{good, bad, {Err: "it ended"}} {
+			var p report
+			p.add(benchCase{name: target.benchCase}, target.of, m)
+			if target.baseline != "" {
+				p.add(benchCase{name: target.benchCase}, target.baseline, all(1))
+			}
+			if err := p.publish(io.Discard, o); (err == nil) != (m == good) || len(p.Targets) != 1 {
+				t.Errorf("%+v with %+v: error %v, verdicts %v", target, m, err, p.Targets)
+			}
+			if err := os.Remove(o.output); err != nil {
+				t.Errorf("the results were not written: %v", err)
+			}
 		}
 	}
 }
@@ -116,7 +182,6 @@ func TestTargetIsJudged(t *testing.T) {
 	p.add(load, pgproxy, measurement{CPU: 11, Throughput: 70})
 	p.add(load, pgbouncer, measurement{CPU: 10, Throughput: 100})
 	p.add(load, pgpool, measurement{Err: "it ended"})
-	p.add(benchCase{name: "less load"}, pgproxy, measurement{CPU: 3})
 	for _, c := range []struct {
 		target target
 		want   string
@@ -127,8 +192,6 @@ func TestTargetIsJudged(t *testing.T) {
 		{target{metric: throughput, baseline: pgbouncer, bound: 0.8}, "missed"},
 		{target{metric: perUnit, bound: 10}, "missed"},
 		{target{metric: perUnit, baseline: pgpool, bound: 9}, "pgpool: it ended"},
-		{target{metric: perUnit, baseline: "less load", bound: 8}, "met"},
-		{target{metric: perUnit, baseline: "less load", bound: 7}, "missed"},
 	} {
 		c.target.benchCase, c.target.of = "load", pgproxy
 		if got, ok := c.target.judge(&p); !ok || got.Verdict != c.want {
@@ -163,6 +226,86 @@ func TestTables(t *testing.T) {
 	for _, want := range []string{"| | pgbouncer | pgpool | pgproxy |", "| load | 10.0; 40 | fails | 11.0; 60 |", "- pgpool: `it ended` (load; more load)", "| fails first | fails |", "| then works | 12; 0 |"} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in\n%s", want, got)
+		}
+	}
+}
+
+func TestRatioTables(t *testing.T) {
+	var p report
+	load := benchCase{name: "load", unit: readsUnit}
+	for i, speed := range []float64{1, 4, 2, 8, 1} {
+		p.add(load, direct, measurement{Throughput: 20 * speed, ServerCPU: 30})
+		p.add(load, pgbouncer, measurement{Throughput: 10 * speed, CPU: 10, ServerCPU: 40})
+		p.add(load, pgpool, measurement{Err: "it ended"})
+		p.add(load, pgproxy, measurement{Throughput: float64(10+i) * speed, CPU: 11, ServerCPU: 60, StandbyShare: 66})
+		p.add(load, other, measurement{Throughput: 5 * speed, CPU: 22, ServerCPU: 60})
+	}
+	got := p.ratioTable() + p.otherTable()
+	for _, want := range []string{
+		"| load | pgproxy | 1.20 (1.10 to 1.30) | 0.60 | 1.10 | 1.50 | 66 % |",
+		"| load | pgpool | fails | fails | fails | fails | - |",
+		"| load | pgproxy | 2.40 (2.20 to 2.60) | 0.50 (0.50 to 0.50) | 1.00 | - |",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("no %q in\n%s", want, got)
+		}
+	}
+}
+
+// TestReapedChildInvalidatesReading lets a busy process exit between the listing and the reading of the clocks, as
+// the server processes of direct connections do when pgbench ends.
+func TestReapedChildInvalidatesReading(t *testing.T) {
+	// The child uses 30 ms of CPU time (field 14 of its stat file), and exits when it gets a line.
+	const child = `until [ "${14:-0}" -ge 3 ]; do read -r stat </proc/$$/stat; set -- $stat; done; echo; read -r line`
+	cmd := exec.Command("sh", "-c", `sh -c "$0"; echo; read -r line`, child)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	stdin, errIn := cmd.StdinPipe()
+	stdout, errOut := cmd.StdoutPipe()
+	if err := errors.Join(errIn, errOut, cmd.Start()); err != nil {
+		t.Fatal(err)
+	}
+	proxy := &system{cmd: cmd}
+	defer proxy.stop()
+	if _, err := stdout.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	listed, _ := proxy.processes()
+	before := cpuTime(listed)
+	if haveReaped(listed) {
+		t.Error("the reading is rejected although no process has exited")
+	}
+	_, errIn = stdin.Write([]byte("\n"))
+	if _, errOut = stdout.Read(make([]byte, 1)); errIn != nil || errOut != nil {
+		t.Fatal(errIn, errOut)
+	}
+	if !haveReaped(listed) {
+		t.Errorf("a reading of %v is accepted after one of %v", cpuTime(listed), before)
+	}
+	if after := proxy.usage().proxy; after < 30*time.Millisecond {
+		t.Errorf("CPU time %v after the child has exited, %v before", after, before)
+	}
+}
+
+func TestCPULimitInBothCgroupVersions(t *testing.T) {
+	unified := procfs.Cgroup{Path: "/user.slice"}
+	for _, c := range []struct {
+		own              []procfs.Cgroup
+		home, file, want string
+	}{
+		{[]procfs.Cgroup{unified}, "user.slice", "server/cpu.max", "5000 20000"},
+		{
+			[]procfs.Cgroup{unified, {HierarchyID: 2, Controllers: []string{"cpu", "cpuacct"}, Path: "/job"}},
+			"cpu/job", "cpu/server/cpu.cfs_quota_us", "5000",
+		},
+	} {
+		mount := t.TempDir()
+		controller := findCPUController(mount, c.own)
+		dir := filepath.Join(controller.root, "server")
+		if err := errors.Join(os.MkdirAll(dir, 0o755), controller.limit(dir)); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := os.ReadFile(filepath.Join(mount, c.file)); string(got) != c.want || controller.home != filepath.Join(mount, c.home) {
+			t.Errorf("%+v: %s has %q, error %v", controller, c.file, got, err)
 		}
 	}
 }

@@ -2,10 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"os"
-	"slices"
 )
 
 // A load runs a workload against a system and measures it.
@@ -19,11 +16,22 @@ type benchCase struct {
 	// on reports whether the case applies to a system. If on is nil, the case applies to all systems.
 	on   func(*system) bool
 	load load
+	// setups change the servers for the duration of the case.
+	setups []setup
 }
+
+// A setup changes the servers. The caller must call undo, even if err is not nil.
+type setup func(context.Context, *testbed) (undo func() error, err error)
 
 const (
 	sessionUnit = "session" // unit of the cases that measure memory
 	readsUnit   = "reads"   // unit of the cases that measure the standbys' share of reads
+)
+
+const (
+	joinCase         = "join extended, c=16"
+	scalingCase      = "join extended, c=16, a quarter of a CPU per server"
+	transactionsCase = "reads in a transaction, extended, c=16"
 )
 
 func isProxy(s *system) bool       { return s.name != direct }
@@ -43,11 +51,11 @@ func stages(o options) []stage {
 	idleName := fmt.Sprintf("%d idle clients", o.idle)
 	return []stage{
 		{systems: systems(defaultSize, few+20), alone: true, cases: []benchCase{
-			{fmt.Sprintf("%d idle sessions", few), sessionUnit, isProxy, idle(few, "")},
+			{fmt.Sprintf("%d idle sessions", few), sessionUnit, isProxy, idle(few, ""), nil},
 		}},
 		{systems: systems(defaultSize, o.idle+20), alone: true, cases: []benchCase{
-			{idleName, sessionUnit, sharesConnections, idle(o.idle, "")},
-			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require")},
+			{idleName, sessionUnit, sharesConnections, idle(o.idle, ""), nil},
+			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require"), nil},
 		}},
 		{systems: systems(defaultSize, 80), cases: loadCases()},
 		{systems: systems(o.crowdServers, o.crowd+20), cases: crowdCases(o)},
@@ -57,7 +65,7 @@ func stages(o options) []stage {
 func loadCases() []benchCase {
 	var all []benchCase
 	add := func(name string, load pgbench, on func(*system) bool) {
-		all = append(all, benchCase{name, "tx", on, load.run})
+		all = append(all, benchCase{name, "tx", on, load.run, nil})
 	}
 	for _, mode := range []string{"simple", "extended", "prepared"} {
 		for _, clients := range []int{1, 16, 64} {
@@ -65,6 +73,16 @@ func loadCases() []benchCase {
 			add(fmt.Sprintf("select %s, c=%d", mode, clients), load, nil)
 		}
 	}
+	// The join comes before the writes, which leave dead rows in its tables.
+	join := pgbench{args: "-c 16 -f join.sql -M extended"}
+	add(joinCase, join, nil)
+	all = append(all,
+		benchCase{scalingCase, readsUnit, nil, withStandbyShare(join.run), []setup{countStatements, limitServers}},
+		benchCase{
+			transactionsCase, readsUnit, nil,
+			withStandbyShare(pgbench{args: "-c 16 -f transaction.sql -M extended"}.run),
+			[]setup{countStatements},
+		})
 	add("tpc-b, c=16", pgbench{args: "-c 16 -b tpcb-like"}, nil)
 	add("tpc-b, c=64", pgbench{args: "-c 64 -b tpcb-like"}, nil)
 	for _, mode := range []string{"extended", "prepared"} {
@@ -83,15 +101,16 @@ func loadCases() []benchCase {
 	add("tpc-b with a function that needs a reset, c=64", pgbench{args: "-c 64 -f reset-tpcb.sql"}, nil)
 	all = append(all, benchCase{
 		"select beside 1000 writes a second to another table, c=16", readsUnit, balances, readsDuringWrites,
+		[]setup{countStatements},
 	})
 	add("connect per transaction, scram, c=16", pgbench{args: "-c 16 -S -C"}, nil)
 	add("connect per transaction, trust, c=16", pgbench{args: "-c 16 -S -C", params: "user=trusted"}, authenticates)
 	add("select simple, c=16, TLS", pgbench{args: "-c 16 -S", params: "sslmode=require"}, encrypts)
 	add("connect per transaction, scram, c=16, TLS", pgbench{args: "-c 16 -S -C", params: "sslmode=require"}, encrypts)
 	return append(all,
-		benchCase{"result of 200 MB", "MB", nil, bulk(readResult)},
-		benchCase{"copy out of 200 MB", "MB", nil, bulk(copyOut)},
-		benchCase{"copy in of 200 MB", "MB", nil, bulk(copyIn)})
+		benchCase{"result of 200 MB", "MB", nil, bulk(readResult), nil},
+		benchCase{"copy out of 200 MB", "MB", nil, bulk(copyOut), nil},
+		benchCase{"copy in of 200 MB", "MB", nil, bulk(copyIn), nil})
 }
 
 // crowdCases returns the cases in which many clients share few server connections. With 100 clients per
@@ -99,95 +118,16 @@ func loadCases() []benchCase {
 // the median shows how fair the queue is.
 //
 // Each client runs a fixed number of transactions. A fixed duration (pgbench -T) would include the seconds
-// that the clients need to connect.
+// that the clients need to connect. They log in without a password, which saves most of that time.
 func crowdCases(o options) []benchCase {
 	var all []benchCase
 	for _, mode := range []string{"simple", "extended", "prepared"} {
-		name := fmt.Sprintf("select %s, %d clients on %d servers", mode, o.crowd, o.crowdServers)
-		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), transactions: 20}
-		all = append(all, benchCase{name, "tx", sharesConnections, load.run})
+		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), transactions: 20, params: "user=trusted"}
+		all = append(all, benchCase{crowdCase(o, mode), "tx", sharesConnections, load.run, nil})
 	}
 	return all
 }
 
-// A stage is a set of systems that are up at the same time, and the cases that they run in interleaved
-// rounds.
-type stage struct {
-	systems []*system
-	cases   []benchCase
-	// If alone is true, each case runs for one round on a freshly started system, so that memory left from an
-	// earlier load is not counted.
-	alone bool
-}
-
-// on returns the systems on which case c is to run, given the command-line options.
-func (st stage) on(c benchCase, o options) (all []*system) {
-	for _, s := range st.systems {
-		if (c.on == nil || c.on(s)) && (s.name != other || o.other != "") &&
-			o.cases.MatchString(c.name) && (len(o.systems) == 0 || slices.Contains(o.systems, s.name)) &&
-			(!o.targets || slices.ContainsFunc(targets(o), func(t target) bool { return t.needs(c.name, s.name) })) {
-			all = append(all, s)
-		}
-	}
-	return all
-}
-
-// run measures the selected cases of the stage and prints each measurement as soon as it is available.
-func (st stage) run(ctx context.Context, b *testbed, report *report) error {
-	defer func() {
-		for _, s := range st.systems {
-			s.stop()
-		}
-	}()
-	for _, c := range st.cases {
-		on, rounds := st.on(c, b.options), b.rounds
-		if len(on) == 0 {
-			continue
-		}
-		if st.alone {
-			rounds = 1
-		}
-		for round := range rounds {
-			// A system's position in the round may affect its result, so the order rotates from round to
-			// round.
-			for i := range on {
-				s := on[(i+round)%len(on)]
-				m, err := b.measure(ctx, c, s)
-				if err != nil {
-					return err
-				}
-				line, _ := json.Marshal(m) // A measurement contains only numbers and a string.
-				fmt.Fprintf(os.Stderr, "%s: %s: %s\n", c.name, s.name, line)
-				report.add(c, s.name, m)
-				if st.alone {
-					s.stop()
-				}
-			}
-		}
-	}
-	return nil
-}
-
-// measure runs a case once. If the system fails under the load, the failure is recorded in the measurement.
-// measure returns an error only if the benchmark cannot continue, for example because ctx is canceled or the
-// system does not start.
-func (b *testbed) measure(ctx context.Context, c benchCase, s *system) (m measurement, err error) {
-	if s.Dir == "" {
-		if err := b.start(ctx, s); err != nil {
-			return m, fmt.Errorf("start %s: %w\n%s", s.name, err, s.logTail())
-		}
-	}
-	// Let the standbys replay the WAL of the previous measurement.
-	if err := b.WaitForCatchup(ctx); err != nil {
-		return m, err
-	}
-	defer s.pause()
-	if err = s.resume(ctx); err == nil {
-		m, err = c.load(ctx, b, s)
-	}
-	if err != nil && ctx.Err() == nil {
-		fmt.Fprintf(os.Stderr, "%s\n", s.logTail())
-		m = measurement{Err: err.Error()}
-	}
-	return m, ctx.Err()
+func crowdCase(o options, mode string) string {
+	return fmt.Sprintf("select %s, %d clients on %d servers", mode, o.crowd, o.crowdServers)
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strconv"
 	"strings"
 	"time"
 
@@ -123,51 +124,30 @@ func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 		stop()
 		_ = writer.Wait() // stop killed the writer, so Wait returns an error.
 	}()
-	before, err := b.count(ctx)
+	before, err := b.writes(ctx)
 	if err != nil {
 		return m, err
 	}
-	if m, err = (pgbench{args: "-c 16 -S"}).run(ctx, b, s); err != nil {
+	start := time.Now()
+	if m, err = withStandbyShare(pgbench{args: "-c 16 -S"}.run)(ctx, b, s); err != nil {
 		return m, err
 	}
-	after, err := b.count(ctx)
+	after, err := b.writes(ctx)
 	if err != nil {
 		return m, err
 	}
-	if rate := float64(after.writes-before.writes) / after.at.Sub(before.at).Seconds(); rate < 900 {
+	if rate := float64(after-before) / time.Since(start).Seconds(); rate < 900 {
 		return m, fmt.Errorf("there were only %.0f writes a second", rate)
 	}
-	if after.reads == before.reads {
-		return m, errors.New("no server has counted a read")
-	}
 	m.CPU, m.ServerCPU, m.MachineCPU = 0, 0, 0 // These CPU times would include the writes.
-	m.StandbyShare = 100 * (1 - float64(after.byPrimary-before.byPrimary)/float64(after.reads-before.reads))
 	return m, nil
 }
 
-// counts is a snapshot of the servers' read and write counters. Server processes update the read counters
-// once a second.
-type counts struct {
-	at                       time.Time
-	writes, reads, byPrimary int // byPrimary is the number of reads that the primary served.
-}
-
-func (b *testbed) count(ctx context.Context) (c counts, err error) {
-	const query = `SELECT format('%s %s', idx_scan, (SELECT sum(n) FROM bench_beside))
-		FROM pg_stat_user_tables WHERE relname = 'pgbench_accounts'`
-	for i, s := range b.Servers {
-		text, err := s.QueryValue(ctx, pgtest.AppDatabase, query)
-		if err != nil {
-			return c, err
-		}
-		var reads, writes int
-		if _, err := fmt.Sscan(text, &reads, &writes); err != nil {
-			return c, fmt.Errorf("count reads and writes: %q: %w", text, err)
-		}
-		c.reads += reads
-		if i == 0 { // The first server is the primary.
-			c.at, c.writes, c.byPrimary = time.Now(), writes, reads
-		}
+// writes returns how often the script beside.sql has run.
+func (b *testbed) writes(ctx context.Context) (int, error) {
+	text, err := b.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT sum(n) FROM bench_beside")
+	if err != nil {
+		return 0, err
 	}
-	return c, nil
+	return strconv.Atoi(text)
 }

@@ -14,17 +14,15 @@ import (
 	"strings"
 	"syscall"
 	"time"
-
-	"github.com/pgproxy/pgproxy/test/document"
 )
 
 // options holds the command-line options.
 type options struct {
-	pgproxy, other string // binary to measure; optional second binary to compare it with
-	peers          string // directory with the other proxies and pgbench
-	cases          *regexp.Regexp
-	systems        []string // systems to measure; empty means all
-	targets        bool     // measure only the cases that have a target
+	pgproxy, other string         // binary to measure; optional second binary to compare it with
+	peers          string         // directory with the other proxies and pgbench
+	cases          *regexp.Regexp // cases to measure; nil means those of the manual's table
+	systems        []string       // systems to measure; empty means all, or those of the manual's table if cases is nil
+	targets        bool           // measure only the cases that have a target
 	rounds         int
 	duration       time.Duration // length of one pgbench run
 
@@ -32,7 +30,7 @@ type options struct {
 	idleTime            time.Duration // how long the idle clients are observed
 	crowd, crowdServers int           // numbers of clients and server connections in crowdCases
 
-	output, markdown string // JSON output file; optional Markdown file for the tables
+	output, markdown string // JSON output file; optional Markdown file for the table of ratios
 }
 
 func main() {
@@ -53,26 +51,29 @@ func main() {
 }
 
 func parseOptions(args []string) (options, error) {
-	o := options{cases: regexp.MustCompile(""), idle: 10000, idleTime: 10 * time.Second}
+	o := options{idle: 10000, idleTime: 10 * time.Second}
 	flags := flag.NewFlagSet("bench", flag.ExitOnError)
-	quick := flags.Bool("quick", false, "run one round of one second with fewer systems and clients (about five minutes)")
+	quick := flags.Bool("quick", false, "run one round of one second with fewer clients (about two minutes)")
 	names := flags.String("systems", "", "comma-separated systems to measure, from "+strings.Join(systemNames(), ","))
-	flags.TextVar(o.cases, "run", o.cases, "measure only the cases that match this regular expression")
+	flags.Func("run", "measure the cases that match this regular `expression` on all systems (default: the table in docs/benchmarks.md)",
+		func(pattern string) (err error) {
+			o.cases, err = regexp.Compile(pattern)
+			return err
+		})
 	flags.BoolVar(&o.targets, "targets", false, "measure only the cases and systems that have a performance target")
-	flags.IntVar(&o.rounds, "rounds", 3, "number of runs of each case on each system; the median is reported")
-	flags.DurationVar(&o.duration, "duration", 3*time.Second, "length of one pgbench run, in whole seconds")
+	flags.IntVar(&o.rounds, "rounds", 15, "number of runs of each case on each system; the median is reported")
+	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one pgbench run, in whole seconds")
 	flags.StringVar(&o.pgproxy, "pgproxy", "bin/pgproxy", "pgproxy binary to measure")
 	flags.StringVar(&o.other, "other", "", "second pgproxy binary to compare with, reported as "+other)
 	flags.StringVar(&o.peers, "peers", "bin/peers/bin", "directory with the other proxies and pgbench; missing programs are taken from this machine")
 	flags.IntVar(&o.crowd, "crowd", 5000, "number of clients in the cases with many clients")
 	flags.IntVar(&o.crowdServers, "servers", 50, "number of server connections that the -crowd clients share")
 	flags.StringVar(&o.output, "o", "bench.json", "file for the results in JSON")
-	flags.StringVar(&o.markdown, "markdown", "", "also write the tables to this Markdown file, between its bench markers")
+	flags.StringVar(&o.markdown, "markdown", "", "also write the table of ratios to this Markdown file, between its bench markers")
 	_ = flags.Parse(args) // Parse exits if a flag is invalid.
 	if *quick {
 		o.rounds, o.duration, o.idleTime = 1, time.Second, time.Second
 		o.idle, o.crowd, o.crowdServers = 500, 500, 5
-		o.systems = []string{direct, pgbouncer, pgpool, pgproxy, other}
 	}
 	if *names != "" {
 		o.systems = strings.Split(*names, ",")
@@ -122,11 +123,5 @@ func run(ctx context.Context, o options) (err error) {
 			return err
 		}
 	}
-	tables := report.markdown()
-	fmt.Println(tables)
-	report.judge(os.Stdout, targets(o))
-	if err := report.write(o.output); err != nil || o.markdown == "" {
-		return err
-	}
-	return document.Fill(o.markdown, "bench", tables)
+	return report.publish(os.Stdout, o)
 }

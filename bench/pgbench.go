@@ -50,10 +50,8 @@ func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 // clients.
 func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, error) {
 	const most = 16 * time.Second
-	if l.transactions == 0 {
-		// Warm up for a second, so that a system that was paused or has not seen this load opens its server
-		// connections. An error can be ignored here, because the measured run will report it again.
-		_, _ = l.once(ctx, b, s, time.Second)
+	if l.transactions == 0 && !s.warm {
+		l.warmUp(ctx, b, s)
 	}
 	for duration := b.duration; ; duration *= 2 {
 		m, err := l.once(ctx, b, s, duration)
@@ -61,6 +59,17 @@ func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, e
 			return m, err
 		}
 	}
+}
+
+// warmUp lets a system open its server connections. It ignores errors, because the measured run reports them again.
+func (l pgbench) warmUp(ctx context.Context, b *testbed, s *system) {
+	if s.name == pgpool {
+		// Each process of pgpool-II has its own server connections, and any of them may get a client. A few stay
+		// free for the writer of readsDuringWrites.
+		l.args, l.transactions = fmt.Sprintf("%s -c %d", l.args, s.Clients-10), 20
+	}
+	_, _ = l.once(ctx, b, s, time.Second)
+	s.warm = true
 }
 
 // once runs pgbench once.
@@ -121,7 +130,7 @@ func watch(cmd *exec.Cmd, end time.Time, read func() usage) (before, after usage
 		}
 	}
 	for time.Now().Before(end) && sleep(10*time.Millisecond) {
-		if logged(cmd.Dir) != "" {
+		if slices.ContainsFunc(logs(cmd.Dir), hasContent) {
 			before = read()
 			break
 		}
@@ -177,8 +186,13 @@ func logs(dir string) []string {
 	return names
 }
 
-// logged returns the per-transaction log that pgbench has written so far. pgbench writes it in blocks of 4
-// KB.
+// hasContent reports whether pgbench has written to a log file, which it does in blocks of 4 KB.
+func hasContent(name string) bool {
+	info, err := os.Stat(name)
+	return err == nil && info.Size() > 0
+}
+
+// logged returns the per-transaction log of all threads of pgbench.
 func logged(dir string) string {
 	var all []byte
 	for _, name := range logs(dir) {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/pgproxy/pgproxy/test/document"
 )
 
 // A measurement is the result of one run of one case on one system.
@@ -127,6 +130,17 @@ func (p *report) add(c benchCase, system string, m measurement) {
 	r.measurement = medians(r.Runs)
 }
 
+// publish prints the tables and the verdicts, and writes the files. It returns an error if a target was missed.
+func (p *report) publish(w io.Writer, o options) error {
+	ratios := p.ratioTable()
+	fmt.Fprintf(w, "%s%s\n### Ratios\n%s\n", p.markdown(), p.otherTable(), ratios)
+	err := errors.Join(p.judge(w, targets(o)), p.write(o.output))
+	if o.markdown != "" {
+		err = errors.Join(err, document.Fill(o.markdown, "bench", ratios+"\n"))
+	}
+	return err
+}
+
 // write writes the report to a JSON file.
 func (p *report) write(name string) error {
 	content, err := json.MarshalIndent(p, "", "  ")
@@ -145,10 +159,9 @@ func cell(format string, v float64) string {
 	return fmt.Sprintf(format, v)
 }
 
-// markdown returns the main figures as Markdown tables. The JSON file contains all figures.
+// markdown returns the main absolute figures as Markdown tables. The JSON file contains all figures.
 func (p *report) markdown() string {
 	w := &strings.Builder{}
-	fmt.Fprintf(w, "\nMachine: %s.\nSoftware: %s.\n%s.\n", p.Machine, strings.Join(p.Programs, "; "), p.Method)
 	p.markdownTable(w, "CPU time per transaction in microseconds (proxy; all servers)", "tx",
 		func(r *result) string { return cell("%.1f", r.CPU) + "; " + cell("%.0f", r.ServerCPU) })
 	p.markdownTable(w, "Transactions per second; latency in milliseconds (median / 99th percentile)", "tx",
@@ -156,7 +169,7 @@ func (p *report) markdown() string {
 	p.markdownTable(w,
 		"Bulk transfers (proxy CPU time per megabyte in microseconds; megabytes per second)", "MB",
 		func(r *result) string { return cell("%.0f", r.CPU) + fmt.Sprintf("; %.0f", r.Throughput) })
-	p.markdownTable(w, "Share of reads served by standbys; reads per second", readsUnit,
+	p.markdownTable(w, "Share of reads served by standbys; transactions per second", readsUnit,
 		func(r *result) string { return fmt.Sprintf("%.0f %%; %.0f", r.StandbyShare, r.Throughput) })
 	p.markdownTable(w, "Idle clients (memory per client in KiB; total usage of one CPU)", sessionUnit,
 		func(r *result) string { return fmt.Sprintf("%.1f; %.2f %%", r.SessionMemory/1024, r.IdleCPU) })
@@ -188,7 +201,7 @@ func (p *report) markdownTable(w io.Writer, title, unit string, show func(*resul
 		}
 	}
 	for _, system := range systemNames() {
-		if system != pgproxy1 && slices.ContainsFunc(cases, func(name string) bool { return p.find(name, system) != nil }) {
+		if slices.ContainsFunc(cases, func(name string) bool { return p.find(name, system) != nil }) {
 			systems = append(systems, system)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"embed"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -28,8 +29,11 @@ const (
 	pgproxy    = "pgproxy"
 	pgproxyS   = "pgproxy-session"
 	pgproxyP   = "pgproxy-primary"
-	pgproxy1   = "pgproxy-1loop" // used by a target, but not shown in the tables
+	pgproxy1   = "pgproxy-1loop"
 	pgproxyE   = "pgproxy-epoll"
+	preparing  = "pgproxy-prepare"
+	untilWrite = "pgproxy-until-write"
+	equalPools = "pgproxy-equal"
 	other      = "pgproxy-other"
 )
 
@@ -52,12 +56,16 @@ type system struct {
 	Driver  string // pgproxy's listen.driver; empty means the default
 	Clients int    // maximum number of clients
 
+	Prepare    bool // true if pool.prepare applies to all clients
+	UntilWrite bool // true for balance.transactions: until_write
+
 	// The remaining fields are set when the system starts.
 	Dir      string // directory with the system's files; empty if it is not running
 	Port     int    // listening port on 127.0.0.1
 	Servers  []*pgtest.Server
 	Verifier string    // SCRAM verifier of the application role
 	cmd      *exec.Cmd // proxy process; nil for the direct connection
+	warm     bool      // true once pgbench has run through the system
 }
 
 // systems returns all systems in the order of the tables. size is the pool size in transaction mode.
@@ -71,6 +79,10 @@ func systems(size, clients int) []*system {
 		{name: pgproxy, Mode: "transaction", Size: size, Balance: "statement"},
 		{name: pgproxyS, Mode: "session", Size: 50, Balance: "statement"},
 		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // primary only, like PgBouncer
+		{name: preparing, Mode: "transaction", Size: size, Balance: "off", Prepare: true},
+		{name: untilWrite, Mode: "transaction", Size: size, Balance: "statement", UntilWrite: true},
+		// The three pools together have as many connections as PgBouncer's one, rounded up.
+		{name: equalPools, Mode: "transaction", Size: (size + 2) / 3, Balance: "statement"},
 		{name: pgproxy1, Mode: "transaction", Size: size, Balance: "statement", Loops: 1},
 		{name: pgproxyE, Mode: "transaction", Size: size, Balance: "statement", Driver: "epoll"},
 		{name: other, Mode: "transaction", Size: size, Balance: "statement"},
@@ -117,7 +129,8 @@ chown -R --reference=../h1/data .`
 
 // configure creates the directory of s. Every system gets the same set of files.
 func (b *testbed) configure(ctx context.Context, s *system) error {
-	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
+	// An earlier case may have left a data directory.
+	if err := errors.Join(os.RemoveAll(s.Dir), os.MkdirAll(s.Dir, 0o700)); err != nil {
 		return err
 	}
 	for _, file := range templates.Templates() {
@@ -199,33 +212,11 @@ func (s *system) logTail() []byte {
 	return bytes.TrimSpace(tail[max(0, len(tail)-2000):])
 }
 
-// pause suspends a pgproxy process until resume is called. Together, six idle pgproxy processes would send 18
-// probes per second, a noticeable part of the machine's load. The other systems do almost nothing without
-// clients.
-func (s *system) pause() {
-	if s.program() == pgproxy {
-		s.signal(syscall.SIGSTOP)
-	}
-}
-
-func (s *system) resume(ctx context.Context) error {
-	if s.program() != pgproxy {
-		return nil
-	}
-	s.signal(syscall.SIGCONT)
-	err := s.awaitReady(ctx)
-	time.Sleep(time.Second) // Let the work that was delayed by the pause finish.
-	return err
-}
-
 // stop kills the system. It has no state that needs a clean shutdown.
 func (s *system) stop() {
 	if s.cmd != nil {
-		s.signal(syscall.SIGKILL)
-		_ = s.cmd.Wait() // The process was killed, so Wait returns an error.
+		_ = syscall.Kill(-s.cmd.Process.Pid, syscall.SIGKILL) // The proxy may have died already.
+		_ = s.cmd.Wait()                                      // The process was killed, so Wait returns an error.
 	}
-	s.cmd, s.Dir = nil, ""
+	s.cmd, s.Dir, s.warm = nil, "", false
 }
-
-// signal sends sig to all processes of the proxy. It ignores errors, because a dead proxy is noticed later.
-func (s *system) signal(sig syscall.Signal) { _ = syscall.Kill(-s.cmd.Process.Pid, sig) }

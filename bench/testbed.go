@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	scale     = 20                        // scale factor for pgbench -i
-	buffersMB = 512                       // shared_buffers of each server; holds all data that is read
+	scale     = 10                        // scale factor for pgbench -i
+	buffersMB = 384                       // shared_buffers of each server; holds all data that is read
 	hugePages = 3 * (buffersMB + 128) / 2 // number of 2 MB pages for three servers
 )
 
@@ -34,6 +34,9 @@ func (b *testbed) startServers(ctx context.Context) (err error) {
 		"checkpoint_timeout": "1h",
 		"full_page_writes":   "off",
 		"autovacuum":         "off",
+		// Without query identifiers, pg_stat_statements does nothing. See countStatements.
+		"shared_preload_libraries": "pg_stat_statements",
+		"compute_query_id":         "off",
 	}})
 	return err
 }
@@ -64,7 +67,10 @@ func (b *testbed) fill(ctx context.Context) error {
 		return fmt.Errorf("run pgproxy setup-sql: %w", err)
 	}
 	for _, script := range []struct{ database, sql string }{
-		{pgtest.AppDatabase, schema}, {pgtest.AppDatabase, string(setup)}, {"postgres", string(setup)},
+		{pgtest.AppDatabase, schema},
+		{pgtest.AppDatabase, string(setup)},
+		{"postgres", string(setup)},
+		{"postgres", "CREATE EXTENSION pg_stat_statements"},
 	} {
 		if err := b.Primary().Exec(ctx, script.database, script.sql); err != nil {
 			return err

@@ -17,20 +17,40 @@ type usage struct {
 	machine        time.Duration
 }
 
-// usage reads the CPU clocks. A server process that exits during the reading may be counted twice (by itself
-// and through its parent) or not at all. The reading is therefore tried up to four times, until the set of
-// server processes is stable. If processes exit all the time, each has used little CPU time and the error is
-// small.
+// usage reads the CPU clocks.
+//
+// When a parent reaps a process, the process's CPU time moves to the parent. If that happens after the parent was
+// read and before the process is, the reading lacks all the time that the process has ever used. This is common
+// with direct connections: their server processes slow the reading down until pgbench ends, and then exit
+// together. The reading is therefore repeated until no CPU time has moved during it. If processes exit all the time,
+// each has used little CPU time, and the last attempt is good enough.
 func (s *system) usage() (u usage) {
-	proxy, servers := s.processes()
-	for range 4 {
+	const attempts = 20
+	for range attempts {
+		proxy, servers := s.processes()
 		u = usage{at: time.Now(), proxy: cpuTime(proxy), servers: cpuTime(servers), machine: busyTime()}
-		counted := pids(servers)
-		if proxy, servers = s.processes(); slices.Equal(counted, pids(servers)) {
+		if !haveReaped(proxy) && !haveReaped(servers) {
 			break
 		}
 	}
 	return u
+}
+
+// haveReaped reports whether a postmaster or the first process of a proxy has gained CPU time from its children
+// since the processes were listed.
+func haveReaped(processes []procfs.ProcStat) bool {
+	self := os.Getpid()
+	return slices.ContainsFunc(processes, func(then procfs.ProcStat) bool {
+		if then.PPID != self {
+			return false
+		}
+		p, err := procfs.NewProc(then.PID)
+		if err != nil {
+			return false
+		}
+		now, err := p.Stat()
+		return err == nil && now.CUTime+now.CSTime != then.CUTime+then.CSTime
+	})
 }
 
 // busyTime returns the total time that the machine's CPUs have been busy, with a resolution of 10 ms.
@@ -39,14 +59,6 @@ func busyTime() time.Duration {
 	stat, _ := fs.Stat()
 	all := stat.CPUTotal
 	return time.Duration((all.User + all.Nice + all.System + all.IRQ + all.SoftIRQ) * float64(time.Second))
-}
-
-func pids(processes []procfs.ProcStat) (sorted []int) {
-	for _, p := range processes {
-		sorted = append(sorted, p.PID)
-	}
-	slices.Sort(sorted)
-	return sorted
 }
 
 // spent stores in m the CPU time per unit that was used between two readings.

@@ -9,8 +9,8 @@ listen:
   driver: {{or .Driver "auto"}}
 auth: {hba_file: hba, password_file: pgproxy.passwords}
 monitor: {user: pgproxy, password_file: monitor.password, database: postgres}
-balance: {mode: "{{.Balance}}"}
-pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m}
+balance: {mode: "{{.Balance}}"{{if .UntilWrite}}, transactions: until_write{{end}}}
+pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{}]{{end}}}
 log: {connections: false}
 metrics: {listen: "127.0.0.1:0"}
 pcp: {listen: "", unix_socket: pcp.sock}
