@@ -242,6 +242,15 @@ pool:
   # The maximum number of prepared statements on one server connection in transaction mode. Range:
   # 1 to 100000.
   statements: 500
+  # Rules that make pgproxy prepare the reads that clients send again and again as unnamed
+  # statements, so that the server need not parse and plan them each time (docs/pooling.md). It
+  # needs transaction mode and pgproxy's event trigger. The first matching rule applies. `user` and
+  # `database` are regular expressions (RE2) that must match the whole name; an omitted one matches
+  # everything, so `[{}]` covers all sessions. A statement in which a regular expression of `except`
+  # matches is not prepared. By default there are no rules, because a prepared statement may get
+  # another plan.
+  #prepare:
+    #- {user: "", database: shop, except: ["FROM events"]}
   # If true, pgproxy appends the client's IP address to `application_name`, as in `billing -
   # 10.1.2.3`. The address then appears in the server log and in `pg_stat_activity`. In session
   # mode, a server connection is then reused only by clients from the same host.
@@ -438,7 +447,7 @@ hold:
     # If true, the sessions are read-only and run on the standbys, like those of `listen.read_only`.
     #read_only: false
     # The route's own pools. Each key that is omitted has the value of the cluster's `pool`.
-    #pool: {mode: session, size: 50, min: 0, bounded: false}
+    #pool: {mode: transaction, size: 50, min: 0, bounded: false}
 
 # What happens to a client that no route matches.
 # - `allow`: It uses the cluster `main`. Without top-level `backends`, it is refused.

@@ -75,11 +75,12 @@ func TestReferenceIsComplete(t *testing.T) {
 		{Name: "h4", Address: "10.77.0.14:5432", Weight: 1, Agent: "h4", Storage: "drbd", ReplicationAddress: "10.78.0.14:5432"},
 	}
 	want.Balance.Redirects = []lb.Redirect{{User: "report_.*", To: "standby"}}
+	want.Pool.Prepare = &[]pool.PrepareRule{{Database: "shop", Except: []string{"FROM events"}}}
 	want.Limits = []proxy.LimitConfig{{}}
 	want.Failover.Patroni = &patroni.Config{URLs: []string{"https://10.77.0.11:8008"}, BackendURLs: map[string]string{}}
 	want.Clusters = []ClusterConfig{want.defaultCluster()}
 	want.Clusters[0].Name, want.Clusters[0].Backends = "billing", []proxy.BackendConfig{{Name: "b1", Address: "10.77.1.11:5432", Weight: 1}}
-	want.Routes = []proxy.RouteConfig{{Pool: pool.RouteConfig{Mode: pool.Session, Size: new(50), Min: new(0), Bounded: new(false)}}}
+	want.Routes = []proxy.RouteConfig{{Pool: pool.RouteConfig{Mode: pool.Transaction, Size: new(50), Min: new(0), Bounded: new(false)}}}
 	want.OnEvent = []hook.Config{hook.Default()}
 	want.OnEvent[0].Command = []string{"/usr/local/bin/notify"}
 	want.Agent = &server

@@ -273,6 +273,7 @@ func (v validator) pool() {
 	v.duration("pool.lifetime", v.Pool.Lifetime, 0, 365*day)
 	v.between("pool.connects", v.Pool.Connects, 1, 1000)
 	v.between("pool.statements", v.Pool.Statements, 1, 100_000)
+	v.preparePatterns()
 }
 
 func (v validator) limits() {

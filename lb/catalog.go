@@ -12,7 +12,8 @@ type Catalog struct {
 	functions        map[string]function
 	closure          *graph
 	traits           Traits
-	nonASCIIVolatile bool // true if a volatile function has a non-ASCII name
+	foldsSetting     string // see FoldsSetting
+	nonASCIIVolatile bool   // true if a volatile function has a non-ASCII name
 	size             int
 }
 
@@ -35,6 +36,14 @@ func (c *Catalog) Traits() Traits {
 		return Traits{FoldsSettings: true, TypesByPath: true, TypesEscape: true}
 	}
 	return c.traits
+}
+
+// FoldsSetting returns the name of a function that causes Traits.FoldsSettings, or "" if none is known.
+func (c *Catalog) FoldsSetting() string {
+	if c == nil {
+		return ""
+	}
+	return c.foldsSetting
 }
 
 // ChangedSettings returns the lower-case names of all settings that any object in the database changes. The
@@ -81,6 +90,8 @@ func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Cat
 		c.nonASCIIVolatile = c.nonASCIIVolatile || o.volatile && !ascii(o.name)
 	}
 	c.traits = c.closure.traits(objects, typed)
+	c.foldsSetting = c.closure.markFolding(objects)
+	c.traits.FoldsSettings = c.foldsSetting != ""
 	c.size = estimateSize(c.closure, objects)
 	return c
 }

@@ -65,6 +65,8 @@ const (
 	// factEscapesReadOnly means that the code may make a read-only transaction read-write, or may write in
 	// spite of it (read_only.go).
 	factEscapesReadOnly
+	// factFolds means that a function is declared IMMUTABLE although it may read a table.
+	factFolds
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for

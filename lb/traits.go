@@ -2,7 +2,7 @@ package lb
 
 import "slices"
 
-// traits computes the Traits of the database.
+// traits computes the Traits of the database, except FoldsSettings.
 func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	var t Traits
 	var types []int32
@@ -15,12 +15,29 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 			continue
 		}
 		t.TypesByPath = t.TypesByPath || typed[o]
-		if o.immutable && o.analyzed && !t.FoldsSettings {
-			nodes, _ := g.functionsOf(o.name)
-			t.FoldsSettings = g.follow(nodes, noOverrides).facts&factSetting != 0
-		}
 	}
 	return t
+}
+
+// markFolding adds factFolds to the IMMUTABLE functions that may read a table. It returns the first name, in
+// alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
+func (g *graph) markFolding(objects []*object) (readsSetting string) {
+	for _, o := range objects {
+		if o.kind != objectFunction || o.builtin || !o.immutable {
+			continue
+		}
+		nodes, _ := g.functionsOf(o.name)
+		found := g.follow(nodes, noOverrides)
+		if o.analyzed && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
+			readsSetting = o.name
+		}
+		if len(found.reads) > 0 || found.facts&factReadsAny != 0 {
+			for _, n := range g.userFunctions[o.name] {
+				g.nodes[n].facts |= factFolds
+			}
+		}
+	}
+	return readsSetting
 }
 
 // pathDependentFunctions returns the functions that declare a variable with an unqualified type name that

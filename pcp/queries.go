@@ -52,7 +52,11 @@ func diskReport(reports map[string]cluster.Reported, b *cluster.Backend) *cluste
 // members' reports is omitted.
 func (s *Server) watchdog(ctx context.Context, r *request) error {
 	reports, _ := s.reports(ctx)
-	return r.out.value(s.deps.newWatchdog(s.deps.Cluster.State(), reports))
+	w := s.deps.newWatchdog(s.deps.Cluster.State(), reports)
+	if s.deps.Hints != nil {
+		w.Hints = s.deps.Hints()
+	}
+	return r.out.value(w)
 }
 
 func (s *Server) health(ctx context.Context, r *request) error {

@@ -121,6 +121,8 @@ type Deps struct {
 	Pools        func() []Pool
 	Sessions     func() []Session
 	Kill         func(session uint64) error
+	// Hints returns advice on how this member's clients could be served faster. It may be nil.
+	Hints func() []string
 	// DrainAddress lets the transactions on one of this member's virtual IPs finish, for at most MaxMoveDrain.
 	// It may be nil.
 	DrainAddress func(ctx context.Context, address string)

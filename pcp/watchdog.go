@@ -27,6 +27,8 @@ type Watchdog struct {
 	Operation *Operation `json:"operation,omitempty"`
 	Problems  []Problem  `json:"problems"`         // null if the member runs an earlier release
 	Outage    *Outage    `json:"outage,omitempty"` // nil while clients can write
+	// Hints is advice on how the clients of the responding member could be served faster.
+	Hints []string `json:"hints,omitempty"`
 }
 
 // FailoverText describes whether automatic failover is enabled, for display.

@@ -12,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
+	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
 	"github.com/pgproxy/pgproxy/proxy/internal/route"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -28,6 +29,9 @@ func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings)
 	}
 	if s.Login, err = newRules(c, monitorPassword); err != nil {
 		return nil, err
+	}
+	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules()); err != nil {
+		return nil, fmt.Errorf("configure pool.prepare: %w", err)
 	}
 	if old != nil && reflect.DeepEqual(old.Balance, c.Balance) {
 		s.Classifier, s.Redirects = old.Classifier, old.Redirects

@@ -44,6 +44,8 @@ type sessionEnv struct {
 	// awaitedStandby is the standby that was chosen for the current read, if ReadsAllWrites is true.
 	awaitedStandby string
 
+	prepare prepareState
+
 	catalogWait *readOnlyWait // nil unless a read-only session is waiting for a catalog reload
 
 	userWrite           *consistency.LastWrite // record of the user's last write; nil until the session writes
@@ -64,6 +66,7 @@ func newSessionEnv(s *clientSession) *sessionEnv {
 		shard:    c.Metrics.Shard(s.id),
 		settings: lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true},
 		rotation: lb.NewTurn(s.id % idRange),
+		prepare:  prepareState{untilSample: uint8(s.id % sampleEvery)}, // many sessions run only a few statements
 	}
 	c.Connector.OfferGuest(s.client.role(), s.client.Database, s.client.serverCredential())
 	if l := s.client.loop; l != nil { // use the loop's own shard, to avoid contention between CPUs

@@ -145,11 +145,14 @@ func (u *Upstream) Drained() uint64 { return u.switchoverDrain.done.Load() }
 // and all connections to it are closed, including those that were being opened (rule S2 in docs/failover.md).
 func (u *Upstream) BarrierAcknowledged() uint64 { return u.cluster.Pools.BarrierAcknowledged() }
 
-// Notices returns messages for the operator. They name the databases whose schema changes are not reported,
-// and the clients that the built-in HBA rules have refused.
+// Notices returns messages for the operator. They name the databases whose schema changes are not reported or in
+// which pool.prepare has no effect, and the clients that the built-in HBA rules have refused.
 func (u *Upstream) Notices() []string {
-	return append(u.cluster.SchemaWatch.Notices(), u.cluster.Auth.Notices()...)
+	return slices.Concat(u.cluster.SchemaWatch.Notices(), u.cluster.PrepareObstacles(), u.cluster.Auth.Notices())
 }
+
+// Hints returns advice on how this member's clients could be served faster. It names databases and functions.
+func (u *Upstream) Hints() []string { return u.cluster.PrepareHints() }
 
 // AuthQueryFault returns the server's error if no client can log in because the auth query is unusable, and ""
 // otherwise.

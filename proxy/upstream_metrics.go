@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -41,6 +42,9 @@ var (
 	pinnedSessions = prometheus.NewDesc("pgproxy_pinned_sessions",
 		"Sessions in transaction mode that keep their connection to the primary between transactions, by reason. A session can have several reasons.",
 		[]string{"reason"}, nil)
+	prepareReads = prometheus.NewDesc("pgproxy_prepare_reads_total",
+		"Reads to which pool.prepare applied, by how they ran (prepared; unnamed: as the client sent them; again: as the client sent them, after the prepared statement had failed).",
+		[]string{"run"}, nil)
 )
 
 // Describe implements prometheus.Collector.
@@ -49,6 +53,7 @@ func (c connectionCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- serverConnections
 	ch <- pinnedSessions
 	ch <- serverLogins
+	ch <- prepareReads
 }
 
 // Collect implements prometheus.Collector.
@@ -79,10 +84,23 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	for r, n := range u.cluster.Pools.Logins() {
 		ch <- prometheus.MustNewConstMetric(serverLogins, prometheus.CounterValue, float64(n), pool.LoginReason(r).String())
 	}
+	u.collectPrepareReads(ch)
 	counted := u.cluster.Pools.Counts()
 	for _, b := range u.cluster.State().Backends {
 		for i, n := range counted[b.Name] {
 			ch <- prometheus.MustNewConstMetric(serverConnections, prometheus.GaugeValue, float64(n), b.Name, pool.States[i])
 		}
+	}
+}
+
+// collectPrepareReads exports the counters of pool.prepare, summed over all databases.
+func (u *Upstream) collectPrepareReads(ch chan<- prometheus.Metric) {
+	var prepared, unnamed, again uint64
+	for _, d := range u.cluster.Databases() {
+		t, _ := d.Stats.Report()
+		prepared, unnamed, again = prepared+t[stats.PreparedReads], unnamed+t[stats.UnnamedReads], again+t[stats.RetriedReads]
+	}
+	for run, n := range map[string]uint64{"prepared": prepared, "unnamed": unnamed, "again": again} {
+		ch <- prometheus.MustNewConstMetric(prepareReads, prometheus.CounterValue, float64(n), run)
 	}
 }

@@ -498,7 +498,7 @@ func statusText(s clusterStatus, v view) string {
 		}
 	}
 	text := headline(s, v) + "\n\n" + nodesTable(nodes, v)
-	if len(s.Trouble)+len(s.Notes) > 0 {
+	if len(s.Trouble)+len(s.Notes)+len(s.Watchdog.Hints) > 0 {
 		text += "\n" + problemLines(s)
 	}
 	return text
@@ -511,6 +511,9 @@ func problemLines(s clusterStatus) string {
 	}
 	for _, t := range s.Notes {
 		text += "note: " + printable(t.String()) + "\n"
+	}
+	for _, hint := range s.Watchdog.Hints {
+		text += "hint: " + printable(hint) + "\n"
 	}
 	return text
 }

@@ -31,8 +31,28 @@ type Config struct {
 	// Statements limits the prepared statements that a server connection keeps in transaction mode. The least
 	// recently used one is evicted first.
 	Statements int `yaml:"statements"`
+	// Prepare lists the sessions whose repeated reads are prepared. It is a pointer, so that Config stays
+	// comparable. Use PrepareRules to read it.
+	Prepare *[]PrepareRule `yaml:"prepare"`
 	// AddHost appends the client's address to the application_name that the server sees.
 	AddHost bool `yaml:"application_name_add_host"`
+}
+
+// PrepareRule is one entry of pool.prepare. Only the first entry that matches a session applies.
+type PrepareRule struct {
+	// User and Database are regular expressions that must match the whole name. An empty one matches every name.
+	User     string `yaml:"user"`
+	Database string `yaml:"database"`
+	// Except lists regular expressions. A statement in which one of them matches is not prepared.
+	Except []string `yaml:"except"`
+}
+
+// PrepareRules returns the entries of pool.prepare.
+func (c Config) PrepareRules() []PrepareRule {
+	if c.Prepare == nil {
+		return nil
+	}
+	return *c.Prepare
 }
 
 // RouteConfig is the `pool` section of a route. A key that is not set has the value of the cluster's Config.

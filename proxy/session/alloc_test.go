@@ -16,3 +16,18 @@ func TestTransactionsAllocateNothing(t *testing.T) {
 		}
 	}
 }
+
+// TestPlainReadsAllocateNothing is TestTransactionsAllocateNothing for reads that are prepared or sampled.
+func TestPlainReadsAllocateNothing(t *testing.T) {
+	unnamed := benchTransactions(t)["extended"][0]
+	prepared := roundTrip{client: unnamed.client, server: unnamed.server[len(parseComplete):]}
+	for mode, later := range map[PrepareMode]roundTrip{PrepareSample: unnamed, PrepareOn: prepared} {
+		env := newBenchEnv(t)
+		env.choose, env.proof, env.prepareMode, env.terms = "", 1, mode, PrepareTerms{Proof: 1}
+		s := startBenchSession(t, New(env), NewStatements())
+		s.run(t, unnamed) // the server answers the core's Parse as it would answer the client's
+		if allocs := testing.AllocsPerRun(100, func() { s.run(t, later) }); allocs > 0 || env.runs[RunPrepared]+env.runs[RunSampled] < 100 {
+			t.Errorf("mode %d: %v allocations, runs %v", mode, allocs, env.runs)
+		}
+	}
+}

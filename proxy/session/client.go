@@ -134,6 +134,9 @@ func (c *Core) classifyNext(b []byte) bool {
 	c.input.batch.queriesPrepared = c.input.batch.queriesPrepared || c.statements.queriesPrepared(&m, b)
 	c.input.queue(m)
 	c.router.addToBatch(&c.input.queued[len(c.input.queued)-1])
+	if b := &c.input.batch; b.kind == batchWrites && b.slot == None && c.beginsPlainRead() {
+		b.state = batchCollecting
+	}
 	return true
 }
 

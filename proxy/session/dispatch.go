@@ -163,12 +163,16 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	if slot == Standby {
 		begun = batchOnStandby
 	}
+	var auto *autoStatement // the statement that a plain read uses in place of the unnamed one
+	if c.input.mayBePlainRead() && c.exchange.pooled() {
+		auto = c.prepareRead(b[pos:])
+	}
 	ends, flushed := false, false
 	for i := range c.input.queued {
 		m := &c.input.queued[i]
 		raw := b[pos+m.off : pos+m.off+m.received]
-		if c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
-			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m) {
+		if auto == nil && (c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
+			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m)) {
 			return c.input.dropSent(i), false
 		}
 		c.input.batch.state = max(c.input.batch.state, begun)
@@ -184,7 +188,11 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		if c.listensShared() && m.mayNotify() {
 			c.rare.listens.noteNotify()
 		}
-		c.exchange.send(slot, m, raw, pos+m.off, false)
+		if auto != nil && (m.typ == pgwire.Parse || m.typ == pgwire.Bind) {
+			c.exchange.sendPrepared(slot, auto, m, raw, pos+m.off)
+		} else {
+			c.exchange.send(slot, m, raw, pos+m.off, false)
+		}
 		if m.received < m.n {
 			c.input.body.left, c.input.body.to = m.n-m.received, slot
 			if m.refused != notRefused {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -15,7 +16,7 @@ import (
 // other changes settings and prepares statements.
 func TestPooledSimulation(t *testing.T) {
 	for seed := range uint64(5000) {
-		if !t.Run("", func(t *testing.T) { simulatePooled(t, seed) }) {
+		if !t.Run("", func(t *testing.T) { simulatePooled(t, seed, nil) }) {
 			return
 		}
 	}
@@ -49,7 +50,9 @@ type modelConn struct {
 	id, uses uint64
 }
 
-func simulatePooled(t *testing.T, seed uint64) {
+// simulatePooled runs one simulation and returns its sessions. extend, if not nil, may change each session and
+// its script. It also gets some reads whose results do not depend on the other session.
+func simulatePooled(t *testing.T, seed uint64, extend func(s *simulation, script, reads []string) []string) [2]*simulation {
 	r := rand.New(rand.NewPCG(seed, 1))
 	data := &modelData{history: []int{0}}
 	pool := &modelPool{limit: 2}
@@ -71,6 +74,9 @@ func simulatePooled(t *testing.T, seed uint64) {
 			if i == 1 {
 				scripts[i] = append(modelBatches(r, settingStatements, "d"), "Q ROLLBACK", "Q SELECT d FROM t")
 			}
+		}
+		if extend != nil {
+			scripts[i] = extend(s, scripts[i], []string{"SELECT d FROM t", "SELECT bad FROM t", []string{"SELECT n FROM t", "SELECT d FROM t"}[i], "SELECT * FROM w" + strconv.Itoa(i)})
 		}
 		references[i] = newModelServer(&modelData{history: []int{0}}, nil)
 		for _, line := range scripts[i] {
@@ -100,6 +106,7 @@ func simulatePooled(t *testing.T, seed uint64) {
 			t.Fatalf("seed %d: a session at rest has a connection\n%s", seed, strings.Join(s.trace, "\n"))
 		}
 	}
+	return both
 }
 
 // normalizeFailedTxErrors rewrites the errors that may legitimately differ from a direct connection. In a

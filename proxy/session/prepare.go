@@ -51,8 +51,7 @@ func (p preparer) prepareParse(m *message, e *pendingResponse, b []byte) (text [
 		// infers the current types.
 		name = m.st.shared.name
 		text = parseAs(b, name)
-		s.closeStatement(name)
-		p.makeRoom()
+		p.makeRoomFor(name)
 		e.reason = describeLearn
 	case name != "":
 		if !m.renamed {
@@ -112,6 +111,12 @@ func (p preparer) makeRoom() {
 	for p.store != nil && len(s.shared) >= max(int(p.perConn), 1) && !p.replaying {
 		s.closeStatement(s.leastRecentlyUsed())
 	}
+}
+
+// makeRoomFor frees a shared name on the connection, and makes room for a statement of that name.
+func (p preparer) makeRoomFor(name string) {
+	p.s.closeStatement(name)
+	p.makeRoom()
 }
 
 // ensureNamed gets the connection ready for an extended-protocol message whose SQL refers to a prepared

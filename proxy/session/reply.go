@@ -155,6 +155,10 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	if e == nil {
 		return slot == Primary // the core expects no response, but the client may understand the message
 	}
+	if e.auto != nil && (typ == pgwire.RowDescription || typ == pgwire.NoData) && resultOf(body) != e.auto.result {
+		c.runAgain(s, s.pop().auto)
+		return false
+	}
 	forward := !e.hidden
 	if typ == pgwire.CommandComplete && c.exchange.reportUnconfirmed(slot, e) {
 		forward = false
@@ -231,7 +235,10 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	if e == nil {
 		return slot == Primary
 	}
-	if slot == Standby {
+	if e.auto != nil && c.preparedReadFailed(s, e.auto, code) {
+		return false
+	}
+	if slot == Standby && e.auto == nil {
 		switch c.exchange.standbyError(e, code, body) {
 		case errorForwarded:
 		case errorHidden:

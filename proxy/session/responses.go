@@ -93,6 +93,9 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 		x.statements.confirm(e.changeSeq)
 		return true, false
 	case pgwire.BindComplete:
+		if e.auto != nil && e.changeSeq != 0 {
+			x.completeParse(slot, e)
+		}
 		return true, false
 	case pgwire.CloseComplete:
 		x.statements.confirm(e.changeSeq)

@@ -350,6 +350,7 @@ func released(core *Core) []Detachment {
 
 // fakeEnv is an Env that scripts control.
 type fakeEnv struct {
+	fakePreparation
 	classifier *lb.Classifier
 	catalog    *lb.Catalog
 	scratch    lb.Scratch

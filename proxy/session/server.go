@@ -145,6 +145,9 @@ type pendingResponse struct {
 
 	verdict *lb.Verdict // classification of the statement that a Query or Execute runs
 	st      *statement  // statement of a Parse, Bind, Execute or Describe
+	// auto is set for the messages up to the Bind of a plain read that uses this statement in place of the
+	// unnamed one.
+	auto *autoStatement
 	// changeSeq identifies the change to the session's prepared statements that the response confirms. It is
 	// 0 if there is none.
 	changeSeq uint64
@@ -288,7 +291,7 @@ func (s *server) pop() pendingResponse {
 func (s *server) hideResponses() {
 	for i := s.head; i < len(s.responses); i++ {
 		s.responses[i].hidden = true
-		s.responses[i].changeSeq = 0
+		s.responses[i].changeSeq, s.responses[i].auto = 0, nil
 	}
 	s.clientPending = 0
 }

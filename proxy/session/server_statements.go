@@ -20,6 +20,7 @@ type serverStatement struct {
 	// description arrives. Until then, other client statements with the same server-side name must not use
 	// the entry, because its result columns may differ from theirs.
 	undescribed *statement
+	auto        *autoStatement // nil unless the core has prepared the statement for plain reads
 }
 
 // renamingEffects is the set of effects of SQL commands that may change which statement a name refers to.
@@ -116,9 +117,14 @@ func (s *server) has(name string, version uint64) bool {
 	if st == nil || st.version != version {
 		return false
 	}
+	s.noteUse(st)
+	return true
+}
+
+// noteUse makes st the most recently used statement of the connection.
+func (s *server) noteUse(st *serverStatement) {
 	s.uses++
 	st.used = s.uses
-	return true
 }
 
 // leastRecentlyUsed returns the name of the least recently used shared statement on the connection.

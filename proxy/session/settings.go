@@ -67,6 +67,7 @@ type rareSettings struct {
 	custom   []string
 	channels []string // channels from the session's committed LISTEN statements
 	config   []byte   // last DataRow returned by a set_config query
+	plan     []byte   // cached result of planKey; nil if it must be computed
 	// query describes what the next internal query for the session's state must fetch.
 	query stateQuery
 	// unchanged caches the values of settings that the server reported as unchanged since login.
@@ -234,6 +235,24 @@ func (own *settings) rekey() {
 		}
 	}
 	own.key, own.parseKey = strings.Join(all, keySeparator), strings.Join(deciding, keySeparator)
+	if own.plan != nil {
+		own.plan = nil
+	}
+}
+
+// planKey returns the joined SQL of the settings that may affect how a statement is parsed or planned. These are
+// all but application_name and the custom settings, which a plan does not contain. The result is never modified.
+func (own *settings) planKey() []byte {
+	if own.plan == nil && own.key != own.appNameSQL {
+		own.ensureRare()
+		own.plan = []byte{}
+		for _, e := range own.entries {
+			if slices.ContainsFunc(e.names, func(name string) bool { return name != applicationName && !strings.Contains(name, ".") }) {
+				own.plan = append(append(own.plan, e.sql...), keySeparator...)
+			}
+		}
+	}
+	return own.plan
 }
 
 // findSavepoint returns the index of the savepoint that a statement names, or -1 if it cannot be determined.

@@ -25,10 +25,11 @@ func TestSimulation(t *testing.T) {
 // simulation is the state of one simulation run.
 type simulation struct {
 	*play
-	t      *testing.T
-	r      *rand.Rand
-	data   *modelData
-	faults bool
+	t         *testing.T
+	r         *rand.Rand
+	data      *modelData
+	faults    bool
+	batchwise bool // see sendable
 
 	replayed *int // replay position of the standby
 	servers  [Standby + 1]*modelServer
@@ -304,7 +305,7 @@ func (s *simulation) sample() {
 }
 
 func (s *simulation) clientSends() bool {
-	n := min(len(s.sent), 1+s.r.IntN(120))
+	n := s.sendable()
 	if n == 0 || len(s.arrived) > 300 {
 		return false
 	}

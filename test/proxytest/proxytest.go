@@ -36,6 +36,7 @@ type Proxy struct {
 	Metrics string // URL of the metrics; empty unless Options.Metrics is set
 	Socket  string // Unix socket of the operator API; empty unless Options.Operator is set
 	Config  string // path of the configuration file
+	Tuned   bool   // Options.Tuned or TunedVariable is set
 
 	cmd   *exec.Cmd
 	ended chan error
@@ -109,6 +110,10 @@ type Options struct {
 	// Watched also runs setup-sql in the application's database, so that pgproxy is notified of schema
 	// changes there.
 	Watched bool
+	// Tuned switches on the two features that are off by default because a client can notice them:
+	// balance.transactions: until_write and, if Sections has "pool: {mode: transaction", pool.prepare. It implies
+	// Watched and Metrics. See also TunedVariable.
+	Tuned bool
 	// Without is an optional server to leave out of the configuration.
 	Without *pgtest.Server
 	// Address returns the address at which pgproxy reaches a server. If Address is nil, the server's own
@@ -124,8 +129,11 @@ const Patient = "timeout: 20s, retries: 3"
 // as usable. The test fails unless pgproxy exits with status 0 after SIGTERM.
 func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy {
 	t.Helper()
+	if o.Tuned || AllTuned() {
+		o = o.tuned()
+	}
 	port := pgtest.FreePort(t)
-	p := &Proxy{Port: port.Number, ended: make(chan error, 1), log: &logBuffer{}}
+	p := &Proxy{Port: port.Number, Tuned: o.Tuned, ended: make(chan error, 1), log: &logBuffer{}}
 	metrics := ""
 	if o.Metrics {
 		metrics = pgtest.FreePort(t).Address()

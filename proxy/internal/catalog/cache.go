@@ -33,7 +33,9 @@ type Cache struct {
 	// OnForget is called when a database's catalog is dropped, so that Load can free its own data about that
 	// database.
 	OnForget func(database string)
-	present  presence // sessions of all databases
+	// Mark returns the number of the most recently started round of WAL position sampling.
+	Mark    func() uint64
+	present presence // sessions of all databases
 
 	mu struct {
 		sync.Mutex
@@ -47,6 +49,9 @@ type Schema struct {
 	// Version increases each time the database's catalog or its trust level is republished. It is never 0.
 	Version uint64
 	Trust   Trust
+	// Round is the first round of WAL position sampling that began after this version was published. A standby
+	// that has replayed its position has all schema changes that the catalog has.
+	Round uint64
 }
 
 // Trust says how certain it is that a cached catalog matches the database.
@@ -159,7 +164,7 @@ const (
 // NewCache returns an empty Cache that reads catalogs with load. Nothing is loaded until Run is called.
 func NewCache(cfg lb.Config, load func(context.Context, string) (*lb.Catalog, bool, error), log *slog.Logger) *Cache {
 	c := &Cache{Load: load, log: log, loadRequests: make(chan *Entry, 256), Watch: func(*Entry) bool { return false }, OnForget: func(string) {}}
-	c.grown = notify.NewSignal()
+	c.grown, c.Mark = notify.NewSignal(), func() uint64 { return 0 }
 	c.Configure(cfg)
 	return c
 }
@@ -275,7 +280,7 @@ func (d *Entry) RequestLoad() {
 
 // publish makes s the current schema and assigns it the next version. d.mu must be held.
 func (d *Entry) publish(s Schema) {
-	s.Version = d.current.Load().Version + 1
+	s.Version, s.Round = d.current.Load().Version+1, d.cache.Mark()+1
 	d.current.Store(&s)
 }
 
@@ -514,7 +519,7 @@ func (d *Entry) install(cat *lb.Catalog, behind bool, changes, listening uint64)
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	old := *d.current.Load()
-	now := Schema{Catalog: cat, Version: old.Version, Trust: d.unprovenTrust()}
+	now := Schema{Catalog: cat, Version: old.Version, Round: old.Round, Trust: d.unprovenTrust()}
 	switch {
 	case d.mu.newSettings > changes || d.state.Load() != awake:
 		now.Trust = TrustNewSettings

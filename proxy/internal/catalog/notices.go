@@ -40,6 +40,9 @@ func (w *Watch) setProblem(d *Entry, problem watchProblem) {
 	}
 }
 
+// Unwatched reports whether pgproxy has found that it cannot learn of the schema changes in the database.
+func (d *Entry) Unwatched() bool { return watchProblem(d.problem.Load()) > watchOK }
+
 // Notices returns messages that name the unwatched databases and the reasons.
 func (w *Watch) Notices() []string {
 	byProblem := make(map[watchProblem][]string)

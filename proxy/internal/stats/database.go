@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Counter identifies a per-database counter. The order is that of the columns of PgBouncer's SHOW STATS.
-// Times are in nanoseconds.
+// Counter identifies a per-database counter. Up to Logins, the order is that of the columns of PgBouncer's
+// SHOW STATS. Times are in nanoseconds.
 type Counter uint8
 
 // The counters of a database.
@@ -24,17 +24,20 @@ const (
 	ServerParses // always 0, like ClientParses and Binds
 	Binds
 	Logins
+	PreparedReads // plain reads under pool.prepare that used a prepared statement
+	UnnamedReads  // plain reads under pool.prepare that did not
+	RetriedReads  // prepared reads that ran again as the client sent them
+	// PreparableReads estimates the plain reads that would have been prepared if pool.prepare had applied.
+	PreparableReads
 	numCounters
 )
 
 // DatabaseTotals holds a database's counters, summed over all shards.
 type DatabaseTotals [numCounters]uint64
 
-// DatabaseShard holds the counters that the sessions of one event loop update. It is padded to two cache
-// lines.
+// DatabaseShard holds the counters that the sessions of one event loop update. It fills two cache lines.
 type DatabaseShard struct {
 	counters [numCounters]atomic.Uint64
-	_        [32]byte
 }
 
 // Add adds n to a counter.
@@ -98,12 +101,25 @@ func (d *Database) Report() (totals, averages DatabaseTotals) {
 	return totals, totals.averagesSince(d.mu.older.totals, time.Since(d.mu.older.at))
 }
 
-// averagesSince returns the averages for the period between an earlier snapshot, before, and t. Times are
-// averaged per transaction, query or acquired connection. All other counters are averaged per second.
-func (t DatabaseTotals) averagesSince(before DatabaseTotals, elapsed time.Duration) (average DatabaseTotals) {
+// Recent returns what was counted in the last one to two periods.
+func (d *Database) Recent() DatabaseTotals {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.sum().since(d.mu.older.totals)
+}
+
+// since returns what was counted between an earlier snapshot, before, and t.
+func (t DatabaseTotals) since(before DatabaseTotals) DatabaseTotals {
 	for stat := range t {
 		t[stat] -= before[stat]
 	}
+	return t
+}
+
+// averagesSince returns the averages for the period between an earlier snapshot, before, and t. Times are
+// averaged per transaction, query or acquired connection. All other counters are averaged per second.
+func (t DatabaseTotals) averagesSince(before DatabaseTotals, elapsed time.Duration) (average DatabaseTotals) {
+	t = t.since(before)
 	for stat, n := range t {
 		average[stat] = uint64(float64(n) / max(elapsed.Seconds(), 1))
 	}
@@ -115,8 +131,8 @@ func (t DatabaseTotals) averagesSince(before DatabaseTotals, elapsed time.Durati
 
 // Values returns the counters as PgBouncer shows them, with times in microseconds.
 func (t DatabaseTotals) Values() []any {
-	row := make([]any, len(t))
-	for stat, n := range t {
+	row := make([]any, Logins+1)
+	for stat, n := range t[:len(row)] {
 		switch Counter(stat) {
 		case TransactionTime, QueryTime, WaitTime:
 			n /= uint64(time.Microsecond)

@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/internal/consistency"
 	"github.com/pgproxy/pgproxy/proxy/internal/listen"
+	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -77,6 +78,7 @@ type Settings struct {
 	Balance    lb.Config
 	Classifier *lb.Classifier
 	Redirects  *lb.Redirects
+	Prepare    *prepare.Rules // nil if pool.prepare is empty
 	// KeepListening is true if sessions that have run LISTEN survive the loss of the primary.
 	KeepListening bool
 }
@@ -117,6 +119,7 @@ type Cluster struct {
 	listeners  *listen.Hub
 	lastWrites *consistency.LastWrites
 	writes     *consistency.WriteTracker
+	sights     *prepare.Sights
 
 	mu struct {
 		sync.Mutex
@@ -128,7 +131,7 @@ type Cluster struct {
 func New(s *Settings, deps Deps) (*Cluster, error) {
 	c := &Cluster{
 		Deps: deps, Metrics: stats.New(), Statements: session.NewStatements(),
-		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(),
+		settingsChanged: notify.NewSignal(), lastWrites: consistency.NewLastWrites(), sights: new(prepare.Sights),
 	}
 	c.settings.Store(s)
 	c.mu.databases = make(map[string]*Database)
@@ -151,7 +154,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 	c.writes = consistency.NewWriteTracker(func() uint64 { return c.Sampler.Mark() })
 	c.Visibility = consistency.NewVisibilityChecker(c.State, c.Connector, deps.CommittingPIDs)
 	c.Catalogs = catalog.NewCache(s.Balance, c.Connector.Catalog, deps.Log)
-	c.Catalogs.OnForget = c.Connector.ForgetCatalog
+	c.Catalogs.OnForget, c.Catalogs.Mark = c.Connector.ForgetCatalog, func() uint64 { return c.Sampler.Mark() }
 	c.SchemaWatch = catalog.NewWatch(c.Catalogs, primaryOpener(c, catalog.OpenListener), c.Changed, c.needsSchema, c.Connector.MonitorUser, deps.Log)
 	c.listeners = listen.NewHub(primaryOpener(c, listen.Open), c.Changed, deps.Lease.Changed, func() bool { return c.Settings().KeepListening }, deps.Log)
 	return c, nil

@@ -1,6 +1,7 @@
 package upstream
 
 import (
+	"hash/crc32"
 	"maps"
 	"slices"
 	"strings"
@@ -19,7 +20,8 @@ type Database struct {
 	Catalog *catalog.Entry
 	Stats   *stats.Database
 
-	cluster *Cluster
+	cluster  *Cluster
+	nameHash uint32
 	// writes caches the database's entry in cluster.writes, which may evict it. It is nil until it is needed.
 	writes atomic.Pointer[consistency.TableWrites]
 }
@@ -30,7 +32,7 @@ func (c *Cluster) Database(name string) *Database {
 	defer c.mu.Unlock()
 	d := c.mu.databases[name]
 	if d == nil {
-		d = &Database{Name: name, Catalog: c.Catalogs.Add(name), Stats: c.Metrics.NewDatabase(), cluster: c}
+		d = &Database{Name: name, Catalog: c.Catalogs.Add(name), Stats: c.Metrics.NewDatabase(), cluster: c, nameHash: crc32.ChecksumIEEE([]byte(name))}
 		c.mu.databases[name] = d
 	}
 	return d

@@ -91,7 +91,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
-		Observations: s.monitor.Observations, Checks: s.checks,
+		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
 		CheckRestart: s.host.checkRestart,
@@ -106,6 +106,13 @@ func (s *stack) planTakeover(ctx context.Context) (pcp.TakeoverPlan, error) {
 		return pcp.TakeoverPlan{}, err
 	}
 	return pcp.NewTakeoverPlan(s.cfg.Name, plan.Off, plan.Loss, plan.State), nil
+}
+
+func (s *stack) hints() []string {
+	if s.cfg.Witness() {
+		return nil
+	}
+	return s.upstream.Hints()
 }
 
 func (s *stack) pools() []pcp.Pool {

@@ -1,0 +1,23 @@
+package upstream
+
+import "github.com/pgproxy/pgproxy/proxy/internal/catalog"
+
+// PrepareProof returns the fields Proof and Round of session.PrepareTerms. In a database in which a plan may
+// contain the value of a setting, plans are discarded after each transaction, so nothing is prepared there.
+func (d *Database) PrepareProof() (proof, round uint64) {
+	known := d.Catalog.Current()
+	if known.Trust != catalog.TrustProven || known.Catalog.Traits().FoldsSettings {
+		return 0, 0
+	}
+	return known.Version, known.Round
+}
+
+// Repeats counts a sight of a statement in this database, and reports whether the statement repeats.
+func (d *Database) Repeats(hash uint32, now int64) bool {
+	return d.cluster.sights.Repeats(hash^d.nameHash, now)
+}
+
+// ForgetRepeats drops the count of a statement in this database.
+func (d *Database) ForgetRepeats(hash uint32, now int64) {
+	d.cluster.sights.Forget(hash^d.nameHash, now)
+}

@@ -1,0 +1,67 @@
+package proxy
+
+import (
+	"time"
+
+	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+const (
+	// preparePeriod is how long a statement that pool.prepare has prepared is used at most.
+	preparePeriod = time.Minute
+	// sampleEvery is the number of batches for which one is examined while pool.prepare does not apply. It is
+	// a prime, so that a client that repeats a short sequence of statements has all of them sampled.
+	sampleEvery = 17
+)
+
+var _ session.Preparation = (*sessionEnv)(nil)
+
+// prepareState is a session's view of pool.prepare.
+type prepareState struct {
+	rules       *prepare.Rules // the rules from which rule was chosen
+	rule        *prepare.Rule  // nil if none applies to the session
+	untilSample uint8          // batches until the next sample
+}
+
+// PrepareTerms implements session.Preparation.
+func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) {
+	p := &e.prepare
+	if now := e.cluster.Settings().Prepare; now != p.rules {
+		p.rules, p.rule = now, now.Match(e.session.client.User, e.session.client.Database)
+	}
+	switch {
+	case p.rule != nil:
+		terms := session.PrepareTerms{Rule: p.rule.ID, Period: uint32(e.time() / int64(preparePeriod))}
+		terms.Proof, terms.Round = e.database.PrepareProof()
+		return session.PrepareOn, terms
+	case p.untilSample > 0:
+		p.untilSample--
+		return session.PrepareOff, session.PrepareTerms{}
+	}
+	p.untilSample = sampleEvery - 1
+	return session.PrepareSample, session.PrepareTerms{}
+}
+
+// ShouldPrepare reports whether a statement repeats and is not listed in except.
+func (e *sessionEnv) ShouldPrepare(hash uint32, sql []byte) bool {
+	return e.database.Repeats(hash, e.time()) && !e.prepare.rule.Excepts(sql)
+}
+
+// NoteRead counts a plain read.
+func (e *sessionEnv) NoteRead(hash uint32, run session.ReadRun) {
+	switch run {
+	case session.RunUnnamed:
+		e.stats.Add(stats.UnnamedReads, 1)
+	case session.RunPrepared:
+		e.stats.Add(stats.PreparedReads, 1)
+	case session.RunAgain:
+		e.stats.Add(stats.RetriedReads, 1)
+		e.database.ForgetRepeats(hash, e.time()) // a statement that always fails must not always run twice
+	case session.RunSampled:
+		if e.database.Repeats(hash, e.time()) {
+			e.stats.Add(stats.PreparableReads, sampleEvery)
+		}
+	}
+}
