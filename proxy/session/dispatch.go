@@ -173,6 +173,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		raw := b[pos+m.off : pos+m.off+m.received]
 		if auto == nil && (c.exchange.refusesWrites() && !c.exchange.checkReadOnly(m, raw) ||
 			m.usesStatement() && m.refused == notRefused && !c.exchange.preparer(slot).statementReady(m)) {
+			s.reportWritesInFlight(c.env)
 			return c.input.dropSent(i), false
 		}
 		c.input.batch.state = max(c.input.batch.state, begun)
@@ -202,9 +203,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		c.input.batch.leavesState = c.input.batch.leavesState || m.mayLeaveState()
 		ends = ends || m.endsBatch() && s.input != inputSkipped // after an error, only Sync ends the batch
 	}
-	if slot == Primary && s.writing && len(s.writes) > 0 {
-		c.env.SetWritesInFlight(s.writes)
-	}
+	s.reportWritesInFlight(c.env)
 	if ends && s.pending() > 0 {
 		c.exchange.noteBatchEffect(s, c.listensShared())
 	}

@@ -2,8 +2,12 @@ package session
 
 import "github.com/pgproxy/pgproxy/internal/pgwire"
 
-// Leave returns how the caller must dispose of the connection in slot when the session ends.
+// Leave returns how the caller must dispose of the connection in slot when the session ends. It reports a
+// write that is still in flight as completed.
 func (c *Core) Leave(slot Slot) Detachment {
+	if slot == Primary {
+		c.exchange.conn(slot).reportLostWrites(c.env)
+	}
 	return Detachment{Slot: slot, ReleaseState: c.exchange.releaseState(slot, c.clientLeft)}
 }
 

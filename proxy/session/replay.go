@@ -237,6 +237,7 @@ func (x *exchange) sendReplayBuffer() {
 		}
 		x.send(Primary, &m, m.bytes(replay.buf), -1, i < replay.done)
 	}
+	p.reportWritesInFlight(x.env)
 	if !fresh && x.input.batch.open { // the client has yet to send the rest of the last batch
 		x.input.batch.state = batchOnPrimary
 	}

@@ -351,6 +351,7 @@ func released(core *Core) []Detachment {
 // fakeEnv is an Env that scripts control.
 type fakeEnv struct {
 	fakePreparation
+	inFlight   bool // the core has reported writes in flight
 	classifier *lb.Classifier
 	catalog    *lb.Catalog
 	scratch    lb.Scratch
@@ -536,7 +537,7 @@ func (e *fakeEnv) IsPrimaryOnly(v *lb.Verdict) bool           { return e.bound !
 func (e *fakeEnv) NoteNoLastValue(*lb.Verdict)                { e.noLastVal = true }
 func (e *fakeEnv) HasNoLastValue(*lb.Verdict) bool            { return e.noLastVal }
 func (e *fakeEnv) ClockOff(string) bool                       { return e.clockOff }
-func (e *fakeEnv) SetWritesInFlight([]lb.Tables)              {}
+func (e *fakeEnv) SetWritesInFlight(t []lb.Tables)            { e.inFlight = len(t) > 0 }
 func (e *fakeEnv) LastWrite(t lb.Tables) uint64               { return e.lastWrite(t) }
 func (e *fakeEnv) Completed(Slot, []byte)                     {}
 func (e *fakeEnv) SuspectPrimary()                            {}

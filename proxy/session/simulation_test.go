@@ -398,6 +398,9 @@ func (s *simulation) emit(input []byte) {
 		s.servers[d.Slot] = nil
 	}
 	s.env.events = nil
+	if p := s.core.exchange.conn(Primary); p.writing && len(p.writes) > 0 && !s.env.inFlight {
+		s.t.Fatalf("a write is in flight, and other sessions do not know it:\n%s", strings.Join(s.trace, "\n"))
+	}
 }
 
 // rowIn reports whether the messages in b include a DataRow.

@@ -55,6 +55,14 @@ func needsNoData(v *lb.Verdict) bool {
 	return v.Show != "" || v.Quiet || v.Effects != 0 && v.Effects&^own == 0
 }
 
+// reportWritesInFlight calls Env.SetWritesInFlight if the primary may be writing. It must be called whenever client
+// messages have been sent.
+func (s *server) reportWritesInFlight(env Env) {
+	if s.slot == Primary && s.writing && len(s.writes) > 0 {
+		env.SetWritesInFlight(s.writes)
+	}
+}
+
 // reportWrites calls Env.NoteWrites after the primary has completed a batch that may write. The tables of a
 // transaction are reported only when it ends, because other sessions cannot see its writes earlier.
 func (s *server) reportWrites(env Env) {
@@ -77,8 +85,8 @@ func (s *server) reportWrites(env Env) {
 	}
 }
 
-// reportLostWrites calls Env.NoteWrites when the connection is lost with a write in flight, because the write
-// may have committed.
+// reportLostWrites calls Env.NoteWrites when the connection is lost or left with a write in flight, because the
+// write may have committed.
 func (s *server) reportLostWrites(env Env) {
 	if s.writing {
 		env.NoteWrites(s.writes)

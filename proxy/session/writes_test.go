@@ -21,3 +21,23 @@ func TestSharedWrites(t *testing.T) {
 		}
 	}
 }
+
+// TestLeaveNotesWrite checks that a write in flight counts as completed when its session ends, because the server
+// may still commit it.
+func TestLeaveNotesWrite(t *testing.T) {
+	env := &notingEnv{fakeEnv: newPlay(t).env}
+	c := New(env)
+	c.Attach(Primary, Attachment{Backend: "h1", ID: 1, Fresh: true})
+	c.Client(clientMessage(t, "Q INSERT INTO t VALUES (1)"))
+	if c.Leave(Primary); !env.notedInFlight || env.inFlight {
+		t.Errorf("noted while in flight: %t; still in flight: %t", env.notedInFlight, env.inFlight)
+	}
+}
+
+// notingEnv records whether a write was noted before it stopped counting as in flight.
+type notingEnv struct {
+	*fakeEnv
+	notedInFlight bool
+}
+
+func (e *notingEnv) NoteWrites(tables []lb.Tables) { e.notedInFlight = e.inFlight && len(tables) > 0 }

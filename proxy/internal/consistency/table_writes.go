@@ -105,9 +105,11 @@ func (t *TableWrites) note(tables []lb.Tables, round uint64) {
 func (w *WriteTracker) Last(at *TableWrites, database string, tables lb.Tables) (*TableWrites, uint64) {
 	for {
 		if at != nil {
-			round := max(at.last(tables), w.shared.last(tables))
-			if at.inFlight.Load().has(tables) || w.shared.inFlight.Load().has(tables) {
-				round = session.InFlight
+			// A write is noted before it stops counting as in flight. Read in the opposite order, so that a write
+			// that ends in between is not missed.
+			round := uint64(session.InFlight)
+			if !at.inFlight.Load().has(tables) && !w.shared.inFlight.Load().has(tables) {
+				round = max(at.last(tables), w.shared.last(tables))
 			}
 			if !at.evicted.Load() {
 				return at, round

@@ -3,6 +3,7 @@ package consistency
 import (
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/lb"
@@ -151,5 +152,35 @@ func TestCommitsUnderWay(t *testing.T) {
 	want(lb.Tables{}, false)
 	if a.pid.Load() != 0 || b.pid.Load() != 0 {
 		t.Error("a process commits for nobody")
+	}
+}
+
+// TestEndingWriteIsNotMissed checks that a write counts as in flight or as completed at every moment after it has
+// begun.
+func TestEndingWriteIsNotMissed(t *testing.T) {
+	w := NewWriteTracker((&countedRounds{}).Mark)
+	at, to := w.get("a"), []lb.Tables{tables(0)}
+	read := tables(make([]uint16, 64)...)
+	for i := range read.Buckets { // the further tables widen the time between reading the rounds and the counts
+		read.Buckets[i] = uint16(i)
+	}
+	const writes = 300_000
+	var begun atomic.Uint64
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	writer.Go(func() {
+		var c Commit
+		for round := uint64(1); round <= writes; round++ {
+			c.Begin(at, to, 1)
+			begun.Store(round)
+			w.Note(at, "a", to, round)
+			c.End()
+		}
+	})
+	for round := uint64(0); round < writes; {
+		round = begun.Load()
+		if _, got := w.Last(at, "a", read); got <= round {
+			t.Fatalf("a read needs only round %d after the write of round %d has begun", got, round)
+		}
 	}
 }
