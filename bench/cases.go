@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"time"
 )
 
 // A load runs a workload against a system and measures it.
@@ -117,12 +118,12 @@ func loadCases() []benchCase {
 // connection, a transaction spends 99% of its time waiting for one, so the ratio of the 99th percentile to
 // the median shows how fair the queue is.
 //
-// Each client runs a fixed number of transactions. A fixed duration (pgbench -T) would include the seconds
-// that the clients need to connect. They log in without a password, which saves most of that time.
+// The clients log in without a password, and a run lasts three seconds longer, because its duration includes the
+// time that they need to connect.
 func crowdCases(o options) []benchCase {
 	var all []benchCase
 	for _, mode := range []string{"simple", "extended", "prepared"} {
-		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), transactions: 20, params: "user=trusted"}
+		load := pgbench{args: fmt.Sprintf("-c %d -S -M %s", o.crowd, mode), longer: 3 * time.Second, params: "user=trusted"}
 		all = append(all, benchCase{crowdCase(o, mode), "tx", sharesConnections, load.run, nil})
 	}
 	return all

@@ -16,9 +16,10 @@ import (
 
 // pgbench describes a pgbench workload.
 type pgbench struct {
-	args         string // pgbench arguments; -f names a script in the directory "files"
-	transactions int    // transactions per client; 0 means run for a fixed time
-	params       string // additional connection parameters
+	args         string        // pgbench arguments; -f names a script in the directory "files"
+	transactions int           // transactions per client; 0 means run for a fixed time
+	longer       time.Duration // time that a run lasts in addition to -duration
+	params       string        // additional connection parameters
 }
 
 // errConnecting means that a run is invalid because the clients spent most of it connecting.
@@ -50,10 +51,10 @@ func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 // clients.
 func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, error) {
 	const most = 16 * time.Second
-	if l.transactions == 0 && !s.warm {
+	if !s.warm {
 		l.warmUp(ctx, b, s)
 	}
-	for duration := b.duration; ; duration *= 2 {
+	for duration := b.duration + l.longer; ; duration *= 2 {
 		m, err := l.once(ctx, b, s, duration)
 		if !errors.Is(err, errConnecting) || duration >= most {
 			return m, err
@@ -68,7 +69,7 @@ func (l pgbench) warmUp(ctx context.Context, b *testbed, s *system) {
 		// free for the writer of readsDuringWrites.
 		l.args, l.transactions = fmt.Sprintf("%s -c %d", l.args, s.Clients-10), 20
 	}
-	_, _ = l.once(ctx, b, s, time.Second)
+	_, _ = l.once(ctx, b, s, time.Second+l.longer)
 	s.warm = true
 }
 
