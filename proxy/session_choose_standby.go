@@ -49,19 +49,19 @@ func (e *sessionEnv) preferred(attached string, hint lb.Target) string {
 		return ""
 	case e.redirectTarget != "":
 		return e.ifUsable(r, e.redirectTarget)
-	case e.keepsReadBackend(cfg) && (e.readBackend == "" || e.usable(r, e.readBackend)):
+	case e.keepsReadBackend(cfg, r) && (e.readBackend == "" || e.usable(r, e.readBackend)):
 		return e.readBackend
 	case !e.readBackendChosen:
 		// A session's first choice is round-robin, so that each server gets exactly its share of new
 		// sessions.
 		if i := e.cluster.RoundRobin.Next(r.All); i >= 0 && !r.All[i].Primary {
-			return e.setReadBackend(e.ifUsable(r, r.All[i].Name))
+			return e.setReadBackend(r, e.ifUsable(r, r.All[i].Name))
 		}
-		return e.setReadBackend("")
+		return e.setReadBackend(r, "")
 	case e.rotation.Primary(r.PrimaryWeight, r.StandbyWeight):
-		return e.setReadBackend("")
+		return e.setReadBackend(r, "")
 	}
-	return e.setReadBackend(e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
+	return e.setReadBackend(r, e.keepOrPickStandby(r, cmp.Or(attached, e.readBackend)))
 }
 
 // LongPoolWait reports whether the session would wait in a long pool queue if it moved from the given standby
@@ -130,7 +130,11 @@ func (e *sessionEnv) usable(r *upstream.Routing, name string) bool {
 const readBackendTime = time.Second
 
 // keepsReadBackend reports whether the server chosen for the previous read should also get the next one.
-func (e *sessionEnv) keepsReadBackend(cfg *lb.Config) bool {
+//
+// After readBackendTime the session chooses again, unless too many other sessions have just done so. Many sessions
+// spread their reads by weight without moving. If the weights of the usable servers have changed, that no longer
+// holds, and the session does not wait for its turn.
+func (e *sessionEnv) keepsReadBackend(cfg *lb.Config, r *upstream.Routing) bool {
 	switch {
 	case !e.readBackendChosen:
 		return false
@@ -138,14 +142,26 @@ func (e *sessionEnv) keepsReadBackend(cfg *lb.Config) bool {
 		return true
 	case cfg.Consistency == lb.ConsistencyEventual:
 		return false
+	case e.time()-e.readBackendSince < int64(readBackendTime):
+		return true
+	case e.readBackendWeights != weightsOf(r), e.cluster.ReadMoves.Allow(e.time()):
+		return false
 	}
-	return e.time()-e.readBackendSince < int64(readBackendTime)
+	e.readBackendSince = e.time()
+	return true
+}
+
+// weights holds the weight of the primary and the total weight of the usable standbys.
+type weights struct{ primary, standbys int32 }
+
+func weightsOf(r *upstream.Routing) weights {
+	return weights{int32(r.PrimaryWeight), int32(r.StandbyWeight)}
 }
 
 // setReadBackend records name as the server for the session's reads and returns it. An empty name means the
 // primary.
-func (e *sessionEnv) setReadBackend(name string) string {
-	e.readBackendChosen, e.readBackend, e.readBackendSince = true, name, e.time()
+func (e *sessionEnv) setReadBackend(r *upstream.Routing, name string) string {
+	e.readBackendChosen, e.readBackend, e.readBackendSince, e.readBackendWeights = true, name, e.time(), weightsOf(r)
 	return name
 }
 

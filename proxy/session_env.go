@@ -38,9 +38,11 @@ type sessionEnv struct {
 	redirects         *lb.Redirects // the redirects from which redirectTarget was computed
 	readBackendChosen bool          // true after a server was chosen for reads
 	readBackend       string        // server chosen for reads; empty means the primary
-	readBackendSince  int64         // when readBackend was chosen
+	readBackendSince  int64         // when readBackend was chosen or last kept
 	avoided           string        // standby to which the session recently failed to connect
 	avoidedUntil      int64         // time until which the avoided standby is not tried again
+	// readBackendWeights are the weights by which readBackend was chosen.
+	readBackendWeights weights
 	// awaitedStandby is the standby that was chosen for the current read, if ReadsAllWrites is true.
 	awaitedStandby string
 

@@ -2,5 +2,5 @@
 //
 // [WriteTracker] and [LastWrites] provide read-your-writes. They store each write as the number of a round of WAL
 // position sampling, by table and by user. [VisibilityChecker] provides monotonic reads for a session that
-// moves from a standby to the primary.
+// moves from a standby to the primary, and [MoveLimit] keeps such moves rare.
 package consistency

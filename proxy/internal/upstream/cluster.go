@@ -103,6 +103,7 @@ type Cluster struct {
 	ReadOnlyRoundRobin lb.WeightedRoundRobin   // picks among the standbys that serve read-only sessions
 	Visibility         *consistency.VisibilityChecker
 	LateStandbys       consistency.LateStandbys
+	ReadMoves          consistency.MoveLimit
 
 	Statements       *session.Statements // prepared statements that sessions share in transaction mode
 	PrimaryOnlyReads Denylist            // first queries of read-only transactions that a standby could not finish
