@@ -14,7 +14,6 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/textfile"
-	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -163,9 +162,6 @@ func (f *File) addWarnings(from origins) {
 	}
 	if c.BackendTLS.Mode == backend.SSLPrefer && c.BackendTLS.CAFile != "" {
 		f.AddWarning("backend_tls.ca_file", "in mode prefer, a certificate that fails this check leads to a connection without TLS; use verify-ca")
-	}
-	if c.Balance.Transactions == lb.TransactionsUntilWrite {
-		f.AddWarning("balance.transactions", "until_write is not implemented and behaves like primary: a read-write transaction reads from the primary")
 	}
 	if !c.hasPCPSecret() && c.PCP.Listen != "" && c.PCP.Listen != pcp.Default().Listen {
 		f.AddWarning(pcpListen, "is ignored: it requires watchdog.secret_file or pcp.token_file")

@@ -406,9 +406,7 @@ func TestGoodFiles(t *testing.T) {
 		"driver": {warnings: []string{
 			"2:3: listen.driver: the goroutine driver no longer exists; event loops serve all clients",
 		}, want: func(c *Config) { c.Listen.Driver, c.Backends = proxy.DriverGoroutine, one }},
-		"balance": {warnings: []string{
-			"5:3: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary",
-		}, want: func(c *Config) {
+		"balance": {want: func(c *Config) {
 			c.Balance = lb.Config{
 				Mode:             lb.ModeSession,
 				Consistency:      lb.ConsistencyEventual,

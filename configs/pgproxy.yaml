@@ -275,7 +275,10 @@ balance:
   # A standby whose replication lag exceeds this time gets no reads. Range: 0 to 720h; 0 means no
   # limit.
   max_lag: 10s
-  # Where the reads inside a read-write transaction run. Only `primary` is implemented.
+  # Where the reads inside a read-write transaction run. With `primary`, the whole transaction runs
+  # on the primary. With `until_write`, a READ COMMITTED transaction reads from a standby, and moves
+  # to the primary at its first statement that needs the primary. The tables that it read before
+  # the move are not locked on the primary, and now() is the time of the move.
   transactions: primary
   # Functions to treat as read-only even though they are declared volatile. Give the names without
   # a schema. Everything that such a function calls must also be read-only.

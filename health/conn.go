@@ -29,6 +29,17 @@ func connect(ctx context.Context, conn ConnConfig, backend string, accept time.D
 	return pg, raw, err
 }
 
+// withServerIsolation returns the settings for a connection that keeps the server's default_transaction_isolation,
+// so that a probe can report it.
+func (conn ConnConfig) withServerIsolation(backend string) (*pgconn.Config, error) {
+	cfg, err := conn(backend)
+	if err == nil {
+		cfg = cfg.Copy()
+		delete(cfg.RuntimeParams, "default_transaction_isolation")
+	}
+	return cfg, err
+}
+
 // refused reports whether err shows that no server is listening: the connection was refused, or the Unix
 // socket does not exist.
 func refused(err error) bool {

@@ -35,6 +35,7 @@ type serverInfo struct {
 	waitingCommits     []string // "pid/xid" of each commit that waits for a synchronous standby
 	commitStillWaiting bool     // true if one of waitingCommits was also waiting at the previous probe
 	settings           []string // values of outputSettings
+	isolation          string   // default_transaction_isolation
 	connectionSlots    int      // max_connections minus the reserved connections
 	// clients is the number of client sessions. Without pg_monitor, only the monitor role's own sessions are
 	// counted.
@@ -126,7 +127,8 @@ var prepareInfoSQL = `PREPARE facts AS SELECT
 		- coalesce(current_setting('reserved_connections', true)::int, 0),
 	(SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'),
 	(SELECT string_agg(concat_ws(' ', slot_name, restart_lsn, active), ',')
-		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL);
+		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL),
+	current_setting('default_transaction_isolation');
 PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.sync_state, s.slot_name, r.flush_lsn,
 		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false)
 	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
@@ -154,7 +156,8 @@ func settingColumns() string {
 // previous result from the same server, or nil.
 func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last *serverInfo) (*serverInfo, error) {
 	asked := time.Now()
-	results, err := conn.Exec(ctx, query)
+	// The connection has the server's default isolation level, which may be serializable. A standby rejects that.
+	results, err := conn.Exec(ctx, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; "+query)
 	answered := time.Now()
 	if err != nil {
 		return nil, fmt.Errorf("query health: %w", err)
@@ -216,6 +219,7 @@ func parseServerInfo(r *row) *serverInfo {
 			f.replicationSlots = append(f.replicationSlots, cluster.Slot{Name: w[0], Restart: r.parseLSN(w[1]), Active: w[2] == "t"})
 		}
 	}
+	f.isolation = r.text()
 	if insert != "" {
 		f.role = cluster.RolePrimary
 		f.insert = trimHeader(r.parseLSN(insert), segment, block)

@@ -114,9 +114,9 @@ func TestCheck(t *testing.T) {
 		},
 		{
 			name:   "warnings",
-			files:  map[string]string{"pgproxy.yaml": backends + "balance:\n  transactions: until_write\n"},
+			files:  map[string]string{"pgproxy.yaml": backends + "listen:\n  driver: goroutine\n"},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:5:3: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary\n",
+			stderr: "warning: DIR/pgproxy.yaml:5:3: listen.driver: the goroutine driver no longer exists; event loops serve all clients\n",
 		},
 		{
 			name: "what an agent will need in a failover",
@@ -142,10 +142,10 @@ func TestCheck(t *testing.T) {
 		{
 			name: "faults of the file and of those that it names come together",
 			files: map[string]string{
-				"pgproxy.yaml": "pool: {size: many}\nmonitor: {password_file: none}\nbalance: {transactions: until_write}\n" +
+				"pgproxy.yaml": "pool: {size: many}\nmonitor: {password_file: none}\nlisten: {driver: goroutine}\n" +
 					backends + "hold: {timeout: -1s}\n",
 			},
-			stderr: "warning: DIR/pgproxy.yaml:3:11: balance.transactions: until_write is not implemented and behaves like primary: a read-write transaction reads from the primary\n" +
+			stderr: "warning: DIR/pgproxy.yaml:3:10: listen.driver: the goroutine driver no longer exists; event loops serve all clients\n" +
 				"DIR/pgproxy.yaml:1:8: pool.size: want a whole number, got the string \"many\"\n" +
 				"DIR/pgproxy.yaml:2:11: monitor.password_file: no such file or directory; the value must be a path (absolute, or relative to the configuration file), not the secret itself\n" +
 				"DIR/pgproxy.yaml:7:8: hold.timeout: want 0 to 24h, got -1s\n",

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // pgpool converts pgpool.conf and its related files.
@@ -32,6 +34,8 @@ func (t *translation) pgpool(text string) {
 	t.pgpoolFailover(servers, members)
 	if t.pgpoolRedirects(servers); len(servers) > 1 && t.doc.get("balance.mode") == nil {
 		t.addDifference("pgproxy chooses a server for each read, and passes over standbys that lag or lack the user's own writes (docs/load-balancing.md)")
+		// With every value of this parameter, pgpool-II balances a transaction's reads before its first write.
+		t.doc.set("balance.transactions", string(lb.TransactionsUntilWrite), t.get("disable_load_balance_on_write"), "")
 	}
 	t.pgpoolVirtualIP(members)
 	t.pgpoolAuthentication()

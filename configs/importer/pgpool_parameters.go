@@ -61,7 +61,8 @@ var pgpoolRules = []rule{
 	{Taken, "balance.redirects", nil, []string{
 		"app_name_redirect_preference_list=", "database_redirect_preference_list=", "user_redirect_preference_list=",
 	}},
-	{NotNeeded, "by default, reads on a standby see the writes made through the same pgproxy (balance.consistency)", nil, []string{"disable_load_balance_on_write=transaction", "dml_adaptive_object_relationship_list="}},
+	{Taken, "balance.transactions: until_write for every value, because reads on a standby see earlier writes (balance.consistency)", nil, []string{"disable_load_balance_on_write=transaction"}},
+	{NotNeeded, "by default, reads on a standby see the writes made through the same pgproxy (balance.consistency)", nil, []string{"dml_adaptive_object_relationship_list="}},
 	{Unsupported, "use balance.max_lag, which limits a standby's lag in time instead of bytes (10 s by default)", nil, []string{"delay_threshold=0B"}},
 	{Taken, "balance.max_lag", duration("balance.max_lag"), []string{"delay_threshold_by_time=0ms"}},
 	{NotNeeded, "pgproxy skips a standby that lags too much, and sends the reads to the other servers", nil, []string{"prefer_lower_delay_standby=off"}},

@@ -122,8 +122,9 @@ type Observation struct {
 	Streaming   bool     // the WAL receiver of this standby is streaming
 	// ClockOff is true if this standby's clock is not known to agree with the primary's clock.
 	ClockOff  bool
-	Slots     int // number of connections that the server allows to non-superusers; 0 if unknown
-	FreeSlots int // unused part of Slots; negative if superusers use reserved connections
+	Isolation string // the server's default_transaction_isolation; "" if unknown
+	Slots     int    // number of connections that the server allows to non-superusers; 0 if unknown
+	FreeSlots int    // unused part of Slots; negative if superusers use reserved connections
 	// LoginRefused is the server's error message if it rejects logins of the monitor role. The server can
 	// still be Ready through a session that it accepted earlier.
 	LoginRefused string

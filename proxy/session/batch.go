@@ -22,8 +22,10 @@ type batch struct {
 	primaryReason string
 	kind          batchKind
 	fitsStandbyTx bool // a read-only transaction on a standby can run every message
-	execute       bool // the batch contains Bind, Execute, Query or FunctionCall
-	large         bool // the batch is too large to queue or replay
+	// beginsBalanced is true if the batch has the BEGIN of a transaction that may write but can start on a standby.
+	beginsBalanced bool
+	execute        bool // the batch contains Bind, Execute, Query or FunctionCall
+	large          bool // the batch is too large to queue or replay
 	// flushed is true if the messages up to a Flush were sent to a standby. The session keeps that connection
 	// for the rest of the batch.
 	flushed bool
@@ -64,7 +66,7 @@ const (
 	batchNeutral batchKind = iota // only Sync, Flush, Close, Execute or Describe of a portal
 	batchShows                    // one of pgproxy's SHOW commands, which any server can run
 	batchReads                    // a statement known to be a read
-	batchBegins                   // BEGIN READ ONLY
+	batchBegins                   // a BEGIN that a standby may run
 	batchWrites                   // a statement not known to be a read
 )
 

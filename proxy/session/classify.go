@@ -28,7 +28,7 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 		}
 		m.st = n.lookup(name)
 		n.reclassify(m.st)
-		m.name = m.st.nameOr(name)
+		m.name, m.keepsPortal = m.st.nameOr(name), len(portal) > 0
 		n.bindPortal(portal, m.st)
 	case pgwire.Describe, pgwire.Close:
 		if len(body) < 2 {
@@ -49,8 +49,8 @@ func (n *statements) classify(typ byte, b []byte, idle bool) message {
 			m.changeSeq = n.change(m.name, nil)
 		}
 	case pgwire.Execute:
-		if portal, _, ok := pgwire.CString(body); ok {
-			m.st = n.ofPortal(portal)
+		if portal, limit, ok := pgwire.CString(body); ok {
+			m.st, m.keepsPortal = n.ofPortal(portal), string(limit) != "\x00\x00\x00\x00"
 			n.reclassify(m.st)
 			if m.st != nil {
 				m.verdict = n.withExecuted(m.st.executed())

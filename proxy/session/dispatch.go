@@ -9,7 +9,7 @@ const (
 	sendNow     sendStep = iota // send the messages now
 	sendLater                   // wait for a response, a connection or a WAL position sample
 	sendRoute                   // route the messages again
-	sendNothing                 // the core has already failed the messages with an error
+	sendNothing                 // the core has answered the messages itself
 )
 
 // dispatch sends the queued messages, which start at b[pos:]. If some of them must wait, it returns false and
@@ -39,6 +39,10 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		c.input.batch.slot = c.exchange.busy()
 	default:
 		c.input.batch.sampledRun = 0
+		c.router.restrictToMovable()
+		if c.input.batch.beginsBalanced && c.exchange.deferBegin(base) {
+			return sendNothing
+		}
 		where := place(c.router.routeFacts())
 		if where == placeNowhere {
 			c.exchange.failStandbyTx()
@@ -89,6 +93,8 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		return sendRoute
 	case slot == Primary && begins && c.router.awaitsVisibility():
 		return sendLater
+	case c.exchange.awaitsTxCheck(): // an internal query in flight may abort the transaction
+		return sendLater
 	}
 	if begins {
 		s.beginProof(c.exchange.batchSharing().Proof)
@@ -118,10 +124,6 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		return sendLater
 	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
 		return sendLater
-	}
-	switch {
-	case c.exchange.awaitsTxCheck(): // an internal query in flight may abort the transaction
-		return sendLater
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)
 		return sendNothing
@@ -129,6 +131,9 @@ func (c *Core) prepareServer(base []byte) sendStep {
 	if slot == Primary && begins {
 		c.exchange.keepWarnings()
 		c.exchange.beginReadOnly()
+	}
+	if slot == Standby {
+		c.exchange.sendDeferredBegin()
 	}
 	return sendNow
 }

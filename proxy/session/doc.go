@@ -53,7 +53,7 @@
 //     (client.go) and sends them (dispatch.go).
 //   - router chooses the server (route.go, place.go). It decides how much WAL a standby must have replayed
 //     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
-//     read-only transaction stays on its standby (standby_tx.go).
+//     transaction stays on its standby (standby_tx.go, until_write.go).
 //   - exchange tracks the messages in flight. It sends them (send.go), interprets the responses
 //     (responses.go) and handles the loss of a server (lost_statements.go). After a loss, a statement either
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).

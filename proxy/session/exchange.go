@@ -81,8 +81,10 @@ func (x *exchange) conn(slot Slot) *server { return x.server[slot] }
 // output returns the output for the server in slot, or for the client if slot is None.
 func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
-// inStandbyTx reports whether a read-only transaction is open on the standby.
-func (x *exchange) inStandbyTx() bool { return x.readOnlyTx.open }
+// inStandbyTx reports whether the client is in a transaction that has not needed the primary. standbyHasTx is the
+// same, but false while the core holds back the transaction's BEGIN.
+func (x *exchange) inStandbyTx() bool  { return x.readOnlyTx.open }
+func (x *exchange) standbyHasTx() bool { return x.readOnlyTx.open && !x.readOnlyTx.deferred }
 
 // standbyTx returns the state of the read-only transaction on the standby.
 func (x *exchange) standbyTx() *standbyTransaction { return &x.readOnlyTx }
@@ -149,6 +151,9 @@ func (x *exchange) status() byte {
 	}
 	if slot := x.txSlot(); slot != None {
 		return x.server[slot].tx
+	}
+	if x.readOnlyTx.mayWrite || x.txMoving() { // no server has confirmed the BEGIN yet
+		return pgwire.TxInTransaction
 	}
 	return pgwire.TxIdle
 }

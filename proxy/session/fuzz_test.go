@@ -38,9 +38,9 @@ func FuzzCore(f *testing.F) {
 func TestFeeds(t *testing.T) {
 	fromClient := []string{
 		"Q SELECT 1 FROM t", "Q INSERT INTO t VALUES (1)", "Q COPY t FROM STDIN", "P - SELECT 1 FROM t", "B - -", "E -", "S", "H",
-		"d data", "d more", "d", "c", "f",
+		"Q BEGIN", "P - BEGIN", "d data", "d more", "d", "c", "f",
 	}
-	fromServer := []string{"1", "2", "T", "D row", "D", "D longer row", "d data", "d", "G", "H", "C SELECT 1", "Z I", "Z T", "E 0A000", "c"}
+	fromServer := []string{"1", "2", "T", "D row", "D", "D longer row", "d data", "d", "G", "H", "C SELECT 1", "Z I", "Z T", "Z E", "E 0A000", "E 57014", "c"}
 	for seed := range uint64(4000) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		stream := func(words []string, encode func(testing.TB, string) []byte) (b []byte) {
@@ -70,7 +70,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 	fed := [2]*feed{}
 	for i := range fed {
 		fed[i] = &feed{play: newPlay(t), client: client, server: [...][]byte{Primary: primary, Standby: standby}}
-		fed[i].env.choose = "h2"
+		fed[i].env.choose, fed[i].env.untilWrite = "h2", true
 		if pooled {
 			fed[i].core.Begin(Start{Statements: NewStatements(), MaxStatements: 2})
 			continue

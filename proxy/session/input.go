@@ -14,9 +14,14 @@ type message struct {
 	prepared bool // the server is known to have the statement of this Bind or Describe
 	// lastValue is true for a Query that consists only of SELECT lastval().
 	lastValue bool
-	refused   refusal // why a read-only session may not run the message; see checkReadOnly
-	off, n    int     // offset in the input and total size, in bytes
-	received  int     // bytes available; less than n for a large message
+	// keepsPortal is true for a Bind to a named portal, and for an Execute with a row limit.
+	keepsPortal bool
+	// beginsBalanced is true if the message begins a transaction that may write but can start on a standby.
+	beginsBalanced bool
+	void           bool    // the message's batch failed in such a transaction, so a move does not repeat it
+	refused        refusal // why a read-only session may not run the message; see checkReadOnly
+	off, n         int     // offset in the input and total size, in bytes
+	received       int     // bytes available; less than n for a large message
 
 	verdict *lb.Verdict // classification of the SQL that a Query, Parse or Execute carries or runs
 	// st is the statement that Parse creates, or that Bind, Describe, Close or Execute refers to.
@@ -58,10 +63,10 @@ func (m *message) endsBatch() bool {
 	return m.typ == pgwire.Query || m.typ == pgwire.Sync || m.typ == pgwire.FunctionCall
 }
 
-// beginsReadOnlyTx reports whether the message opens a read-only transaction.
+// beginsReadOnlyTx reports whether the message opens a transaction that a standby may run.
 func (m *message) beginsReadOnlyTx() bool {
 	const begin = lb.EffectBegin | lb.EffectReadOnly
-	return m.typ != pgwire.Parse && m.verdict != nil && m.verdict.Effects&begin == begin && m.verdict.Statements == 1
+	return m.beginsBalanced || m.typ != pgwire.Parse && m.verdict != nil && m.verdict.Effects&begin == begin && m.verdict.Statements == 1
 }
 
 // input holds the client messages that have not yet been sent to a server, and the state of their batch.

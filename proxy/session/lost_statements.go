@@ -132,7 +132,7 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	case slot == Primary:
 		unfinished = unfinished || gone.tx != pgwire.TxIdle || x.txMoving()
 		repeatable = repeatable && gone.tx == pgwire.TxIdle
-	case x.readOnlyTx.open:
+	case x.standbyHasTx():
 		unfinished = true
 		repeatable = repeatable && !x.boundToStandby()
 	default:
@@ -143,7 +143,9 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		x.failLostBatches(slot, gone, open, l)
 	default: // the batches are safe to run again (rule 2)
-		x.rollbackSettings()
+		if !x.readOnlyTx.mayWrite { // a move restores the savepoints and SET LOCAL without the client's help
+			x.rollbackSettings()
+		}
 		return true
 	}
 	return false

@@ -265,6 +265,8 @@ func (s *modelServer) check(sql string) string {
 		return "25P02"
 	case strings.Contains(sql, "bad"):
 		return "42703"
+	case strings.Contains(sql, "slow"):
+		return "57014"
 	case s.replayed != nil && strings.HasPrefix(sql, "SELECT") && s.fault():
 		return "58000"
 	}
@@ -452,6 +454,14 @@ func (s *modelServer) run(p *modelPortal, describe bool) (code string) {
 		}
 		s.savepoints = append(s.savepoints, modelSavepoint{s.setting, s.added, s.altered})
 		tag = "SAVEPOINT"
+	case "RELEASE":
+		if s.status == pgwire.TxIdle {
+			return "25P01"
+		}
+		if len(s.savepoints) == 0 {
+			return "3B001"
+		}
+		s.savepoints, tag = s.savepoints[:len(s.savepoints)-1], "RELEASE"
 	case "ROLLBACK":
 		tag = "ROLLBACK"
 		switch n := len(s.savepoints); {

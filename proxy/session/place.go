@@ -23,6 +23,7 @@ type routeFacts struct {
 
 	// The remaining fields describe a read-only transaction on the standby.
 	readOnly     bool // a read-only transaction is open on the standby
+	deferred     bool // no server has the transaction's BEGIN yet, so any standby can run it
 	answered     bool // the client has received a query result in the transaction
 	movable      bool // the transaction can move to the primary even after a result
 	timeReported bool // an earlier query used the transaction's start time
@@ -70,6 +71,8 @@ func place(f routeFacts) placement {
 		// reads no data, and the other cases continue work that is already in progress on the primary.
 		return placeOnPrimaryNow
 
+	case f.deferred && f.standbyFits:
+		return placeRead
 	case f.readOnly && f.standbyFits:
 		return placeOnStandby
 	case f.readOnly && f.standbyLags && f.canDelaySnapshot:
@@ -108,12 +111,14 @@ func (pl *router) routeFacts() routeFacts {
 		kind: b.kind, busy: pl.exchange.busy(),
 		needsPrimary: b.kind == batchWrites || pl.settings.pinned(pinReads) || b.hint == lb.ToPrimary || b.readsOnPrimary,
 		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.txMoving(),
-		readOnly: r.open, answered: r.answered, timeReported: r.usesTime,
+		readOnly: r.open, deferred: r.deferred, answered: r.answered, timeReported: r.usesTime,
 	}
 	switch {
 	case f.busy == Primary || f.attached && f.tx != pgwire.TxIdle:
 	case f.busy == Standby:
 		f.standbyFits = pl.standbyCanContinue()
+	case r.deferred:
+		f.standbyFits = b.fitsStandbyTx && !b.readsOnPrimary && !pl.tooLarge() && !pl.primaryOnlyTx()
 	case r.open:
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {
 			f.movable, f.needsTime = pl.exchange.movable(), dependsOnTime(pl.input.queued)
@@ -135,6 +140,9 @@ func (c *Core) route(where placement) Slot {
 	switch where {
 	case placeRead:
 		to := c.router.chooseRead()
+		if to == Primary && c.exchange.inStandbyTx() {
+			return c.route(placeMoved)
+		}
 		if s := c.exchange.conn(Standby); to == Standby && s.attached() && s.backend != c.router.chosenStandby() {
 			c.releaseConn(Standby)
 		}
@@ -162,6 +170,7 @@ func (c *Core) route(where placement) Slot {
 		if c.replayOnPrimary(); !c.exchange.replayPending() {
 			return Primary
 		}
+		c.router.wantLastWrite(c.router.requestedSlot() == Primary && c.exchange.pooled() && c.sequences.wantsConn(c.input.queued))
 	case placeNowhere:
 	}
 	return None

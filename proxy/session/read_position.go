@@ -280,5 +280,5 @@ func (pl *router) standbyMayHaveRestarted() bool {
 	position, b, s := &pl.readPosition, &pl.input.batch, pl.exchange.conn(Standby)
 	relies := pl.exchange.pooled() || s.backend == position.standby && position.standbyRun == position.answeredBy
 	return b.slot == Standby && (relies && s.run != position.answeredBy && b.standbyRun != s.run || pl.sampledElsewhere(s.backend)) &&
-		pl.exchange.busy() != Standby && !pl.exchange.inStandbyTx() && !b.begun()
+		pl.exchange.busy() != Standby && !pl.exchange.standbyHasTx() && !b.begun()
 }

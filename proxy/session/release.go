@@ -117,7 +117,7 @@ func (c *Core) releasable(slot Slot) bool {
 	case slot == Standby:
 		// Keep the standby connection during a read-only transaction, unless the transaction is waiting to
 		// move to the primary. Other sessions may need the connection in the meantime.
-		return !c.exchange.inStandbyTx() || c.exchange.replayPending()
+		return !c.exchange.standbyHasTx() || c.exchange.replayPending()
 	}
 	return c.statements.allRetained(false) && c.settings.mayRelease()
 }

@@ -92,7 +92,7 @@ func (l *replayBuffer) forgetReads() {
 	for i := range l.messages {
 		m := l.messages[i]
 		ends := m.typ == pgwire.Sync || m.typ == pgwire.Flush
-		if i < l.from || i < l.done && (m.isRead() || ends && !full) {
+		if i < l.from || i < l.done && (m.isRead() || m.void || ends && !full) {
 			done--
 			continue
 		}
@@ -161,7 +161,7 @@ func (x *exchange) leaveStandby() {
 	if x.input.batch.open && x.input.batch.slot == Standby || s.input == inputSkipped {
 		x.server[Standby].injectSync()
 	}
-	if x.readOnlyTx.open {
+	if x.standbyHasTx() {
 		x.server[Standby].injectQuery("ROLLBACK", purposeRollback)
 		s.rollingBack = true
 	}
@@ -211,47 +211,59 @@ func (x *exchange) sendReplayBuffer() {
 	if !x.preparer(Primary).readyToReplay(replay.messages[replay.from:]) {
 		return
 	}
-	answered, first := x.readOnlyTx.answered, x.readOnlyTx.first
-	if answered && x.readOnlyTx.usesTime {
-		x.writableCold().retimed = retimedTx{open: true, first: first}
+	moved := x.readOnlyTx
+	if moved.answered && moved.usesTime {
+		x.writableCold().retimed = retimedTx{open: true, first: moved.first}
 	}
 	x.readOnlyTx = standbyTransaction{}
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
-	fresh := true
-	for i := replay.from; i < len(replay.messages); i++ {
-		m := replay.messages[i] // copy, because send may rewrite the message for this connection
-		if i < replay.done && m.deallocates() {
+	skip, earlier := p.pending(), replay.messages[replay.from:replay.done]
+	x.sendAgain(earlier, true)
+	if moved.mayWrite || slices.ContainsFunc(earlier, func(m message) bool { return m.beginsBalanced }) {
+		x.resumeOnPrimary(&moved, skip)
+	} else if moved.answered {
+		x.checkIsolation(moved.first)
+	}
+	if x.sendAgain(replay.messages[replay.done:], false) && x.input.batch.open {
+		x.input.batch.state = batchOnPrimary // the client has yet to send the rest of the last batch
+	}
+	p.reportWritesInFlight(x.env)
+	if p.clientPending == 0 {
+		replay.toSkip = responseCount{}
+	}
+}
+
+// sendAgain sends messages of the replay buffer to the primary. answered is true if the client already has their
+// responses. It returns true if the last batch is incomplete.
+func (x *exchange) sendAgain(messages []message, answered bool) (open bool) {
+	for _, m := range messages { // m is a copy, because send may rewrite the message for this connection
+		if answered && m.deallocates() {
 			// Skip a DEALLOCATE that has already succeeded. It could fail on the primary, which may not have
 			// the statement.
 			continue
 		}
-		if fresh {
+		if !open {
 			x.applySettings(Primary)
 		}
-		fresh = m.endsBatch()
+		open = !m.endsBatch()
 		// The check needs the catalog, but messages that are sent again cannot wait for it. Refuse the
 		// message.
-		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(replay.buf)) {
+		if x.readOnlySession.on && !x.checkReadOnly(&m, m.bytes(x.replay.buf)) {
 			m.refused = refusedNoCatalog
 		}
-		x.send(Primary, &m, m.bytes(replay.buf), -1, i < replay.done)
+		x.send(Primary, &m, m.bytes(x.replay.buf), -1, answered)
 	}
-	p.reportWritesInFlight(x.env)
-	if !fresh && x.input.batch.open { // the client has yet to send the rest of the last batch
-		x.input.batch.state = batchOnPrimary
-	}
-	if p.clientPending == 0 {
-		replay.toSkip = responseCount{}
-	}
-	// A transaction that has returned results on the standby can continue on the primary only at READ
-	// COMMITTED. The primary may have a different default isolation level, so send a query that fails at any
-	// higher level. The client's messages wait for its result.
-	if answered {
-		const sql = "SELECT 1 / (pg_catalog.current_setting('transaction_isolation') LIKE 'read %')::pg_catalog.int4"
-		p.inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: first})
-		x.txCheckPending = true
-	}
+	return open
+}
+
+// checkIsolation sends a query that fails if the transaction on the primary is above READ COMMITTED. A transaction
+// that has returned results on the standby cannot continue then, and the primary may have a different default
+// isolation level. The client's next messages wait for the result. first identifies the transaction.
+func (x *exchange) checkIsolation(first *lb.Verdict) {
+	const sql = "SELECT 1 / (pg_catalog.current_setting('transaction_isolation') LIKE 'read %')::pg_catalog.int4"
+	x.server[Primary].inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: first})
+	x.txCheckPending = true
 }
 
 // replayNeedsData reports whether the primary may be about to access data for the replay. That is the case if
@@ -371,6 +383,8 @@ func (x *exchange) failReplay(raw []byte) {
 		x.skipQueued()
 	case begun && len(x.input.queued) > 0:
 		x.failBatch(raw)
+	case begun && done == len(messages): // the client is idle, so its next statement receives the error
+		x.cold.lostTx.set(txFailed, raw)
 	}
 }
 

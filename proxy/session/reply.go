@@ -264,6 +264,12 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 		c.closeConn(slot, "")
 		return false
 	}
+	// Without the transaction's BEGIN or savepoints, the client's next statements would have another meaning.
+	if slot == Primary && e.purpose == purposeResume {
+		c.exchange.abandonResume()
+		c.closeConn(slot, "the transaction could not begin on the primary")
+		return false
+	}
 	if e.purpose == purposeWarnings && code == pgerrcode.QueryCanceled {
 		s.sendsWarnings = false
 	}
@@ -272,7 +278,9 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	}
 	failed := *e
 	if e.purpose == purposeIsolation {
-		c.input.batch.failure = movedError()
+		if s.clientPending == 0 { // otherwise the client's batch follows the check, and fails by itself
+			c.input.batch.failure = movedError()
+		}
 		c.env.NotePrimaryOnly(e.verdict)
 	}
 	internal := e.hidden

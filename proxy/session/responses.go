@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/jackc/pgerrcode"
 
@@ -221,8 +222,10 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 		if e.failed {
 			s.plans = cachedPlans{made: true, inherited: true, parseKey: unknownSettings}
 		}
-	case purposeFailTx, purposeIsolation:
-		x.txCheckPending = false
+	case purposeFailTx, purposeIsolation, purposeResume:
+		if slot == Primary {
+			x.txCheckPending = slices.ContainsFunc(s.responses[s.head:], func(e pendingResponse) bool { return e.purpose.checksTx() })
+		}
 	case purposeRollback:
 		s.rollingBack = false
 	}
@@ -259,6 +262,9 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		x.replay.primaryAnswered(x.server[Primary].clientPending == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
 	}
 	if slot == Standby {
+		if x.readOnlyTx.mayWrite {
+			x.endBalancedBatch(tx)
+		}
 		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
 			x.readOnlyTx = standbyTransaction{open: x.replay.readOnlyInFlight()}

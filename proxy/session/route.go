@@ -39,6 +39,12 @@ func (pl *router) addToBatch(m *message) {
 		b.fitsStandbyTx, b.writesRound = true, InFlight
 	}
 	kind := pl.exchange.kindOf(m)
+	if (kind == batchWrites || b.beginsBalanced) && pl.beginsBalancedTx(m) {
+		kind, m.beginsBalanced = batchReads, m.typ == pgwire.Query || m.typ == pgwire.Execute
+		if m.beginsBalanced {
+			kind = batchBegins
+		}
+	}
 	if kind == batchWrites && b.kind != batchWrites {
 		b.primaryReason = m.primaryReason()
 	}

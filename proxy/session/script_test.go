@@ -46,6 +46,7 @@ import (
 //	    mark, round, lsn, h2  the WAL position samples
 //	    long-wait          the primary's pool has a long queue
 //	    isolation          the role's default isolation level
+//	    until-write        balance.transactions is until_write
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
 //	initial-params       begin the session with TimeZone UTC and DateStyle ISO
@@ -376,6 +377,9 @@ type fakeEnv struct {
 	noLastVal  bool   // NoteNoLastValue was called
 	readings   uint64 // number of catalog reads
 	events     []string
+
+	untilWrite    bool
+	stayed, moved int // transactions that may write, by how they left the standby
 }
 
 func (e *fakeEnv) wrote([]lb.Tables) { e.event("wrote") }
@@ -400,6 +404,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		return n
 	}
 	switch key {
+	case "until-write":
+		e.untilWrite = true
 	case "confirms":
 		e.confirms = true
 	case "reading":

@@ -189,6 +189,7 @@ const (
 	purposeState                           // fetch the session's pins and settings
 	purposeFailTx                          // abort the open transaction
 	purposeIsolation                       // check that a transaction that moved from a standby is READ COMMITTED
+	purposeResume                          // repeat a statement that began or built a transaction that may write
 	purposeRollback                        // roll back a transaction that is leaving the standby
 	purposeWarnings                        // lower client_min_messages for the session
 	purposeLocalWarnings                   // lower client_min_messages for the open transaction
@@ -198,6 +199,11 @@ const (
 // to it. If such a query fails, later messages would run with the wrong settings or with another session's
 // state.
 func (p purpose) setsUp() bool { return p == purposeSetting || p == purposeReset }
+
+// checksTx reports whether p marks a message that decides if the transaction on the primary can continue.
+func (p purpose) checksTx() bool {
+	return p == purposeFailTx || p == purposeIsolation || p == purposeResume
+}
 
 // unknownRun is a flag bit in server.run. It means that server restarts cannot be detected, so the other bits
 // hold the connection ID instead.

@@ -98,7 +98,7 @@ func (c *Core) handleStandbyFatal(code string) bool {
 	case idleTimeout:
 		timedOut = !c.exchange.pooled() && c.Idle() && s.pending() == 0 && c.router.answeredLast(s)
 	case pgerrcode.IdleInTransactionSessionTimeout:
-		timedOut = c.exchange.inStandbyTx() && c.allAnswered()
+		timedOut = c.exchange.standbyHasTx() && c.allAnswered()
 	case transactionTimeout:
 		timedOut = c.exchange.answeringStandbyTx() && !c.exchange.replayPending()
 	}

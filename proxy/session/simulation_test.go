@@ -48,18 +48,26 @@ type simulation struct {
 	losses   int  // number of lost primary connections; negative disables losses
 	lockLost bool // an advisory lock was lost with a primary connection
 	rowSeen  bool // the standby sent a row or an error since it was last outside a transaction
+	// alwaysMovable is true if the script has no read-only transaction. rowSeen then concerns one batch only.
+	alwaysMovable bool
 }
 
 func simulate(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	s := &simulation{play: newPlay(t), t: t, replayed: new(int), losses: -1, r: r, data: &modelData{history: []int{0}}, faults: seed%2 == 1}
-	s.env.choose = "h2"
+	s.env.choose, s.env.untilWrite = "h2", seed%4 > 1
 	s.attach(Primary, "h1")
 
 	script := randomScript(r)
 	for slices.ContainsFunc(script, weakerWhenPooled) || needsPortalMoved(script) {
 		script = randomScript(r)
 	}
+	s.run(seed, script)
+}
+
+// run sends the script through the session, and compares the responses with those of a single server.
+func (s *simulation) run(seed uint64, script []string) {
+	t := s.t
 	reference := newModelServer(&modelData{history: []int{0}}, nil)
 	for _, line := range script {
 		b := clientMessage(t, line)
@@ -340,7 +348,7 @@ func (s *simulation) serverSends(slot Slot, sv *modelServer) bool {
 		switch {
 		case typ == pgwire.DataRow, typ == pgwire.ErrorResponse:
 			s.rowSeen = true
-		case typ == pgwire.ReadyForQuery && sv.out[n-1] == pgwire.TxIdle:
+		case typ == pgwire.ReadyForQuery && (sv.out[n-1] == pgwire.TxIdle || s.alwaysMovable):
 			s.rowSeen = false
 		}
 	}

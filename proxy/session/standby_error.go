@@ -7,11 +7,11 @@ import (
 )
 
 // boundToStandby reports whether it is too late to run the standby's batches again on the primary. That is
-// the case if the client has received part of a result, some messages could not be kept, or the transaction
-// has failed.
+// the case if the client has received part of a result, some messages could not be kept, or a read-only
+// transaction has returned a result or failed.
 func (x *exchange) boundToStandby() bool {
 	replay := &x.replay
-	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
+	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && !x.readOnlyTx.mayWrite && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
 }
 
 // errorAction specifies how an error from the standby is handled.
@@ -30,6 +30,9 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	// could raise it, so it does not show that the statement is unsuitable for standbys.
 	planChanged := string(pgwire.ErrorField(body, 'R')) == "RevalidateCachedQuery"
 	bound := x.boundToStandby()
+	if e.purpose == purposeResume && x.standbyHasTx() && !x.replay.pending && !bound {
+		return errorRetried // the client's next statement would run outside its transaction
+	}
 	if e.hidden {
 		if e.purpose.setsUp() {
 			s.markDirty(connUnusable) // no other session may use this connection
@@ -72,7 +75,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
 		return errorForwarded // too late to run the batch on the primary, which would raise the same error anyway
 	}
-	if x.readOnlyTx.open && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
+	if x.readOnlyTx.open && !x.readOnlyTx.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {

@@ -7,10 +7,10 @@ import (
 	"github.com/pgproxy/pgproxy/lb"
 )
 
-// standbyTransaction is the state of a transaction that BEGIN READ ONLY opened on the standby. The core uses
-// it to decide whether the transaction can still move to the primary.
+// standbyTransaction is the state of a transaction that has not needed the primary. The core uses it to decide
+// whether the transaction can still move there.
 type standbyTransaction struct {
-	open       bool        // BEGIN READ ONLY was sent
+	open       bool        // BEGIN was sent or deferred
 	answered   bool        // the client has received a query result in this transaction
 	snapshot   bool        // all queries use one snapshot (REPEATABLE READ)
 	suspended  bool        // the client may fetch more rows from an open portal
@@ -18,6 +18,11 @@ type standbyTransaction struct {
 	sets       bool        // a statement in the transaction changes a setting
 	usesTime   bool        // a query depends on the current time, such as now(), which is fixed at BEGIN
 	first      *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
+
+	// The remaining fields describe a transaction that may write (until_write.go).
+	mayWrite bool
+	deferred bool // the core has answered BEGIN, and has not sent it to a server yet
+	failed   bool // the standby has reported the transaction as failed
 }
 
 // note updates the transaction's state for a message that was sent to the standby.
@@ -25,7 +30,7 @@ func (r *standbyTransaction) note(m *message) {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
 	v := m.verdict
 	if m.beginsReadOnlyTx() {
-		r.open, r.snapshot = true, v.Effects&lb.EffectIsolation != 0
+		r.open, r.snapshot, r.mayWrite = true, v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
 	}
 	if v != nil {
 		if r.first == nil && v.Read {
@@ -78,7 +83,9 @@ func (x *exchange) answeringStandbyTx() bool {
 // fitsStandbyTx reports whether the queued messages may run in the read-only transaction on the standby.
 func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
-	switch {
+	switch r := pl.exchange.standbyTx(); {
+	case r.mayWrite:
+		return b.fitsStandbyTx && !pl.tooLarge() && (r.failed || !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend))
 	case s.tx == pgwire.TxFailed:
 		return true
 	case pl.tooLarge() || !b.fitsStandbyTx && !(pl.exchange.standbyTx().answered && pl.settings.onlySetsOrShows(pl.input.queued)):

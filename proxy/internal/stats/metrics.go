@@ -21,6 +21,8 @@ type Metrics struct {
 	poolWait histogram
 	Stalls   prometheus.Counter
 	limits   *prometheus.CounterVec // exceeded limits, labeled by configuration key
+	// stayed and moved count the transactions that may write and started on a standby, by how they left it.
+	stayed, moved atomic.Uint64
 
 	// byBackend holds the counters of every backend that was ever configured. Entries are never removed, so
 	// sessions can cache pointers to them.
@@ -85,6 +87,15 @@ func (m *Metrics) BatchDone(shard int, slot session.Slot, d time.Duration) {
 	m.duration[routeOf(slot)].observe(shard, d)
 }
 
+// TxLeftStandby counts a transaction that may write, and that has ended on a standby or moves to the primary.
+func (m *Metrics) TxLeftStandby(moved bool) {
+	if moved {
+		m.moved.Add(1)
+	} else {
+		m.stayed.Add(1)
+	}
+}
+
 // PoolWaited records how long a session waited for a server connection.
 func (m *Metrics) PoolWaited(d time.Duration) { m.poolWait.observe(0, d) }
 
@@ -103,6 +114,8 @@ var (
 		"Statements completed, by backend and by the route taken (primary or standby).", []string{"backend", "route"}, nil)
 	statementDuration = prometheus.NewDesc("pgproxy_statement_duration_seconds",
 		"Time from sending a simple query or a pipeline up to Sync to a server until its ReadyForQuery.", []string{"route"}, nil)
+	balancedTransactions = prometheus.NewDesc("pgproxy_balanced_transactions_total",
+		"Read-write transactions that started on a standby (balance.transactions: until_write), by the route on which they ended.", []string{"route"}, nil)
 	poolWaits = prometheus.NewDesc("pgproxy_pool_wait_seconds",
 		"Time that a session waited in the pool's queue when no idle server connection was immediately available.", nil, nil)
 )
@@ -111,6 +124,7 @@ var (
 func (c statementCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- statementsTotal
 	ch <- statementDuration
+	ch <- balancedTransactions
 	ch <- poolWaits
 }
 
@@ -125,5 +139,7 @@ func (c statementCollector) Collect(ch chan<- prometheus.Metric) {
 	for r := range numRoutes {
 		ch <- c.metrics.duration[r].metric(statementDuration, r.String())
 	}
+	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(c.metrics.stayed.Load()), "standby")
+	ch <- prometheus.MustNewConstMetric(balancedTransactions, prometheus.CounterValue, float64(c.metrics.moved.Load()), "primary")
 	ch <- c.metrics.poolWait.metric(poolWaits)
 }

@@ -18,6 +18,7 @@ type Routing struct {
 	PrimaryWeight    int
 	CommitsWait      bool // true if commits wait for synchronous standbys
 	Primary          PrimaryAvailability
+	Isolation        string // default_transaction_isolation of the primary, or else of a standby; "" if unknown
 }
 
 // PrimaryAvailability says whether sessions can use the primary.
@@ -38,6 +39,10 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	r := &Routing{Standbys: lb.UsableStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)}
 	r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)
 	r.All = slices.Clone(r.Standbys)
+	r.Isolation = c.Observations()[state.Primary].Isolation
+	if r.Isolation == "" && len(r.Standbys) > 0 {
+		r.Isolation = c.Observations()[r.Standbys[0].Name].Isolation
+	}
 	var remaining time.Duration
 	r.CommitsWait = state.Sync.Method != cluster.SyncNone || c.Observations()[state.Primary].SyncNames != ""
 	if b := state.UpPrimary(); b != nil {

@@ -1,0 +1,271 @@
+package session
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// With balance.transactions: until_write, a transaction that may write reads from a standby until it needs the
+// primary. It then moves like a read-only transaction (standby_tx.go). Applications do not expect to retry a
+// READ COMMITTED transaction, so the move must always be possible:
+//
+//  1. The transaction is READ COMMITTED, so each of its statements takes a new snapshot on any server.
+//  2. The core answers a BEGIN that arrives alone, and sends it with the next batch (deferBegin). The first
+//     statement therefore chooses the server, and a transaction that writes first never uses a standby.
+//  3. The transaction moves before a batch that would tie it to the standby (restrictToMovable).
+//  4. After an error on the standby, or its loss, the transaction moves and the batch runs again, unless the
+//     client has received a row of that batch.
+//  5. The client's messages wait until the primary has repeated the transaction's BEGIN. If that failed, a write
+//     would commit on its own.
+
+// TxBalancer is an optional part of an Env. Without it, transactions that may write run on the primary.
+type TxBalancer interface {
+	// BalancesTx reports whether the transaction that begins now may read from a standby. namesLevel is true if
+	// its BEGIN asks for READ COMMITTED, so that the session's default isolation level does not matter.
+	BalancesTx(namesLevel bool) bool
+	// TxLeftStandby is called when such a transaction has ended on its standby, or moves to the primary.
+	TxLeftStandby(moved bool)
+}
+
+// plainBegin returns the command tag of a statement that begins a transaction with no mode other than READ
+// COMMITTED, or "" for any other statement. It accepts only valid syntax, because no server checks a BEGIN before
+// the core answers it.
+func plainBegin(v *lb.Verdict) (tag string, namesLevel bool) {
+	if v == nil || v.Effects != lb.EffectBegin || v.Statements != 1 || v.Hint == lb.ToPrimary {
+		return "", false
+	}
+	command, namesLevel := strings.CutSuffix(strings.TrimSuffix(v.Summary, ";"), " isolation level read committed")
+	switch command {
+	case "begin", "begin work", "begin transaction":
+		return "BEGIN", namesLevel
+	case "start transaction":
+		return "START TRANSACTION", namesLevel
+	}
+	return "", false
+}
+
+// beginsBalancedTx reports whether the message prepares, binds or runs the BEGIN of a transaction that may write
+// but can start on a standby. The result is the same for all such messages of a batch.
+func (pl *router) beginsBalancedTx(m *message) bool {
+	v := m.verdict
+	if m.st != nil && m.typ != pgwire.Execute {
+		if m.st.parse == nil {
+			return false
+		}
+		v = m.st.verdict
+	}
+	tag, namesLevel := plainBegin(v)
+	if tag == "" {
+		return false
+	}
+	b := &pl.input.batch
+	// Locks and other state on the primary may protect what the transaction reads. A session that has changed
+	// search_path inside a transaction must choose its connection at BEGIN (search_path.go).
+	b.beginsBalanced = b.beginsBalanced ||
+		b.kind != batchWrites && !pl.settings.pinned(pinBound|pinReads) && !pl.movesPath && pl.exchange.mayBalanceTx(namesLevel)
+	return b.beginsBalanced
+}
+
+// mayBalanceTx reports whether nothing is in progress and the configuration lets a transaction start on a standby.
+func (x *exchange) mayBalanceTx(namesLevel bool) bool {
+	balancer, ok := x.env.(TxBalancer)
+	return ok && balancer.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.readOnlyTx.open && x.status() == pgwire.TxIdle &&
+		!x.server[Primary].unsynced
+}
+
+// restrictToMovable sends the queued messages to the primary if their transaction may write and could not leave
+// the standby after them (rule 3).
+func (pl *router) restrictToMovable() {
+	b := &pl.input.batch
+	if !b.beginsBalanced && !pl.exchange.standbyTx().mayWrite {
+		return
+	}
+	why := unmovable(pl.input.queued)
+	if why == "" && b.hint != lb.ToPrimary && !pl.settings.pinned(pinReads) {
+		return
+	}
+	b.kind, b.fitsStandbyTx, b.primaryReason = batchWrites, false, cmp.Or(b.primaryReason, why)
+	b.needsData = b.needsData || !pl.input.queued[len(pl.input.queued)-1].endsBatch()
+}
+
+// unmovable returns why a transaction could not move after these messages had run on a standby, or "" if it could.
+//
+// A statement other than a read must be alone in its batch. If the batch fails, the core then knows that the
+// statement took no effect, and must not be repeated on the primary.
+func unmovable(queued []message) string {
+	const (
+		portal  = "the transaction may write, and the client may fetch from a portal later"
+		control = "the transaction may write, and the batch changes its state in a way that cannot be repeated"
+	)
+	if dependsOnTime(queued) {
+		return "the transaction may write, and the statement uses its start time"
+	}
+	statements, alone, bound := 0, false, false
+	for i := range queued {
+		m := &queued[i]
+		v := m.verdict
+		switch {
+		case m.typ == pgwire.Bind && (bound || m.keepsPortal), m.typ == pgwire.Flush && statements > 0:
+			return portal
+		case m.typ == pgwire.Execute && (!bound || v == nil || m.keepsPortal && v.Effects == 0), m.typ == pgwire.Query && bound:
+			return portal
+		case m.typ == pgwire.Bind:
+			bound = true
+		case m.typ == pgwire.Execute, m.typ == pgwire.Query:
+			begins := m.beginsBalanced && statements == 0
+			if !begins && (v.ReadWrite || v.Effects&(lb.EffectBegin|lb.EffectChain) != 0) {
+				return control
+			}
+			statements, alone, bound = statements+1, alone || !begins && !m.isRead(), false
+		}
+	}
+	switch last := &queued[len(queued)-1]; {
+	case bound, !last.endsBatch() && last.typ != pgwire.Flush:
+		return portal
+	case alone && statements > 1:
+		return control
+	}
+	return ""
+}
+
+// deferBegin answers the queued batch and returns true if it only begins a transaction that may read from a standby
+// (rule 2). The BEGIN stays in the replay buffer, as if a standby had run it. base is the buffer of client input
+// that starts with the queued messages.
+func (x *exchange) deferBegin(base []byte) bool {
+	queued := x.input.queued
+	at := slices.IndexFunc(queued, func(m message) bool { return m.beginsBalanced })
+	if at < 0 || x.input.batch.kind != batchBegins || len(x.replay.messages) > 0 {
+		return false
+	}
+	answer, ok := answerBegin(queued, base)
+	if !ok {
+		return false
+	}
+	for i := range queued {
+		x.statements.confirm(queued[i].changeSeq)
+	}
+	raw := pgwire.AppendQuery(nil, string(queued[at].sqlText(base)))
+	x.recordOnStandby(&message{typ: pgwire.Query, n: len(raw), received: len(raw), verdict: queued[at].verdict, beginsBalanced: true}, raw)
+	x.replay.batchAnswered()
+	x.readOnlyTx.deferred = true
+	x.input.batch = batch{}
+	x.toClient(None, answer)
+	x.sendReady()
+	return true
+}
+
+// answerBegin returns PostgreSQL's responses to a batch that runs one plain BEGIN, up to its ReadyForQuery. It
+// returns false if the batch does anything else, or has a form that a server might reject.
+func answerBegin(queued []message, base []byte) (answer []byte, ok bool) {
+	shape := make([]byte, 0, 8)
+	for i := range queued {
+		m := &queued[i]
+		body := m.bytes(base)[pgwire.HeaderLen:]
+		_, rest, _ := pgwire.CString(body)
+		_, tail, _ := pgwire.CString(rest)
+		tag, _ := plainBegin(m.verdict)
+		switch m.typ {
+		case pgwire.Parse: // of the unnamed statement, without parameter types
+			ok, answer = tag != "" && m.name == "" && string(tail) == "\x00\x00", pgwire.AppendEmpty(answer, pgwire.ParseComplete)
+		case pgwire.Bind: // without parameters, and with at most one result format
+			formats, none := bytes.CutPrefix(tail, []byte{0, 0, 0, 0})
+			ok = none && slices.Contains([]string{"\x00\x00", "\x00\x01\x00\x00", "\x00\x01\x00\x01"}, string(formats)) && m.st.declaresNoTypes()
+			answer = pgwire.AppendEmpty(answer, pgwire.BindComplete)
+		case pgwire.Describe:
+			ok, answer = string(body) == "P\x00", pgwire.AppendEmpty(answer, pgwire.NoData)
+		case pgwire.Execute:
+			ok, answer = tag != "" && len(body) == 5 && len(rest) == 4, pgwire.AppendCommandComplete(answer, tag)
+		case pgwire.Query:
+			ok, answer = tag != "" && len(rest) == 0, pgwire.AppendCommandComplete(answer, tag)
+		default:
+			ok = len(body) == 0
+		}
+		if shape = append(shape, m.typ); !ok {
+			return nil, false
+		}
+	}
+	return answer, slices.Contains([]string{"Q", "PBDES", "PBES", "BDES", "BES"}, string(shape))
+}
+
+// declaresNoTypes reports whether the statement's Parse message is known and lists no parameter types.
+func (st *statement) declaresNoTypes() bool {
+	if st == nil || st.parse == nil {
+		return false
+	}
+	_, rest, _ := pgwire.CString(st.parse[pgwire.HeaderLen:])
+	_, types, _ := pgwire.CString(rest)
+	return string(types) == "\x00\x00"
+}
+
+// sendDeferredBegin sends the standby the BEGIN that the core has answered, if there is one.
+func (x *exchange) sendDeferredBegin() {
+	if !x.readOnlyTx.deferred {
+		return
+	}
+	x.readOnlyTx.deferred = false
+	s, m := x.server[Standby], x.replay.messages[0]
+	pending := s.pending()
+	x.send(Standby, &m, m.bytes(x.replay.buf), -1, true)
+	s.markResuming(pending)
+}
+
+// markResuming marks the pending responses after the first skip as those of a transaction's earlier statements.
+func (s *server) markResuming(skip int) {
+	for i := s.head + skip; i < len(s.responses); i++ {
+		s.responses[i].purpose = purposeResume
+	}
+}
+
+// resumeOnPrimary completes the move of a transaction that may write, after the primary has been sent the statements
+// that built its state. skip is the number of responses that were pending before them.
+func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
+	p := x.server[Primary]
+	p.markResuming(skip)
+	x.txCheckPending = x.txCheckPending || p.pending() > skip
+	if r.answered {
+		x.checkIsolation(r.first)
+	}
+	if r.failed {
+		x.failTransaction(Primary)
+	}
+	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
+	x.replay.incomplete = x.replay.incomplete || r.answered
+	if r.mayWrite && !r.deferred {
+		x.noteLeftStandby(true)
+	}
+}
+
+// endBalancedBatch is called when the standby has completed a batch of a transaction that may write. tx is the
+// transaction status after the batch.
+func (x *exchange) endBalancedBatch(tx byte) {
+	r, l := &x.readOnlyTx, &x.replay
+	r.failed = tx == pgwire.TxFailed
+	r.answered = r.answered || r.failed
+	switch {
+	case tx == pgwire.TxIdle:
+		x.noteLeftStandby(false)
+	case r.failed:
+		end := l.done + slices.IndexFunc(l.messages[l.done:], func(m message) bool { return m.endsBatch() })
+		if failed := l.messages[l.done : end+1]; !slices.ContainsFunc(failed, func(m message) bool { return m.beginsBalanced }) {
+			for i := range failed {
+				failed[i].void = true
+			}
+		}
+	}
+}
+
+// noteLeftStandby reports that a transaction that may write has ended on its standby, or moves to the primary.
+func (x *exchange) noteLeftStandby(moved bool) {
+	if balancer, ok := x.env.(TxBalancer); ok {
+		balancer.TxLeftStandby(moved)
+	}
+}
+
+// abandonResume is called when the primary could not repeat the beginning of a moved transaction. The caller closes
+// the connection, and the transaction is then lost.
+func (x *exchange) abandonResume() { x.replay.incomplete = true }
