@@ -205,8 +205,10 @@ func (c *Connector) identify(ctx context.Context, conn *Conn, as auth.AccountNam
 		}
 	}
 	failed, err := conn.queryIdentity(loginSQL)
-	if err == nil && failed == pgerrcode.QueryCanceled { // the role's statement_timeout was too short for the query
-		_, err = conn.queryIdentity("SET LOCAL statement_timeout = 0; " + loginSQL)
+	// The role's statement_timeout may be too short for the query, and a standby rejects a default isolation level
+	// of serializable.
+	if err == nil && (failed == pgerrcode.QueryCanceled || failed == pgerrcode.FeatureNotSupported) {
+		_, err = conn.queryIdentity("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; " + loginSQL)
 	}
 	return err
 }
