@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -170,6 +171,21 @@ func TestNobodyPromotes(t *testing.T) {
 		lost := !promotes && strings.Contains(text, "failover_command") && !strings.Contains(text, "backend_flag") && !strings.Contains(text, "echo")
 		if hasNote(result, Unsupported, "NOBODY PROMOTES") != lost {
 			t.Errorf("the notes are %v\n%s", result.Notes, text)
+		}
+	}
+}
+
+// TestPgpoolTransactions checks that reads inside transactions stay balanced after a migration.
+func TestPgpoolTransactions(t *testing.T) {
+	const twoServers = oneServer + "\nbackend_hostname1 = '10.0.0.2'\n"
+	for text, want := range map[string]lb.Transactions{
+		twoServers: lb.TransactionsUntilWrite,
+		twoServers + "disable_load_balance_on_write = always": lb.TransactionsUntilWrite,
+		twoServers + "load_balance_mode = off":                lb.TransactionsPrimary,
+		oneServer:                                             lb.TransactionsPrimary,
+	} {
+		if _, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text}); members[0].Balance.Transactions != want {
+			t.Errorf("%q: %s, want %s", text, members[0].Balance.Transactions, want)
 		}
 	}
 }
