@@ -54,12 +54,13 @@ type Core struct {
 	// rare points to the shared, read-only noRareState until writableRare allocates a private one.
 	rare *rareState
 
+	// buffers is message storage borrowed from bufferPool. An idle session has none.
+	buffers *buffers
+
 	detached []Detachment
 	// releasedCount is the number of entries at the start of detached that Requests reports to the caller.
 	// Settle sets it, and the next Settle removes those entries.
 	releasedCount int32
-	// buffers is message storage borrowed from bufferPool. An idle session has none.
-	buffers *buffers
 	// stalled is true if Core.Client stopped consuming input, either to wait for pending responses or to let
 	// other sessions use the event loop.
 	stalled    bool
