@@ -8,7 +8,7 @@
 // TestRandom runs random scripts with several clients and schema changes, and with -restarts also restarts
 // the primary. For a failing script, it prints the seed and the shortest failing version that it found. -seed
 // repeats a script, and -random 1h runs for an hour. TestScripts replays the failures that were found this
-// way.
+// way. The tuned modes switch on pool.prepare and balance.transactions: until_write.
 //
 // TestReadOnlyEscapes and TestReadOnlyRandom use the read-only port, served first by a standby and then by
 // the primary. They compare its responses with those of a standby, and check that nothing was written on the

@@ -3,6 +3,7 @@ package differential
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 )
 
@@ -54,8 +55,11 @@ type generator struct {
 	*rand.Rand
 	clients int
 	restart bool
-	queued  [][]step // pending steps of each client
-	names   []map[string]string
+	// tuned makes half of the moves read, as pool.prepare and until_write need. It also keeps schema changes out of
+	// transactions, whose reads on a standby lock nothing on the primary.
+	tuned  bool
+	queued [][]step // pending steps of each client
+	names  []map[string]string
 }
 
 // script returns a random script with the given number of steps.
@@ -68,7 +72,7 @@ func (g *generator) script(steps int) []step {
 	var all []step
 	for len(all) < steps {
 		switch {
-		case g.IntN(60) == 0:
+		case g.IntN(60) == 0 && !(g.tuned && g.inTransaction()):
 			all = append(all, step{verb: migrates, sql: g.pick(migrations...)})
 			continue
 		case g.restart && g.IntN(150) == 0:
@@ -87,6 +91,11 @@ func (g *generator) script(steps int) []step {
 	return all
 }
 
+// inTransaction reports whether a client has yet to end a transaction.
+func (g *generator) inTransaction() bool {
+	return slices.ContainsFunc(slices.Concat(g.queued...), func(s step) bool { return s.sql == "COMMIT" || s.sql == "ROLLBACK" })
+}
+
 func (g *generator) pick(from ...string) string { return from[g.IntN(len(from))] }
 
 func (g *generator) number(n int) string { return fmt.Sprint(1 + g.IntN(n)) }
@@ -103,6 +112,9 @@ func texts(all ...string) []step {
 // move returns the next sequence of related steps for client c. Steps of other clients may be interleaved
 // with them.
 func (g *generator) move(c int) []step {
+	if g.tuned && g.IntN(2) == 0 {
+		return g.reads(c)
+	}
 	switch g.IntN(16) {
 	case 0, 1, 2:
 		return texts(g.inspect())
@@ -138,6 +150,25 @@ func (g *generator) move(c int) []step {
 }
 
 func who(c int) string { return string(rune('a' + c)) }
+
+// reads returns a read that is repeated through the unnamed statement, or a transaction that starts with reads.
+func (g *generator) reads(c int) []step {
+	read := func() step {
+		return step{verb: once, sql: g.pick(
+			"SELECT sum(k), sum(v) FROM plain", "SELECT * FROM items ORDER BY id DESC LIMIT 2", "SELECT v FROM scratch",
+			"SELECT '2020-01-01 12:00'::timestamptz, max(at) FROM items", "SELECT 100 / sum(v) FROM plain",
+		)}
+	}
+	if g.IntN(2) == 0 {
+		return slices.Repeat([]step{read()}, 3)
+	}
+	steps := g.transaction(c)
+	steps[0] = step{verb: verb(g.IntN(2)), sql: "BEGIN"}
+	for range 1 + g.IntN(3) {
+		steps = slices.Insert(steps, 1+g.IntN(2), read())
+	}
+	return steps
+}
 
 // inspect returns a random query that shows session state or table contents.
 func (g *generator) inspect() string {

@@ -39,12 +39,17 @@ func TestRandom(t *testing.T) {
 	if first == 0 {
 		first = rand.Uint64N(1_000_000)
 	}
-	for _, m := range []struct{ name, pool string }{
-		{"transaction mode", fmt.Sprintf("mode: transaction, size: %d", actors)},
-		{"session mode", "mode: session"},
+	for _, m := range []struct {
+		name, pool string
+		tuned      bool
+	}{
+		{"transaction mode", fmt.Sprintf("mode: transaction, size: %d", actors), false},
+		{"session mode", "mode: session", false},
+		{"transaction mode, tuned", fmt.Sprintf("mode: transaction, size: %d", actors), true},
+		{"session mode, tuned", "mode: session", true},
 	} {
 		t.Run(m.name, func(t *testing.T) {
-			s := newStage(t, m.pool)
+			s := newStage(t, m.pool, m.tuned)
 			steps, n := 0, first
 			defer func() { t.Logf("%d steps from seed %d to %d", steps, first, n) }()
 			kinds := make(map[string]bool) // kinds of failure reported so far
@@ -53,7 +58,7 @@ func TestRandom(t *testing.T) {
 				more = func(uint64) bool { return time.Now().Before(end) }
 			}
 			for ; more(n) && len(kinds) < *enough; n++ {
-				g := generator{Rand: rand.New(rand.NewPCG(n, 0)), clients: actors, restart: *restarting}
+				g := generator{Rand: rand.New(rand.NewPCG(n, 0)), clients: actors, restart: *restarting, tuned: s.proxy.Tuned}
 				script := g.script(*length)
 				steps += len(script)
 				at, why := s.differs(t, script)
@@ -67,7 +72,26 @@ func TestRandom(t *testing.T) {
 					t.Errorf("seed %d: %s", n, why)
 				}
 			}
+			if m.tuned {
+				s.checkTuningUsed(t, strings.Contains(m.pool, "transaction"))
+			}
 		})
+	}
+}
+
+// checkTuningUsed checks that transactions have started on the standby and, if prepares is true, that pgproxy has
+// prepared reads.
+func (s *stage) checkTuningUsed(t *testing.T, prepares bool) {
+	t.Helper()
+	series := []string{`pgproxy_balanced_transactions_total{route="standby"}`, `pgproxy_balanced_transactions_total{route="primary"}`}
+	if prepares {
+		series = append(series, `pgproxy_prepare_reads_total{run="prepared"}`)
+	}
+	for _, name := range series {
+		n := s.proxy.Metric(t, name)
+		if t.Logf("%s %v", name, n); n == 0 {
+			t.Errorf("%s is 0, so the scripts did not test the feature", name)
+		}
 	}
 }
 
@@ -90,15 +114,19 @@ type stage struct {
 	markers  int // number of markers that awaitNotified has sent
 }
 
-func newStage(t *testing.T, pool string) *stage {
+func newStage(t *testing.T, pool string, tuned bool) *stage {
 	t.Helper()
 	// Disable autovacuum, which could hold a lock that a script waits for.
 	s := &stage{cluster: pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})}
 	must(t, s.cluster.Primary().Exec(t.Context(), "postgres",
 		"CREATE ROLE tenant_a; GRANT tenant_a TO app; ALTER ROLE app SET lock_timeout = '300ms'"))
+	weights := map[string]int{"h1": 1, "h2": 1}
+	if tuned {
+		weights["h1"] = 0 // as many transactions as possible start on the standby
+	}
 	s.proxy = proxytest.StartWith(t, program, s.cluster, proxytest.Options{
-		Weights: map[string]int{"h1": 1, "h2": 1}, Balance: "mode: statement", Sections: "pool: {" + pool + "}\nfailover: {mode: off}\n",
-		Watched: true, Operator: true,
+		Weights: weights, Balance: "mode: statement", Sections: "pool: {" + pool + "}\nfailover: {mode: off}\n",
+		Watched: true, Operator: true, Tuned: tuned,
 	})
 	var err error
 	s.operator, err = pcp.NewClient(pcp.Target{Socket: s.proxy.Socket})

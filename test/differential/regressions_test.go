@@ -61,7 +61,7 @@ var scripts = map[string]string{
 
 // TestScripts checks that each entry of scripts gets the same responses through pgproxy as from PostgreSQL.
 func TestScripts(t *testing.T) {
-	s := newStage(t, "mode: transaction, size: 1")
+	s := newStage(t, "mode: transaction, size: 1", false)
 	for name, text := range scripts {
 		t.Run(name, func(t *testing.T) {
 			if _, why := s.differs(t, parse(text)); why != "" {
