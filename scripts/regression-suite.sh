@@ -22,7 +22,11 @@ apt-get indextargets --format 'deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Cre
 apt=(-q -o "Dir::Etc::sourcelist=$PWD/apt/sources.list" -o Dir::Etc::sourceparts=/dev/null
 	-o "Dir::State::lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt/cache" -o "APT::Sandbox::User=$(id -un)")
 apt-get "${apt[@]}" update
-apt-get "${apt[@]}" source --download-only "postgresql-15=$version"
+# A mirror may lack the source of a security update. The suite of another minor release will do, because the test
+# compares its results with those of a direct connection and not with the expected files.
+for source in "$version" $(apt-cache "${apt[@]}" showsrc postgresql-15 | sed -n 's/^Version: //p'); do
+	if apt-get "${apt[@]}" source --download-only "postgresql-15=$source"; then break; fi
+done
 tar -xjf postgresql-15_*.orig.tar.bz2 --strip-components=4 --wildcards '*/src/test/regress/*'
 
 # Unpack the server headers instead of installing the package, which would pull in compilers.

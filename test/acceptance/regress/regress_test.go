@@ -46,8 +46,46 @@ func TestRegressionSuite(t *testing.T) {
 		})
 		results[1] = runSuite(t, suite, p.Port)
 	})
-	if t.Failed() {
-		return
+	compareAll(t, results)
+}
+
+// TestTunedRegressionSuite runs the suite with a standby, pool.prepare and balance.transactions: until_write. psql
+// sends only simple queries, which pgproxy does not prepare, so both runs go through a repeater.
+func TestTunedRegressionSuite(t *testing.T) {
+	suite, program := copySuite(t), proxytest.Build(t)
+	start := func(t *testing.T) *pgtest.Cluster {
+		c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: serverSettings})
+		if err := c.Primary().Exec(t.Context(), "postgres", "CREATE DATABASE regression TEMPLATE template0"); err != nil {
+			t.Fatal(err)
+		}
+		proxytest.SetUp(t, program, c, "postgres", pgtest.AppDatabase, "regression")
+		return c
+	}
+	var results [2]string
+	t.Run("directly", func(t *testing.T) {
+		results[0] = runSuite(t, suite, startRepeater(t, start(t).Primary().Port), "--use-existing")
+	})
+	t.Run("through pgproxy", func(t *testing.T) {
+		p := proxytest.StartWith(t, program, start(t), proxytest.Options{Tuned: true, Sections: "pool: {mode: transaction}\n"})
+		results[1] = runSuite(t, suite, startRepeater(t, p.Port), "--use-existing")
+		for _, series := range []string{
+			`pgproxy_prepare_reads_total{run="prepared"}`,
+			`pgproxy_balanced_transactions_total{route="standby"}`, `pgproxy_balanced_transactions_total{route="primary"}`,
+		} {
+			n := p.Metric(t, series)
+			if t.Logf("%s %v", series, n); n == 0 {
+				t.Errorf("%s is 0, so the suite did not test the feature", series)
+			}
+		}
+	})
+	compareAll(t, results)
+}
+
+// compareAll compares the result directories of the direct run and of the run through pgproxy.
+func compareAll(t *testing.T, results [2]string) {
+	t.Helper()
+	if results[0] == "" || results[1] == "" {
+		return // a run has failed
 	}
 	scripts, err := filepath.Glob(filepath.Join(results[0], "*.out"))
 	if err != nil || len(scripts) < 200 {
@@ -62,8 +100,10 @@ func TestRegressionSuite(t *testing.T) {
 // startServer starts a server with the settings that the suite uses for its own temporary server.
 func startServer(t *testing.T) *pgtest.Cluster {
 	t.Helper()
-	return pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_prepared_transactions": "2"}})
+	return pgtest.StartCluster(t, pgtest.Options{Settings: serverSettings})
 }
+
+var serverSettings = map[string]string{"max_prepared_transactions": "2"}
 
 // copySuite copies the suite to a directory that the server's user can read, and returns that directory.
 func copySuite(t *testing.T) string {
@@ -85,7 +125,7 @@ func copySuite(t *testing.T) string {
 
 // runSuite runs all scripts and returns the directory with their results. It uses PostgreSQL's
 // parallel_schedule, which runs up to 20 scripts at a time.
-func runSuite(t *testing.T, suite string, port int) (results string) {
+func runSuite(t *testing.T, suite string, port int, flags ...string) (results string) {
 	t.Helper()
 	bin, err := pgserver.FindBinaries()
 	if err != nil {
@@ -99,8 +139,8 @@ func runSuite(t *testing.T, suite string, port int) (results string) {
 	cmd := exec.CommandContext(t.Context(), filepath.Join(bin.Dir, "../lib/pgxs/src/test/regress/pg_regress"),
 		"--host=127.0.0.1", fmt.Sprintf("--port=%d", port), "--user="+pgtest.Superuser, "--bindir="+bin.Dir,
 		"--inputdir="+suite, "--outputdir="+suite, "--dlpath="+suite, "--schedule="+filepath.Join(suite, "parallel_schedule"))
-	cmd.Dir = suite
-	cmd.Env = append(os.Environ(), "PGPASSWORD="+pgtest.Password(pgtest.Superuser))
+	cmd.Args, cmd.Dir = append(cmd.Args, flags...), suite
+	cmd.Env = append(os.Environ(), "PGSSLMODE=disable", "PGGSSENCMODE=disable", "PGPASSWORD="+pgtest.Password(pgtest.Superuser))
 	said, err := cmd.CombinedOutput()
 	// Exit status 1 means that results differ from the expected files. That is acceptable, because compare
 	// checks the results.
