@@ -416,6 +416,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.traits.TypesByPath = true
 	case "proof":
 		e.proof = number()
+	case "prepare": // pool.prepare applies, with this PrepareTerms.Period
+		e.proof, e.prepareMode, e.terms = 1, PrepareOn, PrepareTerms{Proof: 1, Period: uint32(number())}
 	case "clock-off":
 		e.clockOff = true
 	case "isolation":

@@ -2,8 +2,9 @@
 // psycopg, psql, pgbench, pg_dump, pg_restore and pg_basebackup.
 //
 // Each test program checks its own results. TestDirect runs the programs directly against PostgreSQL, so a
-// failure in TestThroughProxy alone is caused by pgproxy. TestCancelThroughAnotherMember needs root, because
-// it creates network namespaces.
+// failure in TestThroughProxy alone is caused by pgproxy. TestTuned runs them in transaction mode with
+// pool.prepare, and TestPrepare checks which drivers gain from that, including lib/pq.
+// TestCancelThroughAnotherMember needs root, because it creates network namespaces.
 //
 //	go test ./test/drivers -run TestDirect
 //	go test ./test/drivers -run TestThroughProxy/psycopg -v

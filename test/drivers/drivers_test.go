@@ -21,6 +21,9 @@ type target struct {
 	port    int               // port on 127.0.0.1
 	cluster *pgtest.Cluster   // servers that the port leads to
 	bin     pgserver.Binaries // PostgreSQL's client programs
+	// pooled is true in transaction mode, where a session has no server process of its own. The programs in other
+	// languages then find POOLED=1 in their environment.
+	pooled bool
 }
 
 // programs lists the test programs. Each cleans up after itself, but they run sequentially because some of
@@ -44,15 +47,28 @@ func TestDirect(t *testing.T) {
 	runAll(t, target{port: c.Primary().Port, cluster: c})
 }
 
-func TestThroughProxy(t *testing.T) {
+func TestThroughProxy(t *testing.T) { runThroughProxy(t, false) }
+
+// TestTuned runs the programs in transaction mode, with pool.prepare and balance.transactions: until_write.
+func TestTuned(t *testing.T) {
+	pgtest.Long(t)
+	if proxy := runThroughProxy(t, true); proxy.PrepareReads(t, "prepared") == 0 {
+		t.Error("no read was prepared")
+	}
+}
+
+func runThroughProxy(t *testing.T, tuned bool) *proxytest.Proxy {
 	c := startCluster(t)
 	// pgproxy's built-in HBA rules reject physical replication.
 	hba := filepath.Join(t.TempDir(), "hba.conf")
 	must(t, os.WriteFile(hba, []byte("host replication repl all scram-sha-256\nhost all all all scram-sha-256\n"), 0o600))
-	proxy := proxytest.StartWith(t, proxytest.Build(t), c, proxytest.Options{
-		Balance: "mode: statement", Sections: fmt.Sprintf("auth: {hba_file: %q}\n", hba),
-	})
-	runAll(t, target{port: proxy.Port, cluster: c})
+	o := proxytest.Options{Balance: "mode: statement", Sections: fmt.Sprintf("auth: {hba_file: %q}\n", hba), Tuned: tuned}
+	if tuned {
+		o.Sections += "pool: {mode: transaction}\n"
+	}
+	proxy := proxytest.StartWith(t, proxytest.Build(t), c, o)
+	runAll(t, target{port: proxy.Port, cluster: c, pooled: tuned})
+	return proxy
 }
 
 func startCluster(t *testing.T) *pgtest.Cluster {
@@ -82,6 +98,9 @@ func (to target) command(t *testing.T, env []string, path string, args ...string
 		"PGHOST=127.0.0.1", "PGPORT=" + port(to.port),
 		"PGUSER=" + pgtest.AppUser, "PGPASSWORD=" + pgtest.Password(pgtest.AppUser), "PGDATABASE=" + pgtest.AppDatabase,
 	}, env...)
+	if to.pooled {
+		cmd.Env = append(cmd.Env, "POOLED=1")
+	}
 	cmd.Dir = t.TempDir()
 	return cmd
 }

@@ -404,11 +404,11 @@ func pgxNotifications(t *testing.T, to target) {
 		execute(t, sender, "SELECT pg_notify('pgx_channel', $1)", fmt.Sprint(i))
 		n, err := listener.WaitForNotification(t.Context())
 		must(t, err)
-		if n.Channel != "pgx_channel" || n.Payload != fmt.Sprint(i) || n.PID != sender.PgConn().PID() {
+		if n.Channel != "pgx_channel" || n.Payload != fmt.Sprint(i) || (n.PID == sender.PgConn().PID()) == to.pooled {
 			t.Errorf("got %+v from %d, want the %dth of %d", n, n.PID, i, sender.PgConn().PID())
 		}
 	}
-	if got := value[uint32](t, listener, "SELECT pg_backend_pid()"); got != listener.PgConn().PID() {
+	if got := value[uint32](t, listener, "SELECT pg_backend_pid()"); (got == listener.PgConn().PID()) == to.pooled {
 		t.Errorf("pg_backend_pid is %d, the driver was told %d", got, listener.PgConn().PID())
 	}
 }
@@ -445,8 +445,8 @@ func pgxCancel(t *testing.T, to target) {
 		_, err := conn.Exec(context.WithoutCancel(t.Context()), "SELECT pg_sleep(3600)")
 		sleeping <- err
 	}()
-	const active = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE pid = $1 AND wait_event = 'PgSleep')"
-	for !value[bool](t, observer, active, conn.PgConn().PID()) {
+	const active = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE (pid = $1 OR $2) AND wait_event = 'PgSleep')"
+	for !value[bool](t, observer, active, conn.PgConn().PID(), to.pooled) {
 	}
 	must(t, conn.PgConn().CancelRequest(t.Context()))
 	wantState(t, <-sleeping, "57014")

@@ -6,6 +6,9 @@
 // run them through the pgproxy binary. In transaction mode, two other clients use the same small pool between
 // any two messages, and change session state that would be visible if it leaked.
 //
+// The modes named "tuned" add pool.prepare and balance.transactions: until_write. TestPrepare compares prepared
+// reads with a direct connection while settings and the schema change.
+//
 // TestPins checks that a session is pinned if its state cannot move to another connection. TestPins/breakage
 // shows what would happen otherwise.
 //

@@ -28,7 +28,7 @@ func TestPrepare(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1})
 	start := func(t *testing.T, balance, pool string) *proxytest.Proxy {
 		return proxytest.StartWith(t, binary, c, proxytest.Options{
-			Tuned: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction, " + pool + "}\n",
+			Tuned: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction, " + pool + "}\nroutes: [{database: replica, dbname: app, read_only: true}]\n",
 		})
 	}
 	run := func(t *testing.T, proxy *proxytest.Proxy, name string, f func(*pair)) {
@@ -50,6 +50,7 @@ func TestPrepare(t *testing.T) {
 	})
 	t.Run("standby", func(t *testing.T) {
 		proxy := start(t, "mode: statement, consistency: eventual, max_lag: 0s", "size: 4")
+		run(t, proxy, "read-only route", testReadOnlyRoute)
 		run(t, proxy, "errors", testErrors)
 		run(t, proxy, "paused replay", testPausedReplay)
 		run(t, proxy, "new columns", testNewColumns)
@@ -59,6 +60,7 @@ func TestPrepare(t *testing.T) {
 func testShapes(p *pair) {
 	p.prepared(read(byKey, "1"))
 	p.prepared(describe(byKey), execute("2"))
+	p.prepared(read("/* pgproxy:primary */ "+byKey, "1"))
 	p.prepared(read(byKey, "1"), execute("2"), batch{&pgproto3.Describe{ObjectType: 'S'}, &pgproto3.Sync{}})
 	p.prepared(batch{&pgproto3.Parse{Query: byKey, ParameterOIDs: []uint32{20}}, bind("1"), &pgproto3.Execute{}, &pgproto3.Sync{}})
 	p.same(read(byKey, "1"), simple("SELECT 1"), execute("1")) // the query has dropped the unnamed statement
@@ -84,10 +86,10 @@ func testShapes(p *pair) {
 
 func testErrors(p *pair) {
 	for _, wrong := range [][]string{{"x"}, {}, {"1", "2"}} {
-		p.prepared(read(byKey, "1"))
-		if n := p.counted("again", func() { p.same(read(byKey, wrong...), execute("1")) }); n == 0 {
-			p.t.Errorf("the read with the values %q did not run again", wrong)
-		}
+		p.until("a read with wrong values runs again", func() bool { // the prepared statement may just have expired
+			p.prepared(read(byKey, "1"))
+			return p.counted("again", func() { p.same(read(byKey, wrong...), execute("1")) }) > 0
+		})
 	}
 	if n := p.counted("again", p.repeat(read("SELECT missing FROM goods"), execute())); n == 0 || n > often/4 {
 		p.t.Errorf("%d of %d reads that always fail ran twice", n, often)
@@ -107,13 +109,13 @@ func testWaits(p *pair) {
 		var got [2]string
 		again := p.counted("again", func() {
 			for i, w := range []*wire{p.through, p.direct} {
-				got[i] = blockedRead(p, w, timeout == "lock_timeout = 0")
+				// The parser adds the position of the table's name, which a prepared statement does not have.
+				got[i] = strings.Replace(blockedRead(p, w, timeout == "lock_timeout = 0"), `"Position":15`, `"Position":0`, 1)
 			}
 		})
 		locker.run(simple("COMMIT"))
-		// The parser adds the position of the table's name, which a prepared statement does not have.
-		if want := strings.Replace(got[1], `"Position":15`, `"Position":0`, 1); got[0] != want || again > 0 || !strings.Contains(want, "canceling statement") {
-			p.t.Errorf("%s: %d second tries\nthrough pgproxy:\n%s\ndirectly:\n%s", timeout, again, got[0], want)
+		if got[0] != got[1] || again > 0 || !strings.Contains(got[1], "canceling statement") {
+			p.t.Errorf("%s: %d second tries\nthrough pgproxy:\n%s\ndirectly:\n%s", timeout, again, got[0], got[1])
 		}
 		p.same(execute("1")) // the failed Parse has dropped the unnamed statement
 	}
@@ -250,6 +252,16 @@ func testReload(p *pair, binary string) {
 	p.unnamed(read(byKey, "1"))
 	reload("user: other", "user: app")
 	p.prepared(read(byKey, "1"))
+}
+
+func testReadOnlyRoute(p *pair) {
+	p.through = dial(p.t, p.proxy.DSN("replica", pgtest.AppUser))
+	p.prepared(read(byKey, "1"))
+	p.prepared(describe(byKey), execute("2"))
+	p.same(read(byKey, "x"))
+	if got := p.through.run(read("DELETE FROM goods")); !strings.Contains(got, "25006") {
+		p.t.Errorf("a write was not refused:\n%s", got)
+	}
 }
 
 // testPausedReplay checks that a standby does not prepare a statement by a schema that the primary no longer has.

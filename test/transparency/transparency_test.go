@@ -3,6 +3,7 @@ package transparency
 import (
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
@@ -35,6 +36,16 @@ var undisturbed = map[string]string{
 
 const usesLast = "currval and lastval are 55000 once another session has used the connection"
 
+// plainReads lists the scripts that send reads which pool.prepare can prepare. The tuned modes run them several
+// times, and with -short run no others.
+var plainReads = []string{
+	"extended-basic", "extended-binary", "extended-describe-portal", "extended-error-after-rows", "extended-error-at-each-step",
+	"extended-missing-names", "extended-parameters", "extended-simple-in-between", "extended-unnamed-skipped",
+	"extended-unnamed-statement", "prepare-beside-unnamed", "state-settings-extended",
+}
+
+func hasPlainReads(s *wirescript.Script) bool { return slices.Contains(plainReads, s.Name) }
+
 // TestTransparency runs every script directly and through pgproxy. The responses must be equal byte for byte,
 // except for the differences in docs/compatibility.md. In transaction mode, other clients use the same few
 // connections between any two messages. In the subtest "transaction alone" there are no other clients, so the
@@ -60,13 +71,16 @@ func TestTransparency(t *testing.T) {
 	for _, mode := range []struct {
 		name, balance, pool string
 		disturbed           bool
+		tuned               bool // see proxytest.Options.Tuned
 		short               bool // also run with -short; the other modes cover less
 	}{
-		{"off", "off", "session", false, false},
-		{"balanced", "statement", "session", false, true},
-		{"transaction", "off", "transaction", true, false},
-		{"transaction balanced", "statement", "transaction", true, true},
-		{"transaction alone", "off", "transaction", false, true},
+		{"off", "off", "session", false, false, false},
+		{"balanced", "statement", "session", false, false, true},
+		{"transaction", "off", "transaction", true, false, false},
+		{"transaction balanced", "statement", "transaction", true, false, true},
+		{"transaction alone", "off", "transaction", false, false, true},
+		{"tuned", "statement", "transaction", true, true, false},
+		{"tuned alone", "off", "transaction", false, true, true},
 	} {
 		if testing.Short() && !mode.short {
 			continue
@@ -75,6 +89,7 @@ func TestTransparency(t *testing.T) {
 			proxy := proxytest.StartWith(t, binary, env.cluster, proxytest.Options{
 				Balance:  "mode: " + mode.balance,
 				Sections: "pool: {mode: " + mode.pool + ", size: 3, wait: 45s}\nauth: {hba_file: " + rules + "}\n",
+				Tuned:    mode.tuned,
 			})
 			through := env.runner(proxy.Address())
 			var others *disturber
@@ -83,7 +98,7 @@ func TestTransparency(t *testing.T) {
 			}
 			ran := 0
 			for _, s := range all {
-				if mode.pool == "transaction" && bySession[s.Name] != "" {
+				if mode.pool == "transaction" && bySession[s.Name] != "" || mode.tuned && testing.Short() && !hasPlainReads(s) {
 					continue
 				}
 				t.Run(s.Name, func(t *testing.T) {
@@ -96,12 +111,9 @@ func TestTransparency(t *testing.T) {
 						want = mustRun(t, direct, s)
 						wants[s.Name] = want
 					}
-					got, err := through.Run(t.Context(), s)
-					if diff := wirescript.Compare(want, got); diff != "" {
-						t.Error(diff)
-					}
-					if err != nil {
-						t.Error(err)
+					checkRun(t, through, s, want)
+					for i := 0; mode.tuned && hasPlainReads(s) && i < 5 && !t.Failed(); i++ {
+						checkRun(t, through, s, want) // pgproxy prepares a statement only when it repeats
 					}
 				})
 			}
@@ -109,7 +121,22 @@ func TestTransparency(t *testing.T) {
 			if mode.balance != "off" && ran >= len(all)-len(bySession) {
 				assertBalanced(t, proxy)
 			}
+			if mode.tuned && ran >= len(plainReads) && proxy.PrepareReads(t, "prepared") == 0 {
+				t.Error("no read was prepared")
+			}
 		})
+	}
+}
+
+// checkRun runs a script and compares its transcript with want.
+func checkRun(t *testing.T, r *wirescript.Runner, s *wirescript.Script, want *wirescript.Transcript) {
+	t.Helper()
+	got, err := r.Run(t.Context(), s)
+	if diff := wirescript.Compare(want, got); diff != "" {
+		t.Error(diff)
+	}
+	if err != nil {
+		t.Error(err)
 	}
 }
 

@@ -11,6 +11,9 @@ const Cursor = require('pg-cursor');
 const QueryStream = require('pg-query-stream');
 const copy = require('pg-copy-streams');
 
+// In transaction mode, the process ID that a client receives does not belong to a server process.
+const pooled = 'POOLED' in process.env;
+
 async function withClient(f, config) {
   const client = new Client(config);
   await client.connect();
@@ -37,7 +40,7 @@ async function simpleQueries() {
     assert.deepEqual(many.map((r) => r.rows), [[{ a: 1 }], [{ b: 'b' }]]);
     assert.equal((await c.query('')).rows.length, 0);
     const pid = await c.query('SELECT pg_backend_pid() AS pid');
-    assert.equal(pid.rows[0].pid, c.processID);
+    assert.equal(pid.rows[0].pid === c.processID, !pooled);
   });
 }
 
@@ -149,7 +152,7 @@ async function listenAndNotify() {
         const arrived = once(listener, 'notification');
         await sender.query('SELECT pg_notify($1, $2)', ['node_channel', payload]);
         const [msg] = await arrived;
-        assert.deepEqual([msg.channel, msg.payload, msg.processId], ['node_channel', payload, sender.processID]);
+        assert.deepEqual([msg.channel, msg.payload, msg.processId === sender.processID], ['node_channel', payload, !pooled]);
       }
     });
     await listener.query('UNLISTEN *');
@@ -197,15 +200,22 @@ async function errors() {
   }, { statement_timeout: 50, application_name: 'a node program' });
 }
 
+// sleeper waits until a server process runs pg_sleep, and returns its ID.
+function sleeper() {
+  return withClient(async (observer) => {
+    for (;;) {
+      const { rows } = await observer.query("SELECT pid FROM pg_stat_activity WHERE wait_event = 'PgSleep'");
+      if (rows.length > 0) return rows[0].pid;
+    }
+  });
+}
+
 async function cancel() {
   await withClient(async (c) => {
     const sleeping = new (require('pg').Query)('SELECT pg_sleep(3600)');
     const failed = once(sleeping, 'error');
     c.query(sleeping);
-    await withClient(async (observer) => {
-      const active = "SELECT wait_event = 'PgSleep' AS sleeping FROM pg_stat_activity WHERE pid = $1";
-      while (!(await observer.query(active, [c.processID])).rows[0].sleeping);
-    });
+    await sleeper();
     new Client().cancel(c, sleeping);
     const [err] = await failed;
     assert.equal(err.code, '57014');
@@ -216,8 +226,9 @@ async function cancel() {
     const ended = once(c, 'error');
     const sleeping = c.query('SELECT pg_sleep(3600)');
     const rejected = rejects(sleeping, '57P01');
+    const pid = pooled ? await sleeper() : c.processID;
     await withClient(async (other) => {
-      assert.equal((await other.query('SELECT pg_terminate_backend($1, 10000) AS done', [c.processID])).rows[0].done, true);
+      assert.equal((await other.query('SELECT pg_terminate_backend($1, 10000) AS done', [pid])).rows[0].done, true);
     });
     await rejected;
     await ended;

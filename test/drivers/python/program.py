@@ -8,6 +8,7 @@ import asyncio
 import datetime
 import decimal
 import ipaddress
+import os
 import threading
 import uuid
 
@@ -16,6 +17,9 @@ from psycopg import sql
 from psycopg.rows import dict_row
 from psycopg.types.json import Json, Jsonb
 from psycopg.types.range import Range
+
+# In transaction mode, the process ID that a client receives does not belong to a server process.
+POOLED = "POOLED" in os.environ
 
 
 def connect(**kwargs):
@@ -30,7 +34,7 @@ def simple_queries():
         assert cur.rowcount == 5
         assert [d.name for d in cur.description] == ["n", "?column?"]
         assert conn.info.transaction_status.name == "IDLE"
-        assert conn.execute("SELECT pg_backend_pid()").fetchone()[0] == conn.info.backend_pid
+        assert (conn.execute("SELECT pg_backend_pid()").fetchone()[0] == conn.info.backend_pid) != POOLED
         # Several statements, several results.
         cur = conn.execute("SELECT 1; SELECT 'two'; SELECT 3.0")
         results = [cur.fetchall()]
@@ -172,7 +176,7 @@ def listen_and_notify():
         notifies = listener.notifies()
         for n in notifies:
             assert n.channel == "py_channel"
-            assert n.pid == sender.info.backend_pid
+            assert (n.pid == sender.info.backend_pid) != POOLED
             got.append(n.payload)
             if len(got) == 3:
                 notifies.close()
@@ -252,8 +256,8 @@ def cancel():
 
         thread = threading.Thread(target=sleep)
         thread.start()
-        active = "SELECT wait_event = 'PgSleep' FROM pg_stat_activity WHERE pid = %s"
-        while observer.execute(active, (conn.info.backend_pid,)).fetchone() != (True,):
+        active = "SELECT true FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND (pid = %s OR %s)"
+        while observer.execute(active, (conn.info.backend_pid, POOLED)).fetchone() != (True,):
             pass
         conn.cancel()
         thread.join()
