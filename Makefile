@@ -34,7 +34,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
 all: build
 
@@ -99,11 +99,14 @@ test-epoll: build ## run the client tests with io_uring forbidden, as in a conta
 	$(SHORT) -exec $(TOOLS)/epoll $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers)
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
 
+test-tuned: build ## run the client tests with pool.prepare and balance.transactions: until_write
+	PGPROXY_TEST_TUNED=1 $(GOTEST) $(addprefix ./test/,transparency drivers)
+
 # Lint runs at low priority, in the time that the tests spend waiting.
 lint-aside:
 	nice -n 19 $(MAKE) lint
 
-test-all: test test-races test-parser test-epoll packages-deps pacemaker-deps ## run everything that a release must pass (about two hours)
+test-all: test test-races test-parser test-epoll test-tuned packages-deps pacemaker-deps ## run everything that a release must pass (about two hours)
 	@scripts/install-deps.sh migration
 	$(RACE) ./failover/agent
 	$(RACE) -skip '^TestReal' $(SERVERS)

@@ -59,6 +59,8 @@
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).
 //   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
 //     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
+//     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
+//     the core has prepared (auto_prepare.go).
 //   - settings tracks the client's settings (settings.go) and applies them to other connections
 //     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
 //     (reported_params.go) and pins (pins.go, state_query.go).

@@ -27,10 +27,13 @@ func FuzzCore(f *testing.F) {
 	f.Add(append(parse, parse...), append([]byte{'1', 0, 0, 0, 4}, ready...), failed, []byte{3, 0, 5, 1, 5, 2, 5, 4})
 	f.Add(rows.client, rows.server, rows.server, []byte{128, 5, 250, 250})
 	f.Add(copies.client, copies.server, copies.server, []byte{64, 17, 250, 250})
+	plain := roundTripOf(f, []string{"P - SELECT 1 FROM t", "B - -", "D P -", "E -", "S"}, []string{"1", "E 0A000", "Z I", "1", "2", "T", "C SELECT 0", "Z I"})
+	f.Add(plain.client, plain.server, plain.server, []byte{248, 5, 250, 5, 249, 249, 249})
 	f.Fuzz(func(t *testing.T, client, primary, standby, order []byte) {
 		order = order[:min(len(order), 200)]
 		compareFeeds(t, false, client, primary, standby, order)
 		compareFeeds(t, true, client, primary, standby, order)
+		feedPrepared(t, client, primary, standby, order)
 	})
 }
 
@@ -88,6 +91,19 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 		}
 	}
 	fed[0].core.ClientGone()
+}
+
+// feedPrepared gives the input to a session that prepares plain reads. Its behavior depends on how the input is
+// split, so only the checks of each step apply.
+func feedPrepared(t *testing.T, client, primary, standby, order []byte) {
+	t.Helper()
+	f := &feed{play: newPlay(t), client: client, server: [...][]byte{Primary: primary, Standby: standby}}
+	f.env.choose = []string{"", "h2"}[len(order)%2]
+	f.env.set(t, "prepare", "1")
+	f.core.Begin(Start{Statements: NewStatements(), MaxStatements: 2})
+	for i := 0; i < len(order) && !f.core.Closed(); i++ {
+		f.step(t, order[i])
+	}
 }
 
 // checkPlaceholders checks that the shared placeholders noServer and noColdState were not modified.

@@ -85,6 +85,9 @@ func TestPrepare(t *testing.T) {
 	}
 	for route, balance := range map[string]string{"primary": "mode: off", "standby": "mode: statement, consistency: eventual"} {
 		t.Run(route, func(t *testing.T) {
+			if route == "primary" {
+				pgtest.Long(t)
+			}
 			p, to := start(t, balance, "")
 			// On a busy machine, the first session may start before pgproxy has loaded the catalog.
 			for deadline := time.Now().Add(time.Minute); p.PrepareReads(t, "prepared") == 0 && time.Now().Before(deadline); {

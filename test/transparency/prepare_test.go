@@ -101,6 +101,7 @@ func testErrors(p *pair) {
 
 // testWaits checks that a timeout and a cancellation end a read that waits for a lock.
 func testWaits(p *pair) {
+	pgtest.Long(p.t)
 	locker := dial(p.t, p.cluster.Primary().DSN(p.database, pgtest.AppUser))
 	for _, timeout := range []string{"lock_timeout = 50", "statement_timeout = 500", "lock_timeout = 0"} {
 		p.same(simple("RESET ALL"), simple("SET "+timeout))
@@ -170,13 +171,10 @@ func testSchemaChanges(p *pair) {
 }
 
 func testEviction(p *pair) {
+	pgtest.Long(p.t)
 	const hot = "SELECT 'hot' FROM goods WHERE id = $1"
 	p.prepared(read(hot, "1"))
-	once := 10_000
-	if testing.Short() {
-		once = 500
-	}
-	for i := range once {
+	for i := range 10_000 {
 		p.through.run(read(fmt.Sprintf("SELECT 'once' FROM goods WHERE id = %d", i)))
 	}
 	if kept, added := p.onServer("''hot''"), p.onServer("''once''"); kept != 1 || added != 0 {
@@ -207,6 +205,7 @@ func (p *pair) noted(binary, text string) {
 // testDatabases runs the same text in a second database, whose types differ and which at first has no event
 // trigger.
 func testDatabases(p *pair, binary string) {
+	pgtest.Long(p.t)
 	if err := p.cluster.Primary().Exec(p.t.Context(), "postgres", "CREATE DATABASE other OWNER app"); err != nil {
 		p.t.Fatal(err)
 	}
@@ -296,6 +295,7 @@ func testPausedReplay(p *pair) {
 
 // testNewColumns adds columns to a table while sixteen clients read all of its columns.
 func testNewColumns(p *pair) {
+	pgtest.Long(p.t)
 	const all = "SELECT * FROM widening WHERE id = $1"
 	p.alter("CREATE TABLE widening AS SELECT 1 AS id")
 	var done atomic.Bool
