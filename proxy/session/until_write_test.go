@@ -61,6 +61,8 @@ func transactionScript(r *rand.Rand) (lines []string) {
 			lines = append(lines, "P - "+sql, "D S -", "H", "B - -", "E -")
 		case form == 7 && strings.HasPrefix(sql, "SELECT"):
 			lines = append(lines, "P - "+sql, "C P p", "B p -", "S", "Q INSERT INTO t VALUES (1)", "E p")
+		case form == 8 && strings.HasPrefix(sql, "SELECT"):
+			lines = append(lines, "P - "+sql, "B - -", "S", "C S s1", "P s1 INSERT INTO t VALUES (1)", "S", "E -")
 		default:
 			lines = append(lines, "P - "+sql, "B - -", "D P -", "E -")
 		}

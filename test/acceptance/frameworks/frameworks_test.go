@@ -58,15 +58,16 @@ func program(interpreter, path string) func(context.Context, target, io.Writer) 
 }
 
 // TestFrameworks runs each application directly and through pgproxy in both pool modes, and compares the
-// output.
+// output. The tuned mode is transaction mode with pool.prepare and balance.transactions: until_write.
 func TestFrameworks(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_connections": "on"}})
 	binary := proxytest.Build(t)
 	proxies := map[string]*proxytest.Proxy{}
-	modes := []string{"session", "transaction"}
+	modes := []string{"session", "transaction", "tuned"}
 	for _, mode := range modes {
+		pool := strings.Replace(mode, "tuned", "transaction", 1)
 		proxies[mode] = proxytest.StartWith(t, binary, c, proxytest.Options{
-			Balance: "mode: statement", Sections: fmt.Sprintf("pool: {mode: %s}\n", mode), Watched: true,
+			Balance: "mode: statement", Sections: fmt.Sprintf("pool: {mode: %s}\n", pool), Watched: true, Tuned: mode == "tuned",
 		})
 	}
 	for _, app := range applications {
