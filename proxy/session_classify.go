@@ -14,13 +14,7 @@ func (e *sessionEnv) Classify(sql []byte) *lb.Verdict {
 func (e *sessionEnv) Recheck() { e.session.recheck() }
 
 // DefaultIsolation implements upstream.Reader.
-func (e *sessionEnv) DefaultIsolation() string {
-	level := e.session.client.defaultIsolation()
-	if r := e.cluster.Routing.Load(); level == "" && r != nil {
-		return r.Isolation
-	}
-	return level
-}
+func (e *sessionEnv) DefaultIsolation() string { return e.session.client.defaultIsolation() }
 
 // Sharing returns the current schema version of the session's database, and whether its catalog is known to
 // be up to date.

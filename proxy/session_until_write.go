@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"cmp"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/lb"
@@ -16,7 +17,7 @@ func (e *sessionEnv) BalancesTx(namesLevel bool) bool {
 		return false
 	}
 	r := e.cluster.Routing.Load()
-	return r != nil && len(r.Standbys) > 0 && (namesLevel || strings.HasPrefix(e.DefaultIsolation(), "read "))
+	return r != nil && len(r.Standbys) > 0 && (namesLevel || strings.HasPrefix(cmp.Or(e.DefaultIsolation(), r.Isolation), "read "))
 }
 
 // TxLeftStandby implements session.TxBalancer.

@@ -143,7 +143,7 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		x.failLostBatches(slot, gone, open, l)
 	default: // the batches are safe to run again (rule 2)
-		if !x.readOnlyTx.mayWrite { // a move restores the savepoints and SET LOCAL without the client's help
+		if !x.readOnlyTx.mayWrite && !x.txMoving() { // a move restores the savepoints and SET LOCAL without the client's help
 			x.rollbackSettings()
 		}
 		return true

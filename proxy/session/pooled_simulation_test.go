@@ -116,6 +116,7 @@ func simulatePooled(t *testing.T, seed uint64, extend func(s *simulation, script
 func normalizeFailedTxErrors(b []byte) []byte {
 	b = bytes.ReplaceAll(b, changedResult(), pgwire.AppendMessage(nil, pgwire.ErrorResponse, []byte("SERROR\x00VERROR\x00C42P03\x00Mtext\x00\x00")))
 	b = bytes.ReplaceAll(b, []byte("C42P05"), []byte("C25P02"))
+	b = bytes.ReplaceAll(b, []byte("C34000"), []byte("C25P02")) // a completed portal does not move with its transaction
 	const end = "\x00Mtext\x00\x00Z\x00\x00\x00\x05E"
 	return bytes.ReplaceAll(b, []byte("C26000"+end), []byte("C25P02"+end))
 }

@@ -172,6 +172,10 @@ func (c *Core) sendReplay() {
 	if c.exchange.conn(Primary).status != serverReady { // the connection is closing; replay on the next one
 		return
 	}
+	// A transaction that may write is new work for the primary.
+	if c.router.isDraining() && c.exchange.replaysBalancedTx() {
+		return
+	}
 	// Wait until the commits that the session saw on the standby are visible on the primary. If the core has
 	// given up on that check, fail the batches instead.
 	if c.exchange.replayNeedsData() && (c.router.awaitsVisibility() || c.exchange.failReplayIfRejected()) {
@@ -218,9 +222,9 @@ func (x *exchange) sendReplayBuffer() {
 	x.readOnlyTx = standbyTransaction{}
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
-	skip, earlier := p.pending(), replay.messages[replay.from:replay.done]
-	x.sendAgain(earlier, true)
-	if moved.mayWrite || slices.ContainsFunc(earlier, func(m message) bool { return m.beginsBalanced }) {
+	skip := p.pending()
+	x.sendAgain(replay.messages[replay.from:replay.done], true)
+	if x.replaysBalancedTx() {
 		x.resumeOnPrimary(&moved, skip)
 	} else if moved.answered {
 		x.checkIsolation(moved.first)
@@ -293,8 +297,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // a read. The new rows would then not match the RowDescription that the client has, so the client receives an
 // error instead.
 //
-// That error is not sent inside a transaction, or for a batch that is still open or may write. The server
-// would not know about the error, and would keep running statements that the client considers aborted.
+// That error is not sent inside a transaction (see changedColumnsInTx), or for a batch that is still open or may
+// write. The server would not know about the error, and would keep running statements that the client considers
+// aborted.
 func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay, p := &x.replay, x.server[Primary]
 	if replay.toSkip.refused {
@@ -311,6 +316,26 @@ func (x *exchange) skipResponse(typ byte, body []byte) {
 	replay.resultSent = true
 	x.settings.noteError(true)
 	replay.toSkip.refused = true
+}
+
+// changedColumnsInTx reports whether a replayed batch inside a transaction has other result columns than those
+// that the client has received. The transaction must then be given up.
+func (x *exchange) changedColumnsInTx() bool {
+	skip := &x.replay.toSkip
+	return skip.columns != 0 && skip.responses == 0 && !skip.refused && x.server[Primary].txState != txOutside
+}
+
+// abandonReplay is called before the primary connection is closed because a replayed transaction cannot continue.
+// The batches then fail instead of running again.
+func (x *exchange) abandonReplay() {
+	x.replay.incomplete = true
+	// If BEGIN has failed, a statement that was only declared to be a read may have committed a write.
+	if p := x.server[Primary]; p.txState == txOutside {
+		for i := p.head; i < len(p.responses); i++ {
+			commits := &p.responses[i].outcome.commits
+			commits[txInside] = commits[txInside] || commits[txOutside]
+		}
+	}
 }
 
 // resumeReplay tries again to send the batches that are waiting to be replayed on the primary, for example
@@ -359,10 +384,12 @@ func (x *exchange) recordOnPrimary(m *message, b []byte) {
 func (x *exchange) failReplay(raw []byte) {
 	replay := &x.replay
 	messages, done := replay.messages, replay.done
-	begun := x.readOnlyTx.open && slices.ContainsFunc(messages[replay.from:done], func(m message) bool { return m.beginsReadOnlyTx() })
+	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
+	begun := slices.ContainsFunc(messages[replay.from:done], func(m message) bool { return m.beginsReadOnlyTx() })
+	ends := onlyEndsTx(slices.Concat(messages[done:], x.input.queued)) // even a failed COMMIT ends its transaction
 	*replay = replayBuffer{}
 	x.readOnlyTx = standbyTransaction{}
-	if begun {
+	if begun && !ends {
 		x.writableCold().lostTx.set(txFailed, nil)
 	}
 	failed := false
@@ -386,6 +413,16 @@ func (x *exchange) failReplay(raw []byte) {
 	case begun && done == len(messages): // the client is idle, so its next statement receives the error
 		x.cold.lostTx.set(txFailed, raw)
 	}
+}
+
+// onlyEndsTx reports whether the only statement that the messages run is a COMMIT or ROLLBACK without AND CHAIN.
+func onlyEndsTx(messages []message) bool {
+	messages = slices.DeleteFunc(messages, func(m message) bool { return m.typ != pgwire.Query && m.typ != pgwire.Execute })
+	if len(messages) != 1 {
+		return false
+	}
+	v := messages[0].verdict
+	return v != nil && v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
 // readOnlyInFlight reports whether a BEGIN READ ONLY is still unanswered.

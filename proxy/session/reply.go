@@ -173,7 +173,12 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	if c.phase == clientGone && s.input == inputCopy && (typ == pgwire.CopyInResponse || typ == pgwire.CopyBothResponse) {
 		c.phase = sessionClosed // the client is gone and will send no COPY data
 	}
-	return forward && c.exchange.shouldForwardResponse(slot, typ, body)
+	forward = forward && c.exchange.shouldForwardResponse(slot, typ, body)
+	if slot == Primary && c.exchange.changedColumnsInTx() {
+		c.exchange.abandonReplay()
+		c.closeConn(slot, "the result columns changed while the statement was running on a standby")
+	}
+	return forward
 }
 
 // handleReady handles ReadyForQuery, which ends a batch.
@@ -266,7 +271,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	}
 	// Without the transaction's BEGIN or savepoints, the client's next statements would have another meaning.
 	if slot == Primary && e.purpose == purposeResume {
-		c.exchange.abandonResume()
+		c.exchange.abandonReplay()
 		c.closeConn(slot, "the transaction could not begin on the primary")
 		return false
 	}

@@ -266,6 +266,7 @@ func (x *exchange) noteLeftStandby(moved bool) {
 	}
 }
 
-// abandonResume is called when the primary could not repeat the beginning of a moved transaction. The caller closes
-// the connection, and the transaction is then lost.
-func (x *exchange) abandonResume() { x.replay.incomplete = true }
+// replaysBalancedTx reports whether the replay buffer holds the BEGIN of a transaction that may write.
+func (x *exchange) replaysBalancedTx() bool {
+	return slices.ContainsFunc(x.replay.messages[x.replay.from:], func(m message) bool { return m.beginsBalanced })
+}

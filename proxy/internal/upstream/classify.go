@@ -14,7 +14,7 @@ import (
 // Reader is the session on whose behalf a query string is classified.
 type Reader interface {
 	catalog.Waiter
-	// DefaultIsolation returns the session's default_transaction_isolation in lower case, or "" if it is unknown.
+	// DefaultIsolation returns the session's default_transaction_isolation in lower case, or "" if it sets none.
 	DefaultIsolation() string
 }
 

@@ -1,7 +1,9 @@
 package upstream
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -18,7 +20,9 @@ type Routing struct {
 	PrimaryWeight    int
 	CommitsWait      bool // true if commits wait for synchronous standbys
 	Primary          PrimaryAvailability
-	Isolation        string // default_transaction_isolation of the primary, or else of a standby; "" if unknown
+	// Isolation is the default_transaction_isolation of the primary and the standbys, or "" if it is unknown. If they
+	// differ, a level above READ COMMITTED takes precedence.
+	Isolation string
 }
 
 // PrimaryAvailability says whether sessions can use the primary.
@@ -40,8 +44,10 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)
 	r.All = slices.Clone(r.Standbys)
 	r.Isolation = c.Observations()[state.Primary].Isolation
-	if r.Isolation == "" && len(r.Standbys) > 0 {
-		r.Isolation = c.Observations()[r.Standbys[0].Name].Isolation
+	for _, s := range r.Standbys {
+		if r.Isolation == "" || strings.HasPrefix(r.Isolation, "read ") {
+			r.Isolation = cmp.Or(c.Observations()[s.Name].Isolation, r.Isolation)
+		}
 	}
 	var remaining time.Duration
 	r.CommitsWait = state.Sync.Method != cluster.SyncNone || c.Observations()[state.Primary].SyncNames != ""
