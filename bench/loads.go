@@ -113,6 +113,8 @@ func idle(sessions int, params string) load {
 // per second. A proxy that guarantees read-your-writes without tracking tables sends all of these reads to
 // the primary.
 func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measurement, err error) {
+	reader := pgbench{args: "-c 16 -S"}
+	reader.warmUp(ctx, b, s)
 	writing, stop := context.WithCancel(ctx)
 	defer stop()
 	writer := b.pgbench(writing, s, "-c 8 -T 600 -R 1000 -f beside.sql", "")
@@ -129,7 +131,7 @@ func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 		return m, err
 	}
 	start := time.Now()
-	if m, err = withStandbyShare(pgbench{args: "-c 16 -S"}.run)(ctx, b, s); err != nil {
+	if m, err = withStandbyShare(reader.run)(ctx, b, s); err != nil {
 		return m, err
 	}
 	after, err := b.writes(ctx)

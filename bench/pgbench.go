@@ -51,9 +51,7 @@ func (b *testbed) client(ctx context.Context, args ...string) *exec.Cmd {
 // clients.
 func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, error) {
 	const most = 16 * time.Second
-	if !s.warm {
-		l.warmUp(ctx, b, s)
-	}
+	l.warmUp(ctx, b, s)
 	for duration := b.duration + l.longer; ; duration *= 2 {
 		m, err := l.once(ctx, b, s, duration)
 		if !errors.Is(err, errConnecting) || duration >= most {
@@ -62,12 +60,15 @@ func (l pgbench) run(ctx context.Context, b *testbed, s *system) (measurement, e
 	}
 }
 
-// warmUp lets a system open its server connections. It ignores errors, because the measured run reports them again.
+// warmUp lets a newly started system open its server connections. It ignores errors, because the measured run reports
+// them again.
 func (l pgbench) warmUp(ctx context.Context, b *testbed, s *system) {
+	if s.warm {
+		return
+	}
 	if s.name == pgpool {
-		// Each process of pgpool-II has its own server connections, and any of them may get a client. A few stay
-		// free for the writer of readsDuringWrites.
-		l.args, l.transactions = fmt.Sprintf("%s -c %d", l.args, s.Clients-10), 20
+		// Each process of pgpool-II has its own server connections, and any of them may get a client.
+		l.args, l.transactions = fmt.Sprintf("%s -c %d", l.args, s.Clients), 20
 	}
 	_, _ = l.once(ctx, b, s, time.Second+l.longer)
 	s.warm = true
@@ -159,7 +160,7 @@ func (l pgbench) read(out, log string, duration time.Duration, before, after usa
 		}
 	}
 	connecting := number(out, `initial connection time = ([0-9.]+) ms`)
-	if within == 0 || l.transactions == 0 && connecting > float64(duration.Milliseconds())/2 {
+	if within == 0 || l.transactions == 0 && connecting > float64((duration+l.longer).Milliseconds())/2 {
 		return m, errConnecting
 	}
 	slices.Sort(times)

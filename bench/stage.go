@@ -19,7 +19,7 @@ type stage struct {
 }
 
 // manualTable returns the systems that run each case of the table in docs/benchmarks.md. A system in a case costs
-// about 35 seconds, and three times that with many clients. The whole table must take less than 20 minutes.
+// 35 seconds, or 100 with many clients. The whole table must take less than 20 minutes.
 func manualTable(o options) map[string][]string {
 	return map[string][]string{
 		"select simple, c=64":                  {pgbouncer, pgproxy, equalPools},

@@ -18,18 +18,18 @@ type target struct {
 }
 
 // targets returns pgproxy's performance targets. They guard against regressions, so each must hold on any idle
-// machine. Ratios differ by about a fifth between machines, and the bounds leave at least that margin.
+// machine. Ratios differ by about a fifth between machines, and the bounds leave about that margin or more.
 func targets(o options) []target {
 	return []target{
 		{"select extended, c=16", perUnit, pgproxyP, pgbouncer, 1.8},
 		{"select extended, c=16", throughput, preparing, pgbouncer, 1.15},
 		{joinCase, throughput, preparing, pgbouncer, 1.8},
 		{joinCase, throughput, preparing, direct, 1.4},
-		{scalingCase, throughput, pgproxy, pgbouncer, 2},
+		{scalingCase, throughput, pgproxy, pgbouncer, 2.4},
 		{transactionsCase, standbys, untilWrite, "", 50},
 		{"tpc-b, c=16", throughput, pgproxy, pgbouncer, 0.7},
 		{"connect per transaction, scram, c=16", throughput, pgproxy, pgbouncer, 0.75},
-		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.5},
+		{crowdCase(o, "simple"), throughput, equalPools, pgbouncer, 0.6},
 	}
 }
 
