@@ -26,6 +26,12 @@ var bySession = map[string]string{
 	"state-sequences":               "currval is answered by the connection of the last statement that may have written",
 }
 
+// byPrimary lists the scripts that do not run with balance.transactions: until_write, with the reason why it
+// differs. docs/load-balancing.md describes these differences.
+var byPrimary = map[string]string{
+	"idle-in-transaction-timeout": "no server has a transaction that consists only of BEGIN",
+}
+
 // undisturbed lists the scripts that run without other clients in transaction mode, with the reason.
 var undisturbed = map[string]string{
 	"many-connections":             usesLast,
@@ -98,7 +104,8 @@ func TestTransparency(t *testing.T) {
 			}
 			ran := 0
 			for _, s := range all {
-				if mode.pool == "transaction" && bySession[s.Name] != "" || mode.tuned && testing.Short() && !hasPlainReads(s) {
+				differs := mode.pool == "transaction" && bySession[s.Name] != "" || proxy.Tuned && mode.balance != "off" && byPrimary[s.Name] != ""
+				if differs || mode.tuned && testing.Short() && !hasPlainReads(s) {
 					continue
 				}
 				t.Run(s.Name, func(t *testing.T) {
@@ -118,7 +125,7 @@ func TestTransparency(t *testing.T) {
 				})
 			}
 			// Skip this check if -run selected only some scripts.
-			if mode.balance != "off" && ran >= len(all)-len(bySession) {
+			if mode.balance != "off" && ran >= len(all)-len(bySession)-len(byPrimary) {
 				assertBalanced(t, proxy)
 			}
 			if mode.tuned && ran >= len(plainReads) && proxy.PrepareReads(t, "prepared") == 0 {
