@@ -128,8 +128,14 @@ func TestTransparency(t *testing.T) {
 			if mode.balance != "off" && ran >= len(all)-len(bySession)-len(byPrimary) {
 				assertBalanced(t, proxy)
 			}
-			if mode.tuned && ran >= len(plainReads) && proxy.PrepareReads(t, "prepared") == 0 {
-				t.Error("no read was prepared")
+			if mode.tuned && ran >= len(plainReads) {
+				assertPrepared(t, proxy, func() {
+					for _, s := range all {
+						if want := wants[s.Name]; want != nil && s.Name == plainReads[0] {
+							checkRun(t, through, s, want)
+						}
+					}
+				})
 			}
 		})
 	}
@@ -144,6 +150,18 @@ func checkRun(t *testing.T, r *wirescript.Runner, s *wirescript.Script, want *wi
 	}
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// assertPrepared checks that pgproxy prepares the reads of a script, which run repeats. Nothing is prepared while
+// pgproxy reloads the catalog, and many of the earlier scripts change the schema.
+func assertPrepared(t *testing.T, p *proxytest.Proxy, run func()) {
+	t.Helper()
+	before := p.PrepareReads(t, "prepared")
+	for deadline := time.Now().Add(30 * time.Second); p.PrepareReads(t, "prepared") < before+10; run() {
+		if time.Now().After(deadline) {
+			t.Fatalf("only %d reads were prepared", p.PrepareReads(t, "prepared")-before)
+		}
 	}
 }
 
