@@ -129,6 +129,7 @@ func TestTransparency(t *testing.T) {
 				assertBalanced(t, proxy)
 			}
 			if mode.tuned && ran >= len(plainReads) {
+				through.Between = nil
 				assertPrepared(t, proxy, func() {
 					for _, s := range all {
 						if want := wants[s.Name]; want != nil && s.Name == plainReads[0] {
