@@ -52,7 +52,7 @@ func simulateLosses(t *testing.T, seed uint64) {
 			}
 			given++
 		}
-		if s.step() || s.loseServer() {
+		if s.step() || s.loseServer() || seed%4 > 1 && s.refuseConn() {
 			idle = 0
 		}
 	}
@@ -160,6 +160,19 @@ func (s *simulation) loseServer() bool {
 	return true
 }
 
+// refuseConn randomly fails the request for a connection, as the end of hold.timeout does.
+func (s *simulation) refuseConn() bool {
+	slot := s.core.Requests().Conn.Slot
+	if slot == None || s.r.IntN(20) > 0 {
+		return false
+	}
+	s.note("refuse %v", slot)
+	s.losses++
+	s.core.AttachFailed(slot, proxyError("40001", "no server"))
+	s.collect()
+	return true
+}
+
 // lossAnswer is the response that the client received for one batch.
 type lossAnswer struct {
 	tags, rows, errors []string
@@ -197,6 +210,7 @@ type verifier struct {
 	lost  bool // a server connection was lost during the run
 	wrong string
 
+	status byte // transaction status after the previous batch; 0 before the first
 	block  bool // a transaction block is open
 	failed bool // the open transaction block has failed
 	scope  []int
@@ -242,6 +256,7 @@ func (v *verifier) batch(b lossBatch, a lossAnswer) {
 	default:
 		v.refused(b, done, a.errors[0], a.status)
 	}
+	v.status = a.status
 }
 
 func (v *verifier) expect(status byte, allowed string) {
@@ -311,7 +326,9 @@ func (v *verifier) refused(b lossBatch, done int, code string, status byte) {
 		if !v.lost {
 			v.wrong = code + " although nothing was lost"
 		}
-		v.expect(status, "IE")
+		if v.expect(status, "IE"); v.status != pgwire.TxIdle && v.status != 0 && !slices.ContainsFunc(b.statements, func(sql string) bool { return sql == "COMMIT" || sql == "ROLLBACK" }) {
+			v.expect(status, "E") // the client's next statement must not run on its own
+		}
 		if code == "08007" {
 			v.may, v.scope = append(v.may, v.scope...), nil
 			v.unsure = v.unsure || v.dirty || strings.Contains(strings.Join(b.statements, " "), "SET")
