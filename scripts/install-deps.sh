@@ -102,6 +102,8 @@ frameworks)
 	need "have_python django" python3-django
 	need "have_python sqlalchemy" python3-sqlalchemy
 	need "have_python alembic" python3-alembic
+	need "have javac" default-jdk-headless
+	need "test -e /usr/share/java/postgresql.jar" libpostgresql-jdbc-java
 	need "have_gem pg" ruby-pg
 	need "have_gem active_record" ruby-activerecord
 	need "have node" nodejs

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -178,13 +177,13 @@ func TestNobodyPromotes(t *testing.T) {
 // TestPgpoolTransactions checks that reads inside transactions stay balanced after a migration.
 func TestPgpoolTransactions(t *testing.T) {
 	const twoServers = oneServer + "\nbackend_hostname1 = '10.0.0.2'\n"
-	for text, want := range map[string]lb.Transactions{
-		twoServers: lb.TransactionsUntilWrite,
-		twoServers + "disable_load_balance_on_write = always": lb.TransactionsUntilWrite,
-		twoServers + "load_balance_mode = off":                lb.TransactionsPrimary,
-		oneServer:                                             lb.TransactionsPrimary,
+	for text, want := range map[string]string{
+		twoServers: "until_write",
+		twoServers + "disable_load_balance_on_write = always": "until_write",
+		twoServers + "load_balance_mode = off":                "primary",
+		oneServer:                                             "primary",
 	} {
-		if _, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text}); members[0].Balance.Transactions != want {
+		if _, members := read(t, "pgpool.conf", map[string]string{"pgpool.conf": text}); string(members[0].Balance.Transactions) != want {
 			t.Errorf("%q: %s, want %s", text, members[0].Balance.Transactions, want)
 		}
 	}

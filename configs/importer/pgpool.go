@@ -11,8 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/pgproxy/pgproxy/lb"
 )
 
 // pgpool converts pgpool.conf and its related files.
@@ -35,7 +33,7 @@ func (t *translation) pgpool(text string) {
 	if t.pgpoolRedirects(servers); len(servers) > 1 && t.doc.get("balance.mode") == nil {
 		t.addDifference("pgproxy chooses a server for each read, and passes over standbys that lag or lack the user's own writes (docs/load-balancing.md)")
 		// With every value of this parameter, pgpool-II balances a transaction's reads before its first write.
-		t.doc.set("balance.transactions", string(lb.TransactionsUntilWrite), t.get("disable_load_balance_on_write"), "")
+		t.doc.set("balance.transactions", "until_write", t.get("disable_load_balance_on_write"), "")
 	}
 	t.pgpoolVirtualIP(members)
 	t.pgpoolAuthentication()

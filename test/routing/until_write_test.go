@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -59,7 +60,7 @@ func TestUntilWrite(t *testing.T) {
 			t.Run("a lost standby", func(t *testing.T) { f.loseStandbyInTransaction(t, connect(t, p)) })
 		})
 	}
-	p := f.start(t, proxytest.Options{Balance: "transactions: until_write, mode: session", Sections: "pool: {mode: transaction}\n", Metrics: true})
+	p := f.start(t, proxytest.Options{Balance: "transactions: until_write, mode: session", Sections: "pool: {mode: transaction}\n", Metrics: true, Operator: true})
 	f.awaitStandbys(t, p)
 	t.Run("shares", func(t *testing.T) { f.checkTransactionShares(t, p) })
 	t.Run("read your writes", func(t *testing.T) { incrementCounters(t, p) })
@@ -188,10 +189,14 @@ func (f *fixture) checkTransactionShares(t *testing.T, p *proxytest.Proxy) {
 }
 
 // incrementCounters lets each of several applications increment its counter by reading and then writing it. Each
-// application alternates between two connections, so a stale read would lose an increment.
+// application alternates between two connections, so a stale read would lose an increment. The
+// cluster is paused several times meanwhile.
 func incrementCounters(t *testing.T, p *proxytest.Proxy) {
 	const rounds = 40
 	group, ctx := errgroup.WithContext(t.Context())
+	operator, err := pcp.NewClient(pcp.Target{Socket: p.Socket})
+	must(t, err)
+	defer operator.Close()
 	for k := range 4 {
 		conns := [...]*pgconn.PgConn{connect(t, p), connect(t, p)}
 		group.Go(func() error {
@@ -210,6 +215,12 @@ func incrementCounters(t *testing.T, p *proxytest.Proxy) {
 			}
 			return nil
 		})
+	}
+	for range 5 {
+		_, err := operator.Pause(t.Context(), patience, 0, func([]pcp.Session) error { return nil })
+		must(t, err)
+		_, err = operator.Resume(t.Context())
+		must(t, err)
 	}
 	must(t, group.Wait())
 	if p.Metric(t, `pgproxy_balanced_transactions_total{route="primary"}`) == 0 {

@@ -39,11 +39,11 @@ type target struct {
 	role string
 }
 
-// program returns a function that runs the script at path with the given interpreter.
-func program(interpreter, path string) func(context.Context, target, io.Writer) error {
+// program returns a function that runs an interpreter with the given arguments.
+func program(interpreter string, args ...string) func(context.Context, target, io.Writer) error {
 	return func(ctx context.Context, to target, out io.Writer) error {
 		var stderr bytes.Buffer
-		cmd := exec.CommandContext(ctx, interpreter, path)
+		cmd := exec.CommandContext(ctx, interpreter, args...)
 		cmd.Env = []string{
 			"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "LC_ALL=C.UTF-8", "PYTHONDONTWRITEBYTECODE=1",
 			"PGHOST=127.0.0.1", fmt.Sprintf("PGPORT=%d", to.port), "PGDATABASE=" + pgtest.AppDatabase,
@@ -51,7 +51,7 @@ func program(interpreter, path string) func(context.Context, target, io.Writer) 
 		}
 		cmd.Stdout, cmd.Stderr = out, &stderr
 		if err := cmd.Run(); err != nil {
-			return fmt.Errorf("%s: %w\n%s", path, err, stderr.String())
+			return fmt.Errorf("%s: %w\n%s", args, err, stderr.String())
 		}
 		return nil
 	}
