@@ -100,7 +100,7 @@ test-epoll: build ## run the client tests with io_uring forbidden, as in a conta
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
 
 test-tuned: build ## run the client tests with pool.prepare and balance.transactions: until_write
-	PGPROXY_TEST_TUNED=1 $(GOTEST) $(addprefix ./test/,transparency drivers)
+	PGPROXY_TEST_TUNED=1 $(GOTEST) $(addprefix ./test/,transparency drivers differential)
 
 # Lint runs at low priority, in the time that the tests spend waiting.
 lint-aside:

@@ -21,7 +21,7 @@ type batch struct {
 	// if the classifier gave no reason.
 	primaryReason string
 	kind          batchKind
-	fitsStandbyTx bool // a read-only transaction on a standby can run every message
+	fitsStandbyTx bool // a transaction on a standby can run every message
 	// beginsBalanced is true if the batch has the BEGIN of a transaction that may write but can start on a standby.
 	beginsBalanced bool
 	execute        bool // the batch contains Bind, Execute, Query or FunctionCall

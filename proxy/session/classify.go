@@ -183,7 +183,7 @@ func (n *statements) withExecuted(v *lb.Verdict) *lb.Verdict {
 }
 
 // standbyCanRun reports whether a standby can run a query that was classified as v. onStandby is true if the
-// query belongs to a read-only transaction that is already open on a standby.
+// query belongs to a transaction that is already open on a standby.
 func (n *statements) standbyCanRun(v *lb.Verdict, onStandby bool) bool {
 	if v.Read || v.Show != "" || beginsReadOnly(v) {
 		return true
@@ -211,7 +211,7 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 			return batchWrites
 		case m.verdict.Show != "":
 			return batchShows
-		case m.beginsReadOnlyTx():
+		case m.beginsStandbyTx():
 			return batchBegins
 		}
 		return batchReads
@@ -229,7 +229,7 @@ func (n *statements) kindOf(m *message, onStandby bool) batchKind {
 		}
 		return batchNeutral
 	case pgwire.Execute:
-		if m.beginsReadOnlyTx() {
+		if m.beginsStandbyTx() {
 			return batchBegins
 		}
 		return batchNeutral

@@ -9,7 +9,7 @@ import (
 // Slot identifies one of the two server connections that a session can hold.
 type Slot uint8
 
-// The Primary slot can run any statement. The Standby slot runs reads and read-only transactions.
+// The Primary slot can run any statement. The Standby slot runs reads, and transactions that have only read.
 const (
 	None Slot = iota
 	Primary

@@ -16,7 +16,7 @@ type exchange struct {
 	out    [numSlots]Output  // output for each server; index None is the client
 	replay replayBuffer
 
-	readOnlyTx      standbyTransaction
+	txOnStandby     standbyTransaction
 	inFlightEffect  batchEffect // effect of the batches in flight on the session's state
 	readOnlySession readOnlySession
 	// txCheckPending is true while an internal query that may abort the primary's open transaction is in
@@ -83,11 +83,11 @@ func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
 // inStandbyTx reports whether the client is in a transaction that has not needed the primary. standbyHasTx is the
 // same, but false while the core holds back the transaction's BEGIN.
-func (x *exchange) inStandbyTx() bool  { return x.readOnlyTx.open }
-func (x *exchange) standbyHasTx() bool { return x.readOnlyTx.open && !x.readOnlyTx.deferred }
+func (x *exchange) inStandbyTx() bool  { return x.txOnStandby.open }
+func (x *exchange) standbyHasTx() bool { return x.txOnStandby.open && !x.txOnStandby.deferred }
 
-// standbyTx returns the state of the read-only transaction on the standby.
-func (x *exchange) standbyTx() *standbyTransaction { return &x.readOnlyTx }
+// standbyTx returns the state of the transaction on the standby.
+func (x *exchange) standbyTx() *standbyTransaction { return &x.txOnStandby }
 
 // awaitsTxCheck reports whether an internal query is in flight that decides if the transaction on the primary
 // can continue.
@@ -152,7 +152,7 @@ func (x *exchange) status() byte {
 	if slot := x.txSlot(); slot != None {
 		return x.server[slot].tx
 	}
-	if x.readOnlyTx.mayWrite || x.txMoving() { // no server has confirmed the BEGIN yet
+	if x.txOnStandby.mayWrite || x.txMoving() { // no server has confirmed the BEGIN yet
 		return pgwire.TxInTransaction
 	}
 	return pgwire.TxIdle

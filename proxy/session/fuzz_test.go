@@ -176,7 +176,7 @@ func (f *feed) inside(t *testing.T) string {
 	if c.input.malformed {
 		return "" // malformed input is queued in whatever pieces it arrives
 	}
-	readOnly, first := c.exchange.readOnlyTx, c.exchange.readOnlyTx.first
+	readOnly, first := c.exchange.txOnStandby, c.exchange.txOnStandby.first
 	readOnly.first = nil // the pointer differs between sessions
 	return fmt.Sprintf("%d queued, log %x %d told %t incomplete %t %d %d, read only %v, first %v",
 		c.input.queuedLen, crc32.ChecksumIEEE(c.exchange.replay.buf), len(c.exchange.replay.messages), c.exchange.replay.resultSent, c.exchange.replay.incomplete, c.exchange.replay.forwarded.responses, c.exchange.replay.toSkip.responses,

@@ -63,8 +63,8 @@ func (m *message) endsBatch() bool {
 	return m.typ == pgwire.Query || m.typ == pgwire.Sync || m.typ == pgwire.FunctionCall
 }
 
-// beginsReadOnlyTx reports whether the message opens a transaction that a standby may run.
-func (m *message) beginsReadOnlyTx() bool {
+// beginsStandbyTx reports whether the message opens a transaction that a standby may run.
+func (m *message) beginsStandbyTx() bool {
 	const begin = lb.EffectBegin | lb.EffectReadOnly
 	return m.beginsBalanced || m.typ != pgwire.Parse && m.verdict != nil && m.verdict.Effects&begin == begin && m.verdict.Statements == 1
 }

@@ -143,7 +143,7 @@ func (x *exchange) recoverBatches(slot Slot, gone *server, open bool, l lossErro
 	case !repeatable: // the batches cannot run again, so report errors (rules 3 and 4)
 		x.failLostBatches(slot, gone, open, l)
 	default: // the batches are safe to run again (rule 2)
-		if !x.readOnlyTx.mayWrite && !x.txMoving() { // a move restores the savepoints and SET LOCAL without the client's help
+		if !x.txOnStandby.mayWrite && !x.txMoving() { // a move restores the savepoints and SET LOCAL without the client's help
 			x.rollbackSettings()
 		}
 		return true
@@ -290,7 +290,7 @@ func (x *exchange) forgetTransaction(slot Slot) {
 		x.input.body.to = None
 	}
 	x.replay.reset(replayBuffer{})
-	x.readOnlyTx = standbyTransaction{}
+	x.txOnStandby = standbyTransaction{}
 	x.endRetimed()
 	x.statements.forgetPortals()
 	x.statements.bindPortal(nil, nil)

@@ -339,7 +339,7 @@ func (own *settings) onlyOnPrimary(v *lb.Verdict) bool {
 }
 
 // allowedInStandbyTx reports whether the message is a control statement, such as COMMIT, SAVEPOINT or SET
-// LOCAL, that a read-only transaction on a standby can run.
+// LOCAL, that a transaction on a standby can run.
 func (own *settings) allowedInStandbyTx(m *message) bool {
 	v := m.verdict
 	if m.st != nil {

@@ -17,12 +17,12 @@ type routeFacts struct {
 	tx       byte // transaction status of the primary connection
 	copying  bool // the primary is in COPY FROM STDIN
 	unsynced bool // the primary ignored a Sync during COPY and still waits for the end of the batch
-	moved    bool // a read-only transaction is moving to the primary
+	moved    bool // a transaction is moving to the primary
 
 	standbyFits bool // the standby can run the messages and has replayed enough WAL
 
-	// The remaining fields describe a read-only transaction on the standby.
-	readOnly     bool // a read-only transaction is open on the standby
+	// The remaining fields describe a transaction on the standby.
+	standbyTx    bool // a transaction is open on the standby
 	deferred     bool // no server has the transaction's BEGIN yet, so any standby can run it
 	answered     bool // the client has received a query result in the transaction
 	movable      bool // the transaction can move to the primary even after a result
@@ -47,8 +47,8 @@ const (
 	placeOnPrimaryNow // to the primary immediately, e.g. to continue work in progress there
 	placeOnStandby
 	placeLater   // wait for a response or a WAL position sample
-	placeMoved   // move the read-only transaction to the primary, then send there
-	placeNowhere // fail the read-only transaction: it can neither continue on the standby nor move
+	placeMoved   // move the transaction to the primary, then send there
+	placeNowhere // fail the transaction: it can neither continue on the standby nor move
 )
 
 // place decides where the queued messages go. The client receives responses from one server at a time, so
@@ -73,17 +73,17 @@ func place(f routeFacts) placement {
 
 	case f.deferred && f.standbyFits:
 		return placeRead
-	case f.readOnly && f.standbyFits:
+	case f.standbyTx && f.standbyFits:
 		return placeOnStandby
-	case f.readOnly && f.standbyLags && f.canDelaySnapshot:
+	case f.standbyTx && f.standbyLags && f.canDelaySnapshot:
 		return placeLater
-	case f.readOnly && (!f.answered || f.movable && !f.timeReported):
+	case f.standbyTx && (!f.answered || f.movable && !f.timeReported):
 		return placeMoved
-	case f.readOnly && f.standbyLags:
+	case f.standbyTx && f.standbyLags:
 		return placeLater
-	case f.readOnly && f.movable && !f.needsTime:
+	case f.standbyTx && f.movable && !f.needsTime:
 		return placeMoved
-	case f.readOnly:
+	case f.standbyTx:
 		return placeNowhere
 
 	case f.needsPrimary:
@@ -111,7 +111,7 @@ func (pl *router) routeFacts() routeFacts {
 		kind: b.kind, busy: pl.exchange.busy(),
 		needsPrimary: b.kind == batchWrites || pl.settings.pinned(pinReads) || b.hint == lb.ToPrimary || b.readsOnPrimary,
 		attached:     p.attached(), tx: p.tx, copying: p.input == inputCopy, unsynced: p.unsynced, moved: pl.exchange.txMoving(),
-		readOnly: r.open, deferred: r.deferred, answered: r.answered, timeReported: r.usesTime,
+		standbyTx: r.open, deferred: r.deferred, answered: r.answered, timeReported: r.usesTime,
 	}
 	switch {
 	case f.busy == Primary || f.attached && f.tx != pgwire.TxIdle:
@@ -157,7 +157,7 @@ func (c *Core) route(where placement) Slot {
 		}
 		return Standby
 	case placeLater:
-		// The open read-only transaction waits until its standby catches up or StopWaiting is called.
+		// The open transaction waits until its standby catches up or StopWaiting is called.
 		if c.exchange.inStandbyTx() && c.exchange.busy() == None {
 			if c.input.batch.writesRound == InFlight {
 				// Another session's write that the read must see has not completed yet. Request a WAL

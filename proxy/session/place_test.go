@@ -22,13 +22,13 @@ func TestPlace(t *testing.T) {
 		"a read behind one on the standby":     {routeFacts{kind: batchReads, busy: Standby, standbyFits: true, tx: outside}, placeOnStandby},
 		"a Sync alone":                         {routeFacts{attached: true, tx: outside}, placeOnPrimaryNow},
 
-		"a read-only transaction":                               {routeFacts{kind: batchReads, readOnly: true, standbyFits: true, tx: outside}, placeOnStandby},
-		"a write as its first statement":                        {routeFacts{readOnly: true, tx: outside}, placeMoved},
-		"one that lacks what others have written":               {routeFacts{readOnly: true, answered: true, standbyLags: true, tx: outside}, placeLater},
-		"a write behind a query that told the time":             {routeFacts{readOnly: true, answered: true, movable: true, timeReported: true, tx: outside}, placeMoved},
-		"a question for the time behind that":                   {routeFacts{readOnly: true, answered: true, movable: true, timeReported: true, needsTime: true, tx: outside}, placeNowhere},
-		"a write behind a query of REPEATABLE READ":             {routeFacts{readOnly: true, answered: true, tx: outside}, placeNowhere},
-		"its first query, before the standby has what it lacks": {routeFacts{readOnly: true, standbyLags: true, canDelaySnapshot: true, tx: outside}, placeLater},
+		"a read-only transaction":                               {routeFacts{kind: batchReads, standbyTx: true, standbyFits: true, tx: outside}, placeOnStandby},
+		"a write as its first statement":                        {routeFacts{standbyTx: true, tx: outside}, placeMoved},
+		"one that lacks what others have written":               {routeFacts{standbyTx: true, answered: true, standbyLags: true, tx: outside}, placeLater},
+		"a write behind a query that told the time":             {routeFacts{standbyTx: true, answered: true, movable: true, timeReported: true, tx: outside}, placeMoved},
+		"a question for the time behind that":                   {routeFacts{standbyTx: true, answered: true, movable: true, timeReported: true, needsTime: true, tx: outside}, placeNowhere},
+		"a write behind a query of REPEATABLE READ":             {routeFacts{standbyTx: true, answered: true, tx: outside}, placeNowhere},
+		"its first query, before the standby has what it lacks": {routeFacts{standbyTx: true, standbyLags: true, canDelaySnapshot: true, tx: outside}, placeLater},
 	} {
 		if got := place(c.in); got != c.want {
 			t.Errorf("%s is placed %d, want %d", name, got, c.want)

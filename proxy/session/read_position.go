@@ -153,7 +153,7 @@ func (pl *router) hasOthersWrites(backend string) bool {
 			if m.typ == pgwire.Parse && i+1 < len(pl.input.queued) && pl.input.queued[i+1].typ == pgwire.Bind && pl.input.queued[i+1].st == m.st {
 				continue // skip the Parse, because the Bind that follows depends on at least the same writes
 			}
-			snapshot = snapshot || m.beginsReadOnlyTx() && m.verdict.Effects&lb.EffectIsolation != 0
+			snapshot = snapshot || m.beginsStandbyTx() && m.verdict.Effects&lb.EffectIsolation != 0
 			if tables, ok := m.reads(); ok {
 				if snapshot {
 					tables = lb.Tables{} // the zero value means all tables: later statements will use this snapshot too

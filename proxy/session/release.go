@@ -115,7 +115,7 @@ func (c *Core) releasable(slot Slot) bool {
 	case slot == Primary && (c.exchange.replayPending() || c.rare.listens.defersReady()):
 		return false
 	case slot == Standby:
-		// Keep the standby connection during a read-only transaction, unless the transaction is waiting to
+		// Keep the standby connection during a transaction, unless the transaction is waiting to
 		// move to the primary. Other sessions may need the connection in the meantime.
 		return !c.exchange.standbyHasTx() || c.exchange.replayPending()
 	}

@@ -53,7 +53,7 @@ func (l *replayBuffer) record(m *message, b []byte) {
 	k.prepared = false // the next server may not have the statement
 	l.incomplete = l.incomplete || m.received < m.n || len(l.buf)+len(b) > maxQueued
 	if l.incomplete {
-		if !m.endsBatch() && !m.beginsReadOnlyTx() {
+		if !m.endsBatch() && !m.beginsStandbyTx() {
 			return
 		}
 		b, k.received = nil, 0 // keep only the metadata needed to track batches and transactions
@@ -84,7 +84,7 @@ func (l *replayBuffer) trim() {
 	}
 }
 
-// forgetReads removes answered reads from the buffer, because they need not run again if the read-only
+// forgetReads removes answered reads from the buffer, because they need not run again if the
 // transaction moves to the primary. It keeps the messages that built the transaction's state, such as BEGIN
 // and SET LOCAL.
 func (l *replayBuffer) forgetReads() {
@@ -142,7 +142,7 @@ func (c *Core) replayOnPrimary() {
 // primary.
 func (x *exchange) scheduleReplay() {
 	s, b := x.server[Standby], &x.input.batch
-	if s.attached() && (x.busy() == Standby || b.slot == Standby || x.readOnlyTx.open) {
+	if s.attached() && (x.busy() == Standby || b.slot == Standby || x.txOnStandby.open) {
 		s.hideResponses()
 		x.leaveStandby()
 	}
@@ -191,8 +191,8 @@ func (x *exchange) failReplayIfRejected() bool {
 	if raw == nil {
 		return false
 	}
-	if x.readOnlyTx.open {
-		x.env.NotePrimaryOnly(x.readOnlyTx.first)
+	if x.txOnStandby.open {
+		x.env.NotePrimaryOnly(x.txOnStandby.first)
 	}
 	x.input.batch.failure, x.input.batch.visibilityFailures = nil, 0
 	x.failReplay(raw)
@@ -215,11 +215,11 @@ func (x *exchange) sendReplayBuffer() {
 	if !x.preparer(Primary).readyToReplay(replay.messages[replay.from:]) {
 		return
 	}
-	moved := x.readOnlyTx
+	moved := x.txOnStandby
 	if moved.answered && moved.usesTime {
 		x.writableCold().retimed = retimedTx{open: true, first: moved.first}
 	}
-	x.readOnlyTx = standbyTransaction{}
+	x.txOnStandby = standbyTransaction{}
 	replay.pending, replay.resultSent, replay.toSkip, replay.slot = false, false, replay.forwarded, Primary
 	p.beginProof(x.sharing.Proof)
 	skip := p.pending()
@@ -271,11 +271,11 @@ func (x *exchange) checkIsolation(first *lb.Verdict) {
 }
 
 // replayNeedsData reports whether the primary may be about to access data for the replay. That is the case if
-// an unanswered message accesses data, or if the client has queued more messages for the read-only
+// an unanswered message accesses data, or if the client has queued more messages for the moving
 // transaction.
 func (x *exchange) replayNeedsData() bool {
 	replay := &x.replay
-	return x.readOnlyTx.open && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
+	return x.txOnStandby.open && len(x.input.queued) > 0 || slices.ContainsFunc(replay.messages[replay.done:], func(m message) bool { return accessesData(&m) })
 }
 
 // columnsIn returns the checksum of a RowDescription, or 0 for any other message type.
@@ -352,11 +352,11 @@ func (c *Core) resumeReplay() {
 }
 
 // recordOnStandby adds a message sent to the standby to the replay buffer, and updates the state of the
-// read-only transaction.
+// transaction there.
 func (x *exchange) recordOnStandby(m *message, b []byte) {
 	x.replay.slot = Standby
 	x.replay.record(m, b)
-	if r := &x.readOnlyTx; r.open || m.beginsReadOnlyTx() {
+	if r := &x.txOnStandby; r.open || m.beginsStandbyTx() {
 		r.note(m)
 		r.answered = r.answered || x.replay.incomplete
 	}
@@ -385,10 +385,10 @@ func (x *exchange) failReplay(raw []byte) {
 	replay := &x.replay
 	messages, done := replay.messages, replay.done
 	// The buffer decides this, because the transaction may already have been sent to a primary that was then lost.
-	begun := slices.ContainsFunc(messages[replay.from:done], func(m message) bool { return m.beginsReadOnlyTx() })
+	begun := slices.ContainsFunc(messages[replay.from:done], func(m message) bool { return m.beginsStandbyTx() })
 	ends := onlyEndsTx(slices.Concat(messages[done:], x.input.queued)) // even a failed COMMIT ends its transaction
 	*replay = replayBuffer{}
-	x.readOnlyTx = standbyTransaction{}
+	x.txOnStandby = standbyTransaction{}
 	if begun && !ends {
 		x.writableCold().lostTx.set(txFailed, nil)
 	}
@@ -425,12 +425,12 @@ func onlyEndsTx(messages []message) bool {
 	return v != nil && v.Statements == 1 && v.Effects&(lb.EffectEnd|lb.EffectChain) == lb.EffectEnd
 }
 
-// readOnlyInFlight reports whether a BEGIN READ ONLY is still unanswered.
-func (l *replayBuffer) readOnlyInFlight() bool {
-	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsReadOnlyTx() })
+// beginInFlight reports whether the BEGIN of a transaction on the standby is still unanswered.
+func (l *replayBuffer) beginInFlight() bool {
+	return slices.ContainsFunc(l.messages[l.done:], func(m message) bool { return m.beginsStandbyTx() })
 }
 
-// txMoving reports whether a read-only transaction is in the middle of moving from the standby to the
+// txMoving reports whether a transaction is in the middle of moving from the standby to the
 // primary. Its earlier statements have been sent to the primary, which has not completed a new client batch
 // yet.
 func (x *exchange) txMoving() bool { return x.replay.slot == Primary && x.replay.from < x.replay.done }

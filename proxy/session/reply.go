@@ -80,7 +80,7 @@ func (c *Core) Server(slot Slot, b []byte) int {
 type unsentRows struct {
 	set      bool
 	at       outputEnd // output position of the first row
-	answered bool      // whether the read-only transaction had returned a result before these rows
+	answered bool      // whether the standby's transaction had returned a result before these rows
 }
 
 // isFatal reports whether an ErrorResponse has severity FATAL or PANIC, after which the server closes the

@@ -38,7 +38,7 @@ func (x *exchange) endPartialReply(slot Slot) {
 // beforeRows returns the current position in the client's output, so that rows added after it can be
 // withdrawn.
 func (x *exchange) beforeRows() unsentRows {
-	return unsentRows{set: !x.replay.resultSent && x.partialReply == None, at: x.out[None].end(), answered: x.readOnlyTx.answered}
+	return unsentRows{set: !x.replay.resultSent && x.partialReply == None, at: x.out[None].end(), answered: x.txOnStandby.answered}
 }
 
 // withdrawRows removes rows that have not been sent yet from the client's output. It is called when the
@@ -46,7 +46,7 @@ func (x *exchange) beforeRows() unsentRows {
 // again on another server.
 func (x *exchange) withdrawRows(r unsentRows) {
 	x.out[None].truncate(r.at)
-	x.replay.resultSent, x.readOnlyTx.answered = false, r.answered
+	x.replay.resultSent, x.txOnStandby.answered = false, r.answered
 }
 
 // shouldForwardRow reports whether to forward a row, and records that the client has received part of a
@@ -57,7 +57,7 @@ func (x *exchange) shouldForwardRow(slot Slot) bool {
 	}
 	x.replay.resultSent = true
 	if slot == Standby {
-		x.readOnlyTx.answered = x.readOnlyTx.answered || x.answeringStandbyTx()
+		x.txOnStandby.answered = x.txOnStandby.answered || x.answeringStandbyTx()
 	}
 	return true
 }
@@ -109,14 +109,14 @@ func (x *exchange) trackResponse(slot Slot, e *pendingResponse, typ byte, body [
 	case pgwire.CommandComplete:
 		tag := pgwire.CommandTag(body)
 		if slot == Standby && !e.hidden && x.answeringStandbyTx() && (bytes.HasPrefix(tag, []byte("SELECT")) || bytes.HasPrefix(tag, []byte("COPY"))) {
-			x.readOnlyTx.answered = true
+			x.txOnStandby.answered = true
 		}
 		if !e.hidden {
 			x.statementCompleted(slot, e, tag)
 		}
 		return e.kind == pgwire.Execute, false
 	case pgwire.PortalSuspended:
-		x.readOnlyTx.suspended = x.readOnlyTx.suspended || slot == Standby && x.readOnlyTx.open
+		x.txOnStandby.suspended = x.txOnStandby.suspended || slot == Standby && x.txOnStandby.open
 		// Record the settings changed by set_config now. The portal has returned its row, so the call has run
 		// even though no CommandComplete has arrived.
 		if v := e.verdict; !e.hidden && v != nil && v.Effects&lb.EffectSetConfig != 0 {
@@ -262,17 +262,17 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 		x.replay.primaryAnswered(x.server[Primary].clientPending == 0 && !(x.input.batch.open && x.input.batch.state == batchOnPrimary))
 	}
 	if slot == Standby {
-		if x.readOnlyTx.mayWrite {
+		if x.txOnStandby.mayWrite {
 			x.endBalancedBatch(tx)
 		}
 		x.replay.batchAnswered()
 		if tx == pgwire.TxIdle {
-			x.readOnlyTx = standbyTransaction{open: x.replay.readOnlyInFlight()}
+			x.txOnStandby = standbyTransaction{open: x.replay.beginInFlight()}
 			x.replay.trim()
-		} else if !x.readOnlyTx.open {
+		} else if !x.txOnStandby.open {
 			x.replay.trim()
 		}
-		if x.readOnlyTx.answered {
+		if x.txOnStandby.answered {
 			x.replay.forgetReads()
 		}
 	}
@@ -343,7 +343,7 @@ func (x *exchange) skipToSync(slot Slot) {
 // they reveal a changed server default. e is the oldest pending response, or nil.
 func (x *exchange) handleParameterStatus(slot Slot, e *pendingResponse, body []byte) bool {
 	internal := e != nil && e.hidden
-	forward := !internal && (slot == Primary || e != nil && x.readOnlyTx.sets && x.answeringStandbyTx())
+	forward := !internal && (slot == Primary || e != nil && x.txOnStandby.sets && x.answeringStandbyTx())
 	name, value, ok := pgwire.ReadParameterStatus(body)
 	if !ok {
 		return forward

@@ -76,7 +76,7 @@ func (pl *router) addToBatch(m *message) {
 }
 
 // kindOf returns the kind of server that the message needs.
-func (x *exchange) kindOf(m *message) batchKind { return x.statements.kindOf(m, x.readOnlyTx.open) }
+func (x *exchange) kindOf(m *message) batchKind { return x.statements.kindOf(m, x.txOnStandby.open) }
 
 // requestConn requests a connection for slot. requestedSlot returns the slot of the pending request, or None.
 // clearRequest is called when the request has succeeded or failed.

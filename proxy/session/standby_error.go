@@ -11,7 +11,7 @@ import (
 // transaction has returned a result or failed.
 func (x *exchange) boundToStandby() bool {
 	replay := &x.replay
-	return replay.resultSent || replay.incomplete || x.readOnlyTx.open && !x.readOnlyTx.mayWrite && (x.readOnlyTx.answered || x.server[Standby].tx == pgwire.TxFailed)
+	return replay.resultSent || replay.incomplete || x.txOnStandby.open && !x.txOnStandby.mayWrite && (x.txOnStandby.answered || x.server[Standby].tx == pgwire.TxFailed)
 }
 
 // errorAction specifies how an error from the standby is handled.
@@ -75,7 +75,7 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 	if !recoveryError(code) || planChanged || pgwire.ErrorField(body, 'P') != nil {
 		return errorForwarded // too late to run the batch on the primary, which would raise the same error anyway
 	}
-	if x.readOnlyTx.open && !x.readOnlyTx.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
+	if x.txOnStandby.open && !x.txOnStandby.mayWrite && string(pgwire.ErrorField(body, 'R')) == "PreventCommandIfReadOnly" {
 		return errorForwarded // the primary also raises this error in a read-only transaction
 	}
 	if code != pgerrcode.SerializationFailure && code != pgerrcode.DeadlockDetected {
@@ -83,8 +83,8 @@ func (x *exchange) standbyError(e *pendingResponse, code string, body []byte) er
 		// client's retry runs on the primary. A retried read-only transaction normally moves there when it
 		// reaches the statement. If it would be unable to move, make it start on the primary.
 		x.replay.denyOnStandby(x.env)
-		if x.readOnlyTx.open && (x.readOnlyTx.usesTime || !x.movable()) {
-			x.env.NotePrimaryOnly(x.readOnlyTx.first)
+		if x.txOnStandby.open && (x.txOnStandby.usesTime || !x.movable()) {
+			x.env.NotePrimaryOnly(x.txOnStandby.first)
 		}
 	}
 	x.toClient(Standby, proxyError(pgerrcode.SerializationFailure, "a standby could not finish the statement ("+code+"), try again"))

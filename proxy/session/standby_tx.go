@@ -29,7 +29,7 @@ type standbyTransaction struct {
 func (r *standbyTransaction) note(m *message) {
 	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll
 	v := m.verdict
-	if m.beginsReadOnlyTx() {
+	if m.beginsStandbyTx() {
 		r.open, r.snapshot, r.mayWrite = true, v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
 	}
 	if v != nil {
@@ -51,15 +51,15 @@ func (r *standbyTransaction) note(m *message) {
 	}
 }
 
-// answeringStandbyTx reports whether the standby's next response belongs to the read-only transaction, rather
+// answeringStandbyTx reports whether the standby's next response belongs to the open transaction, rather
 // than to a batch sent before its BEGIN.
 func (x *exchange) answeringStandbyTx() bool {
-	if !x.readOnlyTx.open || x.server[Standby].tx != pgwire.TxIdle {
-		return x.readOnlyTx.open
+	if !x.txOnStandby.open || x.server[Standby].tx != pgwire.TxIdle {
+		return x.txOnStandby.open
 	}
 	for i := x.replay.done; i < len(x.replay.messages); i++ {
-		if m := &x.replay.messages[i]; m.beginsReadOnlyTx() || m.endsBatch() {
-			return m.beginsReadOnlyTx()
+		if m := &x.replay.messages[i]; m.beginsStandbyTx() || m.endsBatch() {
+			return m.beginsStandbyTx()
 		}
 	}
 	return false
@@ -79,8 +79,10 @@ func (x *exchange) answeringStandbyTx() bool {
 //     result that depends on the time, it waits for the standby to replay the missing writes. It moves only
 //     if that takes too long or a statement is not a read. After the move, a statement that depends on the
 //     time fails with SQLSTATE 40001.
+//
+// A transaction that may write follows rule 1, and moves early enough that rules 2 and 3 never apply (until_write.go).
 
-// fitsStandbyTx reports whether the queued messages may run in the read-only transaction on the standby.
+// fitsStandbyTx reports whether the queued messages may run in the transaction on the standby.
 func (pl *router) fitsStandbyTx() bool {
 	b, s := &pl.input.batch, pl.exchange.conn(Standby)
 	switch r := pl.exchange.standbyTx(); {
@@ -100,7 +102,7 @@ func (pl *router) fitsStandbyTx() bool {
 	return !pl.primaryOnlyTx() && pl.hasOthersWrites(s.backend)
 }
 
-// primaryOnlyTx reports whether the queued messages start a read-only transaction that must avoid standbys.
+// primaryOnlyTx reports whether the queued messages start a transaction that must avoid standbys.
 // That is the case for a limited time after a standby could not finish a transaction with the same first
 // query.
 func (pl *router) primaryOnlyTx() bool {
@@ -115,10 +117,10 @@ func (pl *router) primaryOnlyTx() bool {
 	return false
 }
 
-// movable reports whether the read-only transaction can move to the primary even after it has returned a
+// movable reports whether the transaction can move to the primary even after it has returned a
 // query result.
 func (x *exchange) movable() bool {
-	r := &x.readOnlyTx
+	r := &x.txOnStandby
 	return !r.snapshot && !r.suspended && r.unexecuted == 0 && !x.replay.incomplete && !x.settings.pinned(pinIsolation)
 }
 
@@ -148,7 +150,7 @@ func movedError() []byte {
 
 // failStandbyTx rolls back the transaction on the standby and fails the queued messages with SQLSTATE 40001.
 func (x *exchange) failStandbyTx() {
-	x.env.NotePrimaryOnly(x.readOnlyTx.first)
+	x.env.NotePrimaryOnly(x.txOnStandby.first)
 	x.leaveStandby()
 	x.forgetTransaction(Standby)
 	x.writableCold().lostTx.set(txFailed, nil)

@@ -74,7 +74,7 @@ func (pl *router) beginsBalancedTx(m *message) bool {
 // mayBalanceTx reports whether nothing is in progress and the configuration lets a transaction start on a standby.
 func (x *exchange) mayBalanceTx(namesLevel bool) bool {
 	balancer, ok := x.env.(TxBalancer)
-	return ok && balancer.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.readOnlyTx.open && x.status() == pgwire.TxIdle &&
+	return ok && balancer.BalancesTx(namesLevel) && x.busy() == None && !x.replay.pending && !x.txOnStandby.open && x.status() == pgwire.TxIdle &&
 		!x.server[Primary].unsynced
 }
 
@@ -152,7 +152,7 @@ func (x *exchange) deferBegin(base []byte) bool {
 	raw := pgwire.AppendQuery(nil, string(queued[at].sqlText(base)))
 	x.recordOnStandby(&message{typ: pgwire.Query, n: len(raw), received: len(raw), verdict: queued[at].verdict, beginsBalanced: true}, raw)
 	x.replay.batchAnswered()
-	x.readOnlyTx.deferred = true
+	x.txOnStandby.deferred = true
 	x.input.batch = batch{}
 	x.toClient(None, answer)
 	x.sendReady()
@@ -204,10 +204,10 @@ func (st *statement) declaresNoTypes() bool {
 
 // sendDeferredBegin sends the standby the BEGIN that the core has answered, if there is one.
 func (x *exchange) sendDeferredBegin() {
-	if !x.readOnlyTx.deferred {
+	if !x.txOnStandby.deferred {
 		return
 	}
-	x.readOnlyTx.deferred = false
+	x.txOnStandby.deferred = false
 	s, m := x.server[Standby], x.replay.messages[0]
 	pending := s.pending()
 	x.send(Standby, &m, m.bytes(x.replay.buf), -1, true)
@@ -243,7 +243,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 // endBalancedBatch is called when the standby has completed a batch of a transaction that may write. tx is the
 // transaction status after the batch.
 func (x *exchange) endBalancedBatch(tx byte) {
-	r, l := &x.readOnlyTx, &x.replay
+	r, l := &x.txOnStandby, &x.replay
 	r.failed = tx == pgwire.TxFailed
 	r.answered = r.answered || r.failed
 	switch {
