@@ -65,7 +65,8 @@ const (
 	// factEscapesReadOnly means that the code may make a read-only transaction read-write, or may write in
 	// spite of it (read_only.go).
 	factEscapesReadOnly
-	// factFolds means that a function is declared IMMUTABLE although it may read a table.
+	// factFolds means that a function is declared IMMUTABLE although it may read a table, the clock or the
+	// state of its server.
 	factFolds
 )
 

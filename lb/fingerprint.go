@@ -377,14 +377,19 @@ func (l *lexer) plainString(i int) int {
 }
 
 // maxTimeLength is the length of the longest string that PostgreSQL parses as a date or time (MAXDATELEN).
-const maxTimeLength = 128
+// Arrays and ranges of them are examined up to maxTimesLength, which keeps large JSON values cheap.
+const (
+	maxTimeLength  = 128
+	maxTimesLength = 2048
+)
 
 // noteRelativeTime sets flagRelativeTime if value may be a relative time such as 'now'.
 func (l *lexer) noteRelativeTime(value []byte) {
 	if len(value) > maxTimeLength {
 		value = bytes.TrimSpace(value)
 	}
-	if len(value) <= maxTimeLength && containsRelativeTime(value) {
+	short := len(value) <= maxTimeLength || len(value) <= maxTimesLength && (value[0] == '{' || value[0] == '[' || value[0] == '(')
+	if short && containsRelativeTime(value) {
 		l.flags |= flagRelativeTime
 	}
 }
@@ -395,7 +400,7 @@ func containsRelativeTime(value []byte) bool {
 	for i, c := range value {
 		switch c | 0x20 {
 		case 'n', 't', 'y':
-			if i > 0 && value[i-1]|0x20 >= 'a' {
+			if i > 0 && (value[i-1]|0x20)-'a' < 26 {
 				continue // not at the start of a word
 			}
 			rest := value[i:]

@@ -19,8 +19,8 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	return t
 }
 
-// markFolding adds factFolds to the IMMUTABLE functions that may read a table. It returns the first name, in
-// alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
+// markFolding adds factFolds to the IMMUTABLE functions whose result may change all the same. It returns the first
+// name, in alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
 func (g *graph) markFolding(objects []*object) (readsSetting string) {
 	for _, o := range objects {
 		if o.kind != objectFunction || o.builtin || !o.immutable {
@@ -31,7 +31,7 @@ func (g *graph) markFolding(objects []*object) (readsSetting string) {
 		if o.analyzed && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
 			readsSetting = o.name
 		}
-		if len(found.reads) > 0 || found.facts&factReadsAny != 0 {
+		if len(found.reads) > 0 || found.facts&(factReadsAny|factPrimary|factClock) != 0 {
 			for _, n := range g.userFunctions[o.name] {
 				g.nodes[n].facts |= factFolds
 			}

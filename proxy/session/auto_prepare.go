@@ -23,7 +23,8 @@ import (
 //     receives nothing before the server has accepted the statement.
 //  4. After an error before BindComplete, the batch runs once more as the client sent it. That hides "cached
 //     plan must not change result type", and gives any other error its usual text and place. A cancellation or
-//     timeout is forwarded, because it must end the statement.
+//     timeout is forwarded, because it must end the statement. A data exception before the first row also causes a
+//     second try, because a generic plan evaluates expressions that a custom plan would have removed.
 //  5. If the client has described the statement in an earlier batch, the columns of the connection's statement
 //     are compared with that description. If they differ, the batch runs once more too.
 //  6. No later batch may overtake the second try. So a batch with more input behind it stays unnamed, and input
@@ -199,16 +200,23 @@ func (s *server) prepareAuto(a *autoStatement) {
 	}
 }
 
-// sendPrepared replaces send for the Parse and the Bind of a plain read that uses the statement a. The Bind
-// takes over the change that the Parse makes to the session's statements.
+// sendPrepared replaces send for the messages of a plain read that uses the statement a. The Bind takes over the
+// change that the Parse makes to the session's statements.
 func (x *exchange) sendPrepared(slot Slot, a *autoStatement, m *message, b []byte, at int) {
+	s := x.server[slot]
+	if m.typ != pgwire.Parse && m.typ != pgwire.Bind {
+		// A standby's error at Execute sends the batch to the primary anyway.
+		if x.send(slot, m, b, at, false); m.typ == pgwire.Execute && slot == Primary {
+			s.responses[len(s.responses)-1].auto = a
+		}
+		return
+	}
 	if x.readOnlySession.on {
 		x.noteReadOnly(m)
 	}
 	if m.typ == pgwire.Parse {
 		return
 	}
-	s := x.server[slot]
 	own, cut := bindTo(s.out.buffer(), b, m.n, a.name)
 	s.out.written(own)
 	s.putMessage(nil, cut, b, at)
@@ -225,9 +233,12 @@ func (x *exchange) completeParse(slot Slot, e *pendingResponse) {
 	}
 }
 
-// preparedReadFailed handles an error that a prepared plain read has received before BindComplete (rule 4). It
+// preparedReadFailed handles an error that a prepared plain read has received (rule 4). It
 // returns true if the batch runs again, and false if the client must receive the error.
 func (c *Core) preparedReadFailed(s *server, a *autoStatement, code string) (again bool) {
+	if s.next().kind == pgwire.Execute && (!pgerrcode.IsDataException(code) || c.exchange.resultSent()) {
+		return false
+	}
 	if code != pgerrcode.QueryCanceled && (code != pgerrcode.LockNotAvailable || s.slot == Standby) {
 		s.dropToSync()
 		c.runAgain(s, a)

@@ -170,7 +170,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	}
 	var auto *autoStatement // the statement that a plain read uses in place of the unnamed one
 	if c.input.mayBePlainRead() && c.exchange.pooled() {
-		auto = c.prepareRead(b[pos:])
+		auto, c.input.batch.examined = c.prepareRead(b[pos:]), true
 	}
 	ends, flushed := false, false
 	for i := range c.input.queued {
@@ -194,7 +194,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		if c.listensShared() && m.mayNotify() {
 			c.rare.listens.noteNotify()
 		}
-		if auto != nil && (m.typ == pgwire.Parse || m.typ == pgwire.Bind) {
+		if auto != nil {
 			c.exchange.sendPrepared(slot, auto, m, raw, pos+m.off)
 		} else {
 			c.exchange.send(slot, m, raw, pos+m.off, false)

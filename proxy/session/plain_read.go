@@ -26,7 +26,7 @@ const maxPlainRead = 16 << 10
 
 // mayBePlainRead is the part of condition 1 that is cheap enough for every batch.
 func (in *input) mayBePlainRead() bool {
-	return len(in.queued) >= 3 && in.queued[0].name == "" && in.queued[0].st != nil && !in.batch.begun()
+	return len(in.queued) >= 3 && in.queued[0].name == "" && in.queued[0].st != nil && !in.batch.begun() && !in.batch.examined
 }
 
 // hasPlainStart reports whether the queue may be the beginning of a plain read, and lacks at least its Sync.

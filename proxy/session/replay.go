@@ -435,6 +435,9 @@ func (l *replayBuffer) beginInFlight() bool {
 // yet.
 func (x *exchange) txMoving() bool { return x.replay.slot == Primary && x.replay.from < x.replay.done }
 
+// resultSent reports whether the client has received a row or an error of the oldest unanswered batch.
+func (x *exchange) resultSent() bool { return x.replay.resultSent }
+
 // replayComplete reports whether the replay buffer holds every message in flight.
 func (x *exchange) replayComplete() bool { return !x.replay.incomplete }
 

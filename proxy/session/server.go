@@ -145,8 +145,8 @@ type pendingResponse struct {
 
 	verdict *lb.Verdict // classification of the statement that a Query or Execute runs
 	st      *statement  // statement of a Parse, Bind, Execute or Describe
-	// auto is set for the messages up to the Bind of a plain read that uses this statement in place of the
-	// unnamed one.
+	// auto is set for the messages of a plain read whose failure may cause a second try. The read uses this
+	// statement in place of the unnamed one.
 	auto *autoStatement
 	// changeSeq identifies the change to the session's prepared statements that the response confirms. It is
 	// 0 if there is none.

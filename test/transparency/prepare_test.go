@@ -74,7 +74,13 @@ func testShapes(p *pair) {
 	p.unnamed(simple("BEGIN"), read(byKey, "1"), simple("COMMIT"))
 	p.unnamed(read("UPDATE goods SET name = name WHERE id = $1", "1"))
 	p.unnamed(read("SELECT 'now'::timestamptz = now()"))
+	for _, times := range []string{"'[now,)'::tstzrange", "'{today}'::date[]", "'{" + strings.Repeat("2020-01-01,", 20) + "today}'::date[]"} {
+		p.unnamed(read("SELECT " + times + " IS NULL"))
+	}
 	p.unnamed(read(byKey+" /* skewed */", "1"))
+	if n := p.counted("unnamed", p.repeat(describe(byKey+" /* skewed */"), execute("1"))); n > often {
+		p.t.Errorf("%d reads were counted as %d", often, n)
+	}
 	p.same(simple("CREATE TEMPORARY TABLE goods (id int)"))
 	p.unnamed(read("SELECT count(*) FROM goods"))
 	p.same(simple("DROP TABLE pg_temp.goods"))
@@ -97,6 +103,13 @@ func testErrors(p *pair) {
 	const divide = "SELECT 1 / (id - $1) FROM goods ORDER BY id"
 	p.prepared(read(divide, "3"))
 	p.same(read(divide, "2"))
+
+	// A custom plan removes the cast, and a generic plan evaluates it.
+	p.alter("CREATE TABLE IF NOT EXISTS slugs AS SELECT n AS id, 'n' || n AS slug FROM generate_series(1, 20000) n; " +
+		"CREATE UNIQUE INDEX ON slugs (id); CREATE UNIQUE INDEX ON slugs (slug); ANALYZE slugs")
+	const bySlug = "SELECT * FROM slugs WHERE slug = $1 OR ($1 ~ '^[0-9]+$' AND id = $1::int)"
+	p.prepared(read(bySlug, "7"))
+	p.same(read(bySlug, "n7"))
 }
 
 // testWaits checks that a timeout and a cancellation end a read that waits for a lock.
@@ -164,6 +177,8 @@ func testSchemaChanges(p *pair) {
 
 	p.alter("CREATE FUNCTION stock() RETURNS bigint IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT count(*) FROM goods); END'; " +
 		"CREATE VIEW stocked AS SELECT stock()")
+	p.alter("CREATE FUNCTION named() RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT max(setting) FROM pg_settings'")
+	p.unnamed(read("SELECT named()"))
 	for _, change := range []string{"INSERT INTO goods VALUES (3)", "DELETE FROM goods WHERE id = 3"} {
 		p.exec(change)
 		p.unnamed(read("SELECT stock()"), read("SELECT * FROM stocked"))
