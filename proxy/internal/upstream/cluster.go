@@ -155,7 +155,10 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 	c.writes = consistency.NewWriteTracker(func() uint64 { return c.Sampler.Mark() })
 	c.Visibility = consistency.NewVisibilityChecker(c.State, c.Connector, deps.CommittingPIDs)
 	c.Catalogs = catalog.NewCache(s.Balance, c.Connector.Catalog, deps.Log)
-	c.Catalogs.OnForget, c.Catalogs.Mark = c.Connector.ForgetCatalog, func() uint64 { return c.Sampler.Mark() }
+	c.Catalogs.OnForget = c.Connector.ForgetCatalog
+	if c.Sampler != nil { // a Server that sends no reads to standbys needs none
+		c.Catalogs.Mark = c.Sampler.Mark
+	}
 	c.SchemaWatch = catalog.NewWatch(c.Catalogs, primaryOpener(c, catalog.OpenListener), c.Changed, c.needsSchema, c.Connector.MonitorUser, deps.Log)
 	c.listeners = listen.NewHub(primaryOpener(c, listen.Open), c.Changed, deps.Lease.Changed, func() bool { return c.Settings().KeepListening }, deps.Log)
 	return c, nil
