@@ -314,7 +314,8 @@ func (s *Server) KillPostmaster() error {
 	if !s.Running() {
 		return nil
 	}
-	if err := syscall.Kill(s.proc.pid, syscall.SIGKILL); err != nil {
+	// ESRCH means that it has just exited, for example after an earlier call.
+	if err := syscall.Kill(s.proc.pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("kill server %s: %w", s.Name, err)
 	}
 	return nil
