@@ -145,7 +145,7 @@ func readsDuringWrites(ctx context.Context, b *testbed, s *system) (m measuremen
 	return m, nil
 }
 
-// writes returns how often the script beside.sql has run.
+// writes returns the number of updates that the writing clients of readsDuringWrites have committed so far.
 func (b *testbed) writes(ctx context.Context) (int, error) {
 	text, err := b.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT sum(n) FROM bench_beside")
 	if err != nil {

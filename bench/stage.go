@@ -9,8 +9,8 @@ import (
 	"slices"
 )
 
-// A stage is a set of systems, and the cases that they run in interleaved rounds. The systems are started anew for
-// each case.
+// A stage groups benchmark cases with the systems (the proxies and the direct connection) that are measured on them.
+// The proxies are restarted for each case, and the systems take turns in each of its rounds.
 type stage struct {
 	systems []*system
 	cases   []benchCase

@@ -130,8 +130,8 @@ type Verdict struct {
 	MovesMeaning bool
 	// Clock is true if the result may depend on the server's clock.
 	Clock bool
-	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table. A
-	// cached plan may contain an outdated result of that function.
+	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table,
+	// the clock or the state of its server. A cached plan may contain an outdated result of that function.
 	Folds bool
 	// Reads and Writes are the tables that the query reads and writes, directly or indirectly.
 	Reads, Writes Tables

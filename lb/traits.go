@@ -19,7 +19,7 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 	return t
 }
 
-// markFolding adds factFolds to the IMMUTABLE functions whose result may change all the same. It returns the first
+// markFolding adds factFolds to the IMMUTABLE functions whose result can in fact change. It returns the first
 // name, in alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
 func (g *graph) markFolding(objects []*object) (readsSetting string) {
 	for _, o := range objects {
