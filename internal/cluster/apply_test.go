@@ -85,7 +85,7 @@ func TestUnknownIsRefused(t *testing.T) {
 	if _, err := Apply(newer, Command{Kind: KindClearPrimary}); !errors.Is(err, ErrUnknown) {
 		t.Errorf("apply to a newer format: %v, want ErrUnknown", err)
 	}
-	for _, data := range []string{encode(t, newer), `{"format":9,"strange":1}`} {
+	for _, data := range []string{encode(t, newer), `{"format":99,"strange":1}`} {
 		if _, err := DecodeState([]byte(data)); !errors.Is(err, ErrUnknown) {
 			t.Errorf("state %s: %v, want ErrUnknown", data, err)
 		}

@@ -47,10 +47,12 @@ const (
 	// FourthRelease adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
 	// lists.
 	FourthRelease = 8
+	// FifthRelease is the level of the release after commit 3513649a.
+	FifthRelease = 9
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = FourthRelease
+	Format = FifthRelease
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
