@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing Debian packages that a make target needs. With CI=true, it also upgrades the installed
 # PostgreSQL to its latest minor release.
-# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|migration|frameworks|regress|packages|release
+# usage: scripts/install-deps.sh demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|packages|release
 set -euo pipefail
 
 # Succeeds if PostgreSQL 15 or newer is installed with its tools, in a standard package location or in PATH.
@@ -20,6 +20,7 @@ have() { command -v "$1" >/dev/null 2>&1 || [ -x "/usr/sbin/$1" ]; }
 have_psycopg() { /usr/bin/python3 -c 'import psycopg' 2>/dev/null; }
 have_python() { /usr/bin/python3 -c "import $1" 2>/dev/null; }
 have_gem() { /usr/bin/ruby -e "require '$1'" 2>/dev/null; }
+have_php() { php --ri "$1" >/dev/null 2>&1; }
 have_headers() { [ -e /usr/include/stdlib.h ]; }
 
 peers=$(dirname "$0")/../bin/peers # the proxies that the benchmark and the migration tests compare pgproxy with
@@ -46,9 +47,9 @@ need_newest_postgres() {
 }
 
 case ${1:-} in
-demo | test | bench | failover | clients | patroni | migration | frameworks | regress | packages | release) ;;
+demo | test | bench | failover | clients | patroni | migration | frameworks | applications | regress | packages | release) ;;
 *)
-	echo "usage: $0 demo|test|bench|failover|clients|patroni|migration|frameworks|regress|packages|release" >&2
+	echo "usage: $0 demo|test|bench|failover|clients|patroni|migration|frameworks|applications|regress|packages|release" >&2
 	exit 2
 	;;
 esac
@@ -57,7 +58,7 @@ want_postgres=false
 have_postgres || want_postgres=true
 need "have psql" postgresql-client
 case $1 in
-demo | test | failover | clients | patroni | packages) # hosts in network namespaces
+demo | test | failover | clients | patroni | applications | packages) # hosts in network namespaces
 	need "have nsenter" util-linux
 	need "have ip" iproute2
 	;;
@@ -108,6 +109,16 @@ frameworks)
 	need "have_gem active_record" ruby-activerecord
 	need "have node" nodejs
 	need "have npm" npm
+	;;
+applications)
+	# The tests use the web servers of PHP and Ruby. micro-httpd and php-cgi keep apt from installing Apache.
+	need "test -e /usr/share/mediawiki" mediawiki micro-httpd php-cgi
+	need "have_php pgsql" php-cli php-pgsql
+	need "have_php apcu" php-apcu
+	need "test -e /usr/share/redmine" redmine redmine-pgsql dbconfig-no-thanks
+	need "have_gem webrick" ruby-webrick
+	need "have_python psycopg2" python3-psycopg2
+	need "have_python django" python3-django
 	;;
 packages) need "have mmdebstrap" mmdebstrap ;;
 release) need "have qemu-aarch64-static" qemu-user-static ;; # to run binaries of the other architecture
