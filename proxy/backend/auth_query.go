@@ -19,7 +19,7 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	if c.Users().Decides(user) {
 		return auth.Role{Name: user}, nil
 	}
-	err = c.monitor.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.onAnyForLogin(ctx, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
 		conn.rules.noteAuthQuery(err)
 		return err

@@ -41,6 +41,7 @@ type monitor struct {
 	slots          chan struct{}
 	defaults       func() (*pgx.ConnConfig, error) // computed once, because pgx.ParseConfig searches for libpq's files
 	fallbackLogins sync.Map                        // maps a database name to its *fallbackLogin
+	fullServers    sync.Map                        // maps the name of a backend to its refusedLogin
 	// refusal is the server's message if the last monitor login failed authentication or authorization
 	// (SQLSTATE class 28). Otherwise it is nil.
 	refusal atomic.Pointer[string]
@@ -298,23 +299,6 @@ func (m *monitor) noteVersion(version string) {
 // ServerMajor returns the major version of the server on which the monitor last logged in, or 0 if it has not
 // logged in yet.
 func (c *Connector) ServerMajor() int { return int(c.monitor.major.Load()) }
-
-// maxEvictions limits how many idle pooled connections are closed to make room on a full server for one login
-// of the monitor role. More than one may be needed, because another login can take the freed slot first.
-const maxEvictions = 3
-
-// logIn connects to a server. If the server has no free connection slot, logIn asks the pool to close an idle
-// connection and tries again.
-func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (*pgx.Conn, error) {
-	for evictions := 0; ; evictions++ {
-		conn, err := pgx.ConnectConfig(ctx, config)
-		refused, ok := errors.AsType[*pgconn.PgError](err)
-		as := auth.AccountName{User: config.User, Database: config.Database}
-		if !ok || evictions == maxEvictions || !m.connector.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
-			return conn, err
-		}
-	}
-}
 
 // config returns the settings for a monitor connection to address. t is the primary's term, or nil. TLS
 // follows backend_tls and not libpq's environment variables.

@@ -140,6 +140,7 @@ func New(s *Settings, deps Deps) (*Cluster, error) {
 	c.Accounts = c.Connector.Access
 	c.Verifiers = auth.NewStore(auth.StoreConfig{
 		AuthQuery: c.Connector.Role, TTL: s.AuthCache, KeyChanged: func(user string) { c.Pools.Retry(user) }, MaxAuthQueries: backend.MaxAuthQueries,
+		Timeout: backend.RoleTimeout,
 	})
 	if err := c.UseVerifiers(c.Verifiers); err != nil {
 		return nil, err

@@ -1,0 +1,84 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/proxy/auth"
+)
+
+const (
+	// maxEvictions limits how many idle pooled connections are closed to make room on a full server for one login
+	// of the monitor role. More than one may be needed, because another login can take the freed slot first.
+	maxEvictions = 3
+	// fullServerPause is the time between the monitor's logins on a server that has no free connection slot. Each
+	// attempt costs the server a process and a line in its log.
+	fullServerPause = 250 * time.Millisecond
+	// fullServerWait is how long a client's login waits for a slot in which its role can be looked up. Other
+	// pgproxy processes need a few seconds to notice a full server and to close their idle connections.
+	fullServerWait = 10 * time.Second
+	// RoleTimeout is the longest time that Connector.Role needs.
+	RoleTimeout = fullServerWait + authQueryTimeout
+)
+
+// refusedLogin is the last login that a server refused because of a connection limit.
+type refusedLogin struct {
+	as  auth.AccountName
+	at  time.Time
+	err error
+}
+
+func isServerFull(err error) bool {
+	refused, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && refused.Code == pgerrcode.TooManyConnections
+}
+
+// logIn connects to a server. If the server has no free connection slot, logIn asks the pool to close an idle
+// connection and tries again. Unless a slot was freed in that way, it repeats a recent refusal without connecting.
+func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (conn *pgx.Conn, err error) {
+	as := auth.AccountName{User: config.User, Database: config.Database}
+	attempt := func() {
+		if conn, err = pgx.ConnectConfig(ctx, config); isServerFull(err) {
+			m.fullServers.Store(backend, refusedLogin{as, time.Now(), err})
+		} else {
+			m.fullServers.Delete(backend)
+		}
+	}
+	stored, _ := m.fullServers.Load(backend)
+	if last, ok := stored.(refusedLogin); ok && last.as == as && time.Since(last.at) < fullServerPause {
+		err = last.err
+	} else {
+		attempt()
+	}
+	for range maxEvictions {
+		refused, ok := errors.AsType[*pgconn.PgError](err)
+		if !ok || !m.connector.deps.MakeRoom(backend, as, refused.Code, refused.Routine) {
+			break
+		}
+		attempt()
+	}
+	return conn, err
+}
+
+// onAnyForLogin is like onAny, but waits up to fullServerWait for a free connection slot, as the client would in
+// its pool.
+func (m *monitor) onAnyForLogin(ctx context.Context, query func(context.Context, *MonitorConn) error) error {
+	for began := time.Now(); ; {
+		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
+		err := m.onAny(attempt, query)
+		cancel()
+		if !isServerFull(err) || time.Since(began) >= fullServerWait {
+			return err
+		}
+		select {
+		case <-time.After(fullServerPause):
+		case <-ctx.Done():
+			return err
+		}
+	}
+}
