@@ -16,10 +16,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
+// A release names the files in testdata that a released version has written. Its last member is a witness.
+type release struct {
+	dir     string
+	members []string
+}
+
+func forEachRelease(t *testing.T, test func(*testing.T, release)) {
+	for _, r := range []release{{"level7", []string{"node1", "node2", "w"}}, {"level8", []string{"h1", "h2", "h3"}}} {
+		t.Run(r.dir, func(t *testing.T) { test(t, r) })
+	}
+}
+
 // TestReleasedLogReplays checks that each entry of a released version's Raft log leads to the state that this version had.
-// Otherwise old and new members would disagree during a rolling upgrade. See testdata/level7/README.md.
-func TestReleasedLogReplays(t *testing.T) {
-	commands, states := releasedCommands(t), releasedStates(t)
+// Otherwise old and new members would disagree during a rolling upgrade. See the README files in testdata.
+func TestReleasedLogReplays(t *testing.T) { forEachRelease(t, testReleasedLogReplays) }
+
+func testReleasedLogReplays(t *testing.T, r release) {
+	commands, states := r.commands(t), r.states(t)
 	if len(commands) != len(states) {
 		t.Fatalf("%d commands and %d states", len(commands), len(states))
 	}
@@ -34,8 +48,10 @@ func TestReleasedLogReplays(t *testing.T) {
 
 // TestReleasedSnapshotsRestore checks that a member that starts from a released version's snapshot, taken
 // after any entry, reaches the same states as that version.
-func TestReleasedSnapshotsRestore(t *testing.T) {
-	commands, states := releasedCommands(t), releasedStates(t)
+func TestReleasedSnapshotsRestore(t *testing.T) { forEachRelease(t, testReleasedSnapshotsRestore) }
+
+func testReleasedSnapshotsRestore(t *testing.T, r release) {
+	commands, states := r.commands(t), r.states(t)
 	last := states[len(states)-1]
 	for i, snapshot := range states {
 		f := newTestFSM(t)
@@ -53,8 +69,10 @@ func TestReleasedSnapshotsRestore(t *testing.T) {
 
 // TestReleasedStateIsRaised checks that raising the state to the newest format level, at the end of a rolling
 // upgrade, keeps the problems, events and history.
-func TestReleasedStateIsRaised(t *testing.T) {
-	states := releasedStates(t)
+func TestReleasedStateIsRaised(t *testing.T) { forEachRelease(t, testReleasedStateIsRaised) }
+
+func testReleasedStateIsRaised(t *testing.T, r release) {
+	states := r.states(t)
 	before, err := cluster.DecodeState(states[len(states)-1])
 	if err != nil {
 		t.Fatal(err)
@@ -70,13 +88,15 @@ func TestReleasedStateIsRaised(t *testing.T) {
 }
 
 // TestReleasedDataDirsOpen starts three members on the released version's files.
-func TestReleasedDataDirsOpen(t *testing.T) {
-	states := releasedStates(t)
+func TestReleasedDataDirsOpen(t *testing.T) { forEachRelease(t, testReleasedDataDirsOpen) }
+
+func testReleasedDataDirsOpen(t *testing.T, r release) {
+	states := r.states(t)
 	want := states[len(states)-1]
 	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, "node1", "node2", "w")
+		g := newGroup(t, r.members...)
 		for name, m := range g.members {
-			unpackRaftDB(t, name, m.dir)
+			r.unpackRaftDB(t, name, m.dir)
 		}
 		g.start()
 		g.leader()
@@ -115,10 +135,10 @@ func encodeState(t *testing.T, s *cluster.State) []byte {
 	return data
 }
 
-// releasedCommands returns the entries of the stored log that hold a command.
-func releasedCommands(t *testing.T) []*raft.Log {
+// commands returns the entries of the stored log that hold a command.
+func (r release) commands(t *testing.T) []*raft.Log {
 	t.Helper()
-	store, err := raftboltdb.NewBoltStore(unpackRaftDB(t, "w", memoryDir(t)))
+	store, err := raftboltdb.NewBoltStore(r.unpackRaftDB(t, r.members[2], memoryDir(t)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -140,37 +160,37 @@ func releasedCommands(t *testing.T) []*raft.Log {
 	return commands
 }
 
-// releasedStates returns the encoded state after each of releasedCommands.
-func releasedStates(t *testing.T) [][]byte {
+// states returns the encoded state after each command.
+func (r release) states(t *testing.T) [][]byte {
 	t.Helper()
-	return bytes.Split(bytes.TrimSpace(readReleased(t, "states.jsonl.gz")), []byte("\n"))
+	return bytes.Split(bytes.TrimSpace(r.read(t, "states.jsonl.gz")), []byte("\n"))
 }
 
 // unpackRaftDB writes the stored raft.db of a member into dir and returns its path.
-func unpackRaftDB(t *testing.T, member, dir string) string {
+func (r release) unpackRaftDB(t *testing.T, member, dir string) string {
 	t.Helper()
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
 	path := filepath.Join(dir, "raft.db")
-	if err := os.WriteFile(path, readReleased(t, member+".raft.db.gz"), 0o600); err != nil {
+	if err := os.WriteFile(path, r.read(t, member+".raft.db.gz"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-// readReleased returns the uncompressed contents of a file in testdata/level7.
-func readReleased(t *testing.T, name string) []byte {
+// read returns the uncompressed contents of a file of the release.
+func (r release) read(t *testing.T, name string) []byte {
 	t.Helper()
-	packed, err := os.ReadFile(filepath.Join("testdata", "level7", name))
+	packed, err := os.ReadFile(filepath.Join("testdata", r.dir, name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	r, err := gzip.NewReader(bytes.NewReader(packed))
+	unpacked, err := gzip.NewReader(bytes.NewReader(packed))
 	if err != nil {
 		t.Fatal(err)
 	}
-	data, err := io.ReadAll(r)
+	data, err := io.ReadAll(unpacked)
 	if err != nil {
 		t.Fatal(err)
 	}
