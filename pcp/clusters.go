@@ -17,7 +17,7 @@ const MainCluster = "main"
 var memberVerbs = []string{
 	"GET clusters", "GET config", "POST profile", "POST reload", "POST stop",
 	"POST watchdog/add", "POST watchdog/remove", "POST vip/move", "POST token",
-	"POST takeover", "POST takeover/plan", "POST watchdog/rejoin",
+	"POST takeover", "POST takeover/plan", "POST watchdog/rejoin", "POST watchdog/create",
 }
 
 // splitPath returns the cluster and the endpoint in the path of a request. cluster is empty if the path names

@@ -47,7 +47,7 @@ func (c *CutOff) Error() string {
 			c.Member, c.Since.UTC().Format(time.DateTime), strings.Join(c.Awaited, " and "), takeoverHint)
 	}
 	if c.New && len(c.Others) == 0 {
-		return c.Member + " has not joined a cluster yet: it is waiting for the other members to add it."
+		return c.Member + " has not joined a cluster yet: it is waiting for the other members to add it. If all hosts were reset, run pgproxy watchdog create."
 	} else if c.New {
 		return fmt.Sprintf("%s is waiting for %s: a new cluster starts when all members are connected.", c.Member, strings.Join(c.Others, " and "))
 	}

@@ -34,7 +34,7 @@ func TestCutOff(t *testing.T) {
 	if text := cut.Error(); text != "h1 is waiting for h2 and h3 and w: a new cluster starts when all members are connected." {
 		t.Errorf("before a new cluster it says %q", text)
 	}
-	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 has not joined a cluster yet: it is waiting for the other members to add it." {
+	if text := (&CutOff{Member: "h1", New: true}).Error(); text != "h1 has not joined a cluster yet: it is waiting for the other members to add it. If all hosts were reset, run pgproxy watchdog create." {
 		t.Errorf("without its data it says %q", text)
 	}
 	if _, err := c.Events(t.Context()); !errors.As(err, &cut) {

@@ -101,6 +101,7 @@ func (s *Server) verbs() map[string]verb {
 		"POST takeover":        s.takeover,
 		"POST takeover/plan":   s.planTakeover,
 		"POST watchdog/rejoin": s.rejoin,
+		"POST watchdog/create": s.createCluster,
 		"POST kill":            s.kill,
 		"POST profile":         s.profile,
 		"POST reload":          s.reload,

@@ -64,8 +64,11 @@ func (s *Server) health(ctx context.Context, r *request) error {
 	observed := s.deps.Observations()
 	state := s.deps.Cluster.State()
 	all := make([]Health, 0, len(state.Backends))
-	for i, n := range s.deps.nodes(r.cutOff) {
-		agent := state.Backends[i].Agent
+	for _, n := range s.deps.nodes(r.cutOff) {
+		var agent string
+		if b := state.Backend(n.Name); b != nil { // the rows may come from a later state
+			agent = b.Agent
+		}
 		all = append(all, healthOf(n, observed[n.Name], s.deps.Checks(n.Name), agentReport(reports, agent, n.Name), agent))
 	}
 	return r.out.value(all)

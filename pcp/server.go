@@ -100,6 +100,8 @@ type Deps struct {
 	LeaseEnd     func() time.Time
 	AddMember    func(ctx context.Context, name, address string, witness bool) error
 	RemoveMember func(ctx context.Context, name string) error
+	// CreateCluster founds a cluster, and adds the members whose addresses it is given by name.
+	CreateCluster func(ctx context.Context, members map[string]string) error
 	// NewJoinToken returns a join token and the address of this member's watchdog.
 	NewJoinToken func(ctx context.Context, ttl time.Duration) (invite.Token, string, error)
 	// PlanTakeover, Takeover and Rejoin work without a majority. Takeover returns when this member is the only

@@ -1,11 +1,16 @@
 package watchdog
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -41,4 +46,79 @@ func (w *Watchdog) usePermission(n *node) error {
 		return fmt.Errorf("write data_dir: %w", err)
 	}
 	return nil
+}
+
+// mayFoundAlone returns an error if this member's file lists no other member, although its server has been part of
+// a larger cluster. That cluster may still run, with another primary.
+func (w *Watchdog) mayFoundAlone() error {
+	if len(w.config().Members) > 1 || w.deps.ForeignSlots == nil {
+		return nil
+	}
+	if slots := w.deps.ForeignSlots(); len(slots) > 0 {
+		return fmt.Errorf("this host's server has replication slots for other members (%s); if their cluster no longer exists, run pgproxy watchdog create",
+			strings.Join(slots, ", "))
+	}
+	return nil
+}
+
+// Create founds a cluster after all members have lost their cluster state. It adds the named members, which must
+// be running, and the running members of the file. named maps their names to their addresses. The caller must
+// have made sure that no member of the former cluster still runs with its state.
+//
+// A member that already belongs to a cluster only adds the missing members, so an interrupted call can be repeated.
+func (w *Watchdog) Create(ctx context.Context, named map[string]string) error {
+	n := w.node.Load()
+	switch {
+	case w.cfg.standalone():
+		return errors.New("this member is standalone: its configuration has no watchdog section")
+	case n == nil:
+		return errors.New("this member is still starting")
+	}
+	contacts := w.contacts()
+	for name, address := range named {
+		if err := checkMember(name, address); err != nil {
+			return err
+		}
+		contacts[name] = address
+	}
+	delete(contacts, w.deps.Name)
+	running := w.greet(ctx, contacts, helloRequest{})
+	for _, name := range slices.Sorted(maps.Keys(contacts)) {
+		switch h, responds := running[name]; {
+		case !responds && named[name] != "":
+			return fmt.Errorf("%s does not respond at %s; start pgproxy there", name, contacts[name])
+		case responds && !h.Empty && h.Cluster != n.clusterID() && n.server(h.ID) == nil:
+			return fmt.Errorf("%s still has a cluster state; stop pgproxy there, move its data_dir aside and start it again", name)
+		}
+	}
+	if n.empty() && !w.formsByItself(running) {
+		if err := PermitNewCluster(w.deps.DataDir); err != nil {
+			return err
+		}
+	}
+	select {
+	case <-w.Ready():
+	case <-time.After(catchUpTimeout):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if !w.quorum() {
+		return fmt.Errorf("%s belongs to a cluster that has no majority; start its other members, or see pgproxy takeover --help", w.deps.Name)
+	}
+	for _, name := range slices.Sorted(maps.Keys(running)) {
+		if n.server(running[name].ID) != nil {
+			continue
+		}
+		if err := w.Add(ctx, name, contacts[name], false); err != nil {
+			return fmt.Errorf("the cluster exists, but is incomplete: %w", err)
+		}
+	}
+	return nil
+}
+
+// formsByItself reports whether joinCluster is about to create a cluster of several members from their files.
+func (w *Watchdog) formsByItself(running map[string]memberInfo) bool {
+	cfg := w.config()
+	return cfg.Bootstrap && len(cfg.Members) > 1 &&
+		!slices.ContainsFunc(cfg.Members, func(m Member) bool { return m.Name != w.deps.Name && running[m.Name].Members != cfg.memberList() })
 }

@@ -74,10 +74,11 @@ func (w *Watchdog) bootstrapsAlone() bool {
 func (w *Watchdog) config() *Config { return w.current.Load() }
 
 // loadHosts reads the published hosts from data_dir. A restarted member needs them to find the others, but
-// applies its Raft log only once it has a leader.
+// applies its Raft log only once it has a leader. The state is also kept for LastKnownState.
 func (w *Watchdog) loadHosts(n *node) {
 	if state, _, err := n.finalState(); err == nil { // Raft itself reports damaged files
 		w.useHosts(&state)
+		w.stored.Store(&state)
 	}
 }
 

@@ -83,6 +83,11 @@ func (c *Config) memberList() string {
 // discoverMembers sends a "hello" call to all other known members. It returns the responses that arrive
 // within discoverTimeout, by member name.
 func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[string]memberInfo {
+	return w.greet(ctx, w.contacts(), q)
+}
+
+// greet is like discoverMembers for the given addresses, by member name.
+func (w *Watchdog) greet(ctx context.Context, contacts map[string]string, q helloRequest) map[string]memberInfo {
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
 	type answer struct {
@@ -93,7 +98,6 @@ func (w *Watchdog) discoverMembers(ctx context.Context, q helloRequest) map[stri
 	if own := w.config().member(w.deps.Name); own != nil {
 		q.ID, q.Address = w.node.Load().id, own.Address
 	}
-	contacts := w.contacts()
 	answers := make(chan answer, len(contacts))
 	for name, address := range contacts {
 		go func() { // the call returns when ctx ends
@@ -177,7 +181,10 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	}
 	cfg := w.config()
 	if !cfg.Bootstrap {
-		return "waiting to join: watchdog.bootstrap is false, so this member waits until the leader contacts it; a new host needs pgproxy join or pgproxy watchdog add"
+		return "waiting to join: watchdog.bootstrap is false, so this member waits until the leader contacts it; a new host needs pgproxy join or pgproxy watchdog add, and a restored cluster needs pgproxy watchdog create"
+	}
+	if err := w.mayFoundAlone(); err != nil {
+		return "waiting to join: " + err.Error()
 	}
 	for _, m := range cfg.Members {
 		h, answered := others[m.Name]
@@ -260,7 +267,7 @@ func (w *Watchdog) compareMembers(ctx context.Context, n *node) string {
 		parts = append(parts, fmt.Sprintf("in the cluster but not in the configuration: %s (use pgproxy watchdog remove)", strings.Join(added, ", ")))
 	}
 	if len(n.servers()) > 1 && w.bootstrapsAlone() {
-		parts = append(parts, "the file lists only this member, which would create a second cluster if it lost its data_dir (set watchdog.bootstrap: false)")
+		parts = append(parts, "the file lists only this member, which could create a second cluster if it lost its data_dir (set watchdog.bootstrap: false)")
 	}
 	return strings.Join(parts, "; ")
 }
@@ -529,6 +536,9 @@ func (l *leadership) remove(ctx context.Context, name string) error {
 	case len(ids) == len(servers):
 		return fmt.Errorf("remove %s: it is the only member", name)
 	}
+	if !l.majorityWithout(ctx, name) {
+		return fmt.Errorf("the members other than %s would have no majority; start the missing members, or remove those first; nothing was changed", name)
+	}
 	// This comes first, because a leader that has removed itself can record nothing.
 	if l.w.State().PublishesHosts() {
 		if err := l.recordHost(ctx, cluster.Host{Name: name, Removed: true}); err != nil {
@@ -548,4 +558,22 @@ func (l *leadership) remove(ctx context.Context, name string) error {
 	l.w.log.Info("watchdog: member removed", "member", name)
 	l.w.reportsChanged.Notify()
 	return nil
+}
+
+// majorityWithout reports whether a majority of the voters other than the named member responds.
+func (l *leadership) majorityWithout(ctx context.Context, name string) bool {
+	contacts := l.w.contacts()
+	delete(contacts, name)
+	running := l.w.greet(ctx, contacts, helloRequest{})
+	voters, responding := 0, 0
+	for _, s := range l.n.servers() {
+		if s.Suffrage != raft.Voter || nameOf(s.ID) == name {
+			continue
+		}
+		voters++
+		if id := string(s.ID); id == l.n.id || running[nameOf(id)].ID == id {
+			responding++
+		}
+	}
+	return 2*responding > voters
 }

@@ -49,6 +49,9 @@ type Deps struct {
 	// Offer adds the configuration files, and what follows from them, to the offer for a host that has a join
 	// token. For a preview, the watchdog sends only o.Preview. Offer may be nil.
 	Offer func(ctx context.Context, h invite.Host, o *invite.Offer) error
+	// ForeignSlots returns the replication slots that the local server keeps for backends outside the file. It may
+	// be nil.
+	ForeignSlots func() []string
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer
@@ -88,6 +91,7 @@ type Watchdog struct {
 	node   atomic.Pointer[node]       // nil until Run has started Raft
 	leader atomic.Pointer[leadership] // nil unless this member is the leader and ready to act
 	state  atomic.Pointer[cluster.State]
+	stored atomic.Pointer[cluster.State] // result of the whole Raft log when Raft was started
 	holder atomic.Pointer[lease.Holder]
 	// grantRequestedAt is when this member sent the request for the last grant that it accepted.
 	grantRequestedAt atomic.Pointer[suspend.Instant]
@@ -295,6 +299,19 @@ func (w *Watchdog) Ready() <-chan struct{} { return w.ready }
 // State returns the latest cluster state that this member has applied. The value is shared and must not be
 // modified.
 func (w *Watchdog) State() *cluster.State { return w.state.Load() }
+
+// LastKnownState is like State, except on a member that has not caught up with a leader since its start. There it
+// includes the entries of the Raft log that are not known to be committed, so no decision may depend on it.
+func (w *Watchdog) LastKnownState() *cluster.State {
+	select {
+	case <-w.ready:
+	default:
+		if stored := w.stored.Load(); stored != nil && stored.Epoch > w.State().Epoch {
+			return stored
+		}
+	}
+	return w.State()
+}
 
 // Changed returns a channel that is closed when this member applies a newer cluster state. To miss no change,
 // call Changed before State.

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 )
@@ -15,3 +17,15 @@ func SavedConfiguration(dataDir string) string {
 
 // SlotName returns the name of the replication slot that the other servers keep for a backend.
 func SlotName(backend string) string { return plan.SlotName(backend) }
+
+// ForeignSlots returns pgproxy's replication slots in a data directory that belong to none of the given backends.
+// The server need not run.
+func ForeignSlots(dataDirectory string, backends []string) (slots []string) {
+	entries, _ := os.ReadDir(filepath.Join(dataDirectory, "pg_replslot")) // PostgreSQL cannot start without it
+	for _, e := range entries {
+		if !plan.IsExternalSlot(e.Name()) && !slices.ContainsFunc(backends, func(b string) bool { return SlotName(b) == e.Name() }) {
+			slots = append(slots, e.Name())
+		}
+	}
+	return slots
+}

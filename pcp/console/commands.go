@@ -163,7 +163,7 @@ and the other members learn its backend from it. Their files need no change.`,
 		Short: "Remove a member from the cluster",
 		Long: `Permanently remove a member from the cluster, for example when you retire its host. If the
 member is still running, stop it first. The majority is then counted among the remaining
-members.
+members. The command is refused if too few of them are running.
 
 If every member's file has always listed every member, also delete the host from backends and
 watchdog.members in those files. Otherwise its backend is removed with it, and must not be the
@@ -198,7 +198,7 @@ Use the subcommands add and remove to change the membership.`,
 			return runQuery(cmd.Context(), c, (*pcp.Client).Watchdog, watchdogTable)
 		},
 	}
-	watchdog.AddCommand(add, c.confirmable(remove), c.rejoinCommand())
+	watchdog.AddCommand(add, c.confirmable(remove), c.rejoinCommand(), c.createCommand())
 	return watchdog
 }
 

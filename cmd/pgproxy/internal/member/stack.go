@@ -196,7 +196,8 @@ func (s *stack) newWatchdog(id *identity.Identity) (*watchdog.Watchdog, error) {
 	}
 	return watchdog.New(cfg, watchdog.Deps{
 		Name: s.cfg.Name, DataDir: s.cfg.DataDir, Identity: id, Witness: s.cfg.Witness(), StartWait: s.cfg.Failover.StartWait,
-		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Offer: s.member.offer, Logger: s.log, Registerer: s.registry,
+		Report: s.report, Probe: s.probe, Cancel: s.member.cancel, Operate: s.operate, Offer: s.member.offer, ForeignSlots: s.foreignSlots,
+		Logger: s.log, Registerer: s.registry,
 	})
 }
 
