@@ -153,6 +153,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		proven.add(&p.proof)
 		proven.complete = proven.complete && p.complete
 		v.Effects |= p.effects
+		v.SetsPath = v.SetsPath || p.setsPath
 		v.Custom = append(v.Custom, p.custom...)
 		v.Executes = append(v.Executes, p.executes...)
 		v.Settings = append(v.Settings, p.settings...)
@@ -240,6 +241,7 @@ type classification struct {
 	executes             []string
 	savepoint            Savepoint
 	rollback, twoPhase   bool
+	setsPath             bool
 	proof
 }
 

@@ -101,8 +101,19 @@ type lexer struct {
 	// it off again unless allVerbatim is true.
 	verbatim, allVerbatim bool
 
-	recordSemicolons bool
-	semicolons       []int // offsets of the semicolons in s, if recordSemicolons is true
+	// If recordOffsets is true, the lexer records where the semicolons and comments are in s.
+	recordOffsets bool
+	semicolons    []int
+	comments      []span
+}
+
+// span is a range of offsets in a query string.
+type span struct{ start, end int }
+
+func (l *lexer) noteComment(start, end int) {
+	if l.recordOffsets {
+		l.comments = append(l.comments, span{start, end})
+	}
 }
 
 // appendFingerprint appends the fingerprint of sql to dst, which must be empty.
@@ -256,6 +267,7 @@ func (l *lexer) self(i int) int {
 		case c == '-' && next == '-':
 			end := lineEnd(s, i+2)
 			l.hint(s[i+2 : end])
+			l.noteComment(i, end)
 			return end
 		case c == '/' && next == '*':
 			return l.comment(i + 2)
@@ -272,7 +284,7 @@ func (l *lexer) self(i int) int {
 			l.out = b[:len(b)-4]
 		}
 	}
-	if l.recordSemicolons && c == ';' {
+	if l.recordOffsets && c == ';' {
 		l.semicolons = append(l.semicolons, i)
 	}
 	l.out = append(l.out, c)
@@ -319,6 +331,7 @@ func (l *lexer) comment(i int) int {
 			i += 2
 			if depth--; depth == 0 {
 				l.hint(s[start : i-2])
+				l.noteComment(start-2, i)
 				return i
 			}
 		case s[i] == '/' && s[i+1] == '*':

@@ -66,6 +66,9 @@ type Verdict struct {
 	// than one. It is set for SET SESSION CHARACTERISTICS, and for several statements that are all a plain
 	// SET to a value other than the default. Effects then has EffectSet but not EffectUnknownInSession.
 	Settings []string
+	// SetsPath is true if a SET, SET LOCAL or RESET names search_path, or the role, which search_path may
+	// contain as "$user".
+	SetsPath bool
 	// Steps is true if the query string has several statements, some of which change settings or LISTEN
 	// channels in a way that the field Settings cannot describe. Call the function [Steps] on each such query
 	// string to get the changes.

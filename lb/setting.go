@@ -111,6 +111,8 @@ func (p *classification) noteSettingChange(name string) {
 	case "transaction_isolation", "transaction_read_only", "transaction_deferrable":
 		p.effects |= EffectIsolation
 		p.makeLocal()
+	case "search_path", "role", "session_authorization":
+		p.setsPath = true
 	case "seed": // SET seed is equivalent to setseed, which cannot be undone
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}

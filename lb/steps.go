@@ -33,7 +33,7 @@ func Steps(sql []byte) (steps []Step) {
 // splitQuery yields the tokens and the source text of each statement in sql.
 func splitQuery(sql []byte) iter.Seq2[statement, []byte] {
 	return func(yield func(statement, []byte) bool) {
-		l := lexer{s: sql, scs: true, recordSemicolons: true}
+		l := lexer{s: sql, scs: true, recordOffsets: true}
 		l.run()
 		ts := tokens(string(l.out)+";", countTokens(l.out)+1)
 		from := 0 // offset of the current statement in sql

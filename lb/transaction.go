@@ -1,7 +1,7 @@
 package lb
 
 import (
-	"bytes"
+	"slices"
 	"strings"
 )
 
@@ -10,7 +10,7 @@ import (
 // returns v. It does not modify v.
 func (v *Verdict) UnderIsolation(level string, sql []byte) *Verdict {
 	const begins = EffectBegin | EffectReadOnly
-	if v.Statements != 1 || v.Effects&begins != begins || level == "" || strings.HasPrefix(level, "read") || bytes.Contains(bytes.ToLower(sql), []byte("isolation")) {
+	if v.Statements != 1 || v.Effects&begins != begins || level == "" || strings.HasPrefix(level, "read") || Mentions(sql, "isolation") {
 		return v
 	}
 	w := *v
@@ -19,6 +19,25 @@ func (v *Verdict) UnderIsolation(level string, sql []byte) *Verdict {
 		w.Effects &^= EffectReadOnly
 	}
 	return &w
+}
+
+// RaisesIsolation reports whether sql may set default_transaction_isolation to a level above READ COMMITTED. It
+// returns true unless sql consists of SET and RESET statements. A return to the login value does not count.
+func RaisesIsolation(sql []byte) bool {
+	ts, _, ok := bodyTokens(string(sql), newBudget(len(sql)))
+	return !ok || slices.ContainsFunc(split(ts), func(st statement) bool {
+		step, ok := stepOf(st)
+		switch last := st[len(st)-1]; {
+		case !ok:
+			return true
+		case step.Effects&EffectToDefault != 0, !slices.Contains(step.Settings, "default_transaction_isolation"):
+			return false
+		case st.has("characteristics"):
+			return st.has("repeatable") || st.has("serializable")
+		default:
+			return !strings.EqualFold(last.value, "read committed") && !strings.EqualFold(last.text, "read committed")
+		}
+	})
 }
 
 // transactionModes parses the transaction modes of BEGIN, START TRANSACTION or SET TRANSACTION, starting at

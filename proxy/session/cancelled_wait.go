@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // A commit's wait for its synchronous standby can be canceled. PostgreSQL then sends a WARNING and reports
@@ -53,20 +54,9 @@ func (x *exchange) keepWarnings() {
 // noteMinMessages forgets what the core knows about the connection's client_min_messages if sql may change
 // that setting. A nil sql means that any setting may change.
 func (s *server) noteMinMessages(sql []byte) {
-	if sql == nil || mentionsMinMessages(sql) {
-		s.sendsWarnings, s.hidesWarnings, s.raisedToError = false, false, raisesMinMessages.Match(bytes.ToLower(sql))
+	if sql == nil || lb.Mentions(sql, minMessages) {
+		s.sendsWarnings, s.hidesWarnings, s.raisedToError = false, false, raisesMinMessages.Match(bytes.ToLower(lb.WithoutComments(sql)))
 	}
-}
-
-// mentionsMinMessages reports whether sql contains "client_min_messages", ignoring case. It does not
-// allocate.
-func mentionsMinMessages(sql []byte) bool {
-	for ; len(sql) >= len(minMessages); sql = sql[1:] {
-		if sql[0]|0x20 == minMessages[0] && bytes.EqualFold(sql[:len(minMessages)], []byte(minMessages)) {
-			return true
-		}
-	}
-	return false
 }
 
 // clientMinMessages converts the server's value of client_min_messages to the value that the client set. The

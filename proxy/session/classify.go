@@ -75,7 +75,7 @@ func (n *statements) classifyQuery(m *message, body []byte) {
 	m.verdict = unsafeVerdict
 	if sql, _, whole := pgwire.CString(body); whole {
 		m.verdict = n.withExecuted(n.env.Classify(sql))
-		m.lastValue = n.store != nil && isLastvalQuery(m.verdict, sql)
+		m.lastValue = n.store != nil && isLastvalQuery(m.verdict)
 	}
 	m.changeSeq = n.dropUnnamed()
 	if m.verdict.Show != "" {
@@ -92,7 +92,7 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 	if sql, types, whole := pgwire.CString(rest); whole {
 		st.verdict, st.schema = n.env.Classify(sql), n.schema
 		st.userTypes = hasUserType(types)
-		st.lastValue = n.store != nil && isLastvalQuery(st.verdict, sql)
+		st.lastValue = n.store != nil && isLastvalQuery(st.verdict)
 		if _, size, _, _ := pgwire.Header(b); size == len(b) {
 			n.retainParse(st, b)
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // In transaction mode, LISTEN does not pin a session. Instead, the proxy keeps one shared LISTEN connection
@@ -246,7 +247,7 @@ func tooManyNotifications() []byte {
 // queriesChannels reports whether sql may call pg_listening_channels. That function returns the channels of
 // the server connection, so the core must run LISTEN on the connection first.
 func queriesChannels(sql []byte) bool {
-	return bytes.Contains(bytes.ToLower(sql), []byte("listening_channels"))
+	return lb.Mentions(sql, "listening_channels")
 }
 
 // listenTo returns a query string that runs LISTEN for each channel.

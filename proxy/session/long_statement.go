@@ -1,8 +1,6 @@
 package session
 
 import (
-	"bytes"
-
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -42,7 +40,7 @@ func (x *exchange) beginLong(m *message, b []byte, before txOutcome) {
 	if m.n <= maxLongStatement {
 		l.b = append(make([]byte, 0, m.n), b...)
 	} else {
-		l.mayPrepare = bytes.Contains(bytes.ToLower(b), []byte("prepare"))
+		l.mayPrepare = lb.Mentions(l.text(b), "prepare")
 	}
 	x.writableCold().long = l
 }
@@ -75,6 +73,15 @@ func (x *exchange) passLong(b []byte, ends bool) {
 	}
 }
 
+// text returns the part of the message b that starts with the query string.
+func (l *longStatement) text(b []byte) []byte {
+	rest := b[pgwire.HeaderLen:]
+	if l.typ == pgwire.Parse {
+		_, rest, _ = pgwire.CString(rest)
+	}
+	return rest
+}
+
 func (l *longStatement) classify(env Env) (v *lb.Verdict, sql []byte) {
 	switch {
 	case l.b == nil && l.mayPrepare:
@@ -82,11 +89,7 @@ func (l *longStatement) classify(env Env) (v *lb.Verdict, sql []byte) {
 	case l.b == nil:
 		return hugeVerdict, nil
 	}
-	rest := l.b[pgwire.HeaderLen:]
-	if l.typ == pgwire.Parse {
-		_, rest, _ = pgwire.CString(rest)
-	}
-	sql, _, whole := pgwire.CString(rest)
+	sql, _, whole := pgwire.CString(l.text(l.b))
 	if !whole {
 		return unsafeVerdict, nil
 	}

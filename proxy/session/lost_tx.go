@@ -152,7 +152,7 @@ func runsInFailedTx(v *lb.Verdict) bool {
 // transaction.
 func (n *statements) startsWithTxEnd(b []byte) bool {
 	sql, _, whole := pgwire.CString(b[pgwire.HeaderLen:])
-	first, _, several := bytes.Cut(sql, []byte(";"))
+	first, _, several := bytes.Cut(lb.WithoutComments(sql), []byte(";"))
 	if !whole || !several {
 		return false
 	}

@@ -166,11 +166,11 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 	if v == nil {
 		return
 	}
-	if v.Effects&(lb.EffectSet|lb.EffectSetLocal) != 0 && v.Effects&lb.EffectMeaning != 0 && mayNameTemp(sql) {
+	if v.SetsPath && v.Effects&lb.EffectMeaning != 0 && mayNameTemp(sql) {
 		own.pins |= pinTemporary
 		own.recheckPins = true
 	}
-	s.movedPath = s.movedPath || own.setsPath(v, sql)
+	s.movedPath = s.movedPath || own.setsPath(v)
 	if v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll|lb.EffectUnknownInSession) != 0 {
 		s.noteMinMessages(nil)
 	} else if v.Effects&(lb.EffectSet|lb.EffectSetLocal|lb.EffectSetConfig) != 0 {
@@ -208,7 +208,7 @@ func (own *settings) predictTextPins(s *server, v *lb.Verdict, st *statement, sq
 // temporary table without the TEMP keyword. Backslashes and U& escapes also count, because they can hide the
 // name.
 func mayNameTemp(sql []byte) bool {
-	return bytes.Contains(bytes.ToLower(sql), []byte("pg_temp")) || bytes.IndexByte(sql, '\\') >= 0 || bytes.Contains(bytes.ToLower(sql), []byte("u&"))
+	return lb.Mentions(sql, "pg_temp") || lb.Mentions(sql, `\`) || lb.Mentions(sql, "u&")
 }
 
 // recheckLater schedules a statement to be classified again after the catalog has been read. It returns false

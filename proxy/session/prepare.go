@@ -189,8 +189,7 @@ func (n *statements) queriesPrepared(m *message, b []byte) bool {
 	if n.store != nil || len(n.known) == 0 {
 		return false
 	}
-	sql := m.sqlText(b)
-	return bytes.Contains(sql, []byte("pg_prepared_statements")) || bytes.Contains(sql, []byte("PG_PREPARED_STATEMENTS"))
+	return lb.Mentions(m.sqlText(b), "pg_prepared_statements")
 }
 
 // prepareAll prepares all of the session's statements that the server lacks. No client message may be in

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"bytes"
 	"encoding/binary"
 	"slices"
 
@@ -175,7 +174,7 @@ func (x *exchange) checkText(m *message, v *lb.Verdict, sql []byte, executed boo
 		return true
 	case v.Show != "":
 		return true
-	case x.server[Primary].parseSettingsDiffer && lexingDependsOnSettings(sql), executed && (len(v.Executes) > 0 || v.ReadWriteDefault || v.Effects&lb.EffectEnd != 0):
+	case x.server[Primary].parseSettingsDiffer && lb.DependsOnLexSettings(sql), executed && (len(v.Executes) > 0 || v.ReadWriteDefault || v.Effects&lb.EffectEnd != 0):
 		m.refused = refusedUnproven
 		return true
 	}
@@ -206,17 +205,6 @@ var readLargeObjects = []uint32{952, 953, 954, 956, 958, 3170, 3171}
 // mayBeTruncated reports whether the server may truncate name to 63 bytes, which could make it refer to
 // another prepared statement. A character takes up to four bytes in the server's encoding.
 func mayBeTruncated(name string) bool { return len(name) > 63 || len(name) > 63/4 && !ascii(name) }
-
-// lexingDependsOnSettings reports whether the tokens of sql may depend on standard_conforming_strings or
-// client_encoding. In encodings such as SJIS, the second byte of a character can look like punctuation.
-func lexingDependsOnSettings(sql []byte) bool {
-	for i := 1; i < len(sql); i++ {
-		if sql[i-1] == '\\' && sql[i] == '\'' || sql[i-1] >= 0x80 && bytes.IndexByte([]byte("@[\\]^`{|}~"), sql[i]) >= 0 {
-			return true
-		}
-	}
-	return false
-}
 
 // noteReadOnly records whether a message being sent may take a read-only session out of read-only mode (rules
 // 1, 4 and 5 at the top of this file).

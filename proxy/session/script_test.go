@@ -465,7 +465,7 @@ func (e *fakeEnv) Classify(sql []byte) *lb.Verdict {
 		return &w
 	}
 	v := e.classifier.Classify(e.catalog, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}, sql, &e.scratch)
-	return prove(v.UnderIsolation(e.isolation, sql), string(sql))
+	return prove(v.UnderIsolation(e.isolation, sql), strings.Join(strings.Fields(string(lb.WithoutComments(sql))), " "))
 }
 
 // prove adds proofs to a verdict, based on naming conventions. The table "numbered" has a sequence. The
@@ -496,7 +496,7 @@ func prove(v *lb.Verdict, sql string) *lb.Verdict {
 	if has(" from ") {
 		w.Reads.Buckets = []uint16{0}
 	}
-	w.Clock = has("now()")
+	w.Clock = has("now()", "now ( )")
 	w.Untyped = false
 	return &w
 }

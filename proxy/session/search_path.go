@@ -1,9 +1,7 @@
 package session
 
 import (
-	"bytes"
 	"slices"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
@@ -104,35 +102,21 @@ func (own *settings) pathUnknown() bool {
 }
 
 // setsPath reports whether the statement is a SET, RESET or DISCARD that may change search_path.
-func (own *settings) setsPath(v *lb.Verdict, sql []byte) bool {
-	switch {
-	case v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0 && own.pathKey() != loginPath:
-		return true
-	case v.Effects&(lb.EffectSet|lb.EffectSetLocal) != 0:
-		text := string(bytes.ToLower(sql))
-		return slices.ContainsFunc([]string{"search_path", "schema", "role", "authorization", `\`, "u&"}, func(word string) bool {
-			return strings.Contains(text, word)
-		})
-	}
-	return false
+func (own *settings) setsPath(v *lb.Verdict) bool {
+	return v.SetsPath || v.Effects&(lb.EffectResetAll|lb.EffectDiscardAll) != 0 && own.pathKey() != loginPath
 }
 
 // movesPath reports whether the message may change search_path. v is the analysis of the message's SQL, and
 // base is the buffer of client input that holds the message's bytes.
 func (own *settings) movesPath(m *message, v *lb.Verdict, base []byte) bool {
-	const sets = lb.EffectSet | lb.EffectSetLocal | lb.EffectResetAll | lb.EffectDiscardAll | lb.EffectSetConfig
 	switch {
-	case v.MovesPath || obscuresPath(v):
+	case v.MovesPath || obscuresPath(v) || own.setsPath(v):
 		return true
-	case v.Effects&sets == 0:
+	case v.Effects&lb.EffectSetConfig == 0:
 		return false
 	}
-	sql := m.sqlText(base)
-	if v.Effects&lb.EffectSetConfig == 0 {
-		return own.setsPath(v, sql)
-	}
-	changes, ok := m.st.setConfig(own.env, sql)
-	return !ok || own.setsPath(v, sql) || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
+	changes, ok := m.st.setConfig(own.env, m.sqlText(base))
+	return !ok || slices.ContainsFunc(changes, func(change lb.ConfigChange) bool { return affectsPath(change.Name) })
 }
 
 // noteCompiled records that a statement may compile PL/pgSQL functions on the connection. path identifies the

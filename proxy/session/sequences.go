@@ -89,9 +89,9 @@ func (q *sequences) needsUncachedValues(queued []message) bool {
 	return false
 }
 
-// isLastvalQuery reports whether sql consists only of SELECT lastval().
-func isLastvalQuery(v *lb.Verdict, sql []byte) bool {
-	return v.Effects&lb.EffectLastValue != 0 && strings.EqualFold(strings.TrimRight(strings.TrimSpace(string(sql)), "; "), "SELECT lastval()")
+// isLastvalQuery reports whether the query consists only of SELECT lastval().
+func isLastvalQuery(v *lb.Verdict) bool {
+	return v.Effects&lb.EffectLastValue != 0 && strings.TrimRight(v.Summary, ";") == "select lastval ()"
 }
 
 // cached reports whether the message refers to a plain SELECT lastval() and the value is cached.

@@ -100,6 +100,10 @@ type setting struct {
 	sql   string
 }
 
+// settingSQL returns the text under which a SET is recorded. It omits comments, so that they do not make equal
+// settings look different.
+func settingSQL(sql []byte) string { return string(bytes.Trim(lb.WithoutComments(sql), " ")) }
+
 // savepointMark is a savepoint of the open transaction.
 type savepointMark struct {
 	name string
@@ -302,9 +306,9 @@ func (x *exchange) applyEffects(slot Slot, v *lb.Verdict, prepared *statement, s
 	case v.Effects&lb.EffectSetConfig != 0:
 		x.settings.setByConfig(s, prepared, sql)
 	case v.Effects&lb.EffectSet != 0 && v.Setting != "":
-		x.settings.noteSet(s, []string{v.Setting}, string(sql), v.Effects&lb.EffectToDefault != 0)
+		x.settings.noteSet(s, []string{v.Setting}, settingSQL(sql), v.Effects&lb.EffectToDefault != 0)
 	case v.Effects&lb.EffectSet != 0:
-		x.settings.noteSet(s, v.Settings, string(sql), false)
+		x.settings.noteSet(s, v.Settings, settingSQL(sql), false)
 	case v.Effects&lb.EffectPrepare != 0:
 		st := &statement{name: v.Name, version: x.statements.nextVersion(), verdict: v}
 		if x.statements.hasRoom(len(sql)) {
@@ -404,6 +408,7 @@ func (own *settings) commit(s *server) (messages []byte) {
 			}
 		}
 		own.rekey()
+		own.recheckTxDefaults()
 		switch {
 		case own.resetsName && own.hasStartupAppName():
 			// RESET gave the connection its own login name instead of this client's application_name
@@ -427,7 +432,7 @@ func (own *settings) applySteps(s *server, sql []byte) {
 	// differently. The session is pinned in that case.
 	decided := false
 	for _, step := range lb.Steps(sql) {
-		e := setting{names: step.Settings, sql: string(step.SQL)}
+		e := setting{names: step.Settings, sql: settingSQL(step.SQL)}
 		if decided && !e.plain() {
 			own.pins |= pinUnknown
 		}
@@ -456,7 +461,6 @@ func (own *settings) noteDiscardAll(s *server) {
 // noteResetAll records a successful RESET ALL.
 func (own *settings) noteResetAll(s *server) {
 	own.resetsName = own.appNameSQL != ""
-	own.pins &^= pinIsolation
 	own.setAtCommit(s, setting{kind: lb.EffectResetAll})
 }
 
@@ -515,9 +519,6 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 	}
 	for _, name := range names {
 		switch name {
-		case "default_transaction_isolation", "default_transaction_read_only", "default_transaction_deferrable",
-			"transaction_isolation", "transaction_read_only", "transaction_deferrable":
-			own.pins |= pinIsolation
 		case "search_path":
 			if mayNameTemp([]byte(sql)) {
 				own.pins |= pinUnknown
@@ -537,7 +538,11 @@ func (own *settings) noteSet(s *server, names []string, sql string, toDefault bo
 			sql = text
 		}
 	}
-	own.setAtCommit(s, setting{kind: lb.EffectSet, names: names, sql: sql})
+	e := setting{kind: lb.EffectSet, names: names, sql: sql}
+	if own.changesTxDefaults(e) {
+		own.pins |= pinIsolation
+	}
+	own.setAtCommit(s, e)
 }
 
 // setAtCommit adds a change to the open transaction on s, to take effect at commit. It pins the session if

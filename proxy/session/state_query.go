@@ -214,6 +214,9 @@ func (own *settings) addValue(s *server, name, value string) {
 		return
 	}
 	e := setting{kind: lb.EffectSet, names: []string{name}, sql: sql}
+	if own.changesTxDefaults(e) {
+		own.pins |= pinIsolation
+	}
 	if name != dateStyle && name != sessionAuthorization && !e.affectsLexing() {
 		for i := range own.entries {
 			if was := &own.entries[i]; was.sets(name) && len(was.names) == 1 {

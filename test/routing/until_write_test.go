@@ -36,6 +36,7 @@ var untilWriteScripts = map[string]string{
 	"a level that is late":   "BEGIN; SELECT v FROM fixed -> standby; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE -> 25001; ROLLBACK",
 	"a higher level":         "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT v FROM fixed -> primary; COMMIT",
 	"a higher default level": "SET default_transaction_isolation = 'repeatable read'; BEGIN; SELECT v FROM fixed -> primary; COMMIT; RESET ALL",
+	"the default level":      "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED; BEGIN; SELECT v FROM fixed -> standby; COMMIT",
 	"a hint":                 "/* pgproxy: primary */ BEGIN; SELECT v FROM fixed -> primary; COMMIT",
 	"a row lock":             "BEGIN; SELECT v FROM fixed -> standby; SELECT v FROM fixed FOR UPDATE -> primary; ROLLBACK",
 	"an advisory lock":       "SELECT pg_advisory_lock(1); BEGIN; SELECT v FROM fixed -> primary; COMMIT; SELECT pg_advisory_unlock(1)",

@@ -117,7 +117,9 @@ func (d *Database) CatalogChanged(sql []byte) {
 // SET. It is a rough filter; the event trigger reports a more precise result shortly afterwards.
 var namesSettings = regexp.MustCompile(`(?i)set_config|function|procedure|extension|\bdo\b`)
 
-func mayNameSettings(sql []byte) bool { return sql == nil || namesSettings.Match(sql) }
+func mayNameSettings(sql []byte) bool {
+	return sql == nil || namesSettings.Match(lb.WithoutComments(sql))
+}
 
 // scratch is an lb.Scratch with padding, so that two CPUs never write to the same cache line.
 type scratch struct {
