@@ -21,7 +21,7 @@ GOTEST  = $(TESTENV) go run ./test/secondtry $(FLAGS)
 # SHORT leaves out the long tests and fixes the seed of generated inputs.
 SHORT   = RAPID_SEED=1 $(GOTEST) -short
 # The race detector needs cgo, which releases do not use. By default it sleeps for a second at each exit.
-RACE    = CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go run ./test/secondtry -vet=off -race -count=1 -p 2 -timeout 40m
+RACE    = $(COMPILE) CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go run ./test/secondtry -vet=off -race -count=1 -p 2 -timeout 40m
 # TRIED lists the tests that missed a time limit and passed when they were repeated.
 TRIED   = if [ -s bin/second-try ]; then echo "these tests passed only at the second try and should be fixed:"; cat bin/second-try; fi
 
@@ -34,7 +34,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
 all: build
 
@@ -94,8 +94,10 @@ test-races: ## run the race detector on the packages that need few servers
 test-parser: ## compare the classifier with PostgreSQL's own parser
 	cd lb/pgquerytest && CGO_ENABLED=1 go vet ./... && CGO_ENABLED=1 go test -vet=off -count=1 ./...
 
-test-epoll: build ## run the client tests with io_uring forbidden, as in a container
+$(TOOLS)/epoll: $(wildcard test/epoll/*.go internal/testing/noring/*.go)
 	$(GOBUILD) -o $(TOOLS)/ ./test/epoll
+
+test-epoll: build $(TOOLS)/epoll ## run the client tests with io_uring forbidden, as in a container
 	$(SHORT) -exec $(TOOLS)/epoll $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers)
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
 
@@ -106,18 +108,16 @@ test-tuned: build ## run the client tests with pool.prepare and balance.transact
 lint-aside:
 	nice -n 19 $(MAKE) lint
 
-test-all: test test-races test-parser test-epoll test-tuned packages-deps pacemaker-deps ## run everything that a release must pass (about two hours)
-	@scripts/install-deps.sh migration
-	$(RACE) ./failover/agent
-	$(RACE) -skip '^TestReal' $(SERVERS)
-	$(GOTEST) -timeout 40m -run '^TestReal' ./test/storage # its virtual machines need all CPUs
-	@scripts/install-deps.sh patroni
-	$(RACE) -p 1 $(ALONE)
-	$(GOTEST) ./test/differential -run TestRandom -random 5m -seed 0 -restarts
-	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
-	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
-	scripts/fuzz.sh 1m
+test-all: ## run the tests outside continuous integration (several hours), or one part with PART=NAME
+	$(if $(filter-out $(PARTS),$(PART)),$(error PART must be one of: $(PARTS)))
+	@rm -f bin/second-try
+	$(MAKE) -j1 -k $(addprefix part-,$(or $(PART),$(PARTS)))
 	@$(TRIED)
+
+parts: ## list the parts of test-all
+	@printf '%s\n' $(PARTS)
+
+include test/parts.mk
 
 # VERSIONS='/opt/pg17/bin /opt/pg18/bin' overrides the list. It needs root.
 # scripts/postgres-version.sh 18 bin/postgresql-18 unpacks another version without installing it.
@@ -130,17 +130,23 @@ test-versions: build ## run the failover tests on each PostgreSQL version on thi
 
 # The oldest and newest supported PostgreSQL versions. make test uses the installed one.
 OTHERS = 13 18
-test-ci: build ## run what continuous integration adds to make test
+OTHER_VERSIONS = $(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)
+other-versions:
+	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done
+
+test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make test
 	@scripts/install-deps.sh test
 	@scripts/install-deps.sh failover
 	@scripts/install-deps.sh patroni
 	$(SHORT) -p 1 ./test/failover ./test/clients ./test/patroni
 	$(SHORT) $(SETUPS)
+	$(SHORT) -exec $(TOOLS)/epoll ./test/transparency ./test/drivers
+	RAPID_SEED=1 $(RACE) -short ./proxy/pool ./proxy/backend ./proxy/netpoll ./proxy/internal/... ./internal/hook ./internal/patroni ./internal/outcome
 	$(GOTEST) -run TestManagedFailover ./test/clusters
 	$(GOTEST) -run 'TestRealTakeover$$' ./test/storage
 	$(MAKE) test-packages
-	for version in $(OTHERS); do scripts/postgres-version.sh $$version bin/postgresql-$$version || exit 1; done
-	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHERS:%=$(CURDIR)/bin/postgresql-%/bin)'
+	$(MAKE) other-versions
+	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
 	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false'
 	$(MAKE) chaos CHAOS='-singles 6 -pairs 2 -parallel 4 -seed 1'
 	@$(TRIED)

@@ -1,0 +1,95 @@
+# The parts of make test-all. Each part installs what it needs and takes under 30 minutes on two CPUs.
+#
+# A new long test needs no entry here. A package that no part names belongs to "units" or, below test/, to "setups".
+# Where several parts share a package, one of them runs all tests that the others do not select.
+
+PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
+.PHONY: $(PARTS:%=part-%)
+
+# NAMED are the packages below test/ that have parts of their own.
+NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage
+TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
+
+deps-%:
+	@scripts/install-deps.sh $*
+
+part-units: deps-test test-races test-parser
+
+part-agent: deps-test
+	$(RACE) ./failover/agent
+
+part-proxy: deps-test
+	$(RACE) ./proxy ./proxy/session
+
+part-sessions: deps-test
+	$(RACE) $(addprefix ./test/,transparency differential drivers)
+
+part-robustness: deps-test
+	$(RACE) ./test/robustness
+
+part-variants: deps-test test-epoll test-tuned
+
+part-random: build deps-test
+	$(GOTEST) ./test/differential -run TestRandom -random 5m -seed 0 -restarts
+
+# Each schedule has one goroutine, and the simulation runs fewer schedules under the race detector.
+part-simulation:
+	$(GOTEST) ./test/simulation
+
+# A build with the race detector leaves out the tests that measure memory.
+part-setups: build deps-test deps-failover
+	$(RACE) -p 1 $$(go list ./test/... | grep -v $(NAMED:%=-e /test/%$$))
+	$(GOTEST) -p 1 $$(git grep -l '^//go:build !race' '*_test.go' | grep -v norace_test | sed 's|\(.*\)/.*|./\1|' | sort -u)
+
+part-failover: deps-failover
+	$(RACE) ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade'
+
+part-two-hosts: deps-failover
+	$(RACE) ./test/failover -run '$(TWO_HOSTS)'
+
+part-cables: deps-failover
+	$(RACE) ./test/failover -run '^TestCables'
+
+part-upgrades: deps-failover
+	$(RACE) ./test/failover -run '^TestUpgrade'
+	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
+
+part-versions: deps-test deps-failover other-versions
+	$(MAKE) test-versions VERSIONS='$(OTHER_VERSIONS)'
+
+part-clients: deps-clients deps-failover
+	$(RACE) ./test/clients
+
+part-patroni: deps-patroni
+	$(RACE) ./test/patroni
+
+part-migration: test-migration
+
+part-packages: build packages-deps
+	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker'
+
+part-procedures: build packages-deps pacemaker-deps
+	$(GOTEST) -timeout 40m ./test/packages -run '^TestMonth|^TestFromPacemaker'
+
+part-storage: deps-test deps-failover
+	$(RACE) ./test/storage -skip '^TestReal'
+
+# The virtual machines need all CPUs.
+part-drbd: build deps-test deps-failover
+	$(GOTEST) -timeout 40m ./test/storage -run '^TestReal'
+
+part-chaos:
+	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
+	$(MAKE) chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
+
+part-frameworks: test-frameworks
+
+part-regress: test-regress
+
+part-soak: soak
+
+part-fuzz:
+	scripts/fuzz.sh 1m
+
+part-vulnerabilities: $(TOOLS)/.release
+	$(TOOLS)/govulncheck $${VULNDB:+-db "$$VULNDB"} ./...
