@@ -34,7 +34,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
 all: build
 
@@ -69,6 +69,12 @@ export DEMO_EXEC
 demo: build ## run three hosts with PostgreSQL and pgproxy on this machine
 	@scripts/install-deps.sh demo
 	@if [ -n "$$DEMO_EXEC" ]; then exec bin/pgproxy demo --exec "$$DEMO_EXEC"; else exec bin/pgproxy demo; fi
+
+# The tests of PLAIN need no server, no namespace and no program other than Go.
+PLAIN = watchdog proxy/session proxy/pool proxy/internal/... configs/... failover failover/internal/plan watchdog/lease \
+	$(addprefix internal/,archtest cluster/... hook identity invite outcome patroni pgwire public takeover)
+check: lint ## run lint and the tests that need neither root nor an installation
+	$(SHORT) $(addprefix ./,$(PLAIN))
 
 # A missing server or driver is installed, or the run fails. The slowest packages start first, so that they do not
 # run alone at the end.

@@ -161,7 +161,19 @@ fi
 # Another apt may be running, for example right after boot. apt waits for the dpkg lock but not for the lock on its
 # package lists, so apt_update retries.
 apt_install() {
-	root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install -y -q --no-install-recommends "$@"
+	local before unit status=0
+	before=$(enabled_services)
+	root env DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=300 install -y -q --no-install-recommends "$@" || status=$?
+	# Debian enables the services of a new package. Only the tests use these, so they must not start at the next boot.
+	for unit in $(comm -13 <(echo "$before") <(enabled_services)); do
+		say "disabling $unit"
+		root rm -f "$wanted/$unit"
+	done
+	return $status
+}
+wanted=/etc/systemd/system/multi-user.target.wants
+enabled_services() {
+	if [ -d $wanted ]; then find $wanted -name '*.service' -printf '%f\n' | sort; fi
 }
 apt_update() {
 	for _ in {1..24}; do
