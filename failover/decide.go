@@ -153,6 +153,7 @@ var steps = []func(*pass){
 	beginRebuilds,
 	recordTimelineHistory,
 	manageSyncStandbys,
+	admitAdoptedPrimary,
 	resumeStrict,
 	renameStandbys,
 	recordObservedSync,

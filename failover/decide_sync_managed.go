@@ -18,6 +18,9 @@ const (
 	unreachedWait = 3 * time.Second
 	// connectWait is how long standbys get to connect to a primary that was promoted or restarted.
 	connectWait = 3 * time.Second
+	// memberGoneWait is how long a standby keeps the synchronous role without its member. A restart of pgproxy
+	// takes less time.
+	memberGoneWait = 5 * time.Second
 )
 
 // manageSyncStandbys chooses the primary's synchronous standbys according to failover.synchronous. One
@@ -90,7 +93,20 @@ func (p *pass) chooseSyncStandbys(rule cluster.SyncRule, primary *cluster.Local)
 		return !slices.ContainsFunc(now, func(n string) bool { return p.priority(s) > p.priority(n) })
 	})
 	spare = slices.DeleteFunc(spare, func(s string) bool { return slices.Contains(settled, s) })
-	return p.selectStandbys(rule, p.state.Primary, append(p.byPriority(append(now, settled...)), p.byPriority(spare)...))
+	available := append(p.byPriority(append(now, settled...)), p.byPriority(spare)...)
+	// A failover would have to wait for a synchronous standby without a member, so use one only if it is needed.
+	for i := len(available) - 1; i >= 0 && len(available) > rule.Standbys; i-- {
+		if p.withoutMember(p.state.Backend(available[i])) {
+			available = slices.Delete(available, i, i+1)
+		}
+	}
+	return p.selectStandbys(rule, p.state.Primary, available)
+}
+
+// withoutMember reports whether the member on a standby's host does not report. The member of a synchronous standby
+// has memberGoneWait to return.
+func (p *pass) withoutMember(b *cluster.Backend) bool {
+	return p.agentReport(b) == nil && (p.state.Guarantee.By(b.Name) == nil || p.in.Now.Sub(p.lastReport(b.Agent)) >= memberGoneWait)
 }
 
 func (p *pass) priority(backend string) int { return p.state.Backend(backend).Preference.Priority() }
@@ -233,4 +249,18 @@ func (p *pass) acceptedStandby() string {
 		return g.Accepted
 	}
 	return p.state.Successor
+}
+
+// admitAdoptedPrimary lets clients use a primary after pgproxy adopt, once its commits wait for a standby or no
+// longer have to.
+func admitAdoptedPrimary(p *pass) {
+	if !p.state.StrictPending {
+		return
+	}
+	if g := p.state.Guarantee; g != nil && g.Rule.Strict && len(p.selectStandbys(g.Rule, p.state.Primary, nil).Names) > 0 {
+		if l := p.agentReport(p.state.UpPrimary()); l == nil || l.Waiting != g.ID {
+			return
+		}
+	}
+	p.propose(cluster.Command{Kind: cluster.KindResumeStrict})
 }

@@ -146,7 +146,6 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 		case "promote":
 			c.Kind, c.Operation, c.Backend, c.Target = cluster.KindBegin, cluster.Switchover, s.state.Primary, w[1]
 		case "restart":
-			s.state.Format = cluster.FourthRelease
 			s.state = applyAll(t, s.state, []cluster.Command{{Kind: cluster.KindRestart, At: s.now, Due: w[1:]}})
 			if c.Kind, c.Backend = cluster.KindRestartStandby, w[1]; w[1] == s.state.Primary {
 				c.Kind, c.Operation, c.Target = cluster.KindBegin, cluster.Switchover, w[1]

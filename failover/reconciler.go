@@ -283,7 +283,7 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindDetach, cluster.KindAttach, cluster.KindAdvance, cluster.KindHold, cluster.KindSync,
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
-		cluster.KindCatchUp, cluster.KindOutbox,
+		cluster.KindCatchUp, cluster.KindOutbox, cluster.KindMarks,
 		cluster.KindClaim:
 	case cluster.KindRestart, cluster.KindRestartStandby:
 		if c.Off && c.Reason != "" {
@@ -293,7 +293,7 @@ func logLevel(c cluster.Command) slog.Level {
 		if !c.Off {
 			return slog.LevelError
 		}
-	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover:
+	case cluster.KindAcceptLoss, cluster.KindImpostor, cluster.KindTakeover, cluster.KindRestored:
 		return slog.LevelWarn
 	case cluster.KindGuarantee:
 		if c.Chosen != nil && len(c.Chosen.Names) == 0 {

@@ -118,6 +118,7 @@ func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now ti
 	}
 	all = append(all, reports.PatroniProblems(now)...)
 	all = append(all, reports.SettingsProblems(s)...)
+	all = append(all, reports.KeyProblems(now)...)
 	for _, a := range s.Addresses {
 		if since, why := reports.Unavailable(a, now); why != "" && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
 			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why, Since: since.Round(time.Second)})

@@ -62,6 +62,7 @@
 //	leadership.sendNonce        one nonce request        -                  it is done, or after L/2
 //	CancelElsewhere             one cancel call          -                  it is done, or ctx ends
 //	leadership.runMembership    the Raft configuration   requests, a timer  the leadership ends
+//	leadership.runMarks         State.Marks              ticks, State       the leadership ends
 //	leadership.runHandover      leadership transfers     requests           the leadership ends
 //	commitBarrier, propose      one Raft log entry       -                  it commits, or Raft stops
 //

@@ -44,7 +44,7 @@ func (f *fsm) Apply(entry *raft.Log) any {
 	if errors.Is(err, cluster.ErrUnknown) {
 		return f.halt(fmt.Errorf("apply Raft log entry %d: %w", entry.Index, err))
 	}
-	if was := f.state(); err == nil && (next.Epoch != was.Epoch || next.Outbox != was.Outbox) {
+	if was := f.state(); err == nil && (next.Epoch != was.Epoch || next.Outbox != was.Outbox || !next.Marks.Equal(was.Marks)) {
 		f.publish(next)
 	}
 	return applyResult{state: next, err: err}

@@ -147,6 +147,9 @@ func (l *leadership) run(ctx context.Context) {
 		return
 	}
 	w := l.w
+	l.mu.Lock()
+	l.mu.grantor.Inherit(w.State().Marks.Lease)
+	l.mu.Unlock()
 	// A member that has not reported yet counts as silent since l.since, so set that time only now that this
 	// leader can accept reports.
 	l.since = time.Now()
@@ -161,6 +164,7 @@ func (l *leadership) run(ctx context.Context) {
 	l.wg.Go(func() { l.runQuorumRounds(ctx) })
 	l.wg.Go(func() { l.runMembership(ctx) })
 	l.wg.Go(func() { l.runHandover(ctx) })
+	l.wg.Go(func() { l.runMarks(ctx) })
 	t := time.NewTicker(writeInterval)
 	defer t.Stop()
 	for {

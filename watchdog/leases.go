@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -36,6 +37,9 @@ type leaseResponse struct {
 	// then run test writes of its own.
 	WritesFail bool `json:"writes_fail,omitempty"`
 
+	// Lease is the leader's watchdog.lease, or 0 if the leader runs an older version.
+	Lease time.Duration `json:"lease,omitempty"`
+
 	// Voter is true if the member has a vote in the leader's Raft configuration.
 	Voter bool `json:"voter,omitempty"`
 
@@ -47,13 +51,14 @@ type leaseResponse struct {
 // requestLeases requests a lease from the leader four times per lease period, until ctx ends. It sends a
 // request at once after Nudge, and retries quickly after a failure, unless there is no leader.
 func (w *Watchdog) requestLeases(ctx context.Context) {
-	interval := w.cfg.Lease / 4
 	t := time.NewTimer(0)
 	defer t.Stop()
 	nudge := true
 	for {
 		asked := w.suspendClock.Now()
 		err := w.requestLease(ctx, nudge, asked)
+		// The leader may grant shorter leases than this member would.
+		interval := min(w.cfg.Lease, cmp.Or(time.Duration(w.leaderLease.Load()), w.cfg.Lease)) / 4
 		next := interval
 		if err == nil {
 			nudge = false
@@ -99,6 +104,7 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	}
 	w.paired.Store(answer.Voter && n.voter())
 	w.hardwareAddrs.Store(&answer.Hardware)
+	w.leaderLease.Store(int64(answer.Lease))
 	w.writesFail.Store(answer.WritesFail)
 	w.notePrimaryProbe(answer.Primary, asked.Time)
 	w.acceptGrant(answer.Grant, asked)
@@ -144,6 +150,9 @@ func (w *Watchdog) report() cluster.Report {
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
 	r.MemberLinks = w.Links()
+	keys := map[string]string{"watchdog.lease": w.cfg.Lease.String(), "watchdog.two_hosts": string(w.cfg.twoHosts())}
+	maps.Copy(keys, r.Keys)
+	r.Keys = keys
 	r.TwoHostsFault = w.twoHostsFault()
 	r.Fault = cmp.Or(w.DiskFault(), r.Fault)
 	return r
@@ -255,11 +264,14 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if h := l.mu.members[member]; h == nil || h.bootID != q.Boot || h.seq != q.Seq {
 		return leaseResponse{}, fmt.Errorf("a newer request from %s has already arrived", member)
 	}
+	if recorded := l.w.State().Marks.Lease; recorded != 0 && recorded < l.w.cfg.Lease {
+		return leaseResponse{}, errLeaseNotRecorded
+	}
 	g, err := l.mu.grantor.Grant(member, l.w.State(), r.sent, time.Now())
 	if err != nil {
 		return leaseResponse{}, err
 	}
-	return leaseResponse{Grant: g, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
+	return leaseResponse{Grant: g, Lease: l.w.cfg.Lease, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
 }
 
 // writesFail reports whether a connected member has reported that its test writes on the primary fail. The

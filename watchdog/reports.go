@@ -237,7 +237,7 @@ func withoutCounters(r cluster.Report) cluster.Report {
 	if r.Local != nil {
 		local := *r.Local
 		local.Age, local.End, local.Progress, local.Detail, local.Processes = 0, 0, 0, "", nil
-		local.WALStalled, local.WriteHangs = 0, 0
+		local.WALStalled, local.WriteHangs, local.WAL = 0, 0, nil
 		r.Local = &local
 	}
 	return r

@@ -86,6 +86,8 @@ func (w *Watchdog) takeoverChange(t cluster.Takeover, reason string, check func(
 		if err != nil {
 			return err
 		}
+		// Another leader may have granted longer leases than this member would.
+		time.Sleep(lease.Stretched(s.State.Marks.Lease - w.cfg.Lease))
 		t.From, t.To, t.Member, t.Off, t.Strict = files.clusterID(), newNonce(), w.deps.Name, old.others(), s.Strict()
 		next, err := cluster.Apply(*s.State, cluster.Command{Kind: cluster.KindTakeover, At: time.Now(), Takeover: &t, Reason: reason})
 		if err != nil {

@@ -99,7 +99,8 @@ type Watchdog struct {
 	// absentMembers lists the members that a new cluster is still waiting for. It is nil before the first
 	// attempt to join.
 	absentMembers atomic.Pointer[[]string]
-	writesFail    atomic.Bool // true if some member's test writes on the primary fail
+	writesFail    atomic.Bool  // true if some member's test writes on the primary fail
+	leaderLease   atomic.Int64 // the last leaseResponse.Lease
 	disk          *diskWatch
 	// removed is true while the leader rejects this member's lease requests with ErrNotMember.
 	removed atomic.Bool

@@ -101,6 +101,7 @@ tests:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="two_hosts_unready", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="synchronous_changed", backend="h2"}', values: 0x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="file_faulty", backend="", member="h2"}', values: 1x90}
+      - {series: 'pgproxy_problem{job="pg", instance="h1", kind="keys_differ", backend="", member="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="login_refused", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="agent_locked_out", backend="h2"}', values: 1x90}
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_streaming", backend="h2"}', values: 1x90}
@@ -173,6 +174,7 @@ tests:
           - {labels: '{alertname="PgproxySlow", backend="h2", severity="info"}', value: 1}
           - {labels: '{alertname="PgproxySplitBrain", backend="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxySynchronousChanged", backend="h2", severity="info"}', value: 1}
+          - {labels: '{alertname="PgproxyKeysDiffer", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyStrictSuspended", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyTwoHostsUnready", member="h2", severity="warning"}', value: 1}
           - {labels: '{alertname="PgproxyUnprepared", backend="h2", severity="info"}', value: 1}

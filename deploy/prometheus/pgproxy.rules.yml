@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} cannot be rebuilt"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyKeysDiffer
+        expr: max by (job, cluster, member) (pgproxy_problem{kind="keys_differ"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} runs with other failover settings than the other members"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyFileFaulty
         expr: max by (job, cluster, member) (pgproxy_problem{kind="file_faulty"}) == 1
         for: 1m

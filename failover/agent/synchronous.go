@@ -41,6 +41,7 @@ type syncReport struct {
 	// id identifies the choice of synchronous standbys (cluster.Guarantee) that the primary is known to
 	// enforce. It is reported as cluster.Local.Guaranteed.
 	id                 uint64
+	waiting            uint64 // reported as cluster.Local.Waiting
 	followers, stalled []string
 	renamed            bool
 	changed            string    // value of synchronous_standby_names that was set outside pgproxy
@@ -135,7 +136,7 @@ func (k *syncKeeper) reconcile(ctx context.Context, watch *replicationWatch, man
 		return err
 	}
 	step := NextGuarantee(v)
-	now := syncReport{id: step.InForce}
+	now := syncReport{id: step.InForce, waiting: step.Waiting}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
 	}
@@ -173,7 +174,7 @@ func (k *syncKeeper) publish(now syncReport) {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
 	k.reported.Store(&now)
-	if before.id != now.id || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
+	if before.id != now.id || before.waiting != now.waiting || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
 		k.a.deps.Nudge()
 	}
 }
@@ -184,7 +185,7 @@ func (k *syncKeeper) report(l *cluster.Local) {
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
 	}
-	l.Guaranteed, l.Followers, l.Stalled, l.Renamed = g.id, g.followers, g.stalled, g.renamed
+	l.Guaranteed, l.Waiting, l.Followers, l.Stalled, l.Renamed = g.id, g.waiting, g.followers, g.stalled, g.renamed
 	if !g.changedAt.IsZero() && time.Since(g.changedAt) < changeReportTime {
 		p := cluster.LocalProblem{Kind: cluster.ProblemSyncChanged.String(), Detail: sqlquote.Literal(g.changed)}
 		l.Problems = append(slices.Clip(l.Problems), p)

@@ -11,7 +11,7 @@ import (
 
 // Apply returns the State that results from applying c to s. It is a pure function and never modifies s. If
 // the command changes anything, the epoch increases by one. If the command changes nothing or is rejected,
-// Apply returns s. KindOutbox is the exception: it replaces State.Outbox and keeps the epoch.
+// Apply returns s. KindOutbox and KindMarks are exceptions: they replace one field and keep the epoch.
 func Apply(s State, c Command) (State, error) {
 	if s.Format > Format {
 		return s, fmt.Errorf("apply %s: state has format %d: %w", c.Kind, s.Format, ErrUnknown)
@@ -37,7 +37,7 @@ func Apply(s State, c Command) (State, error) {
 		return s, fmt.Errorf("apply %s: %w", c.Kind, err)
 	}
 	if !e.changed {
-		s.Outbox = e.Outbox
+		s.Outbox, s.Marks = e.Outbox, e.Marks
 		return s, nil
 	}
 	e.recordChange(&s, c)
@@ -76,6 +76,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindHost:           (*edit).setHost,
 	KindOutbox:         (*edit).changeOutbox,
 	KindClaim:          (*edit).claim,
+	KindMarks:          (*edit).setMarks,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.
@@ -97,6 +98,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindAcceptLoss:    (*edit).acceptLoss,
 	KindDisk:          (*edit).recordDiskChange,
 	KindImpostor:      (*edit).recordImpostor,
+	KindRestored:      (*edit).quarantineRestored,
 }
 
 func (e *edit) apply(c Command) error {
@@ -395,11 +397,11 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		e.setStatusAndRole(old, old.Status, RoleUnknown)
 	}
 	e.setStatusAndRole(b, StatusUp, RolePrimary)
-	e.Primary, e.Former = b.Name, ""
+	e.Primary, e.Former, e.Restored = b.Name, "", false
 	if e.Timeline != c.Timeline {
 		// The synchronous standbys in the State belong to the previous timeline. No standby is known to have
 		// the new primary's commits until its own synchronous standbys are recorded.
-		e.Sync.Standbys = nil
+		e.Sync.Standbys, e.Marks.Flushed = nil, nil
 		e.resetGuarantee(recorded == b.Name)
 	}
 	e.withdrawAcceptedLoss()
@@ -419,14 +421,18 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	switch old := e.Backend(e.Primary); {
 	case e.Operation != nil:
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
-	case c.SystemID == e.SystemID:
+	case c.SystemID == e.SystemID && e.RestoredPrimary() != b:
 		return fmt.Errorf("%s has the cluster's data already", b.Name)
 	case old != nil && old != b && old.Status != StatusDown:
 		return fmt.Errorf("%s is the primary", old.Name)
 	}
 	e.clearPrimary(c.Reason)
 	e.Former, e.Replaced, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", e.SystemID, 0, 0, nil, nil
-	e.Sync, e.Guarantee, e.Logs = Sync{}, nil, nil
+	e.Sync, e.Logs = Sync{}, nil
+	e.StrictPending = e.Format >= FifthRelease && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
+	if !e.StrictPending {
+		e.Guarantee = nil
+	}
 	b.Rebuild = false
 	for i := range e.Backends {
 		if other := &e.Backends[i]; other != b && !other.Rebuild && !e.Shares(b.Name, other.Name) {

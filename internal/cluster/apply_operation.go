@@ -325,6 +325,7 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	b.Rebuild, b.Recovery = false, nil
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason})
+	e.setFlushed(e.Marks.Flushed, b.Name)
 	e.suspendAfterRebuild(b)
 	return nil
 }

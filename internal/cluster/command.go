@@ -74,7 +74,7 @@ const (
 	// owns the disk.
 	KindDisk
 	// KindOutage records that clients cannot write, with the cause in Reason. It also uses Silent and
-	// SQLState. It ends the outage if Off is true.
+	// SQLState. It ends the outage if Off is true, and a Reason then says why a loss of data cannot be ruled out.
 	KindOutage
 	// KindRenameStandbys starts the change of the standbys' application_names to unique names that are
 	// derived from Token. It completes the change if Token is empty.
@@ -89,13 +89,14 @@ const (
 	// KindRestartStandby has the standby Backend restarted. If Off is true, it records the end of that restart,
 	// which has failed if there is a Reason.
 	KindRestartStandby
-	KindResumeStrict // ends the suspension of strict replication
+	KindResumeStrict // ends State.StrictSuspended or State.StrictPending
 	KindCatchUp      // starts CatchUp, or ends the current one if that is nil; requires Expect
 	KindHost         // records Host; Renew allows that for a host that was removed
-	// KindOutbox applies Outbox to State.Outbox. It is the only command that changes the State and keeps the
-	// epoch.
+	// KindOutbox applies Outbox to State.Outbox. It keeps the epoch.
 	KindOutbox
-	KindClaim // binds a join token to a host
+	KindClaim    // binds a join token to a host
+	KindMarks    // replaces State.Marks with Marks and keeps the epoch; requires Expect
+	KindRestored // quarantines the last primary, Backend, because it has lost WAL
 )
 
 var kindNames = []string{
@@ -139,6 +140,8 @@ var kindNames = []string{
 	KindHost:           "host",
 	KindOutbox:         "outbox",
 	KindClaim:          "claim",
+	KindMarks:          "marks",
+	KindRestored:       "restored",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -211,6 +214,8 @@ type Command struct {
 	Host     *Host         `json:"host,omitempty"`     // used by KindHost
 	Outbox   *OutboxChange `json:"outbox,omitempty"`   // used by KindOutbox
 	Claim    *Claim        `json:"claim,omitempty"`    // used by KindClaim
+	// The following fields require FifthRelease.
+	Marks *Marks `json:"marks,omitempty"` // used by KindMarks
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -219,6 +224,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
+	case c.Kind >= KindMarks, c.Problem == ProblemKeysDiffer:
+		return FifthRelease
 	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):
 		return FourthRelease
@@ -318,7 +325,7 @@ func (c Command) String() string {
 		if c.Off {
 			b.WriteString(" off")
 		}
-	case KindOutbox, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindOutbox, KindMarks, KindRestored, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {

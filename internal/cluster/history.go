@@ -79,8 +79,11 @@ func (e *edit) recordChange(before *State, c Command) {
 		// when the old primary went down.
 		change.NoWrites = e.at.Sub(old.Since)
 	}
-	if c.Override && change.From != "" && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) {
+	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= FifthRelease
+	if replaced && change.From != "" {
 		change.Unknown = "the cluster has the data of " + change.To + " now"
+	} else if before.Restored {
+		change.Unknown = change.From + " came back without its old WAL"
 	} else if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
 		// Nothing is lost if the same server continues, or if a switchover has sent all WAL to the new
 		// primary.

@@ -265,7 +265,7 @@ func drawCommand(t *rapid.T, s *State) Command {
 		c.Host = &Host{Name: c.Backend, Removed: rapid.Bool().Draw(t, "removed")}
 	case KindClaim:
 		c.Claim = claimCommand(rapid.SampledFrom([]string{"x", "y"}).Draw(t, "token"), c.Backend, "key", 0).Claim
-	case KindResumeStrict, KindOutbox, KindCatchUp:
+	case KindResumeStrict, KindOutbox, KindCatchUp, KindMarks, KindRestored:
 	case KindRenameStandbys, KindImpostor:
 		c.Token = rapid.SampledFrom([]string{"", "x", "y"}).Draw(t, "token")
 	case KindOutage:

@@ -43,7 +43,7 @@ func (e *edit) setOutage(c Command) error {
 		return nil
 	case c.Off:
 		e.Outage = nil
-		e.recordOutage(was)
+		e.recordOutage(was, c.Reason)
 		e.addEvent(Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary()}.event(true))
 		return nil
 	}
@@ -65,8 +65,8 @@ func (e *edit) setOutage(c Command) error {
 
 // recordOutage adds an outage that has just ended to State.Changes. If the primary changed during the outage,
 // those changes already have entries. It then extends their durations to cover the outage instead, so that no
-// time is counted twice.
-func (e *edit) recordOutage(o *Outage) {
+// time is counted twice. unknown is the reason why the primary may have lost data, or "".
+func (e *edit) recordOutage(o *Outage, unknown string) {
 	why := cmp.Or(o.First, o.Why())
 	first := len(e.Changes)
 	for first > 0 && e.Changes[first-1].At.After(o.Since) && !e.Changes[first-1].Outage {
@@ -82,6 +82,9 @@ func (e *edit) recordOutage(o *Outage) {
 	last.At, last.Outage = e.at, true
 	if last.From == last.To && last.Kind == OperationUnknown {
 		last.Reason = why
+	}
+	if last.From == last.To && last.Lost != nil && unknown != "" && e.Format >= FifthRelease {
+		last.Lost, last.Unknown = nil, unknown
 	}
 	since := o.Since
 	for i := first; i < len(e.Changes); i++ {

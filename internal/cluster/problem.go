@@ -43,6 +43,7 @@ const (
 	ProblemUnprotected     // commits may be on the primary alone although failover.synchronous is on
 	ProblemStrictSuspended // a takeover allows commits without a standby although failover.synchronous is strict
 	ProblemTwoHosts        // watchdog.two_hosts would not work on a member; Detail is the reason
+	ProblemKeysDiffer      // a member runs with other values of Report.Keys; Detail has the keys and values
 	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
 	// synchronous standbys. Detail is the reason.
 	ProblemSyncNotInEffect
@@ -109,6 +110,7 @@ var problemForms = []struct {
 	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
 	ProblemStrictSuspended:    {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back", false},
 	ProblemTwoHosts:           {"two_hosts_unready", "watchdog.two_hosts would not work if the other host failed: %s", false},
+	ProblemKeysDiffer:         {"keys_differ", "%s; make the configuration files equal, and restart pgproxy where you change one", false},
 	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
 	ProblemNoCarrier:          {"no_carrier", "there is no carrier on %s; check the cable and the switch port", false},
 	ProblemGatewayUnreachable: {"gateway_unreachable", "there is no response from the gateway %s; check that network", false},
@@ -315,7 +317,7 @@ func (k ProblemKind) resolvedText() string {
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
-		ProblemTwoHosts, ProblemSettingsDiffer,
+		ProblemTwoHosts, ProblemSettingsDiffer, ProblemKeysDiffer,
 		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
 	}
 	return "responds in time again"

@@ -25,6 +25,8 @@ type Report struct {
 	Config  string `json:"config,omitempty"`
 	Version string `json:"version,omitempty"` // pgproxy version of the member, for display
 	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before FourthRelease
+	// Keys holds the running values of the configuration keys that must be equal on all members.
+	Keys map[string]string `json:"keys,omitempty"`
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
@@ -266,6 +268,9 @@ type Local struct {
 	// positions. For a server that was shut down it is a position after the shutdown checkpoint.
 	End     LSN    `json:"end,omitempty"`
 	History []Fork `json:"history,omitempty"` // timeline history of Timeline, oldest first
+	// WAL describes the WAL files of a standby, even a stopped one. It is nil if they are unknown.
+	WAL        *WALExtent `json:"wal,omitempty"`
+	Comparison Comparison `json:"comparison,omitzero"`
 	// Marker is true if a rewind or a rebuild in place has begun and not finished, according to the agent's
 	// marker file. The server's data cannot be trusted then.
 	Marker   bool `json:"marker,omitempty"`
@@ -320,6 +325,9 @@ type Local struct {
 	// stream from this primary and can therefore confirm commits.
 	Guaranteed uint64   `json:"guaranteed,omitempty"`
 	Followers  []string `json:"followers,omitempty"`
+	// Waiting is the ID of that choice once commits wait, even if no standby is connected. It is set only during
+	// State.StrictPending.
+	Waiting uint64 `json:"waiting,omitempty"`
 	// Stalled lists the standbys that are connected and have stopped confirming WAL. They are not among Followers.
 	Stalled []string `json:"stalled,omitempty"`
 	// Renamed is true once the synchronous standbys have changed to their unique application_names (see

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 )
 
 // RestartCheck describes what a restart would change on a running server.
@@ -51,6 +52,30 @@ func (all Reports) SettingsProblems(s *State) (found []Problem) {
 			}
 		}
 		found = append(found, Problem{Kind: ProblemSettingsDiffer, Backend: b.Name, Detail: strings.Join(differ, "; "), Since: b.Since})
+	}
+	return found
+}
+
+// KeyProblems returns a problem for each reachable member whose value of one of Report.Keys is not the most common
+// one. In a tie, the members on both sides have the problem.
+func (all Reports) KeyProblems(now time.Time) (found []Problem) {
+	members := slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(m string) bool { return now.Sub(all[m].At) >= staleReport })
+	having := func(key, value string) []string {
+		return slices.DeleteFunc(slices.Clone(members), func(m string) bool { return all[m].Keys[key] != value })
+	}
+	for _, member := range members {
+		var differ []string
+		for key, own := range all[member].Keys {
+			for _, other := range members {
+				if value := all[other].Keys[key]; value != "" && value != own && len(having(key, value)) >= len(having(key, own)) {
+					differ = append(differ, fmt.Sprintf("%s is %s on %s, but %s on %s", key, own, member, value, strings.Join(having(key, value), ", ")))
+					break
+				}
+			}
+		}
+		if slices.Sort(differ); len(differ) > 0 {
+			found = append(found, Problem{Kind: ProblemKeysDiffer, Member: member, Detail: strings.Join(differ, "; "), Since: now})
+		}
 	}
 	return found
 }

@@ -58,7 +58,7 @@ const (
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every
 // change.
 type State struct {
-	Epoch    uint64    `json:"epoch"`  // incremented by every command that changes more than Outbox
+	Epoch    uint64    `json:"epoch"`  // incremented by every command that changes more than Outbox or Marks
 	Format   int       `json:"format"` // format level of the encoding
 	Backends []Backend `json:"backends"`
 	Primary  string    `json:"primary,omitempty"` // name of the backend that accepts writes; empty if there is none
@@ -110,6 +110,12 @@ type State struct {
 	Outbox *Outbox `json:"outbox,omitempty"`
 	// Claims lists the join tokens that hosts have used recently, oldest first.
 	Claims []Claim `json:"claims,omitempty"`
+	Marks  Marks   `json:"marks,omitzero"`
+	// Restored is true if Former has lost WAL that it had written, for example with a restored disk.
+	Restored bool `json:"restored,omitempty"`
+	// StrictPending is true from pgproxy adopt until the new primary's commits wait for a standby, if
+	// failover.synchronous is strict.
+	StrictPending bool `json:"strict_pending,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if
@@ -162,13 +168,13 @@ type PrimaryBlock uint8
 const (
 	BlockNothing    PrimaryBlock = iota
 	BlockStatements              // the primary is paused: clients may log in, but no statement starts
-	BlockAll                     // a switchover is draining the primary: no connection may be opened for a client either
+	BlockAll                     // during a drain or State.StrictPending: no connection may be opened for a client either
 )
 
 // PrimaryBlock returns which uses of the primary are currently held back.
 func (s *State) PrimaryBlock() PrimaryBlock {
 	switch {
-	case s.Operation != nil && s.Operation.Phase == PhaseDrain:
+	case s.Operation != nil && s.Operation.Phase == PhaseDrain, s.StrictPending:
 		return BlockAll
 	case s.Paused != nil:
 		return BlockStatements
@@ -176,7 +182,7 @@ func (s *State) PrimaryBlock() PrimaryBlock {
 	return BlockNothing
 }
 
-// PrimaryBlocked reports whether a pause or a switchover keeps new statements from starting on the primary.
+// PrimaryBlocked reports whether new statements are kept from starting on the primary.
 func (s *State) PrimaryBlocked() bool { return s.PrimaryBlock() != BlockNothing }
 
 // UpPrimary returns the primary, or nil if there is none or its status is not up.

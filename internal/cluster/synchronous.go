@@ -287,8 +287,10 @@ func (g *Guarantee) suspend(id uint64, at time.Time, standbys ...string) *Guaran
 // acceptLoss records an operator's command to promote b even though it may lack acknowledged commits.
 func (e *edit) acceptLoss(b *Backend, c Command) error {
 	disk := e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name)
+	// A failover can also wait without failover.synchronous, for example because the standby has lost WAL.
+	waits := e.Format >= FifthRelease && slices.ContainsFunc(e.Problems, Problem{Kind: ProblemNotReplaced, Backend: e.LastPrimary()}.Same)
 	switch {
-	case e.Guarantee == nil && !disk && b.Preference.Promotable():
+	case e.Guarantee == nil && !disk && b.Preference.Promotable() && !waits:
 		return errors.New("failover.synchronous is off; use pgproxy detach to give up a lost server")
 	case e.FailoverOff:
 		return errors.New("failover is off, so the primary cannot be replaced; run pgproxy failover on first")

@@ -88,9 +88,12 @@ func (e *edit) prepareSuccessor(b *Backend, lossAccepted bool, c Command) error 
 	return nil
 }
 
-// resumeStrict ends the suspension of strict replication.
+// resumeStrict ends the wait for strict replication after pgproxy adopt, or else its suspension.
 func (e *edit) resumeStrict(Command) error {
-	if !e.StrictSuspended.IsZero() {
+	if e.StrictPending {
+		e.StrictPending = false
+		e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: "the adopted primary has applied the setting"})
+	} else if !e.StrictSuspended.IsZero() {
 		e.StrictSuspended = time.Time{}
 		e.addEvent(Problem{Kind: ProblemStrictSuspended}.event(true))
 	}

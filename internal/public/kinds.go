@@ -71,6 +71,7 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemSettingsDiffer:     nil, // contains values of settings; never in the State
 	cluster.ProblemUnprotected:        nil,
 	cluster.ProblemTwoHosts:           nil, // never in the State
+	cluster.ProblemKeysDiffer:         nil, // never in the State
 	cluster.ProblemStrictSuspended:    nil,
 	cluster.ProblemRecoveryWaits:      Text,
 	cluster.ProblemFileFaulty:         errorLocation,
@@ -102,6 +103,7 @@ var (
 	phase       = oneOf("checkpoint", "drain", "barrier", "stop", "detach", "promote", "restart")
 	synchronous = oneOf(
 		"none", "first NUMBER of LIST", "any NUMBER of NUMBER LIST", "synchronous_standby_names is its operator's",
+		"the adopted primary has applied the setting",
 		"commits are to wait for nobody", "commits are to wait for first NUMBER of LIST", "commits are to wait for any NUMBER of LIST")
 )
 

@@ -72,6 +72,12 @@ it is a standby now`
 
 // operationPhrases describe the progress of a failover or switchover, or what prevents it.
 const operationPhrases = `
+it has lost WAL that NAME received from it
+NAME came back without its old WAL
+NAME restarted while no standby could confirm that its WAL was complete
+NAME has lost WAL that it had flushed
+start NAME, or give up that WAL with pgproxy promote NAME --accept-loss
+it has lost WAL, so it stays stopped
 ordered by OPERATOR
 chosen by an operator
 failover

@@ -14,11 +14,13 @@ import (
 var ErrRound = errors.New("too much time has passed since a majority confirmed the leader")
 
 // Grantor grants leases during one leadership. Its records are never persisted: a new leader instead waits
-// one full lease period, which covers all leases that earlier leaders granted.
+// for the longest lease that an earlier leader may have granted.
 type Grantor struct {
 	length time.Duration
 	term   uint64
 	began  time.Time
+	// inherited is the length of the longest lease that an earlier leader may have granted.
+	inherited time.Duration
 	// lastBarrier is the ID of the latest failover or switchover that was passed to BarrierPassed. It keeps
 	// Grant from naming the old primary again if Grant is called with an outdated cluster state.
 	lastBarrier uint64
@@ -45,7 +47,19 @@ type grantedLease struct {
 // NewGrantor returns a Grantor for the leadership in the given term. length is the configured lease length,
 // and began is when this process learned that it is the leader.
 func NewGrantor(length time.Duration, term uint64, began time.Time) *Grantor {
-	return &Grantor{length: length, term: term, began: began, granted: map[string]grantedLease{}}
+	return &Grantor{length: length, inherited: length, term: term, began: began, granted: map[string]grantedLease{}}
+}
+
+// Inherit tells g the lease length that earlier leaders have recorded.
+func (g *Grantor) Inherit(length time.Duration) { g.inherited = max(g.inherited, length) }
+
+// Longest returns the length of the longest lease that a member may hold from now on. The leader must record it
+// for its successor.
+func (g *Grantor) Longest(now time.Time) time.Duration {
+	if now.Sub(g.began) < Stretched(g.inherited) {
+		return g.inherited
+	}
+	return g.length
 }
 
 // Grant grants a lease to a member. s is the cluster state that the leader has applied. sent is when the
@@ -113,7 +127,7 @@ func (g *Grantor) Acknowledge(member string, operation uint64) {
 }
 
 // BarrierPassed reports whether no member can still use the primary that op replaces. Two conditions must
-// hold. This leadership must be older than 1.01 lease lengths, so that the leases of earlier leaders have
+// hold. This leadership must be older than 1.01 times the longest lease of earlier leaders, so that it has
 // expired. Every lease that it granted on a primary must have been given up or have expired. Otherwise wait
 // is the remaining time, which an acknowledgment may shorten. After this call, Grant no longer names the old
 // primary.
@@ -124,7 +138,7 @@ func (g *Grantor) BarrierPassed(op *cluster.Operation, now time.Time) (done bool
 		return false, Stretched(g.length)
 	}
 	g.lastBarrier = max(g.lastBarrier, op.ID)
-	wait = g.began.Add(Stretched(g.length)).Sub(now)
+	wait = g.began.Add(Stretched(g.inherited)).Sub(now)
 	for _, e := range g.granted {
 		if e.acknowledged != op.ID {
 			wait = max(wait, e.end.Sub(now))

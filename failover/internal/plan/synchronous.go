@@ -65,6 +65,7 @@ type GuaranteeStep struct {
 	HandBack bool    // true if synchronous_standby_names is to be reset to the operator's value
 	Test     bool    // true if the agent has to verify that a commit waits for a standby
 	InForce  uint64  // ID of the cluster.Guarantee that the primary is proven to enforce, or 0
+	Waiting  uint64  // ID of the cluster.Guarantee under which commits wait during State.StrictPending, or 0
 	Changed  bool    // true if Set undoes a change that was made outside pgproxy
 }
 
@@ -104,10 +105,12 @@ func NextGuarantee(v GuaranteeView) GuaranteeStep {
 	switch {
 	case v.Setting != want:
 		return GuaranteeStep{Set: &want, Changed: v.Tested.ID == g.ID && v.Own}
-	case want == "" || !v.sendersAgree(g):
+	case want == "" || !v.sendersAgree(g) && !v.State.StrictPending:
 		return GuaranteeStep{}
 	case v.Tested.ID != g.ID:
 		return GuaranteeStep{Test: true}
+	case v.State.StrictPending:
+		return GuaranteeStep{Waiting: g.ID}
 	}
 	if v.ConfirmedBy(v.Tested.End) < g.Num {
 		return GuaranteeStep{}

@@ -24,6 +24,7 @@ func (s *stack) report() cluster.Report {
 	r := cluster.Report{
 		Up: time.Since(s.member.began), Differs: s.backendsDiffer(), Config: s.running.Load().fingerprint,
 		Version: version.Short(s.member.version), Managed: s.cfg.Failover.Mode == failover.ModeManaged,
+		Keys: map[string]string{"failover.mode": string(s.cfg.Failover.Mode)},
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
 	if !s.cfg.Witness() {

@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"errors"
+	"maps"
+	"time"
+)
+
+// Marks holds the high-water marks that a leader records for later leaders. A change of them creates no event
+// and keeps the epoch. Flushed is immutable.
+type Marks struct {
+	// Lease is the length of the longest lease that a member may still hold (S2). It is 0 until a leader has
+	// recorded it.
+	Lease time.Duration `json:"lease,omitempty"`
+	// Flushed is the WAL position on the cluster's timeline that each standby has reported as flushed.
+	Flushed map[string]LSN `json:"flushed,omitempty"`
+}
+
+// Equal reports whether m and o hold the same marks.
+func (m Marks) Equal(o Marks) bool { return m.Lease == o.Lease && maps.Equal(m.Flushed, o.Flushed) }
+
+// Flushed returns the positions in before, raised to those that the standbys report now. It omits the servers
+// whose data is about to be replaced.
+func (all Reports) Flushed(s *State, before map[string]LSN) map[string]LSN {
+	next := make(map[string]LSN)
+	for i := range s.Backends {
+		b := &s.Backends[i]
+		end := before[b.Name]
+		// A standby that refuses logins reports a position that it may not have flushed.
+		if l := all[b.Agent].Local; l != nil && l.Backend == b.Name && l.Server == ServerStandby && l.SystemID == s.SystemID && l.Timeline == s.Timeline {
+			end = max(end, l.Streamed)
+		}
+		if end > 0 && !b.Rebuild && b.Recovery == nil {
+			next[b.Name] = end
+		}
+	}
+	return next
+}
+
+func (e *edit) setMarks(c Command) error {
+	switch {
+	case c.Expect == 0:
+		return errMissingExpect
+	case c.Marks == nil:
+		return errors.New("the command has no marks")
+	}
+	e.Marks.Lease = c.Marks.Lease
+	e.setFlushed(c.Marks.Flushed, "")
+	return nil
+}
+
+// setFlushed stores a copy of flushed without the entry of the backend named by except.
+func (e *edit) setFlushed(flushed map[string]LSN, except string) {
+	e.Marks.Flushed = maps.Clone(flushed)
+	if delete(e.Marks.Flushed, except); len(e.Marks.Flushed) == 0 {
+		e.Marks.Flushed = nil
+	}
+}

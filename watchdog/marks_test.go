@@ -1,0 +1,45 @@
+package watchdog
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestLeaseOfEarlierLeader cuts off a leader that has a longer lease than the other members.
+func TestLeaseOfEarlierLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "h1", "h2", "h3")
+		long := g.members["h1"]
+		long.tune = func(c *Config) { c.Lease = 3 * time.Second }
+		leader := g.lease()
+		leader.propose(cluster.Command{Kind: cluster.KindFormat, At: time.Now(), Format: cluster.Format})
+		for range 40 {
+			if time.Sleep(100 * time.Millisecond); long.Left("a") <= 0 {
+				t.Fatalf("h1 has not renewed the lease from %s in time", leader.name)
+			}
+		}
+		found := cluster.Reports(leader.Reports()).KeyProblems(time.Now())
+		if want := "watchdog.lease is 3s on h1, but 1s on h2, h3"; len(found) != 1 || found[0].Member != "h1" || found[0].Detail != want {
+			t.Errorf("KeyProblems() = %+v, want %q", found, want)
+		}
+		if leader != long {
+			n := leader.node.Load()
+			to := n.server(long.node.Load().id)
+			if err := n.raft.LeadershipTransferToServer(to.ID, to.Address).Error(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		g.until("h1 holds a long lease", func() bool { return long.Left("a") > 2800*time.Millisecond })
+		long.cutOff()
+		leader = g.next(long)
+		s := leader.propose(cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: "a", Operation: cluster.Failover})
+		g.until("the barrier is passed", func() bool { done, _ := leader.BarrierPassed(s.Operation); return done })
+		if left := long.Left("a"); left > 0 {
+			t.Errorf("the barrier is passed while h1 holds a lease for %v", left)
+		}
+		g.until("the shorter lease is recorded", func() bool { return leader.State().Marks.Lease == time.Second })
+	})
+}
