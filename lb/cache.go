@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"sync"
 	"sync/atomic"
+
+	"github.com/pgproxy/pgproxy/internal/routing"
 )
 
 // cache is a set-associative cache of verdicts. Each slot is an atomic pointer to an immutable entry, so a
@@ -42,7 +44,7 @@ type entry struct {
 
 func newEntry(hash uint64, key []byte, v Verdict) *entry {
 	e := &entry{hash: hash, key: bytes.Clone(key), verdict: v, patternVerdict: v}
-	e.patternVerdict.deny("primary_patterns")
+	e.patternVerdict.deny(routing.Configured, "primary_patterns")
 	return e
 }
 

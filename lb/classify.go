@@ -7,6 +7,8 @@ import (
 	"hash/maphash"
 	"regexp"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/routing"
 )
 
 // Classifier decides whether a query string may run on a standby and how it affects its session. It is safe
@@ -138,7 +140,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		proven.facts |= factClock
 	}
 	v.Quiet = flags&(flagBroken|flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName|flagUnsafeBytes) == 0
-	for _, st := range statements {
+	for i, st := range statements {
 		if b.exceeded = b.exceeded || b.visits < 0; b.exceeded {
 			break
 		}
@@ -164,6 +166,11 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		v.Quiet = v.Quiet && p.quiet
 		v.Unknown = v.Unknown || p.unknown
 		v.Evaluates = v.Evaluates || p.evaluates
+		if reason := p.countedAs(st); i == 0 {
+			v.Reason = reason
+		} else {
+			v.Reason = combineReasons(v.Reason, reason)
+		}
 		if !p.read {
 			v.Read, v.Why = false, p.reason
 		}
@@ -182,11 +189,11 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 	v.namesSetConfig = bytes.Contains(fingerprint, []byte("set_config"))
 	switch {
 	case flags&flagBroken != 0:
-		v.deny("not lexically valid")
+		v.deny(routing.Catalog, "not lexically valid")
 	case flags&(flagAmbiguousString|flagUnsafeEncoding|flagUnicodeName) != 0:
-		v.deny("ambiguous text")
+		v.deny(routing.Catalog, "ambiguous text")
 	case v.Hint == ToPrimary:
-		v.deny("hint")
+		v.deny(routing.Configured, "hint")
 	}
 	if flags&(flagUnsafeBytes|flagUnicodeName) != 0 {
 		v.Effects |= EffectMayChangeState | EffectUnknownInSession
@@ -215,7 +222,10 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 }
 
 // deny records that the query must run on the primary, for the given reason.
-func (v *Verdict) deny(why string) {
+func (v *Verdict) deny(reason routing.Reason, why string) {
+	if v.Reason != routing.None {
+		v.Reason = reason
+	}
 	v.Read, v.Inner = false, false
 	v.Why = why
 }

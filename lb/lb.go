@@ -1,6 +1,10 @@
 package lb
 
-import "strings"
+import (
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/routing"
+)
 
 // Verdict is the result of classifying a query string. If the string contains several statements, the verdict
 // combines them all.
@@ -23,6 +27,9 @@ type Verdict struct {
 	Unread bool
 	// Evaluates is true if the query may call functions, so that the verdict depends on the catalog.
 	Evaluates bool
+	// Reason is the reason under which pgproxy routing counts the query if Read is false. It is routing.Standby for
+	// a read, and routing.None for a statement that is not counted, such as an UPDATE.
+	Reason routing.Reason
 	// Why is a human-readable reason why Read is false. It is "" if Read is true.
 	Why string
 	// Summary is the beginning of the query string without its comments and constants, for the pgproxy log. It

@@ -32,6 +32,7 @@
 //	GET  /v1/watchdog         Watchdog
 //	GET  /v1/health           []Health
 //	GET  /v1/pools            []Pool     ?all=1 covers all members; the Pgproxy-Absent header lists missing ones
+//	GET  /v1/routing          []Routing  ?all=1 as for pools
 //	GET  /v1/sessions         []Session  ?all=1 works as for pools
 //	GET  /v1/events           []Event    ?follow=1 streams each new event
 //	GET  /v1/history          []Change

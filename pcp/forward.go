@@ -131,6 +131,8 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		answer = deps.Sessions()
 	case "pools":
 		answer = deps.Pools()
+	case "routing":
+		answer = deps.routing()
 	case "blockers":
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 		defer cancel()

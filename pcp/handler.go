@@ -78,6 +78,7 @@ func (s *Server) verbs() map[string]verb {
 		"GET watchdog": s.watchdog,
 		"GET health":   s.health,
 		"GET pools":    s.pools,
+		"GET routing":  s.routing,
 		"GET sessions": s.sessions,
 		"GET events":   s.events,
 		"GET history":  s.history,

@@ -123,6 +123,8 @@ type Deps struct {
 	Pools        func() []Pool
 	Sessions     func() []Session
 	Kill         func(session uint64) error
+	// Routing returns this member's reads by database and reason. It may be nil.
+	Routing func() []Routing
 	// Hints returns advice on how this member's clients could be served faster. It may be nil.
 	Hints func() []string
 	// DrainAddress lets the transactions on one of this member's virtual IPs finish, for at most MaxMoveDrain.

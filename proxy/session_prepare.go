@@ -23,16 +23,23 @@ type prepareState struct {
 	rules       *prepare.Rules // the rules from which rule was chosen
 	rule        *prepare.Rule  // nil if none applies to the session
 	untilSample uint8          // batches until the next sample
+	declined    bool           // the read that is counted next is a plain read that stays unnamed
+}
+
+// prepareRule returns the rule that applies to the session, or nil.
+func (e *sessionEnv) prepareRule() *prepare.Rule {
+	p := &e.prepare
+	if now := e.cluster.Settings().Prepare; now != p.rules {
+		p.rules, p.rule = now, now.Match(e.session.client.User, e.session.client.Database)
+	}
+	return p.rule
 }
 
 // PrepareTerms implements session.Preparation.
 func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) {
 	p := &e.prepare
-	if now := e.cluster.Settings().Prepare; now != p.rules {
-		p.rules, p.rule = now, now.Match(e.session.client.User, e.session.client.Database)
-	}
 	switch {
-	case p.rule != nil:
+	case e.prepareRule() != nil:
 		terms := session.PrepareTerms{Rule: p.rule.ID, Period: uint32(e.time() / int64(preparePeriod))}
 		terms.Proof, terms.Round = e.database.PrepareProof()
 		return session.PrepareOn, terms
@@ -54,6 +61,7 @@ func (e *sessionEnv) NoteRead(hash uint32, run session.ReadRun) {
 	switch run {
 	case session.RunUnnamed:
 		e.stats.Add(stats.UnnamedReads, 1)
+		e.prepare.declined = true
 	case session.RunPrepared:
 		e.stats.Add(stats.PreparedReads, 1)
 	case session.RunAgain:

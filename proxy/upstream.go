@@ -152,7 +152,7 @@ func (u *Upstream) Notices() []string {
 }
 
 // Hints returns advice on how this member's clients could be served faster. It names databases and functions.
-func (u *Upstream) Hints() []string { return u.cluster.PrepareHints() }
+func (u *Upstream) Hints() []string { return append(u.routingHints(), u.cluster.PrepareHints()...) }
 
 // AuthQueryFault returns the server's error if no client can log in because the auth query is unusable, and ""
 // otherwise.

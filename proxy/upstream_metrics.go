@@ -5,6 +5,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -45,6 +46,10 @@ var (
 	prepareReads = prometheus.NewDesc("pgproxy_prepare_reads_total",
 		"Reads to which pool.prepare applied, by how they ran (prepared; unnamed: as the client sent them; again: as the client sent them, after the prepared statement had failed).",
 		[]string{"run"}, nil)
+	readRoutes = prometheus.NewDesc("pgproxy_reads_total",
+		"Reads, by the reason for their route that pgproxy routing shows. Every reason except standby means the primary.", []string{"reason"}, nil)
+	readPreparation = prometheus.NewDesc("pgproxy_read_preparation_total",
+		"Reads, by the reason for their preparation that pgproxy routing shows. Only client and pgproxy mean a prepared statement.", []string{"reason"}, nil)
 )
 
 // Describe implements prometheus.Collector.
@@ -54,6 +59,8 @@ func (c connectionCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- pinnedSessions
 	ch <- serverLogins
 	ch <- prepareReads
+	ch <- readRoutes
+	ch <- readPreparation
 }
 
 // Collect implements prometheus.Collector.
@@ -84,7 +91,7 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	for r, n := range u.cluster.Pools.Logins() {
 		ch <- prometheus.MustNewConstMetric(serverLogins, prometheus.CounterValue, float64(n), pool.LoginReason(r).String())
 	}
-	u.collectPrepareReads(ch)
+	u.collectReads(ch)
 	counted := u.cluster.Pools.Counts()
 	for _, b := range u.cluster.State().Backends {
 		for i, n := range counted[b.Name] {
@@ -93,14 +100,23 @@ func (c connectionCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// collectPrepareReads exports the counters of pool.prepare, summed over all databases.
-func (u *Upstream) collectPrepareReads(ch chan<- prometheus.Metric) {
-	var prepared, unnamed, again uint64
+// collectReads exports the counters of reads, summed over all databases.
+func (u *Upstream) collectReads(ch chan<- prometheus.Metric) {
+	var sum stats.DatabaseTotals
 	for _, d := range u.cluster.Databases() {
 		t, _ := d.Stats.Report()
-		prepared, unnamed, again = prepared+t[stats.PreparedReads], unnamed+t[stats.UnnamedReads], again+t[stats.RetriedReads]
+		for i, n := range t {
+			sum[i] += n
+		}
 	}
-	for run, n := range map[string]uint64{"prepared": prepared, "unnamed": unnamed, "again": again} {
+	for r := range routing.All {
+		desc := readPreparation
+		if r.OfRoute() {
+			desc = readRoutes
+		}
+		ch <- prometheus.MustNewConstMetric(desc, prometheus.CounterValue, float64(sum[stats.Reads(r)]), r.String())
+	}
+	for run, n := range map[string]uint64{"prepared": sum[stats.PreparedReads], "unnamed": sum[stats.UnnamedReads], "again": sum[stats.RetriedReads]} {
 		ch <- prometheus.MustNewConstMetric(prepareReads, prometheus.CounterValue, float64(n), run)
 	}
 }

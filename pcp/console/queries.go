@@ -122,6 +122,7 @@ complete.`,
 				return queryClusters(cmd.Context(), c, (*pcp.Client).Sessions, sessionsTable)
 			},
 		},
+		c.routingCommand(),
 		c.eventsCommand(),
 		c.historyCommand(),
 	}

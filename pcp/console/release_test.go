@@ -54,6 +54,7 @@ func TestMemberOfTheFirstRelease(t *testing.T) {
 		{"events -n 1", exitOK, "h1: up: it answers\n"},
 		{"failover", exitOK, "failover is on\n"},
 		{"history", exitFailure, "this member runs an earlier release that keeps no history; use pgproxy events instead\n"},
+		{"routing", exitFailure, "this member runs an earlier release that does not count reads"},
 		{"kill 7", exitOK, "session 7 is ended\n"},
 		{"kill h1/7", exitOK, "session 7 is ended\n"},
 		{"kill h2/7", exitFailure, "h1 runs an earlier release that can terminate only its own sessions; run the command on h2\n"},

@@ -17,7 +17,7 @@
 //
 // # Memory
 //
-// The plots keep 180 points, one every five seconds. With three servers that is 200 bytes per point and 36 kB
+// The plots keep 180 points, one every five seconds. With three servers that is 300 bytes per point and 54 kB
 // in total. Every member stores the points for the whole cluster, so they survive the loss of the member that
 // served the clients.
 //

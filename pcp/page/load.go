@@ -35,6 +35,7 @@ type Load struct {
 	// These counters are cumulative since the member started.
 	Statements map[string]uint64 `json:"statements,omitempty"` // keyed by backend and route, such as "h1 primary"
 	Took       []bucket          `json:"took,omitempty"`
+	Reads      map[string]uint64 `json:"reads,omitempty"` // keyed by the reason for the route
 }
 
 // bucket is a cumulative histogram bucket: the number of statements that took at most Seconds.
@@ -49,7 +50,7 @@ func (p *Page) ownLoad() (l Load, err error) {
 	if err != nil {
 		return l, fmt.Errorf("read metrics: %w", err)
 	}
-	l.Statements = make(map[string]uint64)
+	l.Statements, l.Reads = make(map[string]uint64), make(map[string]uint64)
 	took := make(map[float64]uint64)
 	for _, family := range families {
 		for _, m := range family.GetMetric() {
@@ -65,6 +66,10 @@ func (p *Page) ownLoad() (l Load, err error) {
 				l.Servers += gauge
 			case "pgproxy_statements_total":
 				l.Statements[label(m, "backend")+" "+label(m, "route")] = uint64(m.GetCounter().GetValue())
+			case "pgproxy_reads_total":
+				if n := uint64(m.GetCounter().GetValue()); n > 0 {
+					l.Reads[label(m, "reason")] = n
+				}
 			case "pgproxy_statement_duration_seconds":
 				for _, b := range m.GetHistogram().GetBucket() {
 					took[b.GetUpperBound()] += b.GetCumulativeCount()
@@ -106,6 +111,8 @@ type point struct {
 	Servers int                `json:"s"`
 	Lag     map[string]float64 `json:"lag"` // lag of each standby in seconds
 	By      map[string]float64 `json:"by"`  // statements per second for each backend
+
+	Reads map[string]uint64 `json:"reads,omitempty"` // number of reads by the reason for their route
 }
 
 // measure sums the load of all members and appends plot points. It samples every second while a browser is
@@ -176,6 +183,7 @@ func (p *Page) loads(ctx context.Context) map[string]Load {
 // newPoint computes a point from the change in the members' counters since the previous point.
 func newPoint(now time.Time, took time.Duration, total Load, before, after map[string]Load) point {
 	pt := point{At: now.Unix(), Clients: total.Clients, Servers: total.Servers, Lag: map[string]float64{}, By: map[string]float64{}}
+	pt.Reads = make(map[string]uint64)
 	slow := make(map[float64]uint64)
 	for member, l := range after {
 		old, known := before[member]
@@ -192,6 +200,11 @@ func newPoint(now time.Time, took time.Duration, total Load, before, after map[s
 				pt.Standby += rate
 			}
 			pt.By[backend] += rate
+		}
+		for reason, n := range l.Reads {
+			if more := counterDelta(old.Reads[reason], n); more > 0 {
+				pt.Reads[reason] += more
+			}
 		}
 		for i, b := range l.Took {
 			if i < len(old.Took) {

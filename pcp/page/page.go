@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/console"
 )
@@ -281,7 +282,20 @@ func (p *Page) page(w http.ResponseWriter, r *http.Request) {
 	if now := p.currentSnapshot(r.Context()); !now.at.IsZero() {
 		text = now.status.Text(now.at)
 	}
-	p.render(w, "page.html", struct{ Member, Text string }{p.deps.Operator.Member, text})
+	type reason struct {
+		Name, Meaning, Advice string
+		Avoidable             bool
+	}
+	var reasons []reason
+	for r := range routing.All {
+		if r.OfRoute() {
+			reasons = append(reasons, reason{r.String(), r.Meaning(), r.Advice(), r.Avoidable()})
+		}
+	}
+	p.render(w, "page.html", struct {
+		Member, Text string
+		Reasons      []reason
+	}{p.deps.Operator.Member, text, reasons})
 }
 
 // render responds with the named HTML template.

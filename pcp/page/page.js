@@ -541,6 +541,23 @@ document.onclick = e => {
   setTimeout(() => word.data = 'copy', 1500);
 };
 
+// ---- Reads by reason ----
+
+function drawReads() {
+  const sum = new Map();
+  for (const p of points.slice(-60)) for (const name in p.reads) sum.set(name, (sum.get(name) || 0) + p.reads[name]);
+  const total = [...sum.values()].reduce((a, b) => a + b, 0);
+  const all = [...sum].sort(([a, m], [b, n]) => (b === 'standby') - (a === 'standby') || n - m).map(([name, n]) => {
+    const known = document.getElementById('reason-' + name); // null for a reason of a later release
+    return {name, share: 100 * n / total, look: {class: known?.className || name, title: known?.title || name}};
+  });
+  put($('#shares'), ...all.map(r => ['span', r.look]));
+  all.forEach((r, i) => $('#shares').children[i].style.flexGrow = r.share);
+  const label = r => ['span', r.look, (r.name === 'standby' ? 'on standbys' : r.name) + ' ', ['b', Math.round(r.share) + '\u202f%']];
+  const onPrimary = all.filter(r => r.name !== 'standby' && r.share >= .5);
+  put($('#reasons'), !total && 'none', sum.has('standby') && label(all[0]), onPrimary.length > 0 && ['.q', 'on the primary:'], ...onPrimary.map(label));
+}
+
 // ---- Updates ----
 
 // detailed adds the full texts for an operator. They arrive later than the stream, so they are used only if they describe
@@ -560,6 +577,7 @@ function draw() {
   drawTop();
   drawMap();
   drawPlots();
+  drawReads();
   drawEvents();
   drawClients();
 }

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -17,9 +18,11 @@ type batch struct {
 	// batch.
 	startSeq uint64
 
-	// primaryReason explains why the batch's first statement that is not a read needs the primary. It is ""
-	// if the classifier gave no reason.
-	primaryReason string
+	// These three fields only explain the route (route_reason.go).
+	notRead       *lb.Verdict    // verdict on the first statement that is not a read, or nil
+	unmovable     routing.Reason // why the batch would tie its transaction to a standby
+	primaryChosen bool           // Env.Choose has returned the primary
+
 	kind          batchKind
 	fitsStandbyTx bool // a transaction on a standby can run every message
 	// beginsBalanced is true if the batch has the BEGIN of a transaction that may write but can start on a standby.

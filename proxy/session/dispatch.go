@@ -172,6 +172,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	if c.input.mayBePlainRead() && c.exchange.pooled() {
 		auto, c.input.batch.examined = c.prepareRead(b[pos:]), true
 	}
+	c.router.countReads(auto != nil)
 	ends, flushed := false, false
 	for i := range c.input.queued {
 		m := &c.input.queued[i]

@@ -38,6 +38,7 @@ type message struct {
 	changeSeq     uint64
 	replacement   []byte // if not nil, sent to the server instead of the message
 	replacesFlush bool   // the message is a Sync that replaces the client's Flush
+	counted       bool   // countReads has seen the message
 }
 
 // replaceFlushWithSync turns a Flush for a standby into a Sync. The messages that follow then form a separate

@@ -167,6 +167,7 @@ func (c *Core) route(where placement) Slot {
 			c.router.waitForSample(true)
 		}
 	case placeMoved:
+		c.router.noteCause()
 		if c.replayOnPrimary(); !c.exchange.replayPending() {
 			return Primary
 		}

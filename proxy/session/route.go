@@ -14,12 +14,14 @@ type router struct {
 
 	readPosition readPosition
 	monotonic    monotonicRead
-	lastRoute    Route // route of the last batch that accessed data
+	cause        primaryCause
+	// These two fields are the Route of the last batch that accessed data. A Route would need padding.
+	lastWhy  string
+	lastSlot Slot
 
-	wantedStandby      string // standby chosen for the requested connection
-	attaching          Slot   // slot for which a connection is requested, or None
-	wantsLastWriteConn bool   // request the connection that ran the session's last write
-	wantsUncompiled    bool   // request a connection without compiled functions; see search_path.go
+	attaching          Slot // slot for which a connection is requested, or None
+	wantsLastWriteConn bool // request the connection that ran the session's last write
+	wantsUncompiled    bool // request a connection without compiled functions; see search_path.go
 	// movesPath is true if the core once had to close this session's connection in the middle of a
 	// transaction or batch, because search_path had changed (see search_path.go). Later transactions then
 	// start on connections without compiled PL/pgSQL functions.
@@ -27,6 +29,8 @@ type router struct {
 	// draining is true while no new work may start on the primary, because it is paused or about to become a
 	// standby.
 	draining bool
+
+	wantedStandby string // standby chosen for the requested connection
 }
 
 // addToBatch updates the routing state of the current batch with a newly queued message.
@@ -46,7 +50,7 @@ func (pl *router) addToBatch(m *message) {
 		}
 	}
 	if kind == batchWrites && b.kind != batchWrites {
-		b.primaryReason = m.primaryReason()
+		b.notRead = m.statementVerdict()
 	}
 	b.kind = max(b.kind, kind)
 	b.needsData = b.needsData || accessesData(m)
@@ -160,6 +164,7 @@ func (pl *router) chooseRead() Slot {
 	if name == "" {
 		name = pl.env.Choose(attached, pl.input.batch.hint)
 	}
+	pl.input.batch.primaryChosen = name == ""
 	if name == "" || pl.clockSkewed(name) {
 		return pl.toPrimary()
 	}

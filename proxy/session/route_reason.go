@@ -1,7 +1,10 @@
 package session
 
 import (
+	"cmp"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -11,49 +14,195 @@ type Route struct {
 	Why  string
 }
 
-const reasonStandbyLags = "no standby has yet replayed the WAL that the session must see"
+// ReadCounter is an optional part of an Env. It counts reads by their reasons.
+type ReadCounter interface {
+	// WhyPrimary returns the reason why Choose has returned the primary.
+	WhyPrimary() routing.Reason
+	// CountRead is called once for each read, when it is first sent to a server. example is the read, or the
+	// statement that took its transaction to the primary. preparation is routing.None if the reason depends on
+	// the configuration of pool.prepare.
+	CountRead(read, example *lb.Verdict, route, preparation routing.Reason)
+}
+
+// primaryCause explains why the reads of the current batch run on the primary, although a standby could run each of
+// them alone. Later batches of the same transaction or pipeline inherit it.
+type primaryCause struct {
+	reason routing.Reason
+	by     *lb.Verdict // the statement that is responsible, or nil
+}
 
 // LastRoute returns the route of the last batch that accessed data. pgproxy's own SHOW commands do not count.
 func (c *Core) LastRoute() Route { return c.router.last() }
 
-func (pl *router) last() Route { return pl.lastRoute }
+func (pl *router) last() Route { return Route{Slot: pl.lastSlot, Why: pl.lastWhy} }
 
-// primaryReason returns the classifier's explanation of why the message's statement needs the primary, or ""
-// if there is none.
-func (m *message) primaryReason() string {
-	switch {
-	case m.st != nil && m.st.verdict != nil:
-		return m.st.verdict.Why
-	case m.verdict != nil:
-		return m.verdict.Why
+// statementVerdict returns the verdict on the statement that the message uses, or nil if there is none.
+func (m *message) statementVerdict() *lb.Verdict {
+	if m.st != nil && m.st.verdict != nil {
+		return m.st.verdict
 	}
-	return ""
+	return m.verdict
 }
 
 // noteRoute records the batch's route. It must be called before the batch changes the session's state.
 func (pl *router) noteRoute(slot Slot) {
-	if b := &pl.input.batch; b.kind != batchShows && (b.needsData || b.kind == batchWrites) {
-		pl.lastRoute = Route{Slot: slot, Why: pl.whyRouted(slot)}
+	b, p := &pl.input.batch, pl.exchange.conn(Primary)
+	switch {
+	case slot == Standby:
+		// This applies if the work leaves the standby without being routed again.
+		pl.cause = primaryCause{reason: routing.StandbyError}
+	case p.attached() && p.tx != pgwire.TxIdle, pl.exchange.busy() == Primary, pl.exchange.txMoving():
+	default:
+		pl.noteCause()
+	}
+	if b.kind != batchShows && (b.needsData || b.kind == batchWrites) {
+		pl.lastSlot, pl.lastWhy = slot, pl.whyRouted(slot)
 	}
 }
 
 func (pl *router) whyRouted(slot Slot) string {
-	b, p := &pl.input.batch, pl.exchange.conn(Primary)
-	switch {
+	switch b := &pl.input.batch; {
 	case slot == Standby:
-		return "the statement only reads, and the standby has replayed the WAL that the session must see"
-	case p.attached() && p.tx != pgwire.TxIdle:
-		return "the statement is in a transaction that may write"
+		return routing.Standby.Meaning()
 	case b.hint == lb.ToPrimary:
 		return "a comment hint in the statement requests the primary"
-	case b.primaryReason != "":
-		return b.primaryReason
-	case b.kind == batchWrites:
-		return "the statement may write"
-	case pl.settings.pinned(pinReads):
-		return "the session has state on the primary that the statement may need, such as a temporary table"
-	case b.candidate != "":
-		return reasonStandbyLags
+	case pl.cause.reason == routing.Transaction, pl.cause.reason == routing.TransactionMode && pl.cause.by != b.notRead:
+		// The transaction had chosen the primary before this batch.
+	case b.notRead != nil && b.notRead.Why != "":
+		return b.notRead.Why
 	}
-	return "no standby is available for this session's reads: check the balance settings, the weights and the replication lag"
+	return pl.cause.reason.Meaning()
+}
+
+// noteCause records why the queued messages start work on the primary, or move their transaction there.
+func (pl *router) noteCause() {
+	b := &pl.input.batch
+	pl.cause = primaryCause{}
+	switch c := &pl.cause; {
+	case b.hint == lb.ToPrimary:
+		c.reason = routing.Configured
+	case pl.settings.pinned(pinReads):
+		c.reason = routing.SessionState
+	case b.notRead != nil && pl.exchange.inStandbyTx():
+		c.reason, c.by = b.notRead.Reason, b.notRead
+		if c.reason <= routing.Standby {
+			c.reason = routing.TransactionMode
+		}
+	case b.unmovable != routing.None:
+		c.reason, c.by = b.unmovable, pl.input.queued[0].statementVerdict()
+	case b.kind == batchWrites:
+		c.reason = routing.Batch
+	default:
+		c.reason = pl.whyNoStandby()
+	}
+}
+
+// whyNoStandby returns why no standby runs the queued messages, although they only read.
+func (pl *router) whyNoStandby() routing.Reason {
+	b, s := &pl.input.batch, pl.exchange.conn(Standby)
+	switch counter, ok := pl.env.(ReadCounter); {
+	case b.connectFailures > 0:
+		return routing.NoStandby
+	case b.primaryChosen && ok:
+		return counter.WhyPrimary()
+	case b.candidate != "" || b.readsOnPrimary:
+		return routing.RecentWrite
+	case pl.tooLarge():
+		return routing.Batch
+	case pl.primaryOnlyTx():
+		return routing.StandbyError
+	case dependsOnTime(pl.input.queued) && (!s.attached() || pl.env.ClockOff(s.backend)):
+		return routing.Clock
+	}
+	return routing.RecentWrite
+}
+
+// countReads counts the reads among the queued messages, which are about to be sent. prepared is true if they use
+// a statement that the core has prepared.
+func (pl *router) countReads(prepared bool) {
+	counter, ok := pl.env.(ReadCounter)
+	if !ok {
+		return
+	}
+	for i := range pl.input.queued {
+		m := &pl.input.queued[i]
+		if m.typ != pgwire.Query && m.typ != pgwire.Bind || m.counted {
+			continue
+		}
+		m.counted = true
+		v := m.statementVerdict()
+		if v == nil {
+			continue
+		}
+		own := v.Reason
+		if v.Effects == lb.EffectExecute && pl.exchange.executesRead(v) {
+			own = routing.Standby
+		}
+		route, example := routing.Standby, v
+		switch {
+		case pl.input.batch.slot == Standby:
+		case own == routing.Standby:
+			route, example = cmp.Or(pl.cause.reason, routing.Batch), cmp.Or(pl.cause.by, v)
+		default:
+			route = own
+			pl.noteNotRead(v)
+		}
+		if own != routing.None {
+			counter.CountRead(v, example, route, pl.preparation(m, v, prepared))
+		}
+	}
+}
+
+// executesRead reports whether the EXECUTE with the verdict v runs a prepared read.
+func (x *exchange) executesRead(v *lb.Verdict) bool {
+	st := x.statements.lookup([]byte(v.Name))
+	return v.Inner && st != nil && st.verdict != nil && (st.verdict.Read || st.verdict.Inner)
+}
+
+// noteNotRead updates the cause for the reads that follow a statement on the primary.
+func (pl *router) noteNotRead(v *lb.Verdict) {
+	b := &pl.input.batch
+	switch {
+	case v.Effects&lb.EffectBegin != 0:
+		if b.kind == batchWrites && !b.beginsBalanced && b.hint != lb.ToPrimary {
+			pl.cause = pl.causeOfBegin(v)
+		}
+	case v.Effects&lb.EffectIsolation != 0:
+		pl.cause = primaryCause{routing.TransactionMode, v}
+	case v.Reason == routing.Lock, v.Effects&lb.EffectLockTable != 0,
+		v.Reason == routing.None && v.Effects&lb.EffectSetConfig == 0 && !needsNoData(v):
+		pl.cause = primaryCause{reason: routing.AfterWrite}
+	case v.Reason != routing.None && pl.cause.reason == routing.Transaction: // until_write would move here
+		pl.cause = primaryCause{v.Reason, v}
+	}
+}
+
+// causeOfBegin returns why the transaction that v begins cannot start on a standby.
+func (pl *router) causeOfBegin(v *lb.Verdict) primaryCause {
+	switch tag, _ := plainBegin(v); {
+	case tag == "":
+		return primaryCause{routing.TransactionMode, v}
+	case pl.settings.pinned(pinBound | pinReads):
+		return primaryCause{reason: routing.SessionState}
+	}
+	return primaryCause{reason: routing.Transaction}
+}
+
+// preparation returns the last argument of ReadCounter.CountRead for the read in m, whose verdict is v.
+func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.Reason {
+	switch {
+	case prepared:
+		return routing.ByProxy
+	case m.typ == pgwire.Bind && m.name != "", v.Effects == lb.EffectExecute:
+		return routing.ByClient
+	case m.typ == pgwire.Query:
+		return routing.SimpleQuery
+	case pl.exchange.status() != pgwire.TxIdle:
+		return routing.InTransaction
+	case v.Unknown:
+		return routing.SchemaUnknown
+	case m.st == nil || m.st.verdict == nil || !m.st.isPlainRead() || pl.settings.pinned(pinReads):
+		return routing.Ineligible
+	}
+	return routing.None
 }

@@ -2,11 +2,11 @@ package session
 
 import (
 	"bytes"
-	"cmp"
 	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -86,24 +86,24 @@ func (pl *router) restrictToMovable() {
 		return
 	}
 	why := unmovable(pl.input.queued)
-	if why == "" && b.hint != lb.ToPrimary && !pl.settings.pinned(pinReads) {
+	if why == routing.None && b.hint != lb.ToPrimary && !pl.settings.pinned(pinReads) {
 		return
 	}
-	b.kind, b.fitsStandbyTx, b.primaryReason = batchWrites, false, cmp.Or(b.primaryReason, why)
+	b.kind, b.fitsStandbyTx, b.unmovable = batchWrites, false, why
 	b.needsData = b.needsData || !pl.input.queued[len(pl.input.queued)-1].endsBatch()
 }
 
-// unmovable returns why a transaction could not move after these messages had run on a standby, or "" if it could.
+// unmovable returns why a transaction could not move after these messages had run on a standby, or routing.None.
 //
 // A statement other than a read must be alone in its batch. If the batch fails, the core then knows that the
 // statement took no effect, and must not be repeated on the primary.
-func unmovable(queued []message) string {
+func unmovable(queued []message) routing.Reason {
 	const (
-		portal  = "the transaction may write, and the client may fetch from a portal later"
-		control = "the transaction may write, and the batch changes its state in a way that cannot be repeated"
+		portal  = routing.Batch           // the client may fetch from a portal later
+		control = routing.TransactionMode // the batch changes the transaction in a way that cannot be repeated
 	)
 	if dependsOnTime(queued) {
-		return "the transaction may write, and the statement uses its start time"
+		return routing.Clock
 	}
 	statements, alone, bound := 0, false, false
 	for i := range queued {
@@ -130,7 +130,7 @@ func unmovable(queued []message) string {
 	case alone && statements > 1:
 		return control
 	}
-	return ""
+	return routing.None
 }
 
 // deferBegin answers the queued batch and returns true if it only begins a transaction that may read from a standby

@@ -107,7 +107,7 @@ func TestPrepare(t *testing.T) {
 			if n := p.Metric(t, `pgproxy_statements_total{backend="h2",route="standby"}`); (n > reads) != (route == "standby") {
 				t.Errorf("the standby ran %v statements", n)
 			}
-			if out := status(t, p, to); strings.Contains(out, "hint:") {
+			if out := status(t, p, to); strings.Contains(out, "pool.prepare") {
 				t.Errorf("status has a hint although the reads are prepared:\n%s", out)
 			}
 		})

@@ -105,7 +105,7 @@ func TestNothingLeaks(t *testing.T) {
 	r.awaitEvent("file_faulty", "n4me_key")
 	r.searchOpenPort()
 
-	for _, command := range []string{"status", "events", "history", "health", "watchdog", "pools"} {
+	for _, command := range []string{"status", "events", "history", "health", "watchdog", "pools", "routing"} {
 		// status exits with 1 if there are problems.
 		out, _ := exec.CommandContext(t.Context(), binary, "--socket", p.Socket, command, "-o", "json").CombinedOutput()
 		search(t, "pgproxy "+command, string(out), secretMark)

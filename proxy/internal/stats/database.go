@@ -29,13 +29,14 @@ const (
 	RetriedReads  // prepared reads that ran again as the client sent them
 	// PreparableReads estimates the plain reads that would have been prepared if pool.prepare had applied.
 	PreparableReads
-	numCounters
+	firstReason // see Reads
+	numCounters = firstReason + maxReasons
 )
 
 // DatabaseTotals holds a database's counters, summed over all shards.
 type DatabaseTotals [numCounters]uint64
 
-// DatabaseShard holds the counters that the sessions of one event loop update. It fills two cache lines.
+// DatabaseShard holds the counters that the sessions of one event loop update. It fills three pairs of cache lines.
 type DatabaseShard struct {
 	counters [numCounters]atomic.Uint64
 }
@@ -54,8 +55,9 @@ const Period = time.Minute
 
 // Database counts the activity of clients in one database since its first use.
 type Database struct {
-	shards []DatabaseShard
-	mu     struct {
+	shards   []DatabaseShard
+	examples examples
+	mu       struct {
 		sync.Mutex
 		newer, older snapshot
 	}
@@ -82,6 +84,7 @@ func (d *Database) EndPeriod(now time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.mu.older, d.mu.newer = d.mu.newer, snapshot{now, d.sum()}
+	d.examples.current.Store(0)
 }
 
 func (d *Database) sum() (t DatabaseTotals) {

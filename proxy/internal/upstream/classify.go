@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -39,7 +40,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		clearGuarantees(&w)
 		return &w
 	case v.Evaluates && known.Trust >= catalog.TrustListenerLost:
-		w := notRead(v, "the catalog is being read again")
+		w := notRead(v, routing.Catalog, "the catalog is being read again")
 		w.Unknown = true
 		w.Asks, w.OnlySettings = true, false
 		w.AskedSettings = slices.Concat(v.AskedSettings, known.Catalog.ChangedSettings())
@@ -50,7 +51,7 @@ func (d *Database) Classify(sql []byte, by Reader, settings lb.LexSettings, now 
 		clearGuarantees(w)
 		return w
 	case (v.Read || v.Inner) && classifier.Denied(d.Name, &buf.Scratch, now):
-		w := notRead(v, "it recently failed on a standby")
+		w := notRead(v, routing.StandbyError, "it recently failed on a standby")
 		// If this is an EXECUTE, the prepared statement that it runs must not count as a read either.
 		w.Inner = false
 		return w
@@ -96,12 +97,15 @@ func clearGuarantees(v *lb.Verdict) {
 	v.Reads, v.Writes = lb.Tables{}, lb.Tables{Shared: v.Writes.Shared}
 }
 
-// notRead returns a copy of v that does not classify the statement as a read. why is recorded as the reason.
-func notRead(v *lb.Verdict, why string) *lb.Verdict {
+// notRead returns a copy of v that does not classify the statement as a read, for the given reason.
+func notRead(v *lb.Verdict, reason routing.Reason, why string) *lb.Verdict {
 	w := *v
 	w.Quiet = false
 	if w.Read {
 		w.Read, w.Why = false, why
+	}
+	if w.Reason == routing.Standby {
+		w.Reason = reason
 	}
 	return &w
 }

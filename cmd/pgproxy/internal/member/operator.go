@@ -91,7 +91,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
-		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints,
+		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
 		CheckRestart: s.host.checkRestart,
@@ -113,6 +113,13 @@ func (s *stack) hints() []string {
 		return nil
 	}
 	return s.upstream.Hints()
+}
+
+func (s *stack) routing() []pcp.Routing {
+	if s.cfg.Witness() {
+		return nil
+	}
+	return s.upstream.Routing()
 }
 
 func (s *stack) pools() []pcp.Pool {

@@ -1,0 +1,165 @@
+// Package routing defines the reasons why a read ran where it did and why it was or was not prepared, and the report
+// that pgproxy routing shows. A reason only explains a decision. No routing decision depends on one.
+package routing
+
+// Reason explains one aspect of how a read ran. Each read has one reason for its route and one for its preparation.
+type Reason uint8
+
+// The reasons. The table in this file describes them.
+const (
+	None Reason = iota // the statement is not counted as a read
+
+	Standby
+	Weight
+	Configured
+	NoStandby
+	RecentWrite
+	Transaction
+	TransactionMode
+	AfterWrite
+	SessionState
+	Lock
+	Function
+	ServerSpecific
+	Catalog
+	Clock
+	Batch
+	StandbyError
+
+	ByClient
+	ByProxy
+	SimpleQuery
+	InTransaction
+	Ineligible
+	PrepareOff
+	SchemaUnknown
+	Infrequent
+
+	NumReasons
+)
+
+const inTransaction = "the statement is in a transaction that may write"
+
+var reasons = [NumReasons]struct{ name, meaning, advice string }{
+	Standby: {"standby", "the statement only reads, and the standby has replayed the WAL that the session must see", ""},
+	Weight: {
+		"weight", "the primary takes its share of the reads by weight",
+		"to move these reads, lower the primary's weight or set balance.redirects",
+	},
+	Configured: {
+		"configured", "the configuration or a comment hint requests the primary",
+		"check the hints, the standbys' weights, and mode, consistency, redirects and primary_patterns in balance",
+	},
+	NoStandby: {
+		"no_standby", "no standby is available for this session's reads",
+		"check the standbys and their lag with pgproxy status",
+	},
+	RecentWrite: {
+		"recent_write", "no standby has yet replayed the WAL that the session must see",
+		"reduce the replication lag, or relax balance.consistency if reads may miss recent writes",
+	},
+	Transaction: {"transaction", inTransaction, "set balance.transactions: until_write, or use BEGIN READ ONLY"},
+	TransactionMode: {
+		"transaction_mode", inTransaction,
+		"use BEGIN READ ONLY, or until_write with a plain BEGIN at READ COMMITTED and no SET or SHOW before the reads",
+	},
+	AfterWrite: {
+		"after_write", "an earlier statement of the transaction or pipeline may have written or locked data",
+		"commit first, if the read need not be part of the transaction",
+	},
+	SessionState: {
+		"session_state", "the session has state on the primary that the statement may need, such as a temporary table",
+		"drop temporary tables, release advisory locks and reset default_transaction_* after use, or run DISCARD ALL",
+	},
+	Lock: {"lock", "the statement locks rows or uses an advisory lock", "no change helps, because only the primary can hold the lock"},
+	Function: {
+		"function", "the statement calls a function that may write or change the session",
+		"if the function only reads, declare it STABLE or list it in balance.read_functions",
+	},
+	ServerSpecific: {
+		"server_specific", "the result depends on the server, as with system catalogs, settings and unlogged tables",
+		"if any server's result will do, add the comment /* pgproxy: standby */",
+	},
+	Catalog: {
+		"not_analyzed", "pgproxy was loading the catalog, or could not analyze the statement",
+		"avoid frequent DDL, look for catalog errors in the pgproxy log, and check client_encoding and standard_conforming_strings",
+	},
+	Clock: {
+		"clock", "the statement uses the current time, and its transaction may write or the standby's clock differs",
+		"pass the time as a parameter, and synchronize the servers' clocks",
+	},
+	Batch: {
+		"batch", "the read uses a cursor or row limit, exceeds 64 kB, or was sent with a statement that needs the primary",
+		"send the read alone, and fetch its whole result at once",
+	},
+	StandbyError: {
+		"standby_error", "the statement or its transaction recently could not finish on a standby",
+		"look for the error in the standby's server log",
+	},
+
+	ByClient: {"client", "the client prepared the statement", ""},
+	ByProxy:  {"pgproxy", "pool.prepare prepared the statement", ""},
+	SimpleQuery: {
+		"simple_query", "the client sent a simple query, which has no separate parameters",
+		"use a driver or driver option that binds parameters on the server",
+	},
+	InTransaction: {
+		"in_transaction", "pool.prepare does not apply inside a transaction",
+		"read in autocommit mode, or let the driver prepare the statement",
+	},
+	Ineligible: {
+		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
+		"let the driver prepare the statement",
+	},
+	PrepareOff: {"off", "pool.prepare does not apply to the session", "set pool.mode: transaction and add a rule to pool.prepare"},
+	SchemaUnknown: {
+		"schema_unknown", "pgproxy could not prove that a prepared statement would stay valid",
+		"if this lasts, follow the hint of pgproxy status",
+	},
+	Infrequent: {
+		"infrequent", "the statement has not repeated often enough, or matches except in pool.prepare",
+		"pass values as parameters, so that the query string repeats",
+	},
+}
+
+// String returns the name of the reason in commands and metrics.
+func (r Reason) String() string { return reasons[r].name }
+
+// Meaning returns the reason as a clause.
+func (r Reason) Meaning() string { return reasons[r].meaning }
+
+// Advice returns what an operator can change. It returns "" for reads that ran on a standby or were prepared.
+func (r Reason) Advice() string { return reasons[r].advice }
+
+// OfRoute reports whether the reason explains a read's route, and not its preparation.
+func (r Reason) OfRoute() bool { return r < ByClient }
+
+// Avoidable reports whether the reason keeps reads on the primary that the operator has not sent there, and that a
+// change could move without weakening a guarantee.
+func (r Reason) Avoidable() bool {
+	switch r {
+	case Transaction, TransactionMode, SessionState, Function, Catalog, Clock, Batch, StandbyError:
+		return true
+	default:
+		return false
+	}
+}
+
+// All yields every reason except None.
+func All(yield func(Reason) bool) {
+	for r := None + 1; r < NumReasons; r++ {
+		if !yield(r) {
+			return
+		}
+	}
+}
+
+// named returns the reason with the given name. It returns None for a reason of a later release.
+func named(name string) Reason {
+	for r := range All {
+		if r.String() == name {
+			return r
+		}
+	}
+	return None
+}

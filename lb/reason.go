@@ -1,0 +1,41 @@
+package lb
+
+import "github.com/pgproxy/pgproxy/internal/routing"
+
+// countedAs returns Verdict.Reason for the statement that p has classified.
+func (p *classification) countedAs(st statement) routing.Reason {
+	switch {
+	case p.read:
+		return routing.Standby
+	case st[0].is("declare"):
+		return routing.Batch
+	case !isQuery(st) || p.effects&EffectSetConfig != 0:
+		return routing.None
+	}
+	locks := p.effects&(EffectSessionLock|EffectUnpin) != 0
+	for i, t := range st {
+		switch before := st.at(i - 1); {
+		case (t.is("update") || t.is("share")) && (before.is("for") || before.is("key")):
+			locks = true
+		case t.is("into") || t.is("update") || t.is("delete"):
+			return routing.None
+		}
+	}
+	switch {
+	case locks:
+		return routing.Lock
+	case p.unknown:
+		return routing.Catalog
+	case p.quiet:
+		return routing.ServerSpecific
+	}
+	return routing.Function
+}
+
+// combineReasons returns Verdict.Reason for two parts of one query string.
+func combineReasons(a, b routing.Reason) routing.Reason {
+	if a != b && max(a, b) == routing.Standby { // a read, and a statement that is not a query
+		return routing.Batch
+	}
+	return max(a, b)
+}

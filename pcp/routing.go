@@ -1,0 +1,59 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/routing"
+)
+
+// Routing describes where the reads of one database ran, whether they were prepared, and why.
+type Routing = routing.Database
+
+func (d *Deps) routing() []Routing {
+	if d.Routing == nil {
+		return nil
+	}
+	return d.Routing()
+}
+
+// routing responds with this member's reads, or with the sum over all members if ?all=1 is set.
+func (s *Server) routing(ctx context.Context, r *request) error {
+	all := s.deps.routing()
+	if r.flag("all") {
+		theirs, absent := gather[Routing](ctx, s, "routing")
+		for _, member := range slices.Sorted(maps.Keys(theirs)) {
+			all = append(all, theirs[member]...)
+		}
+		s.explainOldMembers(ctx, absent)
+		if err := r.out.setAbsentHeader(absent); err != nil {
+			return err
+		}
+	}
+	return r.out.value(routing.Merge(all))
+}
+
+// explainOldMembers replaces the errors of the absent members whose release does not count reads.
+func (s *Server) explainOldMembers(ctx context.Context, absent map[string]string) {
+	if len(absent) == 0 {
+		return
+	}
+	reports, _ := s.reports(ctx) // without reports, the errors stay as they are
+	for member := range absent {
+		if r, ok := reports[member]; ok && r.Format < cluster.FifthRelease {
+			absent[member] = errOldRelease.Error()
+		}
+	}
+}
+
+// Routing returns the reads of each database, summed over all members. If some members are missing from the
+// result, it also returns a *Partial error, or a *CutOff error if the responding member has lost its majority.
+func (c *Client) Routing(ctx context.Context) (all []Routing, err error) {
+	if err = c.getAll(ctx, "routing", &all); isUnknownRequest(err) {
+		err = errors.New("this member runs an earlier release that does not count reads; restart it with the new release, or query another member with --host")
+	}
+	return all, err
+}

@@ -1,0 +1,93 @@
+package proxy
+
+import (
+	"cmp"
+
+	"github.com/pgproxy/pgproxy/internal/routing"
+	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/session"
+)
+
+var _ session.ReadCounter = (*sessionEnv)(nil)
+
+// WhyPrimary implements session.ReadCounter.
+func (e *sessionEnv) WhyPrimary() routing.Reason {
+	switch why := e.whyUnbalanced(); {
+	case why != routing.None:
+		return why
+	case e.avoided != "" && e.time() < e.avoidedUntil:
+	case e.readBackend == "" && e.redirectTarget == "":
+		return routing.Weight
+	case e.ReadsAllWrites(): // the chosen standby was recently late
+		return routing.RecentWrite
+	}
+	return routing.NoStandby
+}
+
+// whyUnbalanced returns the reason why none of the session's reads can run on a standby now, or routing.None.
+func (e *sessionEnv) whyUnbalanced() routing.Reason {
+	e.updateRedirect()
+	switch cfg, r := &e.cluster.Settings().Balance, e.cluster.Routing.Load(); {
+	case cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary || e.redirectTarget == "primary":
+		return routing.Configured
+	case r == nil || len(r.Standbys) == 0:
+		return routing.NoStandby
+	case e.redirectTarget == "" || e.redirectTarget == "standby":
+		if r.StandbyWeight == 0 {
+			return routing.Configured
+		}
+	case e.redirectTarget == e.cluster.State().Primary:
+		return routing.Configured
+	}
+	return routing.None
+}
+
+// CountRead implements session.ReadCounter.
+func (e *sessionEnv) CountRead(read, example *lb.Verdict, route, preparation routing.Reason) {
+	switch {
+	case e.session.client.readOnly:
+		route, example = routing.NoStandby, read
+		if e.session.effectiveSlot(session.Primary) == session.Standby {
+			route = routing.Standby
+		}
+	case route == routing.Standby, route == routing.Weight, route == routing.NoStandby, route == routing.Configured:
+	default:
+		if route == routing.Transaction && e.cluster.Settings().Balance.Transactions == lb.TransactionsUntilWrite {
+			route = routing.TransactionMode // BalancesTx has refused the default isolation level
+		}
+		// Advice about the statement would be useless while no standby can run it.
+		route = cmp.Or(e.whyUnbalanced(), route)
+	}
+	if preparation == routing.None {
+		preparation = e.whyUnprepared()
+	}
+	e.count(route, example)
+	e.count(preparation, read)
+}
+
+func (e *sessionEnv) count(r routing.Reason, example *lb.Verdict) {
+	if !e.database.Stats.CountRead(e.stats, r) {
+		return
+	}
+	detail := ""
+	// Without a summary the tokens are uncertain, so a name in Why could be part of a constant.
+	if (r == routing.Function || r == routing.ServerSpecific || r == routing.Catalog) && example.Summary != "" {
+		detail = example.Why
+	}
+	e.database.Stats.SetExample(r, example.Summary, detail)
+}
+
+// whyUnprepared returns why pool.prepare has not prepared a statement that qualifies.
+func (e *sessionEnv) whyUnprepared() routing.Reason {
+	if !e.session.client.transactionMode || e.prepareRule() == nil {
+		return routing.PrepareOff
+	}
+	if !e.prepare.declined {
+		return routing.Ineligible
+	}
+	e.prepare.declined = false
+	if proof, _ := e.database.PrepareProof(); proof == 0 {
+		return routing.SchemaUnknown
+	}
+	return routing.Infrequent
+}

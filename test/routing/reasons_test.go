@@ -1,0 +1,191 @@
+package routing
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/test/proxytest"
+)
+
+// A statement of these scripts is followed by "-> reason" if it counts as a read.
+var (
+	defaultReasons = []string{
+		"TABLE fixed -> standby; UPDATE n SET v = 0; SHOW work_mem; SET work_mem = 999; SELECT set_config('work_mem', '999', false)",
+		"WITH d AS (DELETE FROM n WHERE false RETURNING v) TABLE d; PREPARE p AS TABLE fixed",
+		"/* pgproxy: primary */ TABLE fixed -> configured; SELECT 'matched' -> configured",
+		"SELECT v FROM n FOR UPDATE -> lock; SELECT v FROM n FOR KEY SHARE -> lock; SELECT pg_advisory_lock(1) -> lock; SELECT pg_advisory_unlock(1) -> lock",
+		"SELECT undeclared('top secret') /* top secret */ -> function; SELECT count(*) FROM pg_class -> server_specific",
+		"BEGIN; TABLE fixed -> transaction; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
+		"BEGIN READ WRITE; TABLE fixed -> transaction_mode; COMMIT; BEGIN READ ONLY; TABLE fixed -> standby; COMMIT",
+		"BEGIN; DECLARE c CURSOR FOR TABLE fixed -> batch; FETCH c; COMMIT",
+		"SET default_transaction_isolation = serializable; TABLE fixed -> session_state",
+	}
+	untilWriteReasons = []string{
+		"BEGIN; TABLE fixed -> standby; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT; TABLE fixed -> standby",
+		"BEGIN; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT",
+		"BEGIN; TABLE fixed -> standby; SELECT now() -> clock; TABLE fixed -> clock; COMMIT",
+		"BEGIN; TABLE fixed -> standby; SELECT count(*) FROM pg_class -> server_specific; TABLE fixed -> server_specific; COMMIT",
+		"BEGIN; SHOW work_mem; TABLE fixed -> transaction_mode; COMMIT",
+		"/* pgproxy: primary */ BEGIN; TABLE fixed -> configured; COMMIT",
+	}
+)
+
+// TestReasons checks the reasons under which pgproxy routing counts reads, and the hints that follow from them.
+func TestReasons(t *testing.T) {
+	f := newFixture(t, "CREATE TABLE fixed AS SELECT 0 AS v; CREATE TABLE n AS SELECT 0 AS v; "+
+		"CREATE FUNCTION undeclared(text) RETURNS int LANGUAGE sql AS 'SELECT 1'")
+	start := func(t *testing.T, balance, pool string, weights map[string]int) counted {
+		p := f.start(t, proxytest.Options{Balance: balance, Sections: "pool: {mode: " + pool + "}\n", Weights: weights, Metrics: true, Operator: true})
+		f.awaitStandbys(t, p)
+		return counted{p}
+	}
+	t.Run("default", func(t *testing.T) {
+		p := start(t, "transactions: primary, consistency: eventual, primary_patterns: [matched]", "session", nil)
+		p.checkScripts(t, defaultReasons)
+		if out := p.command(t, "routing"); strings.Contains(out, "secret") || !strings.Contains(out, "select undeclared (?)") || !strings.Contains(out, "function undeclared") {
+			t.Errorf("pgproxy routing printed\n%s\nwant the call of undeclared without its constant and comment", out)
+		}
+		conn := connect(t, p.Proxy)
+		p.check(t, conn, extended, "TABLE fixed", "standby off")
+		p.check(t, conn, simple, "PREPARE p AS TABLE fixed", "")
+		p.check(t, conn, simple, "EXECUTE p", "standby client")
+		p.checkHint(t, "set balance.transactions: until_write", false)
+		p.check(t, conn, simple, "BEGIN", "")
+		for range 100 + p.report(t).Reads {
+			must(t, conn.Exec(t.Context(), "TABLE fixed").Close())
+		}
+		p.checkHint(t, "set balance.transactions: until_write", true)
+		for _, c := range p.report(t).Routes {
+			if got := p.Metric(t, fmt.Sprintf("pgproxy_reads_total{reason=%q}", c.Reason)); got != float64(c.Reads) {
+				t.Errorf("the metric has %v reads for %s, want %d", got, c.Reason, c.Reads)
+			}
+		}
+	})
+	t.Run("until_write and pool.prepare", func(t *testing.T) {
+		p := start(t, "transactions: until_write, consistency: eventual", "transaction, prepare: [{database: app}]", nil)
+		p.checkScripts(t, untilWriteReasons)
+		conn := connect(t, p.Proxy)
+		await(t, "a prepared read", func(context.Context) bool {
+			return p.run(t, conn, extended, "SELECT v FROM fixed") == "standby pgproxy"
+		})
+		p.check(t, conn, extended, "SELECT v + 1 FROM fixed", "standby infrequent")
+		p.check(t, conn, prepared, "SELECT v FROM fixed", "standby client")
+		p.check(t, conn, simple, "SELECT v FROM fixed", "standby simple_query")
+		p.check(t, conn, extended, "SELECT v FROM n FOR UPDATE", "lock ineligible")
+		p.check(t, conn, simple, "BEGIN", "")
+		p.check(t, conn, extended, "SELECT v FROM fixed", "standby in_transaction")
+		const pinned = "are pinned to their server connection (advisory lock)"
+		p.checkHint(t, pinned, false)
+		for range 3 {
+			must(t, connect(t, p.Proxy).Exec(t.Context(), "SELECT pg_advisory_lock_shared(2)").Close())
+		}
+		await(t, "a hint about pins", func(context.Context) bool { return strings.Contains(p.command(t, "status"), pinned) })
+	})
+	t.Run("weight", func(t *testing.T) {
+		p := start(t, "transactions: until_write, consistency: eventual", "session", map[string]int{"h1": 1, "h2": 1, "h3": 0})
+		conn := connect(t, p.Proxy)
+		await(t, "a transaction on the primary", func(ctx context.Context) bool {
+			must(t, conn.Exec(ctx, "ROLLBACK").Close())
+			must(t, conn.Exec(ctx, "BEGIN").Close())
+			return p.run(t, conn, simple, "TABLE fixed") == "weight simple_query"
+		})
+		p.check(t, conn, simple, "TABLE fixed", "weight simple_query")
+		rows, err := conn.Exec(t.Context(), "SHOW pgproxy_route").ReadAll()
+		must(t, err)
+		if got := string(rows[0].Rows[0][1]); !strings.Contains(got, "by weight") {
+			t.Errorf("SHOW pgproxy_route = %q, want the weight", got)
+		}
+	})
+	t.Run("lag", func(t *testing.T) {
+		p := start(t, "transactions: primary, max_lag: 1h", "session", nil)
+		for _, s := range f.Servers[1:] {
+			must(t, s.Exec(t.Context(), "postgres", "SELECT pg_wal_replay_pause()"))
+		}
+		conn := connect(t, p.Proxy)
+		p.check(t, conn, simple, "UPDATE n SET v = 1", "")
+		p.check(t, conn, simple, "TABLE n", "recent_write simple_query")
+		for _, s := range f.Servers[1:] {
+			p.command(t, "detach", s.Name)
+		}
+		await(t, "a read without a standby", func(context.Context) bool { return p.run(t, conn, simple, "TABLE n") == "no_standby simple_query" })
+		p.check(t, conn, simple, "BEGIN", "")
+		p.check(t, conn, simple, "TABLE n", "no_standby simple_query")
+	})
+}
+
+// counted is a pgproxy whose operator API and metrics are enabled.
+type counted struct{ *proxytest.Proxy }
+
+// command returns the output of a pgproxy command. It ignores the exit status, which problems change.
+func (p counted) command(t *testing.T, args ...string) string {
+	t.Helper()
+	out, _ := exec.CommandContext(t.Context(), binary, append(args, "--socket", p.Socket)...).CombinedOutput()
+	return string(out)
+}
+
+func (p counted) checkHint(t *testing.T, hint string, want bool) {
+	t.Helper()
+	if out := p.command(t, "status"); strings.Contains(out, hint) != want {
+		t.Errorf("status contains %q: %v, want %v\n%s", hint, !want, want, out)
+	}
+}
+
+// report returns the counts of the application's database.
+func (p counted) report(t *testing.T) pcp.Routing {
+	t.Helper()
+	client, err := pcp.NewClient(pcp.Target{Socket: p.Socket})
+	must(t, err)
+	defer client.Close()
+	all, err := client.Routing(t.Context())
+	must(t, err)
+	return all[0]
+}
+
+// run runs a statement and returns the reasons whose counts it has increased, separated by spaces.
+func (p counted) run(t *testing.T, conn *pgconn.PgConn, way protocol, sql string) string {
+	t.Helper()
+	before, counts := p.report(t), map[string]uint64{}
+	for _, c := range slices.Concat(before.Routes, before.Preparation) {
+		counts[c.Reason] = c.Reads
+	}
+	_, err := queryValue(t.Context(), conn, way, fmt.Sprint(before.Reads, sql[:5], len(sql)), sql)
+	must(t, err)
+	var reasons []string
+	after := p.report(t)
+	for _, c := range slices.Concat(after.Routes, after.Preparation) {
+		for range c.Reads - counts[c.Reason] {
+			reasons = append(reasons, c.Reason)
+		}
+	}
+	return strings.Join(reasons, " ")
+}
+
+func (p counted) check(t *testing.T, conn *pgconn.PgConn, way protocol, sql, want string) {
+	t.Helper()
+	if got := p.run(t, conn, way, sql); got != want {
+		t.Errorf("%s (%v) was counted as %q, want %q", sql, way, got, want)
+	}
+}
+
+func (p counted) checkScripts(t *testing.T, scripts []string) {
+	t.Helper()
+	for _, script := range scripts {
+		for way := range protocols {
+			conn := connect(t, p.Proxy)
+			for step := range strings.SplitSeq(script, "; ") {
+				sql, want, _ := strings.Cut(step, " -> ")
+				if got, _, _ := strings.Cut(p.run(t, conn, way, sql), " "); got != want {
+					t.Errorf("%s (%v) was counted as %q, want %q, in %s", sql, way, got, want, script)
+				}
+			}
+			must(t, conn.Close(t.Context()))
+		}
+	}
+}
