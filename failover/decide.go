@@ -121,6 +121,7 @@ var steps = []func(*pass){
 	releaseAgentWork,
 	handleImpostors,
 	recordOutageStart,
+	quarantineRestoredPrimary,
 	markBackendsDown,
 	finishCheckpointPhase,
 	finishDrainPhase,

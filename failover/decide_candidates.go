@@ -33,6 +33,7 @@ type candidate struct {
 //  2. With synchronous replication, so many standbys must have reported that the most advanced of them is
 //     certain to have every acknowledged commit (see unreported). No lost standby may have had more WAL (see
 //     lostStandbyAhead), because PostgreSQL may have made it synchronous before that was recorded.
+//     A standby that has lost flushed WAL does not count (see withoutRestored).
 //  3. The standby with the most WAL wins. Ties go to the target of a switchover, then to a standby that is
 //     reachable and can write, then to the one with less WAL to replay, then to the higher
 //     failover_priority, and then to the first in the list of backends.
@@ -69,6 +70,10 @@ func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, strin
 			return nil, name + " was chosen by an operator, but cannot be promoted yet"
 		}
 		return &reported[i], ""
+	}
+	reported, why := p.withoutRestored(reported, old)
+	if why != "" {
+		return nil, why
 	}
 	if why := p.commitsAtRisk(reported, old); why != "" {
 		return nil, why

@@ -113,7 +113,7 @@ func (p *pass) canRestart(old *cluster.Backend) bool {
 // down, for example if only its disk hangs. The result is then the time that the current operation has spent
 // in its phase.
 func (p *pass) lostFor(b *cluster.Backend) time.Duration {
-	if b.Status == cluster.StatusDown {
+	if b.Status == cluster.StatusDown || p.restored(b) {
 		return p.timeInStatus(b)
 	}
 	return p.timeInPhase()
@@ -126,6 +126,9 @@ func (p *pass) downBeforeOperation(old *cluster.Backend) time.Duration {
 }
 
 func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
+	if p.restored(old) {
+		return whyRestored
+	}
 	if demoted {
 		return "it is a standby now"
 	}
@@ -158,7 +161,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	}
 	// Give a primary that was shut down cleanly time to come back. Use its agent's last report for this, even
 	// if the agent has since stopped reporting.
-	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean {
+	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean && !p.restored(old) {
 		// A primary whose status is not down yet has used none of its restart_wait.
 		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
 			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
@@ -173,7 +176,7 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	if p.isRestarting(old) {
 		return "it is being started again"
 	}
-	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) && !p.leftBehind(old) {
+	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) && !p.leftBehind(old) && !p.restored(old) {
 		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
@@ -233,7 +236,8 @@ func (p *pass) allStartedRecently() bool {
 // its WAL.
 func (p *pass) standbyHasAllWAL(old *cluster.Backend) bool {
 	l := p.agentReport(old)
-	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline {
+	if l == nil || l.Server != cluster.ServerStopped || !l.Clean || l.End == 0 || l.Timeline != p.state.Timeline ||
+		p.restored(old) || l.Comparison.Pending || l.Comparison.Ahead != "" {
 		return false
 	}
 	return slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool {

@@ -53,7 +53,7 @@ func updateOutage(p *pass) {
 	case failing && p.in.Now.Sub(open.Stated).Abs() >= causeUpdateInterval:
 		p.proposeOutage(g)
 	case proven, p.withoutBackends():
-		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
+		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true, Reason: p.whyLossUnknown(open)})
 	}
 }
 

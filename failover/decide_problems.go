@@ -215,6 +215,11 @@ func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 
 // reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
 func reportBlockedFailover(p *pass) {
+	if old := p.state.RestoredPrimary(); old != nil && p.state.Operation == nil {
+		if why := p.whyNoFailover(old); why != "" {
+			p.setNotReplaced(old, notReplacedPrefix+whyRestored+"; "+why)
+		}
+	}
 	old := p.state.Backend(p.state.Primary)
 	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == "" || p.timeInStatus(old) < detachWait {
 		return

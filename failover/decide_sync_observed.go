@@ -112,7 +112,7 @@ func (p *pass) writtenOff(b, old *cluster.Backend) bool {
 		return false
 	}
 	known := p.in.Known.Status
-	return p.agentReport(b) == nil || old != nil && old.Status == cluster.StatusDown && known[b.Name].After(known[old.Name])
+	return p.agentReport(b) == nil || old != nil && (old.Status == cluster.StatusDown || p.restored(old)) && known[b.Name].After(known[old.Name])
 }
 
 // coveredByCandidate reports whether a failover can proceed without b, which cannot be promoted itself. That

@@ -23,7 +23,7 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 //	state [primary=NAME|former=NAME] [timeline=N] [agents]
 //	    Sets the state. Each line is NAME STATUS [ROLE] [rebuild] [alone] [async] [priority=N].
 //	operator
-//	    Applies one command per line: promote|detach|attach|recover|accept|remove NAME, failover off,
+//	    Applies one command per line: promote|detach|attach|recover|accept|adopt|remove NAME, failover off,
 //	    address TEXT [by MEMBER], or sync first|any N LISTED NAME...
 //	decide [synchronous=on|strict|any] [mode=MODE] [after=SECONDS] [barrier-passed] [self=LEADER] [interval=SECONDS] [elected] [pair]
 //	    Calls Decide, prints its commands and applies them. With elected, the leader is new and has no earlier reports.
@@ -156,6 +156,8 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 			c.Kind, c.Backend = cluster.KindAttach, w[1]
 		case "recover":
 			c.Kind, c.Backend = cluster.KindRecover, w[1]
+		case "adopt":
+			c.Kind, c.Backend, c.Renew, c.Timeline, c.SystemID = cluster.KindAdoptPrimary, w[1], true, 1, 7
 		case "accept":
 			c.Kind, c.Backend = cluster.KindAcceptLoss, w[1]
 		case "remove":

@@ -41,6 +41,9 @@ type Known struct {
 	// standby for lack of a majority. Resumed is when the agent stopped reporting that. Either may be zero.
 	Fenced, Resumed time.Time
 
+	// Flushed is like State.Marks.Flushed, but includes the positions that are not recorded yet.
+	Flushed map[string]cluster.LSN
+
 	// Troubled holds the time at which Decide last observed each problem.
 	Troubled map[cluster.Problem]time.Time
 	// Idle has an entry for each standby that is up but not streaming from the primary.
@@ -94,7 +97,7 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 		k.PrimaryEpoch, k.Heard = now.Epoch, time.Time{}
 	}
 	if before.Timeline != now.Timeline || before.SystemID != now.SystemID {
-		k.Streamed = nil
+		k.Streamed, k.Flushed = nil, nil
 	}
 	if was := before.LastPrimary(); was != "" && now.Primary != "" && now.Primary != was {
 		k.Promoted = at
@@ -200,8 +203,9 @@ func lastWALMessage(s *cluster.State, reports map[string]cluster.Reported) (last
 func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since, at time.Time) Known {
 	if !since.Equal(k.Since) {
 		k.Since, k.Runs, k.Heard, k.Troubled, k.Idle, k.Gone, k.Unreached = since, nil, time.Time{}, nil, nil, nil, nil
-		k.Fenced, k.Stalled, k.Ahead = time.Time{}, nil, nil
+		k.Fenced, k.Stalled, k.Ahead, k.Flushed = time.Time{}, nil, nil, nil
 	}
+	k.Flushed = cluster.Reports(reports).Flushed(s, k.Flushed)
 	k = k.trackFence(s, reports, at).trackPrimaryServer(s, reports)
 	logs, runs := make(map[string]Log, len(s.Backends)), make(map[string]time.Time, len(s.Backends))
 	streamed := make(map[string]cluster.LSN, len(s.Backends))

@@ -348,6 +348,12 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Impostors[0].Awaited = cluster.LSN(atoi(t, value))
 		case "streamed":
 			l.Streamed = cluster.LSN(atoi(t, value))
+		case "ahead": // this standby has WAL that the primary has lost
+			l.Comparison.Ahead = value
+		case "files": // the end of the WAL in a standby's files
+			l.WAL = &cluster.WALExtent{High: cluster.LSN(atoi(t, value))}
+		case "commits-wait":
+			l.Waiting = s.state.Guarantee.ID
 		case "no-hot-standby":
 			l.NoHotStandby = true
 		case "crashed-again":

@@ -34,9 +34,12 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 // adoptManaged makes the system identifier of b the cluster's, and has the agents rebuild the other servers.
 func (s *Server) adoptManaged(ctx context.Context, r *request, b *cluster.Backend, reports cluster.Reports) error {
 	l := agentReport(reports, b.Agent, b.Name)
+	restored := s.deps.Cluster.State().RestoredPrimary()
 	switch {
 	case l == nil:
 		return conflict("%s has no agent, or its agent does not report to the leader", b.Name)
+	case restored != nil && restored.Name == b.Name:
+		// The agent does not let this server run as a primary until it is adopted.
 	case l.Server != cluster.ServerPrimary:
 		return conflict("%s is not running as a primary: its state is %s", b.Name, l.Server)
 	}

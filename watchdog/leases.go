@@ -25,6 +25,8 @@ type leaseRequest struct {
 	Seq     uint64         `json:"seq"`     // increases with each request of that process
 	Nudge   bool           `json:"nudge,omitempty"`
 	Report  cluster.Report `json:"report"`
+	// Lapsed is true if the sender holds no lease on the primary.
+	Lapsed bool `json:"lapsed,omitempty"`
 	// Stranded lists the members that can reach the sender but have lost contact with the leader.
 	Stranded []string `json:"stranded,omitempty"`
 }
@@ -39,6 +41,9 @@ type leaseResponse struct {
 
 	// Lease is the leader's watchdog.lease, or 0 if the leader runs an older version.
 	Lease time.Duration `json:"lease,omitempty"`
+
+	// InDoubt is true if Grant does not name the primary because of primaryInDoubt.
+	InDoubt bool `json:"in_doubt,omitempty"`
 
 	// Voter is true if the member has a vote in the leader's Raft configuration.
 	Voter bool `json:"voter,omitempty"`
@@ -92,6 +97,7 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	watch.Go(func() { w.cancelOnNewLeader(ctx, cancel, to) })
 	n := w.node.Load()
 	q := leaseRequest{ID: n.id, Boot: w.bootID, Seq: w.seq.Add(1), Nudge: nudge, Report: w.report(), Stranded: w.strandedMembers()}
+	q.Lapsed = w.Left(w.State().Primary) <= 0
 	if m := w.config().member(w.deps.Name); m != nil {
 		q.Address = m.Address
 	}
@@ -108,6 +114,9 @@ func (w *Watchdog) requestLease(ctx context.Context, nudge bool, asked suspend.I
 	w.writesFail.Store(answer.WritesFail)
 	w.notePrimaryProbe(answer.Primary, asked.Time)
 	w.acceptGrant(answer.Grant, asked)
+	if answer.InDoubt {
+		return errors.New("the primary may have lost WAL")
+	}
 	return nil
 }
 
@@ -271,7 +280,31 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	if err != nil {
 		return leaseResponse{}, err
 	}
-	return leaseResponse{Grant: g, Lease: l.w.cfg.Lease, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
+	doubt := l.primaryInDoubt(q)
+	if doubt {
+		g.Primary, g.Timeline, g.Holding = "", 0, 0
+	}
+	return leaseResponse{Grant: g, InDoubt: doubt, Lease: l.w.cfg.Lease, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
+}
+
+// primaryReportWait is how long a new leader waits for the first report of the primary's agent.
+const primaryReportWait = 300 * time.Millisecond
+
+// primaryInDoubt reports whether the sender of q must not use the primary, because the primary has lost WAL or its
+// agent is still checking that. The check alone ends no lease on a working primary. The caller holds l.mu.
+func (l *leadership) primaryInDoubt(q leaseRequest) bool {
+	s := l.w.State()
+	b := s.Backend(s.Primary)
+	if b == nil || b.Agent == "" || !q.Report.Managed {
+		return false
+	}
+	unused := q.Lapsed || b.Status == cluster.StatusDown
+	h := l.mu.members[b.Agent]
+	if h == nil {
+		return unused && time.Since(l.since) < primaryReportWait
+	}
+	local := h.report.Local
+	return local != nil && (local.Comparison.Ahead != "" || unused && local.Comparison.Pending && time.Since(h.report.At) < l.w.cfg.Lease)
 }
 
 // writesFail reports whether a connected member has reported that its test writes on the primary fail. The

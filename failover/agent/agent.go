@@ -48,6 +48,7 @@ type Agent struct {
 	archive     archiveKeeper
 	synchronous syncKeeper
 	problems    problemFinder
+	comparer    walComparer
 
 	restoreCommand emptiedSettings // saved value of restore_command while the agent has disabled it
 
@@ -139,6 +140,7 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 	}
 	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
 	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a = a, a, a, a
+	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.archive.suspended.file = a.files.path("archive_command.json")
 	a.restoreCommand.file, a.restoreCommand.only = a.files.path("restore_command.json"), "restore_command"
 	a.inspectedDir.Store(new(string))
@@ -171,6 +173,9 @@ func (a *Agent) Local() *cluster.Local {
 	if r.progress != nil {
 		l.Progress, l.Detail = r.progress.get()
 	}
+	// A comparison that hangs on the disk must not keep the members from getting leases.
+	l.Comparison = a.comparer.current()
+	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
 	a.problems.report(&l)
 	a.synchronous.report(&l)
 	a.synchronous.addImpostors(&l)
@@ -219,6 +224,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.background.Wait()
 	a.background.Go(func() { a.synchronous.run(ctx) })
 	a.background.Go(func() { a.archive.run(ctx) })
+	a.background.Go(func() { a.comparer.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
 }

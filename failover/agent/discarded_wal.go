@@ -25,6 +25,11 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 		a.deps.Loss(nil, fmt.Sprintf("the primary's timeline history does not contain timeline %d", t.timeline))
 		return
 	}
+	// Files that end before the fork are not those that the server had as the primary.
+	if own, err := a.ownWALExtent(ctx); err == nil && (own.High < left || own.SystemID != a.deps.State().SystemID) {
+		a.deps.Loss(nil, a.deps.Backend+" came back without its old WAL")
+		return
+	}
 	loss, err := a.readLoss(ctx, t.timeline, left)
 	if err != nil {
 		a.log.Warn("could not determine how much WAL is discarded", "error", err)

@@ -45,6 +45,7 @@
 //	housekeeping    slots, the saved layout    Run, one at a time          it is done; at most 10 s
 //	syncKeeper      synchronous_standby_names  ticks, State                ctx ends
 //	archiveKeeper   kept WAL, archive position ticks, State                ctx ends
+//	walComparer     the last WAL comparison    inspections                 ctx ends
 //	checkpoint      nothing                    a promotion                 it is done, or ctx ends
 //	pg_ctl          nothing                    a start                     pg_ctl exits, possibly after Run
 //	disk probe      the probe file             inspection, one at a time   the write returns, possibly after Run

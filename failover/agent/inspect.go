@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/pgdata"
 )
 
 // inspection is the result of one observation of the local server.
@@ -36,7 +37,8 @@ type inspection struct {
 	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
 	// restoring WAL from the archive, or a query may be blocking replay.
 	waitsForWAL bool
-	connected   bool // true if the standby's WAL receiver has connected, even just now
+	connected   bool        // true if the standby's WAL receiver has connected, even just now
+	replayed    cluster.LSN // replay position of a running standby
 
 	postmaster     cluster.Postmaster
 	dataDirCreated time.Time // change time of PG_VERSION, the first file of a data directory
@@ -113,6 +115,15 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	default:
 		s.State = cluster.ServerStopped
 		s.err = a.inspectControl(ctx, dir, &s)
+	}
+	if s.StandbySignal && !s.WasPrimary && s.State != cluster.ServerPrimary && s.State != cluster.ServerHung {
+		// An error leaves the extent unknown until the next inspection. The server may just have recycled a file.
+		if s.WAL, _ = readWALExtent(dir, s.End); s.WAL != nil && s.WAL.Timeline == s.Timeline {
+			s.WAL.Low = max(s.WAL.Low, s.replayed)
+		}
+	}
+	if s.SystemID != 0 && s.SystemID != a.deps.State().SystemID {
+		s.Unused = pgdata.CheckUnused(dir) == nil
 	}
 	s.err = errors.Join(s.err, s.filesErr)
 	return s
@@ -270,7 +281,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		}
 		s.Timeline = uint32(tli)
 	} else {
-		s.State, s.End = cluster.ServerStandby, max(receivedTo, replayed)
+		s.State, s.End, s.replayed = cluster.ServerStandby, max(receivedTo, replayed), replayed
 		s.Follows = a.upstreamBackend(conninfo, slot)
 		if s.Streaming = status == "streaming"; s.Streaming {
 			s.Streamed = receivedTo

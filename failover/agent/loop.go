@@ -190,6 +190,10 @@ func (l *loop) applyInspection(s inspection) {
 	l.trackChanges(s)
 	l.last, l.fresh = s, true
 	l.view.Server, l.view.Files = s.Server, s.files
+	select {
+	case l.a.comparer.inspected <- struct{}{}:
+	default:
+	}
 }
 
 // inconclusive reports whether the inspection could not determine whether the server is running, or how it
@@ -309,6 +313,7 @@ func (l *loop) advance(ctx context.Context) {
 	bounds := l.a.deps.Bounds()
 	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait
 	v.PrimaryOf = l.a.savedLayout.Load().PrimaryOf
+	v.LostWAL = l.a.comparer.current().Ahead != ""
 	if l.a.deps.Disk != nil {
 		v.Disk = DiskView{Shared: true, Usable: l.a.deps.Disk()}
 	}
@@ -575,7 +580,7 @@ func (l *loop) upstreamStable() bool {
 func changesDecision(before, after *cluster.Local) bool {
 	x, y := *before, *after
 	for _, l := range []*cluster.Local{&x, &y} {
-		l.Age, l.Progress, l.Detail, l.Streamed = 0, 0, "", 0
+		l.Age, l.Progress, l.Detail, l.Streamed, l.WAL = 0, 0, "", 0, nil
 		if l.Operation == 0 && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) {
 			// Ignore the WAL position of a running server outside a failover or switchover, because it
 			// advances constantly.

@@ -72,3 +72,8 @@ func Report(v View) cluster.Local { return plan.Report(v) }
 
 // NextGuarantee returns the next step toward enforcing the cluster's choice of synchronous standbys.
 func NextGuarantee(v GuaranteeView) GuaranteeStep { return plan.NextGuarantee(v) }
+
+// Compare looks for a standby that has WAL beyond own, the WAL of the last primary.
+func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, probes map[string]cluster.Observation) cluster.Comparison {
+	return plan.Compare(s, own, reports, probes)
+}

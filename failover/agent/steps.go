@@ -46,6 +46,11 @@ type task struct {
 
 // runStep executes the step of t.
 func (a *Agent) runStep(ctx context.Context, t *task) error {
+	if (t.step.Action == ActionStartPrimary || t.step.Action == ActionRestartPrimary) && t.step.Operation == 0 {
+		if err := a.comparer.allowStart(ctx); err != nil {
+			return err
+		}
+	}
 	// Get the leader's confirmation before an irreversible step. A rebuild and a promotion ask for it later,
 	// after their slow but reversible preparations.
 	if t.step.Action.Irreversible() && t.step.Action != ActionRebuild && t.step.Action != ActionPromote {

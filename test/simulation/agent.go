@@ -123,7 +123,7 @@ func (a *agent) view() real.View {
 		Disk: real.DiskView{Shared: a.m.keeper != nil, Usable: a.m.keeper != nil && a.m.keeper.usable()},
 		Now:  a.m.clock(), Backend: a.v.name, State: a.m.sim.mutant.seen(a.m.state, a.v.name, a.seen.Timeline), Server: a.seen, Files: files, Tried: a.tried,
 		Stopped: stopped, DownSince: a.down, NotStreamingSince: a.idle, QuorumUntil: later(a.m.holder.End(), a.m.since),
-		Managed: a.m.sim.mutant != neverFenced, FenceAfter: fenceAfter, RestartWait: restartWait,
+		Managed: a.m.sim.mutant != neverFenced, FenceAfter: fenceAfter, RestartWait: restartWait, LostWAL: a.compare().Ahead != "",
 	}
 }
 
@@ -150,8 +150,14 @@ func (a *agent) see() real.Server {
 	case v.standby:
 		s.State = cluster.ServerStandby
 		s.Follows, s.Receiver, s.Streaming = v.source, v.receiver != nil, v.receiver != nil
+		if s.Streaming {
+			s.Streamed = s.End
+		}
 	default:
 		s.State = cluster.ServerPrimary
+	}
+	if v.signal && !v.wasPrimary && s.State != cluster.ServerPrimary {
+		s.WAL = v.extent()
 	}
 	return s
 }
@@ -159,6 +165,7 @@ func (a *agent) see() real.Server {
 func (a *agent) report() *cluster.Local {
 	l := real.Report(a.view())
 	l.Postmaster, l.Processes = a.processes()
+	l.Comparison = a.compare()
 	if a.m.keeper != nil {
 		l.Disk = a.m.keeper.local()
 	}
@@ -211,7 +218,7 @@ func (a *agent) next() {
 		return
 	}
 	step := real.Next(a.view())
-	if step.Action == real.ActionNone {
+	if step.Action == real.ActionNone || step.Action == real.ActionStartPrimary && a.compare().Pending {
 		return
 	}
 	t := &task{step: step, asking: true}

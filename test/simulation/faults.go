@@ -15,6 +15,10 @@ const firstOfTwo = `FIRST 1 (h1, h2, h3)`
 
 // planFaults schedules the random faults and their final repair.
 func (s *sim) planFaults() {
+	if s.shape.restores {
+		s.after(s.healed-time.Second, s.restoreDisk)
+		return
+	}
 	for range s.shape.faults {
 		s.after(s.between(3*time.Second, s.healed), s.fault)
 	}

@@ -34,6 +34,7 @@ type server struct {
 	wasPrimary bool   // pg_control shows that the server last ran as a primary
 	backup     bool   // the directory is a base backup that has never been started
 	torn       bool   // a rewind is in progress or was interrupted, so the files are inconsistent
+	restored   bool   // the directory has returned to an earlier state
 	corrupt    bool   // the WAL mixes two histories, after streaming from a diverged server
 
 	// The remaining fields model the running server.

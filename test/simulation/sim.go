@@ -58,6 +58,7 @@ type shape struct {
 	switches bool          // an operator requests switchovers
 	meddling bool          // an operator promotes, stops or rebuilds servers
 	excludes bool          // the last server has failover_priority 0
+	restores bool          // the only fault is a restored disk
 }
 
 // excludingSeeds is the bit of a seed that sets shape.excludes. The other bits choose the run as usual.
@@ -65,10 +66,11 @@ const excludingSeeds = 1 << 62
 
 func newSim(seed uint64, m mutant, out func(string)) *sim {
 	excludes, seed := seed&excludingSeeds != 0, seed&^excludingSeeds
+	restores, seed := seed&restoreSeeds != 0, seed&^restoreSeeds
 	s := &sim{seed: seed, mutant: m, rng: rand.New(rand.NewPCG(seed, 0x9e3779b97f4a7c15)), out: out}
 	s.shape = s.drawShape()
 	s.shape.rule = s.drawRule()
-	s.shape.excludes = excludes
+	s.shape.excludes, s.shape.restores = excludes, restores
 	s.healed = 16*time.Second + s.between(0, 10*time.Second)
 	s.disks = newDisks(s)
 	s.links = newLinks(s)

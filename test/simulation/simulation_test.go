@@ -70,7 +70,8 @@ func TestSchedules(t *testing.T) {
 		more = append(more, guaranteedSeeds+uint64(n)+*first)
 	}
 	for n := range count / 8 {
-		more = append(more, diskSeeds+uint64(n)+*first, excludingSeeds+uint64(n)+*first, excludingSeeds+guaranteedSeeds+uint64(n)+*first)
+		more = append(more, diskSeeds+uint64(n)+*first, excludingSeeds+uint64(n)+*first, excludingSeeds+guaranteedSeeds+uint64(n)+*first,
+			restoreSeeds+guaranteedSeeds+uint64(n)+*first)
 	}
 	for range runtime.GOMAXPROCS(0) {
 		wg.Go(func() {
@@ -107,7 +108,7 @@ func TestSchedules(t *testing.T) {
 	for _, what := range []string{
 		"acknowledged", "lost", "promotions", "abandon", "begin", "end", "mark rebuild", "recover", "recovered", "sync",
 		"agent: rewind", "agent: rebuild", "agent: fence", "agent: kill", "agent: stop cleanly", "agent: restart as primary",
-		"members wiped", "leaders", "burdened", "trouble", "catch up",
+		"members wiped", "leaders", "burdened", "trouble", "catch up", "restored",
 		"disk: given", "disk: go alone", "disk: rejoin", "disk: cut", "disk: abandon", "disk: unfence-peer", "split brains",
 	} {
 		if happened[what] == 0 {

@@ -17,6 +17,8 @@ type Server struct {
 	Timeline uint32
 	End      cluster.LSN // end of the server's WAL; see cluster.Local.End
 	History  []cluster.Fork
+	WAL      *cluster.WALExtent // see cluster.Local.WAL
+	Unused   bool               // true if the server belongs to another cluster and has only what initdb creates
 	// RecordedTimeline is the cluster's timeline at the time of the inspection; the cluster may be on a newer
 	// one by now. Recorded is the history of that timeline, if this server has its history file. It is the
 	// fallback for a cluster state without a history.
@@ -110,6 +112,7 @@ type View struct {
 	// could not determine how it stopped.
 	DownSince time.Time
 
+	LostWAL      bool // true if Compare has found a standby that is ahead of this primary
 	CrashedAgain bool // true if the server is down after its second crash within cluster.CrashWindow
 
 	Restart cluster.RestartResult // result of the last restart that pgproxy restart requested
@@ -206,6 +209,10 @@ func next(v View) Step {
 		return nextWithoutDisk(v)
 	case v.Stopped == StoppedFilled && (b == nil || b.Recovery == nil):
 		return refuse("the data directory was filled outside pgproxy: start the server when the files are complete, or rebuild it with pgproxy recover %s", v.Backend)
+	case v.isOtherCluster() && v.Server.Unused && v.State.LastPrimary() == v.Backend:
+		return refuse("the primary's data was replaced by an unused cluster: keep the server stopped until a standby is promoted, and then run pgproxy recover %s", v.Backend)
+	case v.isOtherCluster() && v.Server.Unused:
+		return refuse("the server holds an unused cluster, as after a new installation: replace it with pgproxy recover %s", v.Backend)
 	case v.isOtherCluster():
 		return refuse("the server has system identifier %d, but the cluster has %d, so pgproxy does not manage it; if this is the result of a major upgrade, run pgproxy adopt %s", v.Server.SystemID, v.State.SystemID, v.Backend)
 	case b != nil && b.Status == cluster.StatusDetached:
@@ -229,8 +236,12 @@ func next(v View) Step {
 }
 
 // isOtherCluster reports whether the data directory has a different system identifier than the cluster. It
-// returns false during a rewind or an in-place rebuild, when the identifier is not meaningful.
+// returns false during a rewind or an in-place rebuild, when the identifier is not meaningful, and for data
+// that a rebuild may replace.
 func (v View) isOtherCluster() bool {
+	if b := v.State.Backend(v.Backend); v.Server.Unused && b != nil && b.Recovery != nil {
+		return false
+	}
 	if b := v.State.Backend(v.Backend); v.Server.SystemID == v.State.Replaced && b != nil && b.Rebuild {
 		// The data belongs to this cluster but predates a major upgrade, so the server may be rebuilt.
 		return false
@@ -322,6 +333,9 @@ func nextRecovery(v View, b *cluster.Backend) Step {
 // nextAsPrimary returns the step for the server that the cluster state names as the primary, or as the last
 // primary while there is none. No failover or switchover is in progress.
 func nextAsPrimary(v View, b *cluster.Backend) Step {
+	if v.LostWAL || v.State.RestoredPrimary() != nil {
+		return nextRestored(v)
+	}
 	switch v.Server.State {
 	case cluster.ServerPrimary:
 		if v.Files.Marker || v.Files.Left || v.Files.Fenced {

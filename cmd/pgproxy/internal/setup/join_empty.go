@@ -12,10 +12,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-)
 
-// firstUserOID is FirstNormalObjectId in PostgreSQL. Only initdb creates objects with a lower OID.
-const firstUserOID = 16384
+	"github.com/pgproxy/pgproxy/internal/pgdata"
+)
 
 // userObjectsQuery names an object in the current database that initdb has not created, or returns "nothing".
 const userObjectsQuery = `SELECT coalesce((SELECT * FROM (
@@ -28,14 +27,8 @@ const userObjectsQuery = `SELECT coalesce((SELECT * FROM (
 	UNION ALL SELECT 'the extension ' || extname FROM pg_extension WHERE oid >= 16384
 	UNION ALL SELECT 'a large object' FROM pg_largeobject_metadata) AS found LIMIT 1), 'nothing')`
 
-// maxUnusedSize is the size in bytes above which the databases cannot be those of initdb, which take about 25 MB.
-const maxUnusedSize = 200 << 20
-
-var (
-	relationFile = regexp.MustCompile(`^\d+`)
-	// singleUserRow matches a value in the output of a server in single-user mode.
-	singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
-)
+// singleUserRow matches a value in the output of a server in single-user mode.
+var singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
 
 // isEmptyDirectory reports whether a directory is empty or missing.
 func isEmptyDirectory(path string) bool {
@@ -76,32 +69,8 @@ func checkUnusedFiles(dir string) error {
 		return errors.New("it has files, but is not a complete data directory")
 	case exists(filepath.Join(dir, "standby.signal")) || exists(filepath.Join(dir, "recovery.signal")) || exists(filepath.Join(dir, "backup_label")):
 		return errors.New("it is a standby or a backup of another server")
-	case !isEmptyDirectory(filepath.Join(dir, "pg_tblspc")):
-		return errors.New("it has a tablespace")
 	}
-	databases := glob(dir, "base/[0-9]*")
-	if len(databases) != 3 {
-		return fmt.Errorf("it has %d databases, and a new cluster has 3", len(databases))
-	}
-	var size int64
-	for _, database := range databases {
-		entries, err := os.ReadDir(database)
-		if err != nil {
-			return err
-		}
-		for _, e := range entries {
-			if n, _ := strconv.ParseUint(relationFile.FindString(e.Name()), 10, 64); n >= firstUserOID {
-				return fmt.Errorf("it has a table, in the file base/%s/%s", filepath.Base(database), e.Name())
-			}
-			if info, err := e.Info(); err == nil {
-				size += info.Size()
-			}
-		}
-	}
-	if size > maxUnusedSize {
-		return fmt.Errorf("its databases take %d MB", size>>20)
-	}
-	return nil
+	return pgdata.CheckUnused(dir)
 }
 
 // checkUnusedCatalogs looks for objects that have no file of their own. query runs userObjectsQuery in a database.

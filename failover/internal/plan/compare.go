@@ -1,0 +1,61 @@
+package plan
+
+import "github.com/pgproxy/pgproxy/internal/cluster"
+
+// Compare looks for a standby that has WAL of the cluster's timeline beyond own, the WAL of the last primary. A primary
+// sends only WAL that it has flushed, so no crash can cause that. own must have been read after the reports and
+// probes were made. Pending is true in the result if the position of a standby that is not down is unknown.
+func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, probes map[string]cluster.Observation) (c cluster.Comparison) {
+	if own.SystemID != s.SystemID || own.Timeline > s.Timeline {
+		return c
+	}
+	// The cluster state may lack the history, so the primary's own must match too.
+	primary := cluster.State{History: own.History}
+	standbys, known := 0, 0
+	for i := range s.Backends {
+		b := &s.Backends[i]
+		if !Comparable(s, b.Name) {
+			continue
+		}
+		standbys++
+		var end cluster.LSN
+		l, o := reports[b.Agent].Local, probes[b.Name]
+		switch {
+		case l != nil && l.Backend == b.Name && l.WAL != nil:
+			if w := l.WAL; !l.Marker && w.SystemID == s.SystemID && w.Timeline == s.Timeline && !s.Differs(w.History) && !primary.Differs(w.History) {
+				end = max(w.Low, 1)
+			}
+		case o.Ready:
+			if b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && o.SystemID == s.SystemID && o.Timeline == s.Timeline {
+				end = o.ReplayLSN
+			}
+		case b.Status != cluster.StatusDown:
+			c.Pending = true
+		}
+		if end > own.High {
+			return cluster.Comparison{Ahead: b.Name}
+		}
+		if end > 0 {
+			known++
+		}
+	}
+	c.Blind = standbys > 0 && known == 0
+	return c
+}
+
+// Comparable reports whether the WAL of a backend counts as evidence against the last primary.
+func Comparable(s *cluster.State, backend string) bool {
+	b := s.Backend(backend)
+	return b != nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
+		b.Status != cluster.StatusDetached && b.Status != cluster.StatusQuarantined
+}
+
+// nextRestored returns the step for a primary that has lost WAL. The server must not run, because the standbys
+// would overwrite their copy of that WAL with its new records.
+func nextRestored(v View) Step {
+	const why = "the server has lost WAL that a standby received from it, for example with a restored disk"
+	if s := v.Server.State; s == cluster.ServerPrimary || s == cluster.ServerStarting && !v.Server.StandbySignal {
+		return Step{Action: ActionKill, Why: why}
+	}
+	return refuse("%s, so it is not started as the primary; see docs/troubleshooting.md", why)
+}

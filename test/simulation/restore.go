@@ -1,0 +1,55 @@
+package simulation
+
+import (
+	"slices"
+	"time"
+
+	real "github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// restoreSeeds is the bit of a seed that makes a restored disk the only fault of the run.
+const restoreSeeds = 1 << 61
+
+// restoreDisk takes the last half of a server's WAL away. A primary returns after a power failure of all hosts. A
+// standby returns just after the primary has crashed.
+func (s *sim) restoreDisk() {
+	state, v := s.latest(), s.servers[s.rng.IntN(s.shape.servers)]
+	p := s.server(state.Primary)
+	if p == nil || state.Timeline != 1 {
+		return
+	}
+	p.crash()
+	v.crash()
+	s.trace("server %s: restored", v.name)
+	v.log, v.restored = slices.Clone(v.log[:len(v.log)/2]), true
+	if v != p {
+		return
+	}
+	for _, m := range s.members {
+		m.crash()
+		s.after(s.between(time.Second, 2*time.Second), m.restart)
+		if other := s.servers[m.host]; other != nil {
+			other.crash()
+		}
+	}
+}
+
+func (v *server) extent() *cluster.WALExtent {
+	return &cluster.WALExtent{SystemID: systemID, Timeline: v.timeline, History: v.history, Low: v.end(), High: v.end()}
+}
+
+// compare compares the WAL of the last primary with the reports that the leader has. Unlike the real agent it does so
+// at every opportunity, so that all runs check for false alarms.
+func (a *agent) compare() cluster.Comparison {
+	s, leader := a.m.sim, a.m.sim.leader()
+	if s.disks != nil || a.m.state.LastPrimary() != a.v.name || leader == nil || a.m.state.Epoch < leader.state.Epoch {
+		return cluster.Comparison{Pending: s.shape.restores}
+	}
+	c := real.Compare(a.m.state, a.v.extent(), leader.lease.reports, nil)
+	if c.Ahead != "" && !a.v.restored {
+		s.fail("S6: %s is taken for a restored server, because of %s", a.v.name, c.Ahead)
+	}
+	c.Pending = c.Pending && s.shape.restores
+	return c
+}
