@@ -211,7 +211,7 @@ func (c *console) adoptCommand() *cobra.Command {
 If pgproxy manages the servers, use this command after pg_upgrade or after restoring a dump, both
 of which create a new system identifier. All other servers are rebuilt from NODE. Their old data
 is deleted when the rebuilt servers are streaming. The command is rejected while another server is
-the primary.
+the primary. It also accepts a stopped primary that is in quarantine because it has lost WAL.
 
 If another tool manages the servers, NODE can have any system identifier and any timeline, for
 example after a restore. pgproxy then only sends the writes to NODE, and changes no server. The
