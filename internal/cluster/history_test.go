@@ -27,3 +27,22 @@ func TestChangeCountsFromPrimaryDown(t *testing.T) {
 		}
 	}
 }
+
+// TestLossIsUnknown checks the entries in which the same server continues but may have lost data.
+func TestLossIsUnknown(t *testing.T) {
+	for name, commands := range map[string][]Command{
+		"unchecked restart": {{Kind: KindOutage}, {Kind: KindOutage, Off: true, Reason: "no standby was reachable"}},
+		"adopted restore":   {{Kind: KindRestored, Backend: "a"}, {Kind: KindAdoptPrimary, Backend: "a", Timeline: 1, SystemID: 7, Renew: true}},
+	} {
+		s := State{Format: Format, Primary: "a", Timeline: 1, SystemID: 7, Backends: []Backend{{Name: "a", Status: StatusUp, Role: RolePrimary}}}
+		for _, c := range commands {
+			var err error
+			if s, err = Apply(s, c); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if len(s.Changes) != 1 || s.Changes[0].Lost != nil || s.Changes[0].Unknown == "" {
+			t.Errorf("%s: the history is %+v, want one entry with an unknown loss", name, s.Changes)
+		}
+	}
+}

@@ -3,8 +3,8 @@ package plan
 import "github.com/pgproxy/pgproxy/internal/cluster"
 
 // Compare looks for a standby that has WAL of the cluster's timeline beyond own, the WAL of the last primary. A primary
-// sends only WAL that it has flushed, so no crash can cause that. own must have been read after the reports and
-// probes were made. Pending is true in the result if the position of a standby that is not down is unknown.
+// sends only WAL that it has flushed, so no crash can cause that. own must have been read after s, the reports and
+// the probes. Pending is true in the result if the position of a standby that is not down is unknown.
 func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, probes map[string]cluster.Observation) (c cluster.Comparison) {
 	if own.SystemID != s.SystemID || own.Timeline > s.Timeline {
 		return c
@@ -32,7 +32,7 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 		case b.Status != cluster.StatusDown:
 			c.Pending = true
 		}
-		if end > own.High {
+		if max(end, s.Marks.Flushed[b.Name]) > own.High {
 			return cluster.Comparison{Ahead: b.Name}
 		}
 		if end > 0 {
