@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -14,10 +13,12 @@ const whyRestored = "it has lost WAL, so it stays stopped"
 // quarantineRestoredPrimary takes the primary out of service if its agent has found a standby with more WAL. The
 // agent keeps the server stopped, so a failover follows by the ordinary rules.
 func quarantineRestoredPrimary(p *pass) {
-	if !p.managed() || p.state.Operation != nil || p.state.Format < cluster.FifthRelease {
+	l := p.agentReport(p.state.Backend(p.state.LastPrimary()))
+	if l == nil || !p.managed() || p.state.Operation != nil || p.state.Format < cluster.FifthRelease {
 		return
 	}
-	if l := p.agentReport(p.state.Backend(p.state.LastPrimary())); l != nil && plan.Comparable(&p.state, l.Comparison.Ahead) {
+	// The report may predate a pgproxy adopt, which has given up the standby's data.
+	if ahead := p.state.Backend(l.Comparison.Ahead); ahead != nil && !ahead.Rebuild {
 		p.propose(cluster.Command{Kind: cluster.KindRestored, Backend: l.Backend, Reason: fmt.Sprintf("it has lost WAL that %s received from it", l.Comparison.Ahead)})
 	}
 }
