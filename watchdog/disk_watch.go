@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,7 +29,8 @@ type diskWatch struct {
 	changed func() // called when writes start or stop failing
 	// lastWrite is when an earlier process last wrote the Raft log, or zero if there was no log. A leader
 	// commits an entry every writeInterval, so this is roughly when that process last had a leader.
-	lastWrite time.Time
+	lastWrite  time.Time
+	testFailed atomic.Bool // result of the last testWrite
 
 	mu struct {
 		sync.Mutex
@@ -87,17 +89,35 @@ func causeOf(err error) string {
 }
 
 // DiskFault returns the reason why this member cannot store the Raft log, or "" if it can.
-func (w *Watchdog) DiskFault() string {
-	d := w.disk
+func (w *Watchdog) DiskFault() string { return w.disk.fault(cluster.OutageAfter) }
+
+// fault is like DiskFault, with the given limit for a write in progress.
+func (d *diskWatch) fault(limit time.Duration) string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
 	case !d.mu.failed.IsZero():
 		return fmt.Sprintf("its data_dir %s takes no writes: %s", d.dir, d.mu.cause)
-	case !d.mu.began.IsZero() && time.Since(d.mu.began) >= cluster.OutageAfter:
+	case !d.mu.began.IsZero() && time.Since(d.mu.began) >= limit:
 		return fmt.Sprintf("its data_dir %s takes no writes: the disk does not respond", d.dir)
 	}
 	return ""
+}
+
+// testWrite reports whether a file can be created and flushed in data_dir, as a takeover requires. A test that takes
+// longer than writeTimeout fails, because the caller's knowledge is outdated by then.
+func (d *diskWatch) testWrite() bool {
+	path, began := filepath.Join(d.dir, "write-test"), time.Now()
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_SYNC, 0o600)
+	if err == nil {
+		_, err = f.Write(make([]byte, 64<<10))
+		err = errors.Join(err, f.Close(), os.Remove(path))
+	}
+	if err != nil && !d.testFailed.Load() {
+		d.log.Error("watchdog: cannot write to data_dir, so this member cannot serve clients", "data_dir", d.dir, "err", err)
+	}
+	d.testFailed.Store(err != nil)
+	return err == nil && time.Since(began) < writeTimeout
 }
 
 // LastMajority estimates when the previous process of this member was last connected to a leader, from the

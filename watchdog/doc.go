@@ -52,6 +52,7 @@
 //	watchMembers                joining, member lists    a timer            ctx ends
 //	watchIdentities             takeovers of others      a timer            ctx ends
 //	watchPartner                watchdog.two_hosts       a timer            ctx ends
+//	fencer.start                one run of the agent     watchPartner       it is done or canceled
 //	checkFenceDevice            the fence device         a timer            ctx ends
 //	seekLeader                  finding a lost leader    Raft               ctx ends
 //	checkLinks                  the checks of the links  reloads            ctx ends

@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -30,10 +32,11 @@ type FenceDevice struct {
 }
 
 const (
-	fenceRetry         = 2 * time.Second // pause after a failed attempt to fence
 	fenceCheckInterval = time.Minute
 	// statusOff is the exit status of the action "status" for a host that is switched off.
 	statusOff = 2
+	// maxAgentOutput is the number of bytes of a failed agent's output that its error includes.
+	maxAgentOutput = 500
 )
 
 // Device returns the fence device of a member, or nil.
@@ -65,25 +68,84 @@ func (f *Fence) run(ctx context.Context, member, action string) error {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("%s for %s: no result within %v", d.Agent, member, f.Timeout)
+		err = fmt.Errorf("no result within %v", f.Timeout)
 	}
-	text := strings.TrimSpace(string(out))
-	return fmt.Errorf("%s for %s: %w: %.200s", d.Agent, member, err, text[strings.LastIndexByte(text, '\n')+1:])
+	// The last line alone is often only the advice to read the agent's help.
+	if text := strings.Join(strings.Fields(string(out)), " "); text != "" {
+		err = fmt.Errorf("%w: %s", err, strings.ToValidUTF8(text[max(len(text)-maxAgentOutput, 0):], ""))
+	}
+	return fmt.Errorf("%s for %s: %w", d.Agent, member, err)
 }
 
-// fenceHost switches off a member's host, and reports whether the fence agent has confirmed that.
-func (w *Watchdog) fenceHost(ctx context.Context, member string) bool {
-	w.log.Warn("watchdog: switching off the host of a silent member", "member", member)
-	err := w.cfg.Fence.run(ctx, member, "off")
-	if err == nil {
-		return true
+// reportsOff reports whether err is the result of the action "status" for a host that is switched off.
+func reportsOff(err error) bool {
+	exit, ok := errors.AsType[*exec.ExitError](err)
+	return ok && exit.ExitCode() == statusOff
+}
+
+// cloudTimeouts holds the default of the option power_timeout, in seconds, for the agents of devices that are known
+// to be slow.
+var cloudTimeouts = map[string]float64{"fence_aws": 60, "fence_gce": 60, "fence_azure_arm": 150}
+
+// declaredTime returns the time that the agent's options allow for switching a host off.
+func (d *FenceDevice) declaredTime() time.Duration {
+	seconds := map[string]float64{"power_timeout": cloudTimeouts[filepath.Base(d.Agent)]}
+	for _, option := range d.Options {
+		name, value, _ := strings.Cut(option, "=")
+		if n, err := strconv.ParseFloat(value, 64); err == nil {
+			seconds[strings.ReplaceAll(name, "-", "_")] = n
+		}
 	}
-	w.log.Error("watchdog: fencing has failed, so this member does not take over", "err", err)
-	select {
-	case <-ctx.Done():
-	case <-time.After(fenceRetry):
+	return time.Duration((seconds["delay"] + seconds["power_wait"] + seconds["power_timeout"]) * float64(time.Second))
+}
+
+// SlowDevice returns a warning if the device of a member may need longer than Delay or Timeout, and otherwise "".
+// status is the time that the device has needed to report the power status, or 0 if that is unknown.
+func (f *Fence) SlowDevice(member string, status time.Duration) string {
+	d := f.Device(member)
+	if d == nil {
+		return ""
 	}
-	return false
+	needs := max(d.declaredTime(), 2*status) // an agent sends the order, and then asks for the status
+	var risks []string
+	if needs > f.Delay {
+		risks = append(risks, fmt.Sprintf("raise watchdog.fence.delay (%v), or a broken link may switch off both hosts", f.Delay))
+	}
+	if needs > f.Timeout {
+		risks = append(risks, fmt.Sprintf("raise watchdog.fence.timeout (%v), or fencing may fail", f.Timeout))
+	}
+	if len(risks) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the fence device of %s may need %v: %s", member, needs.Round(time.Second/10), strings.Join(risks, "; "))
+}
+
+// Check asks the device of a member for the power status, for at most the given time. It returns a warning if that
+// fails or the device is slow, and otherwise "".
+func (f *Fence) Check(ctx context.Context, member string, limit time.Duration) string {
+	limited, began := Fence{Devices: f.Devices, Timeout: min(f.Timeout, limit)}, time.Now()
+	err := limited.run(ctx, member, "status")
+	slow := f.SlowDevice(member, time.Since(began))
+	if err == nil || reportsOff(err) {
+		return slow
+	}
+	return strings.TrimSuffix(fmt.Sprintf("watchdog.fence.devices: %v; %s", err, slow), "; ")
+}
+
+// deviceCheck is the result of asking the partner's fence device for the power status.
+type deviceCheck struct {
+	fault string        // empty after a success
+	took  time.Duration // duration of the last successful check
+	// hasStatus is true if a check has ever succeeded. A simple agent may know only the action "off".
+	hasStatus bool
+}
+
+// powerStatus asks the fence device whether a member's host is off.
+func (w *Watchdog) powerStatus(ctx context.Context, member string) (off bool, err error) {
+	if err = w.fenceAgent(ctx, member, "status"); reportsOff(err) {
+		return true, nil
+	}
+	return false, err
 }
 
 // checkFenceDevice regularly asks the partner's fence device for the power status, until ctx ends.
@@ -96,20 +158,23 @@ func (w *Watchdog) checkFenceDevice(ctx context.Context) {
 		if other == nil {
 			return
 		}
-		fault, wait := "", fenceCheckInterval
-		err := w.cfg.Fence.run(ctx, other.Name, "status")
-		if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == statusOff {
-			if _, responds := w.discoverMembers(ctx, helloRequest{})[other.Name]; responds {
-				fault = "the fence device reports that " + other.Name + " is off, but that member responds"
-			}
-		} else if err != nil {
-			fault = err.Error()
+		check, wait, began := valueOf(&w.partner.device), fenceCheckInterval, time.Now()
+		off, err := w.powerStatus(ctx, other.Name)
+		if err != nil {
+			check.fault = err.Error()
+		} else {
+			check = deviceCheck{took: time.Since(began), hasStatus: true}
 		}
-		if fault != "" {
+		if off {
+			if _, responds := w.discoverMembers(ctx, helloRequest{})[other.Name]; responds {
+				check.fault = "the fence device reports that " + other.Name + " is off, but that member responds"
+			}
+		}
+		if check.fault != "" {
 			wait /= 6
 		}
 		if ctx.Err() == nil {
-			w.partner.deviceFault.Store(&fault)
+			w.partner.device.Store(&check)
 		}
 		select {
 		case <-ctx.Done():

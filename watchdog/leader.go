@@ -20,7 +20,7 @@ const (
 	// writeGrace is the part of writeTimeout that is reserved for a second attempt at the leader's test write
 	// to the Raft log, in case the first attempt timed out only because the process was paused.
 	writeGrace = 500 * time.Millisecond
-	// standaloneWriteTimeout is how long the only member of a cluster waits for a hung write before it logs
+	// standaloneWriteTimeout is how long one of at most two voters waits for a hung write before it logs
 	// another warning and retries.
 	standaloneWriteTimeout = time.Minute
 	// writeInterval is how often the leader commits an empty entry to detect a hung disk.
@@ -70,6 +70,7 @@ type memberContact struct {
 	// previousBootID identifies the member's previous process, whose delayed requests are rejected.
 	previousBootID string
 	lastRequestAt  time.Time
+	steadySince    time.Time // end of the last gap between the lease requests
 }
 
 // followLeader tracks leader changes until ctx ends, and starts and ends this member's leadership. Its loop
@@ -182,15 +183,15 @@ func (l *leadership) run(ctx context.Context) {
 // canWrite commits a test entry and reports whether the leadership can continue. If the write hangs while
 // this member is still the Raft leader, canWrite stops the member so that another one can take over.
 //
-// It tries twice, because the first timeout may only mean that the process was paused. The only member of a
-// cluster keeps waiting for its disk instead, because no other member could serve its clients.
+// It tries twice, because the first timeout may only mean that the process was paused. One of at most two voters
+// keeps waiting instead. No other member could lead without it, and the failed disk may be its partner's.
 func (l *leadership) canWrite(ctx context.Context) bool {
 	ok, hangs := l.commitBarrier(ctx, writeTimeout-writeGrace)
 	if hangs {
 		ok, hangs = l.commitBarrier(ctx, writeGrace)
 	}
-	for hangs && len(l.w.Voters()) < 2 {
-		l.w.log.Warn("watchdog: a write to data_dir is hanging; waiting for the disk")
+	for hangs && len(l.w.Voters()) <= 2 {
+		l.w.log.Warn("watchdog: a write to data_dir is hanging; waiting for the disk", "on_one_of", l.w.Voters())
 		ok, hangs = l.commitBarrier(ctx, standaloneWriteTimeout)
 	}
 	if hangs {

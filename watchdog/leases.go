@@ -345,6 +345,9 @@ func (l *leadership) acceptLeaseRequest(member string, q leaseRequest) error {
 	news := q.Nudge || reportChanged(h.report.Report, q.Report)
 	moved := h.id != q.ID || h.address != q.Address
 	now := time.Now()
+	if now.Sub(h.lastRequestAt) > l.w.cfg.Lease*2/3 {
+		h.steadySince = now
+	}
 	h.seq, h.id, h.address, h.lastRequestAt = q.Seq, q.ID, q.Address, now
 	if q.Seq > h.reportSeq {
 		h.reportSeq = q.Seq

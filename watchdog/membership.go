@@ -41,6 +41,7 @@ type memberInfo struct {
 	Identity *takeover.Identity `json:"identity,omitempty"` // nil if Empty is true
 	Boot     string             `json:"boot,omitempty"`     // random ID of the member's process
 	TwoHosts takeover.Mode      `json:"two_hosts,omitempty"`
+	Health   takeover.Health    `json:"health,omitzero"`
 	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
 	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
 }
@@ -61,7 +62,7 @@ func (w *Watchdog) info() (memberInfo, error) {
 		id := w.identity(n)
 		h.Cluster, h.Identity = id.Cluster, &id
 	}
-	h.Boot, h.TwoHosts = w.bootID, w.cfg.twoHosts()
+	h.Boot, h.TwoHosts, h.Health = w.bootID, w.cfg.twoHosts(), w.health()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
 	if w.Split() != "" {
 		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing
@@ -419,7 +420,8 @@ func (l *leadership) caughtUp(id string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	h := l.mu.members[nameOf(id)]
-	return h != nil && h.id == id && h.bootID != l.mu.leftBoot && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch
+	return h != nil && h.id == id && h.bootID != l.mu.leftBoot && time.Since(h.lastRequestAt) < l.w.cfg.Lease && h.report.Epoch >= l.w.State().Epoch &&
+		l.w.reliable(h)
 }
 
 // changeConfiguration makes one change to the Raft configuration while a voter is being added. It returns

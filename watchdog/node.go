@@ -349,12 +349,12 @@ func (n *node) closeConnections() {
 	n.network.Close() // never returns an error
 }
 
-// errDiskHung is returned by close if Raft and its store do not shut down within closeTimeout.
+// errDiskHung is returned by close if Raft and its store do not shut down in time.
 var errDiskHung = errors.New("close data_dir: the disk does not respond")
 
-// close stops Raft and closes its files. It returns errDiskHung if that takes longer than closeTimeout.
-func (n *node) close() error {
-	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
+// close stops Raft and closes its files. It returns errDiskHung if that takes longer than limit.
+func (n *node) close(limit time.Duration) error {
+	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
 	done := make(chan error, 1)
 	drain := make(chan struct{})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,15 +16,21 @@ import (
 // covers a restart of that member's process.
 const minSilence = 2 * time.Second
 
+// probation is how long a partner must request leases without a gap before it gets its vote back, if this member has
+// continued without it and it has not restarted. A link that loses packets would otherwise stop writes repeatedly.
+const probation = 15 * time.Second
+
 // partner holds this member's knowledge of the other of two members (S12).
 type partner struct {
 	// mode is the partner's watchdog.two_hosts. Each mode is safe only if both members use it.
 	mode atomic.Pointer[takeover.Mode]
 	// stopped is the ID of the partner's process if that process has stopped in order and kept its vote.
 	stopped atomic.Pointer[string]
-	// deviceFault is the result of the last check of the partner's fence device. It is empty after a success.
-	deviceFault atomic.Pointer[string]
-	leaving     atomic.Bool // this member is stopping and must not act anymore
+	// dropped is the ID of the partner's process that this member has last continued without.
+	dropped    atomic.Pointer[string]
+	device     atomic.Pointer[deviceCheck] // last check of the partner's fence device
+	fenceError atomic.Pointer[string]      // why fencing has failed during the current failure of the partner
+	leaving    atomic.Bool                 // this member is stopping and must not act anymore
 }
 
 // twoHosts returns the mode for an unplanned loss of the other member.
@@ -47,7 +54,7 @@ func (w *Watchdog) twoHostsFault() string {
 	if mode := valueOf(&w.partner.mode); mode != "" && mode != w.cfg.twoHosts() {
 		return fmt.Sprintf("it is %s on this member, but %s on the other", w.cfg.twoHosts(), mode)
 	}
-	return valueOf(&w.partner.deviceFault)
+	return cmp.Or(valueOf(&w.partner.fenceError), valueOf(&w.partner.device).fault)
 }
 
 // awaitPartner waits until there are exactly two members, and returns the other one. It returns nil if ctx ends.
@@ -57,87 +64,164 @@ func (w *Watchdog) awaitPartner(ctx context.Context) *Member {
 			return other
 		}
 		w.partner.mode.Store(nil)
-		w.partner.deviceFault.Store(nil)
+		w.partner.device.Store(nil)
 		w.partner.stopped.Store(nil)
 		sleep(ctx, discoverInterval)
 	}
 	return nil
 }
 
-// watchPartner applies watchdog.two_hosts when the other member is silent. It returns when ctx ends or it has
+// health describes this member for its partner.
+func (w *Watchdog) health() takeover.Health {
+	limit := cluster.OutageAfter
+	if w.cfg.twoHosts() == takeover.Fence {
+		limit = takeover.Patience
+	}
+	if w.disk.fault(limit) == "" {
+		return takeover.Health{} // the partner needs to know about the server only after a failure
+	}
+	return takeover.Health{DiskFailed: true, PrimaryWorks: takeover.PrimaryWorks(w.report().Local)}
+}
+
+// partnerWatch is the state of watchPartner for one partner.
+type partnerWatch struct {
+	w     *Watchdog
+	name  string
+	boot  string // ID of the partner's process that has last responded
+	last  takeover.Contact
+	rules takeover.Watch
+	fence fencer
+}
+
+// watchPartner applies watchdog.two_hosts when the other member fails. It returns when ctx ends or it has
 // requested a takeover.
 func (w *Watchdog) watchPartner(ctx context.Context) {
 	if w.cfg.twoHosts() == takeover.Wait {
 		return
 	}
-	// Silence is counted from the first failed call, so that a pause of this process is no evidence.
-	var silentSince time.Time
-	var last string
+	p := &partnerWatch{w: w, fence: fencer{w: w}}
+	defer p.fence.cancel()
 	for {
-		other := w.awaitPartner(ctx)
-		if other == nil {
+		other := w.config().partnerOf(w.deps.Name)
+		if other == nil || other.Name != p.name {
+			p.fence.cancel()
+			if other = w.awaitPartner(ctx); other == nil {
+				return
+			}
+			p.name = other.Name
+			p.reset()
+		}
+		if !p.fence.confirmed() {
+			p.observe(ctx, other)
+		}
+		if ctx.Err() != nil || p.act(ctx) {
 			return
 		}
-		if other.Name != last {
-			last, silentSince = other.Name, time.Time{}
-		}
-		h, responded := w.discoverMembers(ctx, helloRequest{})[other.Name]
-		switch {
-		case responded:
-			silentSince = time.Time{}
-			w.partner.mode.Store(new(cmp.Or(h.TwoHosts, takeover.Wait)))
-		case silentSince.IsZero():
-			silentSince = time.Now()
-		case ctx.Err() == nil && w.actAlone(ctx, other.Name, time.Since(silentSince)):
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(discoverInterval):
-		}
-		if stopped := w.partner.stopped.Load(); responded && stopped != nil && *stopped != h.Boot {
+		sleep(ctx, discoverInterval)
+		if stopped := w.partner.stopped.Load(); p.last.Responds && stopped != nil && *stopped != p.boot {
 			w.partner.stopped.CompareAndSwap(stopped, nil)
 		}
 	}
 }
 
-// actAlone takes the step that is due after the partner has been silent for the given time. It returns true if it
-// has requested a takeover.
-func (w *Watchdog) actAlone(ctx context.Context, other string, silent time.Duration) bool {
+// reset discards the evidence against the partner.
+func (p *partnerWatch) reset() {
+	p.fence.cancel()
+	p.rules = takeover.Watch{Wait: max(minSilence, p.w.cfg.Lease), Delay: p.w.cfg.Fence.Delay}
+	p.fence = fencer{w: p.w, member: p.name, rules: &p.rules}
+}
+
+// observe contacts the partner once and records the result.
+func (p *partnerWatch) observe(ctx context.Context, other *Member) {
+	w, c := p.w, takeover.Contact{Began: time.Now()}
+	dialing, cancel := context.WithTimeout(ctx, discoverTimeout)
+	defer cancel()
+	var dials sync.WaitGroup
+	var listens atomic.Bool
+	if p.boot != "" && !p.last.Responds && w.cfg.twoHosts() == takeover.Fence {
+		// The kernel completes a TCP handshake even for a process that gets no CPU time.
+		for _, address := range other.Addresses() {
+			dials.Go(func() {
+				if conn, err := w.dialer(dialing, "tcp", address); err == nil {
+					listens.Store(true)
+					conn.Close()
+				}
+			})
+		}
+	}
+	h, responded := w.discoverMembers(ctx, helloRequest{})[p.name]
+	dials.Wait()
 	n := w.node.Load()
-	if !w.paired.Load() || w.removed.Load() || w.partner.leaving.Load() || w.partner.stopped.Load() != nil || w.checkServing() != nil ||
-		valueOf(&w.partner.mode) != w.cfg.twoHosts() || len(n.servers()) != 2 || time.Now().Before(w.LeaseEnd()) {
+	if responded {
+		p.boot = h.Boot
+		w.partner.mode.Store(new(cmp.Or(h.TwoHosts, takeover.Wait)))
+	}
+	c.Ended, c.Responds, c.Listens, c.Empty, c.Health = time.Now(), responded, listens.Load(), h.Empty && !n.votes(h.ID), h.Health
+	p.last = c
+	p.rules.Observe(c, c.Ended.Before(w.LeaseEnd()))
+	// watchIdentities handles a partner in another cluster.
+	if !w.mayActAlone(n) || responded && !h.Empty && h.Cluster != n.clusterID() {
+		p.reset()
+	}
+}
+
+// mayActAlone reports whether watchdog.two_hosts applies to this member now.
+func (w *Watchdog) mayActAlone(n *node) bool {
+	return w.paired.Load() && !w.removed.Load() && !w.partner.leaving.Load() && w.partner.stopped.Load() == nil && w.checkServing() == nil &&
+		valueOf(&w.partner.mode) == w.cfg.twoHosts() && len(n.servers()) == 2 && len(w.Voters()) == 2
+}
+
+// act takes the step that is due. It returns true if it has requested a takeover.
+func (p *partnerWatch) act(ctx context.Context) bool {
+	w := p.w
+	if p.fence.confirmed() {
+		w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, p.name+" was switched off", func(takeover.Situation) error { return nil }))
+		return true
+	}
+	if !p.rules.Failed() {
+		p.fence.cancel()
+	}
+	if p.rules.Idle() || p.fence.busy() || !w.paired.Load() {
 		return false
 	}
-	next := func(s takeover.Situation) takeover.Action {
-		action := s.Next(silent, max(minSilence, w.cfg.Lease), w.cfg.Fence.Delay)
-		if action == takeover.Continue && s.State.LastPrimary() != w.State().LastPrimary() {
-			return takeover.None // the adoption of this server is not committed, so the partner may continue too
-		}
-		return action
-	}
-	s, err := w.situation(n)
+	s, err := w.situation(w.node.Load())
 	if err != nil {
 		return false
 	}
-	reason, check := other+" does not respond", func(takeover.Situation) error { return nil }
-	switch next(s) {
-	case takeover.None:
+	// A member without a leader writes nothing to its Raft log, so only a test shows whether its disk still works.
+	action := p.next(s)
+	if action == takeover.None || !w.disk.testWrite() {
 		return false
-	case takeover.Continue:
-		check = func(s takeover.Situation) error {
-			if next(s) != takeover.Continue {
-				return fmt.Errorf("the cluster state has changed, and %s may not continue alone", s.Member)
-			}
-			return nil
-		}
-	case takeover.FenceFirst:
-		if !w.fenceHost(ctx, other) {
-			return false
-		}
-		reason = other + " was switched off"
 	}
-	w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, reason, check))
+	if action != takeover.Continue {
+		p.fence.start(ctx, action)
+		return false
+	}
+	reason := p.name + " does not respond"
+	if p.last.Responds {
+		reason = p.name + " cannot vote"
+	}
+	if !p.last.Empty {
+		w.partner.dropped.Store(&p.boot)
+	}
+	w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, reason, func(s takeover.Situation) error {
+		if p.next(s) != takeover.Continue {
+			return fmt.Errorf("the cluster state has changed, and %s may not continue alone", s.Member)
+		}
+		return nil
+	}))
 	return true
+}
+
+func (p *partnerWatch) next(s takeover.Situation) takeover.Action {
+	action := p.rules.Next(s)
+	if action == takeover.Continue && s.State.LastPrimary() != p.w.State().LastPrimary() {
+		return takeover.None // the adoption of this server is not committed, so the partner may continue too
+	}
+	return action
+}
+
+// reliable reports whether a member has passed its probation, or needs none.
+func (w *Watchdog) reliable(h *memberContact) bool {
+	return h.bootID != valueOf(&w.partner.dropped) || h.report.Fault == "" && h.lastRequestAt.Sub(h.steadySince) >= probation
 }

@@ -1,9 +1,13 @@
 package watchdog
 
 import (
+	"errors"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 func TestOnlyThePrimaryContinues(t *testing.T) {
@@ -35,4 +39,81 @@ func TestDifferentModesTakeNoAction(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		neverLeases(10*time.Second, h1)
 	})
+}
+
+// lead makes the member the leader of its pair.
+func (m *member) lead() {
+	m.g.t.Helper()
+	if other := m.g.leader(); other != m {
+		if err := other.Transfer(m.g.t.Context()); err != nil {
+			m.g.t.Fatal(err)
+		}
+		m.g.next(other)
+	}
+	time.Sleep(time.Second)
+}
+
+// continuesAlone waits until the member has taken over and can commit.
+func (m *member) continuesAlone() {
+	m.g.t.Helper()
+	m.g.until(m.name+" has taken over", func() bool { return len(m.State().Takeovers) > 0 })
+	m.propose(cluster.Command{Kind: cluster.KindFormat, Format: cluster.Format})
+}
+
+func TestPrimaryContinuesAfterThePartnersDiskFails(t *testing.T) {
+	for _, leader := range []string{"h1", "h2"} {
+		for _, fault := range []string{"is full", "hangs"} {
+			t.Run(leader+" leads and the disk "+fault, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					var disk *slowDisk
+					g := withServers(t, func(g *group) { g.cfg.TwoHosts, disk = TwoHostsPrimaryContinues, g.slowDisks()["h2"] }, "h1", "h2")
+					defer close(disk.release)
+					g.members[leader].lead()
+					disk.full.Store(fault == "is full")
+					disk.hangs.Store(fault == "hangs")
+					g.members["h1"].continuesAlone()
+				})
+			})
+		}
+	}
+}
+
+func TestUnsteadyPartnerGetsNoVote(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, func(g *group) { g.cfg.TwoHosts = TwoHostsPrimaryContinues }, "h1", "h2")
+		h1, h2 := g.members["h1"], g.members["h2"]
+		time.Sleep(time.Second)
+		h2.cutOff()
+		h1.continuesAlone()
+		for range 3 {
+			g.network.heal()
+			time.Sleep(probation / 2)
+			if got := h1.Voters(); len(got) != 1 {
+				t.Fatalf("the voters are %v, want only h1", got)
+			}
+			h2.cutOff()
+			time.Sleep(time.Second)
+		}
+		g.network.heal()
+		g.united(2)
+	})
+}
+
+func TestPartnerLosesItsDataDir(t *testing.T) {
+	for _, mode := range []string{TwoHostsWait, TwoHostsPrimaryContinues, TwoHostsFence} {
+		t.Run(mode, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				p := newFencedPair(t, mode, nil)
+				if err := errors.Join(p.h2.stop(), os.RemoveAll(p.h2.dir)); err != nil {
+					t.Fatal(err)
+				}
+				p.h2.start()
+				if mode == TwoHostsWait {
+					p.h1.mustTakeOver()
+				}
+				p.united(2)
+				p.wantOff()
+			})
+		})
+	}
 }

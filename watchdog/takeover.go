@@ -34,10 +34,14 @@ func (w *Watchdog) PlanTakeover(ctx context.Context) (TakeoverPlan, error) {
 	case w.quorum() && w.Split() == "" || time.Now().Before(w.LeaseEnd()):
 		return TakeoverPlan{}, fmt.Errorf("%s has a majority, so no takeover is needed", w.deps.Name)
 	}
-	if running := slices.Sorted(maps.Keys(w.discoverMembers(ctx, helloRequest{}))); len(running) > 0 {
+	others := w.discoverMembers(ctx, helloRequest{})
+	s, err := w.situation(n)
+	if err == nil && s.MayIgnoreEmpty() {
+		maps.DeleteFunc(others, func(_ string, h memberInfo) bool { return h.Empty && !n.votes(h.ID) })
+	}
+	if running := slices.Sorted(maps.Keys(others)); len(running) > 0 {
 		return TakeoverPlan{}, fmt.Errorf("pgproxy is running on %s, but a takeover requires all other hosts to be off", strings.Join(running, " and "))
 	}
-	s, err := w.situation(n)
 	if err != nil {
 		return TakeoverPlan{}, err
 	}
@@ -111,9 +115,11 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	case state.Format < cluster.FourthRelease:
 		return takeover.Situation{}, errors.New("a member of this cluster may run an earlier release, which cannot rejoin after a takeover; see docs/troubleshooting.md for the manual steps")
 	}
-	forClients := slices.DeleteFunc(slices.Clone(w.report().Links), func(l cluster.Link) bool { return l.Replication })
+	report := w.report()
+	forClients := slices.DeleteFunc(slices.Clone(report.Links), func(l cluster.Link) bool { return l.Replication })
 	return takeover.Situation{
 		Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load(), Mode: w.cfg.twoHosts(),
+		DiskFailed: w.DiskFault() != "", Local: report.Local,
 		Unreachable: len(forClients) > 0 && !slices.ContainsFunc(forClients, func(l cluster.Link) bool { return l.Carrier && l.Gateway }),
 	}, nil
 }

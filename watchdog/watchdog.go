@@ -87,6 +87,7 @@ type Watchdog struct {
 	raftDial     dialFunc
 	logStore     func(raft.LogStore) raft.LogStore
 	suspendClock suspend.Clock
+	fenceAgent   func(ctx context.Context, member, action string) error
 
 	node   atomic.Pointer[node]       // nil until Run has started Raft
 	leader atomic.Pointer[leadership] // nil unless this member is the leader and ready to act
@@ -169,7 +170,7 @@ func New(cfg Config, deps Deps) (*Watchdog, error) {
 	w.disk = newDiskWatch(deps.DataDir, deps.Logger, w.Nudge)
 	w.restarts, w.peers.voting = make(chan *restart), make(chan struct{})
 	w.guestSlots = make(chan struct{}, maxGuests)
-	w.raftDial = w.dial
+	w.raftDial, w.fenceAgent = w.dial, w.cfg.Fence.run
 	w.dialer = (&net.Dialer{KeepAlive: 5 * time.Second}).DialContext
 	w.listenPort = new(net.ListenConfig).Listen
 	w.caller = &caller{repeatable: newCallClient(w.dial), unrepeatable: newCallClient(w.dialUnrepeatable), lastTakeover: w.lastTakeover}
@@ -247,7 +248,11 @@ func (w *Watchdog) runRaft(ctx context.Context) (r *restart, err error) {
 	cancel()
 	// Stop Raft before the network, because Raft needs its connections to finish pending writes. If the disk
 	// hangs, do not wait for the goroutines that use Raft.
-	closed := n.close()
+	limit := closeTimeout
+	if r != nil { // a leader fails its uncommitted writes only when it steps down
+		limit += writeTimeout + 2*w.cfg.Heartbeat
+	}
+	closed := n.close(limit)
 	if !errors.Is(closed, errDiskHung) {
 		parts.Wait()
 	}

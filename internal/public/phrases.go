@@ -57,6 +57,7 @@ member NAME does not report
 a takeover has continued without member NAME
 NAME has taken over
 NAME was switched off
+NAME cannot vote
 its postmaster has been suspended by a signal for DURATION
 it is running, but cannot be reached by NAMES
 it has not responded to any member for DURATION

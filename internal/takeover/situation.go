@@ -20,6 +20,8 @@ type Situation struct {
 	Mode   Mode
 	// Unreachable is true if clients cannot reach the member, because it can hold none of their virtual IPs.
 	Unreachable bool
+	DiskFailed  bool           // the member cannot write to its data_dir
+	Local       *cluster.Local // report of the member's agent, or nil
 }
 
 // hasPrimary reports whether the member's server is the primary, or was the last one.

@@ -2,12 +2,11 @@ package takeover
 
 import (
 	"slices"
-	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// Mode specifies what one of two members does when the other is silent.
+// Mode specifies what one of two members does when the other has failed.
 type Mode string
 
 // These are the values of Mode.
@@ -16,32 +15,6 @@ const (
 	PrimaryContinues Mode = "primary_continues"
 	Fence            Mode = "fence"
 )
-
-// Action is the step that one of two members takes by itself.
-type Action uint8
-
-// These are the values of Action.
-const (
-	None       Action = iota
-	Continue          // take over
-	FenceFirst        // switch the other host off, and take over if that is confirmed
-)
-
-// Next returns the action of a member whose partner has been silent for the given time (S12). No member acts
-// before wait has passed, and each place in the fencing order adds one delay.
-func (s Situation) Next(silent, wait, delay time.Duration) Action {
-	if !s.Paired || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) || silent < wait {
-		return None
-	}
-	switch {
-	// A committed change of the primary is in both Raft logs. The caller must rule out an uncommitted one.
-	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil:
-		return Continue
-	case s.Mode == Fence && (s.hasPrimary() || s.promotable()) && silent >= wait+time.Duration(s.fencingOrder())*delay:
-		return FenceFirst
-	}
-	return None
-}
 
 // fencingOrder returns the member's place in the order in which the two members fence, starting at 0. The
 // primary's member comes first, unless only the other one can serve clients. The two never share a place.
@@ -55,6 +28,29 @@ func (s Situation) fencingOrder() (place int) {
 	return place
 }
 
+// couldServe reports whether the member's server could be the primary once the other host is off.
+func (s Situation) couldServe() bool {
+	l := s.Local
+	switch {
+	case !s.hasPrimary() && !s.promotable():
+		return false
+	case l == nil:
+		return true
+	case l.Disk != nil: // DRBD blocks the owner's writes until the takeover, and the other host runs no server
+		return !slices.Contains([]string{"Diskless", "Failed", "Inconsistent"}, l.Disk.State)
+	case l.Storage != "" || l.WriteHangs >= cluster.OutageAfter || l.Marker || l.NoHotStandby:
+		return false
+	case l.Server == cluster.ServerStopped: // the agent restarts a primary that has crashed, or that it has stopped itself
+		return s.hasPrimary() && l.Trouble == "" && (!l.Clean || l.Fenced || s.State.Operation != nil)
+	}
+	return l.Server != cluster.ServerMissing && l.Server != cluster.ServerHung
+}
+
+// PrimaryWorks reports whether an agent's report, which may be nil, describes a primary that can write.
+func PrimaryWorks(l *cluster.Local) bool {
+	return l != nil && l.Server == cluster.ServerPrimary && l.Storage == "" && l.WriteHangs < Patience
+}
+
 // promotable reports whether a failover could promote the member's server. If not, fencing the primary would
 // only add to the outage.
 func (s Situation) promotable() bool {
@@ -65,6 +61,12 @@ func (s Situation) promotable() bool {
 	}
 	asynchronous := s.State.Guarantee == nil && s.State.Disk == nil
 	return asynchronous || s.whyBehind(own) == ""
+}
+
+// MayIgnoreEmpty reports whether a takeover may leave the host of a partner on that has lost its data_dir. Such a
+// partner has no lease and cannot take over. It may still have a DRBD disk mounted, however.
+func (s Situation) MayIgnoreEmpty() bool {
+	return len(s.Voters) == 2 && (s.hasPrimary() || s.State.Disk == nil)
 }
 
 // MayHandBack reports whether a member that stops in order may give up its vote (S12).

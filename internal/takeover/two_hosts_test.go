@@ -7,19 +7,79 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
+const wait, delay = 2 * time.Second, 5 * time.Second
+
+// fencesAt returns when a member fences a silent partner, or 0 if it does not within a minute.
+func fencesAt(s Situation, listens bool) time.Duration {
+	w := Watch{Wait: wait, Delay: delay}
+	for silent := time.Duration(0); silent < time.Minute; silent += time.Second {
+		now := time.Unix(1e9, 0).Add(silent)
+		w.Observe(Contact{Began: now, Ended: now, Listens: listens}, false)
+		if w.Next(s) == ReachDevice {
+			w.Reached(now)
+		}
+		if w.Next(s) == FenceFirst {
+			return silent
+		}
+	}
+	return 0
+}
+
+func pairOf(member string, mode Mode) Situation {
+	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: cluster.StatusUp}}}
+	return Situation{Member: member, State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: mode}
+}
+
+func TestHungPartnerIsFencedLate(t *testing.T) {
+	if got, want := fencesAt(pairOf("h1", Fence), true), Patience+wait; got != want {
+		t.Errorf("h1 fences after %v, want %v", got, want)
+	}
+}
+
+func TestOnlyAMemberThatCouldServeFences(t *testing.T) {
+	for name, c := range map[string]struct {
+		member string
+		local  cluster.Local
+		want   bool
+	}{
+		"read-only disk":      {"h1", cluster.Local{Server: cluster.ServerPrimary, Storage: "read-only"}, false},
+		"hung disk":           {"h2", cluster.Local{Server: cluster.ServerStandby, WriteHangs: time.Minute}, false},
+		"no data directory":   {"h1", cluster.Local{Server: cluster.ServerMissing}, false},
+		"stopped standby":     {"h2", cluster.Local{Server: cluster.ServerStopped}, false},
+		"stopped primary":     {"h1", cluster.Local{Server: cluster.ServerStopped, Clean: true}, false},
+		"crashed primary":     {"h1", cluster.Local{Server: cluster.ServerStopped}, true},
+		"primary after S7":    {"h1", cluster.Local{Server: cluster.ServerStandby, Fenced: true}, true},
+		"blocked DRBD owner":  {"h1", cluster.Local{WriteHangs: time.Minute, Disk: &cluster.LocalDisk{State: "UpToDate"}}, true},
+		"diskless DRBD owner": {"h1", cluster.Local{Disk: &cluster.LocalDisk{State: "Diskless"}}, false},
+	} {
+		s := pairOf(c.member, Fence)
+		s.Local = &c.local
+		if got := fencesAt(s, false) > 0; got != c.want {
+			t.Errorf("%s: fences = %t, want %t", name, got, c.want)
+		}
+	}
+}
+
+func TestGapsBetweenLeasesAddUp(t *testing.T) {
+	for period, want := range map[int64]bool{2: true, 10: false} {
+		w, got := Watch{Wait: wait}, false
+		for second := range int64(600) {
+			w.Observe(Contact{Ended: time.Unix(second, 0), Responds: true}, second%period != 0)
+			got = got || w.Next(pairOf("h1", PrimaryContinues)) == Continue
+		}
+		if got != want {
+			t.Errorf("no lease in one of %d seconds: continues = %t, want %t", period, got, want)
+		}
+	}
+}
+
 // TestFencingOrder checks for each combination of reachable hosts which member fences first, and that the other
 // waits at least one delay longer.
 func TestFencingOrder(t *testing.T) {
-	const wait, delay = 2 * time.Second, 5 * time.Second
-	state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: cluster.StatusUp}}}
-	fencesAfter := func(member string, unreachable bool) (silent time.Duration) {
-		s := Situation{Member: member, State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence, Unreachable: unreachable}
-		for s.Next(silent, wait, delay) != FenceFirst {
-			if silent += time.Second; silent > time.Minute {
-				t.Fatalf("%s never fences", member)
-			}
-		}
-		return silent
+	fencesAfter := func(member string, unreachable bool) time.Duration {
+		s := pairOf(member, Fence)
+		s.Unreachable = unreachable
+		return fencesAt(s, false)
 	}
 	for _, primaryCut := range []bool{false, true} {
 		for _, standbyCut := range []bool{false, true} {
@@ -38,7 +98,7 @@ func TestUnusableStandbyDoesNotFence(t *testing.T) {
 	for _, status := range []cluster.Status{cluster.StatusDown, cluster.StatusDetached, cluster.StatusQuarantined, cluster.StatusRecovering} {
 		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: status}}}
 		s := Situation{Member: "h2", State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence}
-		if s.Next(time.Hour, time.Second, time.Second) != None {
+		if fencesAt(s, false) > 0 {
 			t.Errorf("a standby with the status %v fences", status)
 		}
 	}
@@ -49,7 +109,7 @@ func TestExcludedStandbyDoesNotFence(t *testing.T) {
 		standby := cluster.Backend{Name: "h2", Agent: "h2", Status: cluster.StatusUp, Preference: cluster.Preference{Rank: priority - cluster.DefaultPriority}}
 		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, standby}}
 		s := Situation{Member: "h2", State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence}
-		if fences := s.Next(time.Hour, time.Second, time.Second) != None; fences != (priority > 0) {
+		if fences := fencesAt(s, false) > 0; fences != (priority > 0) {
 			t.Errorf("a standby with priority %d fences: %t", priority, fences)
 		}
 	}

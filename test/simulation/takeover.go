@@ -14,7 +14,7 @@ import (
 const (
 	siteStartWait  = 20 * time.Second
 	siteSilence    = 2 * time.Second
-	siteFenceDelay = 3 * time.Second
+	siteFenceDelay = 5 * time.Second
 )
 
 // mistake is a deliberate bug in the use of package takeover. Each belongs to one story of a split brain.
@@ -37,16 +37,23 @@ const (
 	fenceAfterStart     mistake = "a host fences without having met its partner"
 	fenceWithoutDelay   mistake = "the standby fences as early as the primary"
 	continueUnconfirmed mistake = "a host takes over although fencing failed"
+	delayBeforeDevice   mistake = "the delay begins before the device is reached"
+	brokenHostFences    mistake = "a host with a broken disk fences"
+	fenceOverloaded     mistake = "an overloaded partner counts as lost"
+	fenceWorkingPrimary mistake = "the standby fences a working primary"
 )
 
 // site is one run of the takeover model: two servers with synchronous replication, and possibly a witness.
 type site struct {
-	rng     *rand.Rand
-	mistake mistake
-	mode    takeover.Mode
-	now     time.Duration
-	hosts   []*siteHost
-	cut     map[string]bool // hosts whose link is cut
+	rng         *rand.Rand
+	mistake     mistake
+	mode        takeover.Mode
+	now         time.Duration
+	hosts       []*siteHost
+	cut         map[string]bool // hosts whose link is cut
+	switchDown  bool            // the fence devices are unreachable
+	deviceTime  time.Duration   // how long a fence device needs
+	singleFault bool            // the run has only one fault, so writes must resume
 	// careless is true if operators take over, and fence devices confirm, while the other host is running.
 	careless bool
 	// excused is true after an event that the manual names as a cause of two primaries.
@@ -68,7 +75,10 @@ type siteHost struct {
 	data      big.Int
 
 	up, voting, paired bool
-	started, silent    time.Duration
+	started            time.Duration
+	ailment            ailment
+	watch              takeover.Watch
+	fencing            time.Duration // time until the device has switched off the partner, or 0
 	answers            map[string]takeover.Answer
 }
 
@@ -87,11 +97,12 @@ func newSite(seed uint64, m mistake) *site {
 		s.mode, names = takeover.Wait, append(names, "w")
 	}
 	s.careless = s.rng.IntN(4) == 0
+	s.deviceTime, s.singleFault = time.Duration(1+s.rng.IntN(3))*time.Second, s.mode != takeover.Wait && s.rng.IntN(3) == 0
 	state := &cluster.State{
 		Format: cluster.Format, Primary: "h1",
 		Backends: []cluster.Backend{{Name: "h1", Agent: "h1", Status: cluster.StatusUp}, {Name: "h2", Agent: "h2", Status: cluster.StatusUp}},
 		Guarantee: &cluster.Guarantee{
-			Rule: cluster.SyncRule{Strict: s.rng.IntN(2) == 0, Standbys: 1}, Num: 1, InForce: true, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}},
+			Rule: cluster.SyncRule{Strict: s.rng.IntN(2) == 0 && !s.singleFault, Standbys: 1}, Num: 1, InForce: true, Standbys: []cluster.GuaranteedBy{{Backend: "h2"}},
 		},
 	}
 	for _, name := range names {
@@ -105,8 +116,16 @@ func newSite(seed uint64, m mistake) *site {
 
 // run simulates faults and takeovers, and returns the first violation of a rule.
 func (s *site) run() error {
-	for ; s.now < 150*time.Second && s.violation == nil; s.now += time.Second {
-		if s.rng.IntN(4) == 0 {
+	if s.singleFault {
+		return s.runSingleFault()
+	}
+	s.advance(150 * time.Second)
+	return s.violation
+}
+
+func (s *site) advance(d time.Duration) {
+	for end := s.now + d; s.now < end && s.violation == nil; s.now += time.Second {
+		if !s.singleFault && s.rng.IntN(4) == 0 {
 			s.disturb(s.hosts[s.rng.IntN(len(s.hosts))])
 		}
 		for _, h := range s.hosts {
@@ -115,7 +134,6 @@ func (s *site) run() error {
 		s.serve()
 		s.actAlone()
 	}
-	return s.violation
 }
 
 func (s *site) fail(format string, args ...any) {
@@ -132,9 +150,9 @@ func (s *site) reached(h *siteHost) []*siteHost {
 }
 
 func (s *site) disturb(h *siteHost) {
-	switch n := s.rng.IntN(10); {
+	switch n := s.rng.IntN(11); {
 	case !h.up:
-		h.up, h.voting, h.paired, h.started, h.silent, h.answers = true, false, false, s.now, 0, map[string]takeover.Answer{}
+		h.up, h.voting, h.paired, h.started, h.ailment, h.answers = true, false, false, s.now, healthy, map[string]takeover.Answer{}
 	case n < 2:
 		h.up = false
 	case n < 3:
@@ -145,13 +163,15 @@ func (s *site) disturb(h *siteHost) {
 		clear(s.cut)
 	case n < 7:
 		s.switchOver(h)
+	case n < 8 && s.mode != takeover.Wait:
+		h.ailment = []ailment{healthy, brokenDisk, brokenDataDir, overloaded, losesPackets}[s.rng.IntN(5)]
 	default:
 		s.orderTakeover(h)
 	}
 }
 
 func (s *site) situation(h *siteHost) takeover.Situation {
-	v := takeover.Situation{Member: h.name, State: h.state, Voters: h.voters, Paired: h.paired, Mode: s.mode}
+	v := takeover.Situation{Member: h.name, State: h.state, Voters: h.voters, Paired: h.paired, Mode: s.mode, DiskFailed: h.ailment.diskFailed()}
 	if s.mistake == appliedEntriesOnly {
 		v.State = h.applied
 	}
@@ -207,6 +227,7 @@ func (s *site) takeOver(h *siteHost, t cluster.Takeover) {
 		s.fail("%v", err)
 	}
 	h.siteLog = siteLog{cluster: t.To, index: h.index + 1, state: &next, voters: []string{h.name}}
+	h.watch = takeover.Watch{}
 	h.applied, h.voting, h.split, h.lastEntry = h.state, true, false, s.now
 }
 
@@ -291,54 +312,4 @@ func (s *site) rejoin(h, o *siteHost) {
 		s.fail("%s discards acknowledged commits without an operator when it meets %s", h.name, o.name)
 	}
 	h.siteLog, h.paired, h.voting, h.split = siteLog{state: &cluster.State{}}, false, true, false
-}
-
-// actAlone performs the actions of watchdog.two_hosts. The hosts decide at the same moment.
-func (s *site) actAlone() {
-	var fencing []*siteHost
-	for _, h := range s.hosts {
-		if h.silent += time.Second; !h.up || len(s.reached(h)) > 0 {
-			h.silent = 0
-			continue
-		}
-		v, delay := s.situation(h), siteFenceDelay
-		v.Paired = v.Paired || s.mistake == continueAfterStart && s.mode == takeover.PrimaryContinues || s.mistake == fenceAfterStart && s.mode == takeover.Fence
-		if s.mistake == fenceWithoutDelay {
-			delay = 0
-		}
-		if s.mistake == standbyContinues && h.name != "w" {
-			v.Member = v.State.Primary
-		}
-		switch v.Next(h.silent, siteSilence, delay) {
-		case takeover.Continue:
-			s.count["continue"]++
-			s.takeOver(h, cluster.Takeover{})
-		case takeover.FenceFirst:
-			fencing = append(fencing, h)
-		case takeover.None:
-		}
-	}
-	if len(fencing) == 2 && fencing[0].silent < siteSilence+siteFenceDelay && fencing[1].silent < siteSilence+siteFenceDelay {
-		s.fail("both hosts fence at their first attempt")
-	}
-	for _, h := range fencing {
-		if h.up {
-			s.fence(h)
-		}
-	}
-}
-
-func (s *site) fence(h *siteHost) {
-	other := s.hosts[1-slices.Index(s.hosts, h)]
-	switch n := s.rng.IntN(4); {
-	case n == 0 && s.mistake != continueUnconfirmed: // the device does not respond
-		return
-	case n == 0:
-	case n == 1 && s.careless: // the device switches off another machine
-		s.excused = true
-	default:
-		other.up = false
-	}
-	s.count["fence"]++
-	s.takeOver(h, cluster.Takeover{})
 }

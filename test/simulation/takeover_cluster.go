@@ -10,12 +10,14 @@ import (
 
 // majority returns h and the members that follow it, or nil if h cannot be the leader.
 func (s *site) majority(h *siteHost) []*siteHost {
-	if !h.up || !h.voting || h.split || !slices.Contains(h.voters, h.name) {
+	if !h.up || !h.voting || h.split || h.ailment.diskFailed() || !slices.Contains(h.voters, h.name) {
 		return nil
 	}
 	group, votes := []*siteHost{h}, 1
 	for _, o := range s.reached(h) {
 		switch {
+		case h.ailment != healthy || o.ailment != healthy:
+			continue
 		case o.cluster == "":
 		case o.cluster != h.cluster || !o.voting:
 			continue

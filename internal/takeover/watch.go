@@ -1,0 +1,120 @@
+package takeover
+
+import (
+	"slices"
+	"time"
+)
+
+// Patience is how long a partner's process or disk may hang before its host may be switched off. A shorter pause
+// may be caused by overload.
+const Patience = 15 * time.Second
+
+// Contact is the result of one attempt to reach the partner.
+type Contact struct {
+	Began, Ended time.Time
+	Responds     bool
+	// Listens is true if the partner's host has accepted a connection for a process that does not respond.
+	Listens bool
+	Empty   bool // the partner has lost its data_dir, and with it its vote
+	Health
+}
+
+// Health is a member's description of itself for its partner. An earlier release sends the zero value.
+type Health struct {
+	DiskFailed   bool `json:"disk_failed,omitempty"` // the member cannot store the Raft log
+	PrimaryWorks bool `json:"primary_works,omitempty"`
+}
+
+// Action is the step that one of two members takes by itself.
+type Action uint8
+
+// These are the values of Action.
+const (
+	None        Action = iota
+	Continue           // take over
+	ReachDevice        // ask the fence device for the power status, and call Watch.Reached when it has responded
+	FenceFirst         // switch the other host off, and take over if that is confirmed
+)
+
+// Watch decides from a series of contacts when a member continues without its partner (S12).
+type Watch struct {
+	Wait  time.Duration // how long a failure of the partner must last
+	Delay time.Duration // time between two places in the fencing order
+
+	last   Contact
+	leased bool
+	// Both periods begin at the end of a contact, so that a pause of this process is no evidence.
+	silentSince time.Time // zero while the partner responds
+	failedSince time.Time // zero unless the partner has failed in a way that overload does not explain
+	reachedAt   time.Time // when the fence device has responded during this failure, or zero
+	// unleased grows with the time without a lease, and shrinks at a quarter of that rate with a lease. It thus
+	// also detects a link that works only now and then.
+	unleased time.Duration
+}
+
+// Observe records a contact, and whether this member had a lease at its end.
+func (w *Watch) Observe(c Contact, leased bool) {
+	switch passed := min(c.Ended.Sub(w.last.Ended), w.Wait); {
+	case w.last.Ended.IsZero():
+	case leased:
+		w.unleased = max(w.unleased-passed/4, 0)
+	default:
+		w.unleased = min(w.unleased+passed, 2*w.Wait)
+	}
+	w.last, w.leased = c, leased
+	w.track(&w.silentSince, !c.Responds)
+	lost := !c.Responds && !leased && (!c.Listens || w.lasted(w.silentSince, Patience))
+	w.track(&w.failedSince, lost || c.DiskFailed && !c.PrimaryWorks)
+	if w.failedSince.IsZero() {
+		w.reachedAt = time.Time{}
+	}
+}
+
+// track records the start of a condition, or clears it.
+func (w *Watch) track(since *time.Time, holds bool) {
+	if !holds {
+		*since = time.Time{}
+	} else if since.IsZero() {
+		*since = w.last.Ended
+	}
+}
+
+func (w *Watch) lasted(since time.Time, d time.Duration) bool {
+	return !since.IsZero() && w.last.Ended.Sub(since) >= d
+}
+
+// Failed reports whether the last contact has shown a failure that can justify fencing. The caller must cancel a
+// running fence agent if it has not.
+func (w *Watch) Failed() bool { return !w.failedSince.IsZero() }
+
+// Idle reports whether Next returns None in every Situation.
+func (w *Watch) Idle() bool { return w.leased && !w.Failed() }
+
+// Reached records that the fence device has responded at the given time. The member's delay begins only then, so
+// the fencing order also holds when both devices return after a failure of their network.
+func (w *Watch) Reached(at time.Time) { w.reachedAt = at }
+
+// FenceFailed records a failed attempt to fence. The next attempt begins with ReachDevice again.
+func (w *Watch) FenceFailed() { w.reachedAt = time.Time{} }
+
+// Next returns the action that is due after the last contact.
+func (w *Watch) Next(s Situation) Action {
+	if w.Idle() || !s.Paired || s.DiskFailed || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) {
+		return None
+	}
+	failed, starved := w.lasted(w.failedSince, w.Wait), w.unleased >= 2*w.Wait
+	switch {
+	// A committed change of the primary is in both Raft logs. The caller must rule out an uncommitted one.
+	case s.Mode == PrimaryContinues && s.hasPrimary() && s.State.Operation == nil && (failed || starved || w.lasted(w.silentSince, w.Wait)):
+		return Continue
+	case s.Mode != Fence:
+	case w.last.Empty && starved && s.State.Operation == nil && s.MayIgnoreEmpty():
+		return Continue
+	case !failed || !s.couldServe():
+	case w.reachedAt.IsZero():
+		return ReachDevice
+	case w.last.Began.Sub(w.reachedAt) >= time.Duration(s.fencingOrder())*w.Delay:
+		return FenceFirst
+	}
+	return None
+}
