@@ -33,6 +33,8 @@ type Running struct {
 	// Notices are warnings for pgproxy check: current problems, and missing setup on the servers and
 	// databases in use.
 	Notices []string `json:"notices,omitempty"`
+	// Notes are lines for pgproxy check that need no action.
+	Notes []string `json:"notes,omitempty"`
 }
 
 // config responds with the digests of this member's active configuration. It does not reveal any values.

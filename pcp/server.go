@@ -113,8 +113,10 @@ type Deps struct {
 	// Outcome returns this member's observation of whether writes succeed. Fault returns a local error that
 	// keeps the member from working, or "". Synchronous reports whether the member's configuration enables
 	// failover.synchronous. All three may be nil.
-	Outcome     func() *cluster.Outcome
-	Fault       func() string
+	Outcome func() *cluster.Outcome
+	Fault   func() string
+	// FenceError returns the reason why this member is failing to fence its partner, or "". It may be nil.
+	FenceError  func() string
 	Synchronous func() bool
 
 	// Observations, Checks, Pools, Sessions and Kill cover only this member, not the whole cluster.

@@ -127,6 +127,8 @@ type WatchdogStatus struct {
 	// Links and Interfaces describe the network of this member. They are known even without a leader.
 	Links      []cluster.MemberLink
 	Interfaces []cluster.InterfaceFault
+	// Notes describe the limits of a cluster of two members. Unauthenticated readers see them too.
+	Notes []Problem
 }
 
 // present reports whether a member is the leader or is in contact with it.
@@ -167,6 +169,12 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
 		Failover: !s.FailoverOff, External: !d.Managed, Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
 		Problems: problems(slices.Concat(s.Standing(), d.derivedProblems(s, reports, now), network.NetworkProblems()), now),
+	}
+	w.Problems = append(w.Problems, status.Notes...)
+	if d.FenceError != nil {
+		if why := d.FenceError(); why != "" {
+			w.Problems = append(w.Problems, Problem{Kind: cluster.ProblemTwoHosts.String(), Member: d.Member, Since: now, Text: "fencing has failed: " + why})
+		}
 	}
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,7 +55,33 @@ func (w *Watchdog) twoHostsFault() string {
 	if mode := valueOf(&w.partner.mode); mode != "" && mode != w.cfg.twoHosts() {
 		return fmt.Sprintf("it is %s on this member, but %s on the other", w.cfg.twoHosts(), mode)
 	}
-	return cmp.Or(valueOf(&w.partner.fenceError), valueOf(&w.partner.device).fault)
+	return valueOf(&w.partner.device).fault
+}
+
+// FenceError returns the reason why this member is failing to switch off its partner's host, or "".
+func (w *Watchdog) FenceError() string { return valueOf(&w.partner.fenceError) }
+
+// Indispensable returns the sorted names of the members whose unplanned loss would stop writes. It returns nil
+// unless the cluster has two members and no witness.
+func (w *Watchdog) Indispensable() []string {
+	other, mode := w.config().partnerOf(w.deps.Name), w.cfg.twoHosts()
+	if n := w.node.Load(); other == nil || n == nil || len(n.servers()) != 2 {
+		return nil
+	}
+	if theirs := valueOf(&w.partner.mode); theirs != "" && theirs != mode {
+		mode = takeover.Wait
+	}
+	return takeover.Indispensable(w.State(), []string{min(w.deps.Name, other.Name), max(w.deps.Name, other.Name)}, w.Voters(), mode)
+}
+
+// SlowDevices returns a warning for each fence device that may need longer than the timers allow.
+func (w *Watchdog) SlowDevices() []string {
+	other := w.config().partnerOf(w.deps.Name)
+	if other == nil || w.cfg.twoHosts() != takeover.Fence {
+		return nil
+	}
+	all := []string{w.cfg.Fence.SlowDevice(w.deps.Name, 0), w.cfg.Fence.SlowDevice(other.Name, valueOf(&w.partner.device).took)}
+	return slices.DeleteFunc(all, func(text string) bool { return text == "" })
 }
 
 // awaitPartner waits until there are exactly two members, and returns the other one. It returns nil if ctx ends.

@@ -97,14 +97,14 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		return err
 	}
 	text := c.ConfigFile + ": ok\n"
-	var notices []string
+	notices, notes := member.CheckTwoHosts(f.Config)
 	running, err := queryRunning(ctx, f.Config)
 	switch {
 	case err != nil:
-		notices = []string{fmt.Sprintf("cannot compare the file with the running pgproxy: %v", err)}
+		notices = append(notices, fmt.Sprintf("cannot compare the file with the running pgproxy: %v", err))
 	case running != nil:
 		text += describeDifferences(running, f.Config)
-		notices = running.Notices
+		notices, notes = versionsFirst(append(notices, running.Notices...)), running.Notes
 	}
 	if c.Servers {
 		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil)...))
@@ -114,6 +114,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	}
 	for _, notice := range notices {
 		fmt.Fprintf(c.Stderr, "warning: %s\n", pcp.Brief(notice))
+	}
+	for _, note := range notes {
+		fmt.Fprintf(c.Stderr, "note: %s\n", note)
 	}
 	if _, err := io.WriteString(c.Stdout, text); err != nil {
 		return fmt.Errorf("print result: %w", err)

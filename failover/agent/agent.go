@@ -42,6 +42,7 @@ type Agent struct {
 	files     files
 	disk      diskProbe
 	localConn persistentConn // connection for inspections and other short queries
+	hostStops atomic.Bool    // see ExpectShutdown
 
 	// Each topic owns its fields and methods. It reaches the server through a pointer back to the Agent.
 	slots       slotKeeper

@@ -343,10 +343,10 @@ func (a *Agent) requestStop(ctx context.Context, pid int) error {
 		return nil
 	}
 	if a.cfg.StopCommand != "" {
-		// On a DRBD disk, also signal the postmaster if the stop command takes too long. During a host
+		// Also signal the postmaster if the stop command takes too long. During a host
 		// shutdown, systemctl waits for pgproxy to exit, while pgproxy waits for the server to move to the
 		// other host. The signal breaks that deadlock.
-		if a.deps.Disk != nil {
+		if a.deps.Disk != nil || a.hostStops.Load() {
 			defer time.AfterFunc(stopCommandWait, func() { _ = signal(pid, syscall.SIGINT) }).Stop()
 		}
 		if err := a.shell(ctx, a.cfg.StopCommand); err != nil {

@@ -74,3 +74,16 @@ func MayHandBack(s *cluster.State, member string, voters []string) bool {
 	return len(voters) == 2 && slices.Contains(voters, member) && s.Format >= cluster.FourthRelease && s.Operation == nil &&
 		s.LastPrimary() != "" && !(Situation{Member: member, State: s}).hasPrimary()
 }
+
+// Indispensable returns those of two members whose unplanned loss would stop writes until an operator acts.
+func Indispensable(s *cluster.State, members, voters []string, mode Mode) (needed []string) {
+	for i, lost := range members {
+		left := Situation{Member: members[1-i], State: s}
+		continues := !slices.Contains(voters, lost) || len(voters) == 2 &&
+			(mode != Wait && left.hasPrimary() || mode == Fence && left.promotable())
+		if !continues || left.Strict() {
+			needed = append(needed, lost)
+		}
+	}
+	return needed
+}

@@ -1,6 +1,7 @@
 package takeover
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -111,6 +112,31 @@ func TestExcludedStandbyDoesNotFence(t *testing.T) {
 		s := Situation{Member: "h2", State: state, Voters: []string{"h1", "h2"}, Paired: true, Mode: Fence}
 		if fences := fencesAt(s, false) > 0; fences != (priority > 0) {
 			t.Errorf("a standby with priority %d fences: %t", priority, fences)
+		}
+	}
+}
+
+func TestIndispensable(t *testing.T) {
+	for i, c := range []struct {
+		mode   Mode
+		change func(*Situation)
+		want   string
+	}{
+		{Wait, nil, "h1 h2"},
+		{PrimaryContinues, nil, "h1"},
+		{Fence, nil, ""},
+		{Fence, func(s *Situation) { s.Voters = s.Voters[:1] }, "h1"},
+		{Fence, func(s *Situation) { s.State.FailoverOff = true }, "h1"},
+		{Fence, func(s *Situation) {
+			s.State.Guarantee = &cluster.Guarantee{Rule: cluster.SyncRule{Strict: true}, InForce: true}
+		}, "h1 h2"},
+	} {
+		s := pairOf("h1", c.mode)
+		if c.change != nil {
+			c.change(&s)
+		}
+		if got := strings.Join(Indispensable(s.State, []string{"h1", "h2"}, s.Voters, c.mode), " "); got != c.want {
+			t.Errorf("case %d: Indispensable = %q, want %q", i, got, c.want)
 		}
 	}
 }

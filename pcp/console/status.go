@@ -164,9 +164,9 @@ func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err e
 	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
 		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []statusProblem{}, Notes: []statusProblem{}, CutOff: cut}
 		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
-		// The member knows the state of its own interfaces, which may be the cause.
+		// The member knows the state of its own interfaces and of its fence agent, which may be the cause.
 		for _, p := range s.Watchdog.Problems {
-			if p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" {
+			if p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready" {
 				s.Trouble = append(s.Trouble, statusProblem{Kind: p.Kind, Member: p.Member, Reason: p.Text})
 			}
 		}

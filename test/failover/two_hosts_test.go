@@ -50,11 +50,14 @@ func TestFence(t *testing.T) {
 	power.switchOn(p.h2)
 	p.whole(p.h1)
 
+	power.write("broken", "")
 	p.must(powerOff(p.h1))
+	p.says(p.h2, "status", "fencing has failed", "exit status 1")
+	p.must(os.Remove(filepath.Join(power.dir, "broken")))
 	lost = time.Now()
 	p.says(p.h2, "events", "h1 was switched off")
 	p.writes()
-	t.Logf("writes resumed %v after the loss of the primary", time.Since(lost))
+	t.Logf("writes resumed %v after the repair of the device", time.Since(lost))
 	power.switchOn(p.h1)
 	p.whole(p.h2)
 

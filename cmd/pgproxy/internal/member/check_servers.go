@@ -36,9 +36,11 @@ func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []stri
 			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), running).warnings)
 		})
 	}
+	var fence []string
+	asking.Go(func() { fence = checkFenceDevice(ctx, cfg) })
 	lacks := missingPrerequisites(ctx, cfg, func() map[string]cluster.Observation { return main().identified })
 	asking.Wait()
-	return slices.Concat(main().warnings, lacks, slices.Concat(others...))
+	return slices.Concat(main().warnings, lacks, fence, slices.Concat(others...))
 }
 
 // checkCluster checks one cluster's Patroni and servers.

@@ -90,7 +90,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Cluster: shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
-		Outcome: s.outcome, Fault: s.fault, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
+		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
@@ -214,7 +214,7 @@ func (s *stack) watchdogStatus() pcp.WatchdogStatus {
 	status := s.watchdog.Status(context.Background())
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
 	if s.cfg.Watchdog != nil {
-		out.Interfaces = s.member.interfaces.current()
+		out.Interfaces, out.Notes = s.member.interfaces.current(), s.twoHostsNotes()
 	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{

@@ -410,7 +410,7 @@ func (m *member) runningConfig() pcp.Running {
 	if m.reloader != nil {
 		r.File = m.reloader.path
 	}
-	r.Notices = m.main.notices()
+	r.Notices, r.Notes = append(m.main.notices(), m.main.watchdog.SlowDevices()...), m.main.lossNotes()
 	if m.agent != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), requestTimeout/2)
 		defer cancel()

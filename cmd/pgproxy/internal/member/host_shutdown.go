@@ -1,0 +1,193 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+const (
+	// shutdownMoveLimit is the longest time for which moving the server may delay the host's shutdown.
+	shutdownMoveLimit = 2 * time.Minute
+	// shutdownQuorumWait is how long to wait for a majority. If all hosts shut down together, the majority
+	// never returns.
+	shutdownQuorumWait = 10 * time.Second
+	// afterMoveLimit is the time allowed for the rest of the shutdown. It equals the systemd unit's
+	// TimeoutStopSec.
+	afterMoveLimit = 30 * time.Second
+)
+
+// moveServerAtShutdown switches over to another host if this host has the primary and is shutting down. One of two
+// members can then hand back its vote. DRBD's own units would otherwise disconnect the disk while it is primary,
+// which marks the other disk Outdated and prevents a failover. If only pgproxy is stopping, the server stays.
+func (m *member) moveServerAtShutdown(ctx context.Context) {
+	if m.agent == nil || m.running().Failover.Mode != failover.ModeManaged {
+		return
+	}
+	self, s := m.ownBackend(), m.caughtUpState()
+	// A running operation may still bring the primary to this host.
+	if len(s.Backends) < 2 || !hasPrimary(s, self) && s.Operation == nil {
+		return
+	}
+	shutdown, err := m.hostShutsDown(ctx)
+	if err != nil {
+		m.log.Warn("cannot determine whether the host is shutting down, so the server is not moved", "err", err)
+	}
+	if !shutdown {
+		return
+	}
+	m.agent.ExpectShutdown()
+	m.log.Info("the host is shutting down: moving the server to the other host")
+	NotifySystemd(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", (shutdownMoveLimit + afterMoveLimit).Microseconds()))
+	ctx, cancel := context.WithTimeout(ctx, shutdownMoveLimit)
+	defer cancel()
+	if err := m.moveServer(ctx, self); err != nil {
+		m.log.Error("the host is shutting down, and the server was not moved", "err", err)
+	}
+}
+
+// hasPrimary reports whether the backend is the primary, or owns the DRBD disk.
+func hasPrimary(s *cluster.State, backend string) bool {
+	if s.OnDisk(backend) {
+		return s.Disk.Holder == backend
+	}
+	return s.Primary == backend
+}
+
+// hostShutsDown reports whether systemd is shutting down the host. Users other than root reach systemd only through
+// D-Bus, which may be missing or stopped, so pgproxy.service leaves a marker. Asking systemd covers other units.
+func (m *member) hostShutsDown(ctx context.Context) (bool, error) {
+	if m.keeper != nil {
+		return diskService().ShuttingDown(ctx)
+	}
+	if dir := os.Getenv("RUNTIME_DIRECTORY"); dir != "" {
+		if _, err := os.Stat(filepath.Join(dir, "host-shutdown")); err == nil {
+			return true, nil
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, moveWait)
+	defer cancel()
+	// systemctl fails in every state except "running", and is missing on a host without systemd.
+	state, _ := exec.CommandContext(ctx, "systemctl", "is-system-running").Output()
+	return strings.TrimSpace(string(state)) == "stopping", ctx.Err()
+}
+
+// moveServer waits for any running operation, and then requests one switchover if this host still has the primary.
+// It returns nil when the primary has left this host, and a DRBD disk is released.
+func (m *member) moveServer(ctx context.Context, self string) error {
+	tick := time.NewTicker(100 * time.Millisecond)
+	defer tick.Stop()
+	ordered, began := false, time.Now()
+	for lastQuorum := time.Now(); ; {
+		members := m.main.watchdog.Status(ctx)
+		if members.Quorum {
+			lastQuorum = time.Now()
+		}
+		switch s := m.main.watchdog.State(); {
+		case time.Since(lastQuorum) >= shutdownQuorumWait:
+			return errors.New("there is no majority of the members")
+		case s.Operation != nil:
+		case !hasPrimary(s, self):
+			if !s.OnDisk(self) || m.keeper == nil || m.keeper.Report().Role != drbd.Primary {
+				return nil
+			}
+		case ordered:
+			return errors.New("the switchover failed; see pgproxy events")
+		case members.Quorum:
+			c, err := m.shutdownSwitchover(ctx, s, members)
+			if errors.Is(err, errNoStandby) && time.Since(began) < moveWait {
+				break // a new leader has no reports yet
+			}
+			if err != nil {
+				return err
+			}
+			proposing, cancel := context.WithTimeout(ctx, requestTimeout)
+			_, err = m.main.watchdog.Propose(proposing, c)
+			cancel()
+			ordered = err == nil // an error usually means a leader change, so retry
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return fmt.Errorf("wait for the switchover: %w", ctx.Err())
+		}
+	}
+}
+
+// shutdownSwitchover returns the command that moves the primary to another host, or an error if no host can or may
+// take over.
+func (m *member) shutdownSwitchover(ctx context.Context, s *cluster.State, members watchdog.Status) (c cluster.Command, err error) {
+	c = cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: m.ownBackend(), Operation: cluster.Switchover, Reason: "its host is shutting down"}
+	switch {
+	case s.FailoverOff:
+		err = errors.New("failover is off")
+	case s.OnDisk(c.Backend):
+		c.Target, err = diskPeer(s, c.Backend, members)
+	default:
+		c.Target, err = m.chooseStandby(ctx, s, members)
+	}
+	if err == nil {
+		_, err = cluster.Apply(*s, c)
+	}
+	return c, err
+}
+
+// diskPeer returns the other host of the DRBD disk, if it is available.
+func diskPeer(s *cluster.State, self string, members watchdog.Status) (string, error) {
+	other := s.Backend(s.Disk.Other(self))
+	switch {
+	case other == nil:
+		return "", errors.New("the DRBD disk has no second host")
+	case other.Status == cluster.StatusDetached:
+		return "", fmt.Errorf("%s is detached", other.Name)
+	case !connected(members, other.Agent):
+		return "", fmt.Errorf("the pgproxy on %s does not respond", other.Name)
+	}
+	return other.Name, nil
+}
+
+func connected(members watchdog.Status, name string) bool {
+	return slices.ContainsFunc(members.Members, func(o watchdog.MemberStatus) bool {
+		return o.Name == name && (o.State == watchdog.StateLeader || o.State == watchdog.StateFollower)
+	})
+}
+
+var errNoStandby = errors.New("no standby is ready")
+
+// chooseStandby returns the ready standby with the highest priority and the least lag that has all logical slots.
+func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members watchdog.Status) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	reports, err := m.main.watchdog.AllReports(ctx)
+	if err != nil {
+		return "", fmt.Errorf("%w: %w", errNoStandby, err)
+	}
+	observed := m.main.monitor.Observations()
+	ready := slices.DeleteFunc(slices.Clone(s.Backends), func(b cluster.Backend) bool {
+		r := reports[b.Agent]
+		return s.UpStandby(b.Name) == nil || b.Rebuild || !b.Preference.Promotable() || !observed[b.Name].Streaming ||
+			!connected(members, b.Agent) || r.Leaving || r.Fault != "" || r.Local == nil || r.Local.Delayed || r.Local.Storage != ""
+	})
+	slices.SortStableFunc(ready, func(a, b cluster.Backend) int {
+		return cmp.Or(cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
+	})
+	err = errNoStandby
+	for i := range ready {
+		if err = m.agent.CheckLogicalSlots(ctx, &ready[i]); err == nil {
+			return ready[i].Name, nil
+		}
+	}
+	return "", err
+}

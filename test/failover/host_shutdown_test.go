@@ -1,0 +1,79 @@
+package failover
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+// TestPrimarysHostShutsDown stops the primary's member as the systemd unit does, with and without a shutdown.
+func TestPrimarysHostShutsDown(t *testing.T) {
+	pgtest.Long(t)
+	p, ctx := startPair(t, "on", ""), t.Context()
+	p.says(p.h1, "status", "note: an unplanned loss of h1 or h2 would stop writes")
+	p.must(p.h1.Exec(ctx, "ALTER SYSTEM SET wal_level = logical"))
+	p.order(p.h1, "restart", "--yes")
+	if standby, _ := p.h1.Query(ctx, "SELECT pg_is_in_recovery()::text"); standby != "false" {
+		p.whole(p.h1)
+		p.order(p.h1, "promote", "h1")
+	}
+	p.h1.Env = []string{"RUNTIME_DIRECTORY=" + p.h1.SocketDir}
+	stays := func(reason string) {
+		t.Helper()
+		p.must(p.h1.StopMember(ctx))
+		if standby, err := p.h1.Query(ctx, "SELECT pg_is_in_recovery()::text"); standby != "false" {
+			t.Fatalf("h1 is in recovery: %q (%v), want false", standby, err)
+		}
+		if log, err := os.ReadFile(p.h1.MemberLog); !strings.Contains(string(log), reason) {
+			t.Fatalf("the log lacks %q (%v):\n%s", reason, err, log)
+		}
+		p.must(p.h1.StartMember())
+		p.writes()
+	}
+	p.whole(p.h1)
+	stays("")
+
+	p.must(os.Mkdir(filepath.Join(p.h1.SocketDir, "host-shutdown"), 0o700))
+	p.whole(p.h1)
+	p.must(p.h1.Exec(ctx, "SELECT pg_create_logical_replication_slot('feed', 'pgoutput')"))
+	stays("the logical slot feed would be lost")
+	p.must(p.h1.Exec(ctx, "SELECT pg_drop_replication_slot('feed')"))
+
+	p.order(p.h1, "failover", "off")
+	stays(`err="failover is off"`)
+	p.order(p.h1, "failover", "on")
+
+	p.order(p.h1, "detach", "h2")
+	stays("no standby is ready")
+	p.order(p.h1, "attach", "h2")
+
+	p.whole(p.h1)
+	p.must(p.h1.StopMember(ctx))
+	p.must(powerOff(p.h1))
+	p.writes()
+	p.says(p.h2, "status", "primary h2", "loss of h2 would")
+	p.powerOn(p.h1)
+	p.whole(p.h2)
+}
+
+// TestPartnerLosesDataDir restarts each member of a fenced pair with an empty data_dir.
+func TestPartnerLosesDataDir(t *testing.T) {
+	pgtest.Long(t)
+	power := newPowerSwitch(t)
+	p := startPair(t, "on", power.config())
+	for _, hosts := range [][2]*rig.Host{{p.h2, p.h1}, {p.h1, p.h2}} {
+		h, other := hosts[0], hosts[1]
+		p.must(h.KillMember())
+		<-h.MemberEnded()
+		p.must(h.DeleteMemberData())
+		p.must(h.StartMember())
+		p.says(other, "events", h.Name+" cannot vote")
+		p.writes()
+		p.whole(other)
+		p.says(h, "status", "primary h1")
+	}
+}
