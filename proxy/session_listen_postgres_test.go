@@ -306,3 +306,22 @@ func TestListenersKeepListening(t *testing.T) {
 		t.Errorf("heard %q, want %q", c.payloads, want)
 	}
 }
+
+// TestUnlistenKeepsEarlierNotifications checks that a client receives the notifications that were committed before
+// its UNLISTEN, and none from the transaction that runs it.
+func TestUnlistenKeepsEarlierNotifications(t *testing.T) {
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode, cfg.Pool.Size = pool.Transaction, 1 })
+	listener, sender := newListeningClient(t, l.Server), newListeningClient(t, l.Server)
+	listener.run(t, "LISTEN other")
+	for _, unlisten := range slices.Repeat([]string{"UNLISTEN jobs", "UNLISTEN unused; UNLISTEN jobs"}, 50) {
+		listener.payloads = nil
+		listener.run(t, "LISTEN jobs")
+		sender.run(t, "NOTIFY jobs, 'before'")
+		listener.run(t, unlisten)
+		sender.run(t, "NOTIFY jobs, 'after'")
+		listener.run(t, "LISTEN jobs", "NOTIFY jobs, 'during'; UNLISTEN jobs")
+		if want := []string{"jobs before"}; !slices.Equal(listener.payloads, want) {
+			t.Fatalf("notifications = %q, want %q", listener.payloads, want)
+		}
+	}
+}

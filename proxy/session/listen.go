@@ -23,6 +23,8 @@ import (
 //  3. Notifications are held until the client's transaction ends. If a transaction may have run NOTIFY, its
 //     final ReadyForQuery is delayed until the shared connection has delivered all notifications committed
 //     before then. The client thus receives its own notifications first.
+//  4. After an UNLISTEN outside a transaction block, the ReadyForQuery is delayed in the same way, and the session
+//     leaves the channel only then. The client thus receives the notifications committed before its UNLISTEN.
 //
 // If the shared connection cannot listen on a channel, the session listens on its own connection and is
 // pinned to it (pinListen). This applies to channels whose names are unknown, to LISTEN run inside a
@@ -30,8 +32,10 @@ import (
 
 // listenState tracks a session's use of the shared LISTEN connection.
 type listenState struct {
-	shared []string // channels on which the shared connection listens for the session
-	wanted []string // channels on which the shared connection should listen
+	shared  []string // channels on which the shared connection listens for the session
+	wanted  []string // channels on which the shared connection should listen
+	leaving []string // channels in wanted that the session leaves when the proxy confirms them (rule 4)
+	inBlock bool     // the last ReadyForQuery was inside a transaction block
 	// changed is true if the core must report the wanted channels to the proxy. Either they have changed, or
 	// the session needs the proxy's confirmation (ChannelsJoined) that earlier notifications were delivered.
 	changed bool
@@ -39,7 +43,7 @@ type listenState struct {
 	// next.
 	requested      bool
 	joining        bool     // the session is waiting for the proxy to confirm the wanted channels
-	mayNotify      bool     // the current transaction may have run NOTIFY
+	mayNotify      bool     // the transaction may have run NOTIFY, and its notifications may be on their way
 	deferredStatus byte     // transaction status of the delayed ReadyForQuery; 0 if none is delayed
 	lost           bool     // notifications were lost, so the session must end
 	pending        [][]byte // notifications held until the transaction ends, oldest first
@@ -63,15 +67,26 @@ func (l *listenState) delivers(channel string) bool {
 // want sets the channels on which the shared connection should listen. ended is true if no transaction is
 // open.
 func (l *listenState) want(channels []string, ended bool) {
+	if ended && !l.inBlock && !slices.Equal(channels, l.shared) {
+		l.leaving = Without(l.shared, channels)
+		channels = append(channels, l.leaving...)
+	}
 	if !slices.Equal(channels, l.wanted) {
 		l.joining = len(Without(channels, l.wanted)) > 0
 		l.wanted, l.changed = channels, true
 		l.shared = Without(l.shared, Without(l.shared, channels))
 	}
-	if ended && l.mayNotify {
-		if l.mayNotify = false; len(l.shared) > 0 {
-			l.joining, l.changed = true, true
-		}
+	if ended && (l.mayNotify || len(l.leaving) > 0) && len(l.shared) > 0 {
+		l.joining, l.changed = true, true
+	}
+}
+
+// ready is called when the client receives a ReadyForQuery, after the notifications that precede it.
+func (l *listenState) ready(inBlock bool) {
+	l.inBlock, l.mayNotify = inBlock, l.mayNotify && inBlock
+	if len(l.leaving) > 0 {
+		l.wanted, l.shared = Without(l.wanted, l.leaving), Without(l.shared, l.leaving)
+		l.leaving, l.changed = nil, true
 	}
 }
 
@@ -100,11 +115,13 @@ func (l *listenState) add(body []byte) bool {
 	return l.size <= maxPendingNotifications
 }
 
-// take removes all held notifications and returns those for the given channels as NotificationResponse
-// messages.
-func (l *listenState) take(channels []string) (messages []byte) {
+// take removes all held notifications and returns those for the given channels, and for the channels that the
+// session is leaving, as NotificationResponse messages. As in PostgreSQL, a transaction that leaves a channel does
+// not receive its own notifications there. pid is the process ID that they carry.
+func (l *listenState) take(channels []string, pid uint32) (messages []byte) {
 	for _, body := range l.pending {
-		if slices.Contains(channels, channelOf(body)) {
+		channel := channelOf(body)
+		if slices.Contains(channels, channel) || slices.Contains(l.leaving, channel) && binary.BigEndian.Uint32(body) != pid {
 			messages = pgwire.AppendMessage(messages, pgwire.NotificationResponse, body)
 		}
 	}
@@ -132,6 +149,7 @@ func (c *Core) deferReady(slot Slot) bool {
 		}
 	}
 	c.sendNotifications()
+	l.ready(c.InTransaction())
 	return false
 }
 
@@ -170,6 +188,7 @@ func (c *Core) flushListens() {
 	if ready := l.deferredStatus; ready != 0 && !l.joining {
 		l.deferredStatus = 0
 		c.sendNotifications()
+		l.ready(ready != pgwire.TxIdle)
 		c.exchange.toClient(None, pgwire.AppendReadyForQuery(nil, ready))
 	}
 	if l.deferredStatus != 0 || c.exchange.busy() != None {
@@ -186,12 +205,20 @@ func (c *Core) Notify(body []byte) {
 	if c.phase == sessionClosed || !slices.Contains(l.shared, channelOf(body)) {
 		return
 	}
-	if !l.add(c.exchange.withReportedPID(body)) {
+	if l.mayNotify {
+		body = c.exchange.withReportedPID(body)
+	} else {
+		body = bytes.Clone(body) // an earlier user of the session's connection may have sent it
+	}
+	if !l.add(body) {
 		c.End(tooManyNotifications())
 		return
 	}
 	c.flushListens()
 }
+
+// ownPID returns the process ID that was reported to the client.
+func (x *exchange) ownPID() uint32 { return x.reportedPID }
 
 // withReportedPID returns a copy of a NotificationResponse body. If the session itself sent the notification,
 // the copy carries the process ID that was reported to the client.
@@ -206,7 +233,7 @@ func (x *exchange) withReportedPID(body []byte) []byte {
 // sendNotifications sends the held notifications to the client, unless a transaction is open.
 func (c *Core) sendNotifications() {
 	if l := &c.rare.listens; len(l.pending) > 0 && !c.InTransaction() {
-		c.exchange.toClient(None, l.take(c.settings.committedChannels()))
+		c.exchange.toClient(None, l.take(c.settings.committedChannels(), c.exchange.ownPID()))
 		c.router.noteNotification()
 	}
 }
@@ -280,7 +307,11 @@ func (l *listenState) excludeShared(sql string) string {
 func (m *message) mayNotify() bool {
 	switch m.typ {
 	case pgwire.Query, pgwire.Execute, pgwire.FunctionCall:
-		return m.verdict == nil || !m.verdict.Read && !needsNoData(m.verdict)
+		v := m.verdict
+		if v != nil && v.Steps && !v.Evaluates && v.Effects&lb.EffectCall == 0 { // as in UNLISTEN a; UNLISTEN b
+			return false
+		}
+		return v == nil || !v.Read && !needsNoData(v)
 	}
 	return false
 }

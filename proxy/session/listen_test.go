@@ -37,7 +37,7 @@ func TestListensWait(t *testing.T) {
 	l.joined(true)
 	l.add([]byte("\x00\x00\x00\x01news\x00hello\x00"))
 	l.add([]byte("\x00\x00\x00\x01gossip\x00psst\x00"))
-	if got := decode(l.take([]string{"news"}), true); len(got) != 1 || got[0] != "A 1 news hello" {
+	if got := decode(l.take([]string{"news"}, 0), true); len(got) != 1 || got[0] != "A 1 news hello" {
 		t.Errorf("the client gets %q", got)
 	}
 	if l.add(make([]byte, maxPendingNotifications+1)) {
