@@ -86,7 +86,7 @@ func (e *sessionEnv) whyUnprepared() routing.Reason {
 		return routing.Ineligible
 	}
 	e.prepare.declined = false
-	if proof, _ := e.database.PrepareProof(); proof == 0 {
+	if proof, _, _ := e.database.PrepareProof(); proof == 0 {
 		return routing.SchemaUnknown
 	}
 	return routing.Infrequent

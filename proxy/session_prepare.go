@@ -41,7 +41,7 @@ func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) 
 	switch {
 	case e.prepareRule() != nil:
 		terms := session.PrepareTerms{Rule: p.rule.ID, Period: uint32(e.time() / int64(preparePeriod))}
-		terms.Proof, terms.Round = e.database.PrepareProof()
+		terms.Proof, terms.Round, terms.Roles = e.database.PrepareProof()
 		return session.PrepareOn, terms
 	case p.untilSample > 0:
 		p.untilSample--

@@ -57,10 +57,13 @@ type PrepareTerms struct {
 	// Proof is the current Sharing.Proof, or 0 if no statement may be prepared. A standby has that version of
 	// the schema if it has replayed the WAL position that was sampled in Round.
 	Proof, Round uint64
+	// Roles counts the statements through this member that may have changed roles. Round includes them. Some
+	// releases of PostgreSQL keep the former row security policies in a plan after such a change.
+	Roles uint32
 	// Rule identifies the behavior of ShouldPrepare, which sessions with different rules may not share.
 	Rule uint32
 	// Period changes from time to time. That limits the effect of changes that no event trigger reports, such
-	// as those of role memberships and of the server's configuration.
+	// as those of roles through other members and of the server's configuration.
 	Period uint32
 }
 

@@ -44,6 +44,7 @@ func TestPrepare(t *testing.T) {
 		run(t, proxy, "waits", testWaits)
 		run(t, proxy, "settings", testSettings)
 		run(t, proxy, "schema changes", testSchemaChanges)
+		run(t, proxy, "revoked role", testRevokedRole)
 		run(t, proxy, "eviction", testEviction)
 		run(t, proxy, "databases", func(p *pair) { testDatabases(p, binary) })
 		run(t, proxy, "reload", func(p *pair) { testReload(p, binary) })
@@ -182,6 +183,25 @@ func testSchemaChanges(p *pair) {
 	for _, change := range []string{"INSERT INTO goods VALUES (3)", "DELETE FROM goods WHERE id = 3"} {
 		p.exec(change)
 		p.unnamed(read("SELECT stock()"), read("SELECT * FROM stocked"))
+	}
+}
+
+// testRevokedRole revokes a role through pgproxy, in another database. Some releases of PostgreSQL notice that
+// themselves, so the test also checks that the read is prepared again.
+func testRevokedRole(p *pair) {
+	p.alter(`CREATE TABLE pay AS SELECT 1 AS id; ALTER TABLE pay ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+		RESET ROLE; CREATE ROLE managers ROLE app; CREATE POLICY everything ON pay TO managers USING (true); SET ROLE app`)
+	b := read("SELECT id FROM pay WHERE id > $1", "0")
+	preparedAt := simple("SELECT prepare_time FROM pg_prepared_statements WHERE statement LIKE '%FROM pay%'")
+	p.prepared(b)
+	before := p.through.run(preparedAt)
+	dial(p.t, p.proxy.DSN("postgres", pgtest.Superuser)).run(simple("REVOKE managers FROM app"))
+	if rows := p.same(b); strings.Contains(rows, `"DataRow"`) {
+		p.t.Errorf("the read returned %s, want no rows", rows)
+	}
+	p.prepared(b)
+	if after := p.through.run(preparedAt); after == before {
+		p.t.Errorf("the read is still prepared since %s, want a later time", after)
 	}
 }
 

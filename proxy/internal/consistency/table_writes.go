@@ -12,7 +12,8 @@ import (
 // to wait only for the replay of writes to the tables that it uses.
 type WriteTracker struct {
 	boundedMap[string, TableWrites]
-	shared TableWrites // writes that may have changed cluster-wide objects such as roles; they affect every database
+	shared      TableWrites   // writes that may have changed cluster-wide objects such as roles; they affect every database
+	sharedCount atomic.Uint32 // number of writes recorded in shared
 }
 
 // TableWrites records the last writes to the tables of one database. A write is stored as the number of the
@@ -59,6 +60,7 @@ func storeMax(at *atomic.Uint64, round uint64) {
 func (w *WriteTracker) Note(at *TableWrites, database string, tables []lb.Tables, mark uint64) *TableWrites {
 	if changesShared(tables) {
 		w.shared.note(tables, mark+1)
+		w.sharedCount.Add(1)
 		return at
 	}
 	for {
@@ -72,6 +74,12 @@ func (w *WriteTracker) Note(at *TableWrites, database string, tables []lb.Tables
 		}
 		at = w.get(database)
 	}
+}
+
+// SharedWrites returns the number of writes to cluster-wide objects, such as role memberships, and a round of WAL
+// position sampling that includes them all.
+func (w *WriteTracker) SharedWrites() (count uint32, round uint64) {
+	return w.sharedCount.Load(), w.shared.any.Load()
 }
 
 // EntryFor returns the entry that tracks writes to tables: the shared entry if they include cluster-wide

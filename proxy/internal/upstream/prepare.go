@@ -2,14 +2,15 @@ package upstream
 
 import "github.com/pgproxy/pgproxy/proxy/internal/catalog"
 
-// PrepareProof returns the fields Proof and Round of session.PrepareTerms. In a database in which a plan may
+// PrepareProof returns the fields Proof, Round and Roles of session.PrepareTerms. In a database in which a plan may
 // contain the value of a setting, plans are discarded after each transaction, so nothing is prepared there.
-func (d *Database) PrepareProof() (proof, round uint64) {
+func (d *Database) PrepareProof() (proof, round uint64, roles uint32) {
 	known := d.Catalog.Current()
 	if known.Trust != catalog.TrustProven || known.Catalog.Traits().FoldsSettings {
-		return 0, 0
+		return 0, 0, 0
 	}
-	return known.Version, known.Round
+	roles, round = d.cluster.writes.SharedWrites()
+	return known.Version, max(known.Round, round), roles
 }
 
 // Repeats counts a sight of a statement in this database, and reports whether the statement repeats.
