@@ -139,7 +139,7 @@ func (b *body) command(i int) {
 	next := b.ts.at(i + 1)
 	switch b.ts[i].text {
 	case "alter", "create", "drop", "grant", "revoke", "comment", "refresh", "reindex", "cluster", "analyze", "analyse", "import", "security",
-		"reassign", "vacuum", "checkpoint":
+		"reassign", "vacuum", "repack", "checkpoint":
 		if next.self(':') || next.self('=') {
 			// This is not a command, but an assignment to a PL/pgSQL variable that is named like one.
 			return

@@ -14,7 +14,7 @@ type graphBuilder struct {
 	typ             map[uint32]int32
 	operator        map[uint32]uint32  // OID of the function that implements each operator, by operator OID
 	volatile        map[int32]bool     // set of the nodes that are volatile functions
-	extension       map[uint32]string  // name of the extension that owns each function, by function OID
+	members         map[uint32]*object // functions that belong to an extension, by OID
 	relationObjects map[uint32]*object // relations by OID
 	// partitionKey maps the OID of a partitioned table to a node that stands for evaluating its partition key
 	// and those of its ancestors.
@@ -24,28 +24,25 @@ type graphBuilder struct {
 }
 
 // buildGraph creates the nodes for all objects and connects each object with the objects that it refers to.
-func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graph {
+func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object]bool) *graphBuilder {
 	b := &graphBuilder{
 		graph: &graph{
 			userFunctions: make(map[string][]int32), triggers: make(map[string][]int32), procs: make(map[string][]int32),
 			relations: make(map[string][]int32), types: make(map[string][]int32), transitionTables: make(map[string]bool),
-			attributes: make(map[string][]int32), builtins: builtins,
+			attributes: make(map[string][]int32), reports: make(map[string][]int32), guards: make(map[int32][]int32), overloads: make(map[string][]int32), builtins: builtins,
 		},
 		pathDependent: typed,
 		function:      make(map[uint32]int32), relation: make(map[uint32]int32), typ: make(map[uint32]int32),
-		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), extension: make(map[uint32]string), relationObjects: make(map[uint32]*object), partitionKey: make(map[uint32]int32),
+		operator: make(map[uint32]uint32), volatile: make(map[int32]bool), members: make(map[uint32]*object), relationObjects: make(map[uint32]*object), partitionKey: make(map[uint32]int32),
 	}
 	b.implicitCalls = b.addNode("")
-	extensions := make(map[uint32]string)
-	for _, o := range objects {
-		if o.kind == objectExtension {
-			extensions[o.oid] = o.name
-		}
-	}
+	b.anyType = b.addNode("")
 	for _, o := range objects {
 		switch o.kind {
-		case objectMember:
-			b.extension[o.oid] = extensions[o.to]
+		case objectFunction:
+			if o.extension != "" {
+				b.members[o.oid] = o
+			}
 		case objectRelation:
 			b.relationObjects[o.oid] = o
 		default: // other kinds need no index by OID
@@ -60,12 +57,17 @@ func buildGraph(builtins *builtinFunctions, objects []*object, typed map[*object
 	// Objects without a row type or array type were registered under OID 0, which is not a type.
 	delete(b.typ, 0)
 	for _, o := range objects {
+		if o.guarded() {
+			b.declareOverload(o)
+		}
+	}
+	for _, o := range objects {
 		b.connect(o)
 	}
 	slices.Sort(b.settings)
 	b.settings = slices.Compact(b.settings)
 	b.prune()
-	return b.graph
+	return b
 }
 
 // addNode appends a node to the graph and returns its number.
@@ -94,9 +96,8 @@ func (b *graphBuilder) declare(o *object) {
 		}
 		switch o.routine {
 		case routineFunction:
-			b.userFunctions[o.name] = append(b.userFunctions[o.name], n)
-			if o.hasArguments {
-				b.attributes[o.name] = append(b.attributes[o.name], n)
+			if !o.guarded() {
+				b.nameFunction(o, n)
 			}
 		case routineProcedure:
 			b.procs[o.name] = append(b.procs[o.name], n)
@@ -118,7 +119,11 @@ func (b *graphBuilder) declare(o *object) {
 		if o.partitioned {
 			b.partitionKey[o.oid] = b.addNode("")
 		}
-		b.relations[o.name] = append(b.relations[o.name], read)
+		names := b.relations
+		if o.report {
+			names = b.reports
+		}
+		names[o.name] = append(names[o.name], read)
 		if o.why != aSequence {
 			bucket := tableBucket(o.name)
 			b.nodes[read].read = bucket
@@ -139,6 +144,14 @@ func (b *graphBuilder) declare(o *object) {
 		}
 	default:
 		// Objects of other kinds get their edges later, in connect, and need no registration here.
+	}
+}
+
+// nameFunction makes calls by the name of the function o lead to node n.
+func (b *graphBuilder) nameFunction(o *object, n int32) {
+	b.userFunctions[o.name] = append(b.userFunctions[o.name], n)
+	if o.hasArguments {
+		b.attributes[o.name] = append(b.attributes[o.name], n)
 	}
 }
 
@@ -182,21 +195,14 @@ func (b *graphBuilder) connect(o *object) {
 		b.addUses(b.typ[o.oid], &o.uses, "type "+o.name)
 	case objectOperator:
 		for _, f := range o.uses.functions {
-			b.addEdge(b.operatorNode(o.name), b.functionNode(f))
+			n := b.functionNode(f)
+			if member := b.members[f]; member != nil && o.needsType {
+				n = b.guard(member, o.operandTypes, o.name)
+			}
+			b.addEdge(b.operatorNode(o.name), n)
 		}
 	case objectCast, objectSupport:
-		// A cast or an operator class support function can run without being named in a statement, whenever
-		// one of its types is used.
-		users := false
-		for _, oid := range o.operandTypes {
-			if n, ok := b.typ[oid]; ok {
-				users = true
-				b.addUses(n, &o.uses, "a cast or comparison")
-			}
-		}
-		if !users {
-			b.addUses(b.implicitCalls, &o.uses, "a cast or comparison")
-		}
+		b.connectImplicit(o)
 	case objectInheritance:
 		b.connectInheritance(o)
 	case objectKey:
@@ -234,6 +240,33 @@ func (b *graphBuilder) connect(o *object) {
 	}
 }
 
+// connectImplicit connects a cast or an operator class support function. Both can run without being named in a
+// statement, whenever one of their types is used.
+func (b *graphBuilder) connectImplicit(o *object) {
+	var member *object
+	if len(o.uses.functions) > 0 {
+		member = b.members[o.uses.functions[0]]
+	}
+	if member != nil && member.compiled && o.kind == objectSupport {
+		// An index works only if its support functions depend on nothing but their arguments. PostgreSQL does not
+		// check their volatility, and extensions often leave it undeclared.
+		return
+	}
+	users := false
+	for _, oid := range o.operandTypes {
+		if n, ok := b.typ[oid]; ok {
+			users = true
+			b.addUses(n, &o.uses, "a cast or comparison")
+			if member != nil && o.kind == objectCast {
+				return // the cast needs a value of its source type, so it does not affect its target type
+			}
+		}
+	}
+	if !users {
+		b.addUses(b.implicitCalls, &o.uses, "a cast or comparison")
+	}
+}
+
 // operatorNode returns the node shared by all operators with the given name, creating it if necessary.
 func (b *graphBuilder) operatorNode(name string) int32 {
 	i, ok := slices.BinarySearchFunc(b.operators, name, func(o operator, name string) int { return strings.Compare(o.name, name) })
@@ -261,10 +294,14 @@ func (b *graphBuilder) functionNode(oid uint32) int32 {
 func (b *graphBuilder) connectFunction(o *object) {
 	n := b.function[o.oid]
 	node := &b.nodes[n]
-	ext, member := b.extension[o.oid]
 	switch {
-	case member && !o.analyzed:
-		f := extensionFacts(ext, o)
+	case o.extension != "" && !o.analyzed:
+		for _, oid := range o.results {
+			if t, ok := b.typ[oid]; ok {
+				b.addEdge(n, t)
+			}
+		}
+		f := extensionFacts(o)
 		node.facts |= f.facts
 		if f.setting != "" {
 			node.settings = append(node.settings, f.setting)
@@ -479,6 +516,18 @@ func (b *graphBuilder) prune() {
 		}
 	}
 	matters := leadingTo(effective, callers)
+	// A walk must also reach the types for which a guard waits. Keeping them can make further guards matter.
+	for more := true; more; {
+		more = false
+		for guard, types := range b.guards {
+			if matters[guard] && slices.ContainsFunc(types, func(t int32) bool { return !matters[t] }) {
+				effective, more = append(effective, types...), true
+			}
+		}
+		if more {
+			matters = leadingTo(effective, callers)
+		}
+	}
 	idle := func(n int32) bool { return n < 0 && b.at(n).facts == 0 || n >= 0 && !matters[n] }
 	for i := range b.nodes {
 		b.nodes[i].next = slices.DeleteFunc(b.nodes[i].next, idle)
@@ -494,6 +543,7 @@ func (b *graphBuilder) prune() {
 // leadingTo reports, for each node of the graph, whether one of the given nodes is reachable from it. callers
 // lists the incoming edges of each node.
 func leadingTo(nodes []int32, callers [][]int32) []bool {
+	nodes = slices.Clone(nodes)
 	leads := make([]bool, len(callers))
 	for _, n := range nodes {
 		leads[n] = true

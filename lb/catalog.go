@@ -79,10 +79,12 @@ func (c *Catalog) function(name string) (f function, ok bool) {
 
 // newCatalog builds a catalog from the built-in functions and the user-defined objects.
 func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Catalog {
+	objects = withExtensions(objects)
 	typed := pathDependentFunctions(objects)
-	c := &Catalog{id: id, functions: make(map[string]function), closure: buildGraph(builtins, objects, typed)}
+	b := buildGraph(builtins, objects, typed)
+	c := &Catalog{id: id, functions: make(map[string]function), closure: b.graph}
 	for _, o := range objects {
-		if o.kind != objectFunction || o.routine != routineFunction {
+		if o.kind != objectFunction || o.routine != routineFunction || o.guarded() {
 			continue
 		}
 		f, _ := c.function(o.name)
@@ -90,7 +92,7 @@ func newCatalog(id [16]byte, builtins *builtinFunctions, objects []*object) *Cat
 		c.nonASCIIVolatile = c.nonASCIIVolatile || o.volatile && !ascii(o.name)
 	}
 	c.traits = c.closure.traits(objects, typed)
-	c.foldsSetting = c.closure.markFolding(objects)
+	c.foldsSetting = b.markFolding(objects)
 	c.traits.FoldsSettings = c.foldsSetting != ""
 	c.size = estimateSize(c.closure, objects)
 	return c

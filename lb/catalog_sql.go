@@ -68,27 +68,32 @@ var rowsQueries = map[byte]string{
 	// For a function, Refs holds the result type and the types of the arguments and output columns. For an
 	// aggregate, the support functions follow (aggregateFunctions of them).
 	//
-	// Texts holds prokind, provolatile, the language, the result type, three markers (has arguments, has an
-	// argument of type internal, sets search_path), the source code, the stored SQL body and the argument
-	// defaults.
+	// Texts holds prokind, provolatile, the language, the result type, three markers (can take one argument, has an
+	// argument of type internal, sets search_path), the source code, the stored SQL body, the argument
+	// defaults, object.needsType and the schema.
 	'p': `SELECT p.oid, p.pronamespace, p.proname::text,
     p.prorettype || coalesce(p.proallargtypes, p.proargtypes::oid[]) || CASE WHEN p.prokind = 'a' THEN
         (SELECT ARRAY[a.aggtransfn, a.aggfinalfn, a.aggcombinefn, a.aggserialfn, a.aggdeserialfn,
                       a.aggmtransfn, a.aggminvtransfn, a.aggmfinalfn]::oid[]
          FROM pg_aggregate a WHERE a.aggfnoid = p.oid) END,
     ARRAY[p.prokind::text, p.provolatile::text, l.lanname::text, t.typname::text,
-          CASE WHEN p.pronargs > 0 THEN 'arguments' ELSE '' END,
+          CASE WHEN p.pronargs > 0 AND p.pronargs - p.pronargdefaults <= 1 THEN 'arguments' ELSE '' END,
           CASE WHEN 'internal'::regtype = ANY (p.proargtypes::oid[]) THEN 'internal' ELSE '' END,
           CASE WHEN p.proconfig::text LIKE '%search_path=%' THEN 'search_path' ELSE '' END,
           CASE WHEN p.oid >= 16384 AND l.lanname IN ('sql', 'plpgsql', 'internal') AND octet_length(p.prosrc) <= 262144 THEN p.prosrc ELSE '' END,
           CASE WHEN p.oid >= 16384 AND l.lanname = 'sql' AND p.prosrc = '' THEN coalesce(to_jsonb(p)->>'prosqlbody', '') ELSE '' END,
-          coalesce(p.proargdefaults::text, '')]
-FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid = p.prorettype WHERE p.oid`,
+          coalesce(p.proargdefaults::text, ''),
+          (p.oid >= 16384 AND p.pronargdefaults = 0 AND EXISTS (SELECT FROM pg_proc b
+              WHERE b.proname = p.proname AND b.oid < 16384 AND b.pronargs = p.pronargs
+                  AND ` + differsInOwnTypes("p.proargtypes::oid[]", "b.proargtypes::oid[]") + `))::text,
+          CASE WHEN p.oid >= 16384 THEN n.nspname::text ELSE '' END]
+FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang JOIN pg_type t ON t.oid = p.prorettype
+    JOIN pg_namespace n ON n.oid = p.pronamespace WHERE p.oid`,
 
-	// For a relation, Refs holds the row type and its array type. Texts holds relkind, relpersistence and
-	// relrowsecurity.
+	// For a relation, Refs holds the row type and its array type. Texts holds relkind, relpersistence,
+	// relrowsecurity and, for a view, its schema.
 	'r': `SELECT oid, relnamespace, relname::text, ARRAY[reltype, coalesce((SELECT t.typarray FROM pg_type t WHERE t.oid = reltype), 0)],
-    ARRAY[relkind::text, relpersistence::text, relrowsecurity::text]
+    ARRAY[relkind::text, relpersistence::text, relrowsecurity::text, CASE WHEN relkind = 'v' THEN relnamespace::regnamespace::text ELSE '' END]
 FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16384 AND oid`,
 
 	// For a type, Refs holds the array type, the base type, the element type and the I/O functions. The
@@ -104,7 +109,11 @@ FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S', 'c') AND oid >= 16
     ARRAY[typtype::text, coalesce(typdefaultbin::text, '')]
 FROM pg_type t WHERE typtype <> 'c' AND (typcategory <> 'A' OR typtype = 'd') AND oid`,
 
-	'o': `SELECT oid, 0::oid, oprname::text, ARRAY[oprcode]::oid[], ARRAY[]::text[] FROM pg_operator WHERE oid`,
+	// For an operator, Refs holds the function and the operand types. Texts holds object.needsType.
+	'o': `SELECT oid, 0::oid, oprname::text, ARRAY[oprcode, oprleft, oprright]::oid[],
+    ARRAY[EXISTS (SELECT FROM pg_operator b WHERE b.oprname = o.oprname AND b.oid < 16384 AND b.oprkind = o.oprkind
+        AND ` + differsInOwnTypes("ARRAY[o.oprleft, o.oprright]", "ARRAY[b.oprleft, b.oprright]") + `)::text]
+FROM pg_operator o WHERE oid >= 16384 AND oid`,
 
 	// For a cast, Refs holds the cast function, the source type and the target type.
 	'c': `SELECT oid, 0::oid, '', ARRAY[castfunc, castsource, casttarget], ARRAY[]::text[] FROM pg_cast WHERE oid`,

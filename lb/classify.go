@@ -176,6 +176,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		}
 		if len(statements) == 1 {
 			v.Show, v.Name, v.Inner = p.show, p.name, p.inner
+			v.WaitsForLSN = certain && st.words(0, "wait", "for", "lsn")
 			v.InnerQuiet = certain && p.innerQuiet
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
 		}

@@ -52,6 +52,14 @@ type graph struct {
 	// in dynamic SQL. Changes of session settings are assumed in addition.
 	unknownNameFacts facts
 	transitionTables map[string]bool // names of the transition tables of all triggers
+	// reports is like relations for the views in a reportSchema. Such a view counts only if a statement names its
+	// schema, or needs a relation of that name and no other exists.
+	reports map[string][]int32
+	// guards maps each guard (overloads.go) to the nodes of its types. anyType, the node for a value of unknown
+	// type, is among them.
+	guards    map[int32][]int32
+	anyType   int32
+	overloads map[string][]int32 // see selectedOverloads
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.
@@ -99,6 +107,8 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 		mask facts
 	}
 	seen := make(map[int32]facts)
+	reached := func(n int32) bool { return seen[n] != 0 }
+	waiting := make(map[int32][]visit) // visits of guards, by the types for which they wait
 	todo := make([]visit, 0, len(from))
 	for _, n := range from {
 		todo = append(todo, visit{n, ^facts(0)})
@@ -110,6 +120,14 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 		if before, ok := seen[v.node]; ok && before|v.mask == before {
 			continue
 		}
+		if types := g.guards[v.node]; types != nil && !slices.ContainsFunc(types, reached) {
+			for _, t := range types {
+				waiting[t] = append(waiting[t], v)
+			}
+			continue
+		}
+		todo = append(todo, waiting[v.node]...)
+		delete(waiting, v.node)
 		seen[v.node] |= v.mask
 		n := g.at(v.node)
 		f := n.facts
@@ -196,19 +214,29 @@ func (g *graph) startNodes(u *uses) (nodes []int32, f facts) {
 			f |= factsAnything
 		}
 	}
+	nodes = append(nodes, g.selectedOverloads(u)...)
+	namesReports := len(g.reports) > 0 && slices.ContainsFunc(u.names, reportSchema)
 	for _, name := range u.names {
 		nodes = append(nodes, g.relations[name]...)
+		if namesReports {
+			nodes = append(nodes, g.reports[name]...)
+		}
 	}
 	for _, name := range u.typeNames {
 		of, _ := g.typesOf(name)
 		nodes = append(nodes, of...)
 	}
 	for _, name := range u.tables {
-		if g.relations[name] == nil && !strings.HasPrefix(name, "pg_") && !g.transitionTables[name] {
+		switch {
+		case g.relations[name] != nil:
+		case g.reports[name] != nil:
+			nodes = append(nodes, g.reports[name]...)
+		case !strings.HasPrefix(name, "pg_") && !g.transitionTables[name]:
 			// A table that is not in the catalog may be a view that was just created, so assume that it may
 			// read or write any table. Do not require the primary for it, because standbys must keep serving
 			// reads while there is no primary.
 			f |= factUnproven | factReadsAny | factWritesAny
+			nodes = append(nodes, g.anyType)
 			if !ascii(name) { // the catalog may hold the name in a different encoding
 				f |= factEscapesReadOnly
 			}

@@ -48,10 +48,11 @@
 //
 // # Assumptions
 //
-// A function in C, or in any language other than SQL and PL/pgSQL, is known only by its name (functions.go).
-// If it belongs to an extension that is not listed there and is declared STABLE or IMMUTABLE, it is assumed
+// A function in C, or in any language other than SQL and PL/pgSQL, is known only by its name (functions.go,
+// extensions.go). If it belongs to an extension that is not listed there and is declared STABLE or IMMUTABLE, it is assumed
 // to write nothing and to leave no state that survives a reset. If it is STABLE, it is assumed to read any
 // table. This does not apply if the extension's name starts with pl, which suggests a procedural language.
+// An extension's overloads of built-in names count only in statements that use its types (overloads.go).
 //
 // Dynamic SQL in PL/pgSQL is analyzed with placeholders for the parts that are computed at run time. A
 // placeholder is assumed to stand for a value or a name, and not for a statement or a function call.

@@ -108,6 +108,9 @@ type uses struct {
 	deletes       []string
 	truncates     []string
 	operators     []string // sequences of adjacent operator characters
+	// qualified lists the calls (as schema.name) and operators that name a schema other than pg_catalog.
+	qualified      []string
+	namesArguments bool // a call may use named notation
 
 	// The following fields hold OIDs found in a stored expression tree.
 	functions, operatorOIDs, types, relations, sequences []uint32
@@ -130,7 +133,7 @@ func (u *uses) compact() {
 func (u *uses) lists() []*[]string {
 	return []*[]string{
 		&u.settings, &u.calls, &u.possibleCalls, &u.attributes, &u.triggers, &u.procedures, &u.names, &u.typeNames, &u.tables,
-		&u.inserts, &u.updates, &u.deletes, &u.truncates, &u.operators,
+		&u.inserts, &u.updates, &u.deletes, &u.truncates, &u.operators, &u.qualified,
 	}
 }
 
@@ -142,6 +145,7 @@ func (u *uses) oids() []*[]uint32 {
 func (u *uses) union(o *uses) {
 	u.facts |= o.facts
 	u.modifies = u.modifies || o.modifies
+	u.namesArguments = u.namesArguments || o.namesArguments
 	from := o.lists()
 	for i, l := range u.lists() {
 		*l = append(*l, *from[i]...)

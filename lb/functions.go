@@ -1,9 +1,6 @@
 package lb
 
-import "strings"
-
-// This file describes the built-in and extension functions that have no SQL or PL/pgSQL source code to
-// analyze.
+// This file describes the built-in functions, which have no source code to analyze.
 
 // sessionNeutralFunctions lists the volatile built-in functions (pg_proc.provolatile, PostgreSQL 13 to 18)
 // that leave the session unchanged, apart from effects that are tracked separately.
@@ -72,113 +69,6 @@ func builtinFacts(name string, volatile bool) facts {
 		f |= factNextval | factAnySequence
 	case "currval", "lastval":
 		f |= factCurrval
-	}
-	return f
-}
-
-// extension describes the behavior of the functions of one extension.
-type extension struct {
-	listed          bool // the functions leave no session state, apart from the exceptions
-	survivesReset   bool // the functions may leave state that DISCARD ALL does not remove
-	takesTableNames bool // the functions take table names as arguments
-	exceptions      map[string]extensionFunction
-}
-
-// extensionFunction describes one function of an extension.
-type extensionFunction struct {
-	facts   facts
-	setting string // name of the setting that the function changes, if any
-	table   string // name of the table that the function reads, if any
-}
-
-// factsVolatile are the facts of a volatile function that leaves the session unchanged.
-const factsVolatile = factPrimary | factSideEffects
-
-// extensions describes the contrib modules and other common extensions, by name.
-var extensions = func() map[string]extension {
-	m := make(map[string]extension)
-	for name := range set(`plpgsql pgcrypto uuid-ossp citext hstore ltree cube seg earthdistance intarray intagg btree_gin
-		btree_gist unaccent fuzzystrmatch dict_int dict_xsyn bloom moddatetime insert_username tcn lo
-		pg_stat_statements pg_buffercache sslinfo pg_walinspect old_snapshot adminpack tsm_system_rows tsm_system_time
-		vector postgis_sfcgal h3 rum pg_bigm ip4r prefix semver pg_uuidv7 pg_ulid q3c pg_jsonschema`) {
-		m[name] = extension{listed: true}
-	}
-	for name := range set(`amcheck pageinspect pg_freespacemap pg_prewarm pg_surgery pg_visibility pgrowlocks pgstattuple
-		postgis_topology`) {
-		m[name] = extension{listed: true, takesTableNames: true}
-	}
-	for name := range set(`dblink postgres_fdw pg_background pg_cron pg_variables pgtt orafce set_user age pglogical bdr
-		session_variable session_variables hypopg pgrouting`) {
-		m[name] = extension{survivesReset: true}
-	}
-	special := func(name string, functions map[string]extensionFunction) {
-		m[name] = extension{listed: true, exceptions: functions}
-	}
-	special("pg_trgm", map[string]extensionFunction{
-		"set_limit":  {facts: factAsks | factUnproven | factsVolatile, setting: "pg_trgm.similarity_threshold"},
-		"show_limit": {facts: factSetting | factPrimary},
-	})
-	const variable = factUnqueryable | factSurvivesReset | factUnproven | factsVolatile
-	special("isn", map[string]extensionFunction{"isn_weak": {facts: variable}})
-	special("hll", map[string]extensionFunction{
-		"hll_set_defaults": {facts: variable}, "hll_set_output_version": {facts: variable},
-		"hll_set_max_sparse": {facts: variable},
-	})
-	special("temporal_tables", map[string]extensionFunction{
-		// The function versioning writes to the table named by its argument.
-		"set_system_time": {facts: variable}, "versioning": {facts: factsAnyTable},
-	})
-	special("autoinc", map[string]extensionFunction{"autoinc": {facts: factNextval | factAnySequence | factsVolatile}})
-	special("refint", map[string]extensionFunction{ // these functions take table names as arguments
-		"check_foreign_key": {facts: factsAnyTable}, "check_primary_key": {facts: factUnproven | factReadsAny},
-	})
-	// these functions are IMMUTABLE, but read the tables named by their arguments
-	special("address_standardizer", map[string]extensionFunction{
-		"standardize_address": {facts: factUnproven | factReadsAny}, "debug_standardize_address": {facts: factUnproven | factReadsAny},
-	})
-	special("postgis", map[string]extensionFunction{
-		"st_transform": {table: "spatial_ref_sys"}, "postgis_transform_geometry": {table: "spatial_ref_sys"},
-	})
-	runs := extensionFunction{facts: factsAnything} // a function that runs SQL passed as an argument
-	special("postgis_raster", map[string]extensionFunction{"st_mapalgebra": runs, "_st_mapalgebra": runs})
-	special("tablefunc", map[string]extensionFunction{
-		"crosstab": runs, "crosstab2": runs, "crosstab3": runs, "crosstab4": runs, "crosstab_hash": runs, "connectby": runs,
-	})
-	special("xml2", map[string]extensionFunction{"xpath_table": runs})
-	return m
-}()
-
-// extensionFacts describes a function of extension ext that is not written in SQL or PL/pgSQL. For an
-// extension that this file does not list, only volatile functions are assumed to leave lasting session state.
-// Assuming that for all its functions would pin every session that uses an operator of the extension's data
-// type to its connection.
-func extensionFacts(ext string, o *object) extensionFunction {
-	e, ok := extensions[ext]
-	if strings.HasPrefix(ext, "pl") && ext != "plpgsql" && !ok {
-		// An unlisted extension whose name starts with pl is probably a procedural language.
-		e.survivesReset = true
-	}
-	f := e.exceptions[o.name]
-	if o.volatile {
-		f.facts |= factsVolatile
-	}
-	switch _, exception := e.exceptions[o.name]; {
-	case exception:
-	case e.survivesReset && o.immutable:
-		// An immutable function may implement an operator, which any query with that symbol may call. Do not
-		// assume that it escapes from a read-only transaction.
-		f.facts |= factsAnything &^ factEscapesReadOnly
-	case e.survivesReset, !e.listed && o.volatile:
-		f.facts |= factsAnything
-	case e.takesTableNames && o.volatile:
-		f.facts |= factsAnyTable
-	case e.takesTableNames, !e.listed:
-		f.facts |= factUnproven
-		if !o.immutable {
-			f.facts |= factReadsAny
-		}
-	case ext == "sslinfo":
-		f.facts |= factPrimary
 	}
 	return f
 }

@@ -3,7 +3,7 @@ package lb
 import "strings"
 
 // notFunction lists the keywords that are not a function name when they precede a parenthesis (kwlist.h of
-// PostgreSQL 13 to 18). They are:
+// PostgreSQL 13 to 19). They are:
 //
 //   - the reserved keywords,
 //   - the col_name_keyword entries of gram.y, whose constructs call nothing volatile, and
@@ -35,7 +35,7 @@ var notFunction = set(`
 // the preceding tokens after which it is only a keyword, such as OVER after ")". A nil set matches any
 // preceding token.
 var notFunctionAfter = map[string]map[string]bool{
-	"over":         set(")"),
+	"over":         set(") nulls"),
 	"filter":       set(")"),
 	"repeatable":   set(")"),
 	"by":           nil,
@@ -132,7 +132,7 @@ func systemName(name string) bool {
 	case "information_schema", "xmin", "xmax", "cmin", "cmax":
 		return true
 	}
-	return strings.HasPrefix(name, "pg_") && !serverIndependentNames[name]
+	return strings.HasPrefix(name, "pg_") && !serverIndependentNames[name] || reportSchema(name)
 }
 
 // proxyShowNames lists the arguments of SHOW that pgproxy handles itself.

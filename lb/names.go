@@ -9,7 +9,7 @@ import "strings"
 var operatorsOf = map[string]string{
 	"in": "=", "case": "=", "when": "=", "distinct": "=", "nullif": "=", "using": "=", "natural": "=", "any": "=", "some": "=",
 	"by": "=", "union": "=", "intersect": "=", "except": "=",
-	"between": "<=>=", "like": "!~~", "ilike": "!~~*", "similar": "!~", "not": "<>", "overlaps": "<",
+	"between": "<= >=", "like": "!~~", "ilike": "!~~*", "similar": "!~", "not": "<>", "overlaps": "<",
 }
 
 const operatorCharacters = "+-*/<>=~!@#%^&|`?"
@@ -26,7 +26,7 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 		case !procedural && t.literal() && (ts.at(i-1).self('(') || ts.at(i-1).self(',')):
 			// The fingerprint drops the sign of a constant in a list, so assume that a + or - operator may be
 			// called here.
-			u.operators = append(u.operators, "+-")
+			u.operators = append(u.operators, "+ -")
 			continue
 		case !t.ident():
 			continue
@@ -55,6 +55,9 @@ func (u *uses) collect(ts statement, procedural bool, b *budget) {
 			// A name after CALL is a procedure and not a function. body.keyword records it.
 			if procedural && ts.at(ts.nameStart(i)-1).is("call") {
 				continue
+			}
+			if ts.inUserSchema(i) {
+				u.qualified = append(u.qualified, ts.at(i-2).name()+"."+t.name())
 			}
 			if procedural || isCall(ts, i) {
 				u.calls = append(u.calls, t.name())
@@ -87,7 +90,17 @@ func (u *uses) operator(ts statement, i int) int {
 	if !ts.at(start-1).self(':') || string(run) != "=" { // := is an assignment
 		u.operators = append(u.operators, string(run))
 	}
+	if ts.inUserSchema(start) && ts.at(ts.nameStart(start)-2).is("operator") {
+		u.qualified = append(u.qualified, string(run))
+	}
+	u.namesArguments = u.namesArguments || strings.HasPrefix(string(run), "=>") ||
+		ts.at(start-1).self(':') && (ts.at(start-3).self('(') || ts.at(start-3).self(','))
 	return i - 1
+}
+
+// inUserSchema reports whether the token at i is qualified with a name other than pg_catalog.
+func (s statement) inUserSchema(i int) bool {
+	return s.at(i-1).self('.') && s.at(i-2).text != "pg_catalog"
 }
 
 // clockKeywords and sessionKeywords list the SQL functions that are called without parentheses and return the

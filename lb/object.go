@@ -22,17 +22,25 @@ type object struct {
 	builtin   bool
 	volatile  bool
 	immutable bool
-	// hasArguments is true if the function takes arguments. PostgreSQL then accepts t.f as a call of f(t).
+	// hasArguments is true if the function can take a single argument. PostgreSQL then accepts t.f as a call of f(t).
 	hasArguments  bool
 	analyzed      bool     // the function's definition was analyzed, and the result is in uses
 	declaredTypes []string // unqualified type names in the function's variable declarations and casts
 	opaque        bool     // the function's definition cannot be analyzed
+	compiled      bool     // the language is C or internal
+	// needsType is true for a function or operator that overloads a built-in one and satisfies rules 1 to 3 in
+	// overloads.go.
+	needsType  bool
+	schemaName string
+	extension  string   // name of the extension that owns the function; see withExtensions
+	results    []uint32 // types of which the function may return values
 
 	// The following fields describe relations.
 	why          string // reason why only the primary can read the relation, or ""
 	rowSecurity  bool   // row-level security is enabled
 	materialized bool   // the relation is a materialized view, so reading it does not run its query
 	partitioned  bool   // the relation is a partitioned table
+	report       bool   // the relation is in a reportSchema
 	rowType      uint32
 	arrayType    uint32 // also set for objectType
 	composite    bool   // the relation is only a composite type
@@ -58,7 +66,12 @@ type object struct {
 	onUpdate     byte // for a foreign key, confupdtype from pg_constraint
 	onDelete     byte
 	caches       bool     // for a sequence, true if CACHE is greater than 1
-	operandTypes []uint32 // for a cast or an operator class support function, the two types involved
+	operandTypes []uint32 // the argument types of a function or operator; the two types of a cast or support function
+}
+
+// guarded reports whether o is a function that counts only if a statement uses its types (overloads.go).
+func (o *object) guarded() bool {
+	return o.needsType && o.extension != "" && o.routine == routineFunction
 }
 
 // objectKind identifies what an object describes.

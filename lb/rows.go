@@ -1,6 +1,9 @@
 package lb
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // parse converts a catalog row into objects. rowsQueries documents the fields of each kind of row.
 func parse(kind byte, row *Row) []*object {
@@ -30,6 +33,7 @@ func parse(kind byte, row *Row) []*object {
 		o.kind, o.schema, o.rowType, o.arrayType = objectRelation, row.Of, ref(0), ref(1)
 		o.materialized, o.partitioned = text(0) == "m", text(0) == "p"
 		o.rowSecurity, o.composite = text(2) == "true", text(0) == "c"
+		o.report = reportSchema(text(3))
 		switch {
 		case text(0) == "S":
 			o.why = aSequence
@@ -46,7 +50,8 @@ func parse(kind byte, row *Row) []*object {
 		}
 		trees(text(1))
 	case 'o':
-		o.kind, o.uses.functions = objectOperator, row.Refs
+		o.kind, o.uses.functions = objectOperator, []uint32{ref(0)}
+		o.operandTypes, o.needsType = []uint32{ref(1), ref(2)}, text(0) == "true"
 	case 'c':
 		o.kind, o.operandTypes = objectCast, []uint32{ref(1), ref(2)}
 		o.uses.function(ref(0))
@@ -115,6 +120,8 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 	if o.builtin {
 		return
 	}
+	o.compiled, o.needsType = language == "c" || language == "internal", text(10) == "true"
+	o.schemaName = text(11)
 	types := row.Refs
 	switch source, tree := text(7), text(8); {
 	case kind == "a":
@@ -151,6 +158,10 @@ func (o *object) parseFunction(row *Row, text func(int) string) {
 		if t >= firstUserOID {
 			o.uses.types = append(o.uses.types, t)
 		}
+	}
+	o.operandTypes = slices.Clone(types[1:])
+	if o.results = []uint32{types[0]}; result == "record" {
+		o.results = o.uses.types
 	}
 }
 

@@ -1,6 +1,9 @@
 package lb
 
-import "slices"
+import (
+	"slices"
+	"strings"
+)
 
 // traits computes the Traits of the database, except FoldsSettings.
 func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
@@ -21,20 +24,25 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 
 // markFolding adds factFolds to the IMMUTABLE functions whose result can in fact change. It returns the first
 // name, in alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
-func (g *graph) markFolding(objects []*object) (readsSetting string) {
+func (b *graphBuilder) markFolding(objects []*object) (readsSetting string) {
 	for _, o := range objects {
-		if o.kind != objectFunction || o.builtin || !o.immutable {
+		if o.kind != objectFunction || o.builtin || !o.immutable || o.routine != routineFunction {
 			continue
 		}
-		nodes, _ := g.functionsOf(o.name)
-		found := g.follow(nodes, noOverrides)
-		if o.analyzed && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
+		n := b.function[o.oid]
+		found := b.follow([]int32{n}, noOverrides)
+		// In these extensions, only administrative functions read settings, and not those of a session.
+		postgis := strings.HasPrefix(o.extension, "postgis")
+		exempt := postgis || o.extension == "timescaledb"
+		if o.analyzed && !exempt && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
 			readsSetting = o.name
 		}
+		if postgis {
+			// PostGIS treats this table as constant: it keeps the transformations for the life of a connection.
+			found.reads = slices.DeleteFunc(found.reads, func(t uint16) bool { return int32(t) == tableBucket("spatial_ref_sys") })
+		}
 		if len(found.reads) > 0 || found.facts&(factReadsAny|factPrimary|factClock) != 0 {
-			for _, n := range g.userFunctions[o.name] {
-				g.nodes[n].facts |= factFolds
-			}
+			b.nodes[n].facts |= factFolds
 		}
 	}
 	return readsSetting

@@ -55,3 +55,10 @@ func (e *sessionEnv) NoteNoLastValue(v *lb.Verdict) { e.cluster.NoLastVal.Add(v,
 // HasNoLastValue reports whether pgproxy's own query for lastval() recently failed after the statement with
 // verdict v.
 func (e *sessionEnv) HasNoLastValue(v *lb.Verdict) bool { return e.cluster.NoLastVal.Has(v, e.time) }
+
+var _ session.LSNWaiter = (*sessionEnv)(nil)
+
+// ReadsFollowWrites implements session.LSNWaiter.
+func (e *sessionEnv) ReadsFollowWrites() bool {
+	return !e.session.client.readOnly && e.cluster.Settings().Balance.Consistency != lb.ConsistencyEventual
+}

@@ -10,7 +10,7 @@ import (
 // wants, or that hold the oldest snapshot. Before PostgreSQL 14, no wait event shows a snapshot conflict, so
 // the query assumes one if the replay position has not advanced.
 const blockersQuery = `WITH startup AS (
-		SELECT pid, wait_event_type = 'Lock' AS lock, wait_event LIKE 'RecoveryConflict%%' OR wait_event = 'BufferPin'
+		SELECT pid, wait_event_type = 'Lock' AS lock, wait_event LIKE 'RecoveryConflict%%' OR wait_event IN ('BufferPin', 'BufferCleanup')
 			OR wait_event IS NULL AND current_setting('server_version_num')::int < 140000 AND pg_last_wal_replay_lsn()::text = '%s' AS snapshot
 		FROM pg_stat_activity WHERE backend_type = 'startup'),
 	clients AS (

@@ -116,7 +116,8 @@ func (r *catalogCache) reload(ctx context.Context, conn *pgx.Conn, k *cachedCata
 // transfer fetches the rows that are missing from the snapshot and returns them by kind. It uses one
 // transaction, so that the rows are consistent.
 func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte][]lb.Row, error) {
-	tx, err := conn.BeginTx(ctx, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly})
+	// The planner overestimates the subqueries, and compiling them would take longer than running them.
+	tx, err := conn.BeginTx(ctx, pgx.TxOptions{BeginQuery: "begin isolation level repeatable read read only; set local jit = off"})
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}

@@ -76,6 +76,11 @@ func (n *statements) classifyQuery(m *message, body []byte) {
 	if sql, _, whole := pgwire.CString(body); whole {
 		m.verdict = n.withExecuted(n.env.Classify(sql))
 		m.lastValue = n.store != nil && isLastvalQuery(m.verdict)
+		if m.verdict.WaitsForLSN {
+			if own := waitOnPrimary(n.env, sql); own != nil {
+				m.replacement = pgwire.AppendQuery(nil, string(own))
+			}
+		}
 	}
 	m.changeSeq = n.dropUnnamed()
 	if m.verdict.Show != "" {
@@ -94,6 +99,12 @@ func (n *statements) classifyParse(m *message, b []byte, idle bool) {
 		st.userTypes = hasUserType(types)
 		st.lastValue = n.store != nil && isLastvalQuery(st.verdict)
 		if _, size, _, _ := pgwire.Header(b); size == len(b) {
+			if st.verdict.WaitsForLSN {
+				if own := waitOnPrimary(n.env, sql); own != nil {
+					b = pgwire.AppendParse(nil, st.name, string(own), nil)
+					m.replacement = b
+				}
+			}
 			n.retainParse(st, b)
 		}
 	}
@@ -127,7 +138,7 @@ func (n *statements) retainParse(st *statement, b []byte) {
 	if st.name != "" && !n.hasRoom(len(b)) {
 		return
 	}
-	if n.store != nil && st.name != "" && st.verdict.Show == "" {
+	if n.store != nil && st.name != "" && st.verdict.Show == "" && !st.verdict.WaitsForLSN {
 		if st.shared = n.store.get(b, n.parseKey); st.shared != nil {
 			st.parse, st.version = st.shared.parse, st.shared.version
 			return

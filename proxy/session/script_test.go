@@ -522,6 +522,8 @@ func (e *fakeEnv) CheckReadOnly(sql []byte) ReadOnlyCheck {
 	return ReadOnlyUnproven
 }
 
+func (*fakeEnv) ReadsFollowWrites() bool { return true }
+
 func (*fakeEnv) Yield() bool { return false }
 
 func (e *fakeEnv) Show(name string) string                    { return "SELECT rows of " + name }
