@@ -9,7 +9,7 @@ import (
 // blocks counts the Blocks created so far, to give each one a unique nftables table.
 var blocks atomic.Int64
 
-// Block is a rule on the switch that drops one direction of the traffic between two hosts.
+// Block is a rule on the switch that drops a part of the traffic.
 type Block struct {
 	lab   *Lab
 	table string
@@ -28,16 +28,29 @@ func (h *Host) BlockReplies(server *Host, port int) (*Block, error) {
 }
 
 func (l *Lab) block(from, to *Host, field string, port int) (*Block, error) {
-	b := &Block{lab: l, table: fmt.Sprintf("block%d", blocks.Add(1))}
 	match := fmt.Sprintf("iifname %q oifname %q", from.port(), to.port())
 	if port != 0 {
 		match += fmt.Sprintf(" tcp %s %d", field, port)
 	}
-	err := l.nft(fmt.Sprintf(`add table bridge %[1]s
+	return l.drop(match)
+}
+
+// LosePackets drops a random percentage of the packets that the host sends and receives on eth0.
+func (h *Host) LosePackets(percent int) (*Block, error) {
+	match := fmt.Sprintf("%q numgen random mod 100 < %d", h.port(), percent)
+	return h.lab.drop("iifname "+match, "oifname "+match)
+}
+
+// drop drops the packets that satisfy any of the nftables expressions.
+func (l *Lab) drop(matches ...string) (*Block, error) {
+	b := &Block{lab: l, table: fmt.Sprintf("block%d", blocks.Add(1))}
+	rules := fmt.Sprintf(`add table bridge %[1]s
 add chain bridge %[1]s forward { type filter hook forward priority 0; }
-add rule bridge %[1]s forward %[2]s counter drop
-`, b.table, match))
-	if err != nil {
+`, b.table)
+	for _, match := range matches {
+		rules += fmt.Sprintf("add rule bridge %s forward %s counter drop\n", b.table, match)
+	}
+	if err := l.nft(rules); err != nil {
 		return nil, err
 	}
 	return b, nil

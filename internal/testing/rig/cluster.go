@@ -70,6 +70,9 @@ type Options struct {
 	Gateway    bool // makes the client host the gateway in vip.check
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
+	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
+
+	Priority map[string]int // failover_priority by host name; other hosts have the default
 }
 
 // Cluster is a set of hosts that run pgproxy and PostgreSQL. Hosts and Client do not change after New. Its
@@ -80,7 +83,8 @@ type Cluster struct {
 	Client *netlab.Host
 	VIP    string // virtual IP, without the prefix length
 
-	Outsiders []*Host // hosts added by AddOutsider
+	Outsiders []*Host       // hosts added by AddOutsider
+	Fence     *FenceDevices // nil unless Options.Fence is set
 
 	o          Options
 	bin        pgserver.Binaries
@@ -170,6 +174,11 @@ func (c *Cluster) prepare(ctx context.Context) (err error) {
 	}
 	if c.o.Networks {
 		if err := c.addNetworks(); err != nil {
+			return err
+		}
+	}
+	if c.o.Fence {
+		if err := c.startFenceDevices(); err != nil {
 			return err
 		}
 	}
@@ -362,6 +371,10 @@ func (c *Cluster) CutPower() error {
 // Close kills all processes and removes the hosts. It does not delete Options.Dir, which belongs to the
 // caller.
 func (c *Cluster) Close() error {
+	if c.Fence != nil {
+		c.Fence.stop()
+		c.Fence.running.Wait()
+	}
 	err := c.Lab.Close()
 	for _, lab := range c.networks {
 		err = errors.Join(err, lab.Close())

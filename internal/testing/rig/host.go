@@ -33,6 +33,11 @@ type Host struct {
 	c   *Cluster
 	dir string
 
+	// power is locked while the host is switched on or off, and while its member starts.
+	power struct {
+		sync.Mutex
+		off bool
+	}
 	mu struct {
 		sync.Mutex
 		ended chan struct{} // closed when the most recently started member exits; nil before the first start

@@ -32,12 +32,21 @@ log: {level: %s}
 	if c.o.OwnHostOnly {
 		listed, watchdog = []*Host{h}, watchdog+"bootstrap: false\n"
 	}
-	fmt.Fprintln(&b, "backends:")
+	if c.Fence != nil {
+		watchdog += c.Fence.config(c.Hosts)
+	}
+	if h.HasServer || !c.o.OwnHostOnly {
+		fmt.Fprintln(&b, "backends:")
+	}
 	for _, s := range listed {
 		if !s.HasServer {
 			continue
 		}
-		fmt.Fprintf(&b, "  - {name: %s, %s, weight: 1, agent: %s}\n", s.Name, s.backendAddresses(), s.Name)
+		keys := s.backendAddresses()
+		if priority, set := c.o.Priority[s.Name]; set {
+			keys += fmt.Sprint(", failover_priority: ", priority)
+		}
+		fmt.Fprintf(&b, "  - {name: %s, %s, weight: 1, agent: %s}\n", s.Name, keys, s.Name)
 	}
 	listen := h.IP
 	if h.hasNetworks() {
@@ -103,6 +112,15 @@ func (h *Host) StepClock(seconds int) error {
 // StartMember starts pgproxy on the host as systemd would: as the user postgres, with CAP_NET_ADMIN and
 // CAP_NET_RAW.
 func (h *Host) StartMember() error {
+	h.power.Lock()
+	defer h.power.Unlock()
+	if h.power.off {
+		return ErrOff
+	}
+	return h.startMember()
+}
+
+func (h *Host) startMember() error {
 	log, err := os.OpenFile(h.MemberLog, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
 	if err != nil {
 		return fmt.Errorf("open log file: %w", err)
@@ -196,6 +214,9 @@ func frozen(pid int) bool {
 // signalMember sends sig to the host's pgproxy. It returns an error if pgproxy is not running.
 func (h *Host) signalMember(sig syscall.Signal) error {
 	pids := h.MemberProcesses()
+	if h.IsOff() {
+		return ErrOff
+	}
 	if len(pids) == 0 {
 		return fmt.Errorf("send %v to pgproxy on %s: it is not running", sig, h.Name)
 	}

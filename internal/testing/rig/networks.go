@@ -39,12 +39,20 @@ func (h *Host) IPOn(subnet string) string { return subnet + h.IP[strings.LastInd
 // hasNetworks reports whether the host is on the heartbeat and the replication network.
 func (h *Host) hasNetworks() bool { return h.c.o.Networks && h.HasServer }
 
+// MemberAddress returns the first address of the host's member.
+func (h *Host) MemberAddress() string {
+	if h.hasNetworks() {
+		return fmt.Sprint(h.IPOn(HeartbeatSubnet), ":", watchdogPort)
+	}
+	return fmt.Sprint(h.IP, ":", watchdogPort)
+}
+
 // memberAddresses returns the address keys of the host's entry in watchdog.members.
 func (h *Host) memberAddresses() string {
 	if !h.hasNetworks() {
-		return fmt.Sprintf(`address: "%s:%d"`, h.IP, watchdogPort)
+		return fmt.Sprintf("address: %q", h.MemberAddress())
 	}
-	return fmt.Sprintf(`address: "%s:%d", other_addresses: ["%s:%[2]d"]`, h.IPOn(HeartbeatSubnet), watchdogPort, h.IP)
+	return fmt.Sprintf(`address: %q, other_addresses: ["%s:%d"]`, h.MemberAddress(), h.IP, watchdogPort)
 }
 
 // backendAddresses returns the address keys of the host's entry in backends.

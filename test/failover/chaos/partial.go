@@ -40,10 +40,10 @@ func (f *partialFlags) register() {
 	flag.StringVar(&f.names, "case", "", "comma-separated partial failures to run, each in the form [sync|async/]FAULT[+FAULT][/vip=ROLE][/leader=ROLE]; * is a wildcard")
 	flag.IntVar(&f.parallel, "parallel", 6, "number of test clusters that run partial failures in parallel")
 	flag.DurationVar(&f.quiet, "quiet", 15*time.Second, "how long writes must succeed without interruption before a partial failure is repaired")
-	flag.BoolVar(&f.keepGoing, "keep-going", false, "continue with the remaining partial failures after a failed check")
+	flag.BoolVar(&f.keepGoing, "keep-going", false, "continue with the remaining partial failures or installations after a failed check")
 	flag.BoolVar(&f.fresh, "fresh", false, "start a new test cluster for each partial failure")
-	flag.BoolVar(&f.dryRun, "n", false, "list the selected partial failures and their time limits without running them")
-	flag.BoolVar(&f.allLogs, "all-logs", false, "also save the logs of partial failures whose checks pass")
+	flag.BoolVar(&f.dryRun, "n", false, "list the selected installations, or partial failures and their time limits, without running them")
+	flag.BoolVar(&f.allLogs, "all-logs", false, "also save the logs of partial failures or installations whose checks pass")
 	flag.StringVar(&f.logs, "logs", "bin/chaos-logs", "directory for the logs of failed rounds")
 }
 
@@ -213,6 +213,12 @@ func (l *roundLog) printf(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.text = fmt.Appendf(l.mu.text, "%s %s\n", time.Now().Format("15:04:05.000"), fmt.Sprintf(format, args...))
+}
+
+// echo is like printf, but also prints the message.
+func (l *roundLog) echo(format string, args ...any) {
+	fmt.Printf(format+"\n", args...)
+	l.printf(format, args...)
 }
 
 // save writes the progress messages and the logs of all members and servers to dir. The installation is nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
 
 // Chaos injects faults in an order determined by a seed, while clients write on every host. After each round
@@ -63,6 +64,9 @@ type Chaos struct {
 
 	outsiders outsiders // hosts outside the cluster; used only if Day is set
 	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
+
+	plan *site.Plan // nil unless the installation is drawn
+	key  differingKey
 }
 
 // NewChaos returns a Chaos for the given seed. It draws from the faults named in only, or from all faults if
@@ -98,6 +102,9 @@ func (c *Chaos) Omit(name string) error {
 
 // Prepare makes the cluster ready for the first round.
 func (c *Chaos) Prepare(ctx context.Context, cluster *rig.Cluster) error {
+	if c.plan != nil {
+		return c.prepareSite(ctx, cluster)
+	}
 	if err := c.prepareReplication(ctx, cluster); err != nil || !c.Day {
 		return err
 	}
@@ -145,10 +152,7 @@ func (c *Chaos) Round(ctx context.Context, cluster *rig.Cluster, number int) (mi
 
 func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) error {
 	r := &Run{Cluster: cluster, Log: c.Log}
-	if err := c.settle(ctx, r); err != nil {
-		return fmt.Errorf("before: %w", err)
-	}
-	if err := errors.Join(r.locateRoles(ctx), r.prepareTable(ctx)); err != nil {
+	if err := c.prepareRound(ctx, r); err != nil {
 		return err
 	}
 	writing, stop := context.WithCancel(ctx)
@@ -172,8 +176,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		return fmt.Errorf("before: %w", err)
 	}
 	r.At = time.Now()
-	injections := c.draw(r, number)
-	missed := c.inject(ctx, r, injections)
+	injections, missed := c.drawAndInject(ctx, r, number)
 	if missed != nil && !late.Only(missed) {
 		return missed
 	}
@@ -194,15 +197,54 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	}
 	stop()
 	r.wait.Wait()
+	if o := r.operator; o != nil {
+		missed = errors.Join(missed, o.checkOutage(), o.checkFences(injections))
+		for _, h := range o.switchedOff {
+			injections = append(injections, injection{mayReplace: h.Name})
+		}
+	}
 	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(c.writers), r.replacedWithReason(ctx, before, injections)}
 	var history []op
 	for _, client := range clients {
 		history = append(history, client.history...)
 	}
-	if !c.Asynchronous || len(timelines(writers)) == 1 {
+	if !c.mayLoseRows(r) || len(timelines(writers)) == 1 {
 		errs = append(errs, linearizable(history), readsOwnWrites(history))
 	}
 	return errors.Join(append(errs, answered(history, mended), c.leaksNothing(ctx, r))...)
+}
+
+// prepareRound waits for a healthy cluster, and records its roles in r.
+func (c *Chaos) prepareRound(ctx context.Context, r *Run) error {
+	if c.plan != nil {
+		r.operator = &operator{Run: r, chaos: c, noticed: map[string]time.Time{}}
+	}
+	err := c.settle(ctx, r)
+	if err == nil {
+		err = c.introduceKey(ctx, r)
+	}
+	if err != nil {
+		return fmt.Errorf("before: %w", err)
+	}
+	return errors.Join(r.locateRoles(ctx), r.prepareTable(ctx))
+}
+
+// drawAndInject injects the faults of a round, and returns them when they have ended.
+func (c *Chaos) drawAndInject(ctx context.Context, r *Run, number int) ([]injection, error) {
+	if c.plan == nil {
+		all := c.draw(r, number)
+		return all, c.inject(ctx, r, all)
+	}
+	all := c.drawForSite(ctx, r, number)
+	if err := r.operator.attend(ctx, all); err != nil {
+		return all, errors.Join(r.operator.checkFences(all), err)
+	}
+	return all, nil
+}
+
+// mayLoseRows reports whether a failover in this round may lose the last acknowledged rows.
+func (c *Chaos) mayLoseRows(r *Run) bool {
+	return c.Asynchronous || r.operator != nil && r.operator.acceptedLoss
 }
 
 // checkTimeout limits one check of the cluster's health. On a busy machine, each query can take seconds.
@@ -230,6 +272,12 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 		if err := restartMembers(ctx, r); err != nil {
 			return err
 		}
+		if r.operator != nil {
+			sleep(ctx, lookEvery)
+			if err := r.operator.tend(ctx); err != nil {
+				return err
+			}
+		}
 		ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 		defer cancel()
 		if err := r.settled(ctx); err != nil {
@@ -243,15 +291,9 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 // membersVote returns an error unless every member is the leader or a follower. A member that lost its
 // data_dir must be a voter again before the next round, because a second such loss would leave no majority.
 func (r *Run) membersVote(ctx context.Context) error {
-	text, err := r.Hosts[0].PCP(ctx, "-o", "json", "watchdog")
+	watchdog, err := viewOf(ctx, r.Hosts[0])
 	if err != nil {
 		return err
-	}
-	var watchdog struct {
-		Members []struct{ Name, State string }
-	}
-	if err := json.Unmarshal([]byte(text), &watchdog); err != nil {
-		return fmt.Errorf("read members: %w", err)
 	}
 	for _, m := range watchdog.Members {
 		if m.State != "leader" && m.State != "follower" {
@@ -265,7 +307,7 @@ func (r *Run) membersVote(ctx context.Context) error {
 // can be restored.
 func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
 	r := &Run{Cluster: cluster, Log: c.Log, At: time.Now()}
-	if err := c.keepsRows(ctx, r, c.writers); err != nil || !c.Day {
+	if err := errors.Join(c.keepsRows(ctx, r, c.writers), c.key.checkReported()); err != nil || !c.Day {
 		return err
 	}
 	return c.checkBackup(ctx, r)
@@ -348,7 +390,7 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error 
 			return err
 		}
 		a.Lost = slices.DeleteFunc(a.Lost, func(row Row) bool { return c.lost[w][row.ID] })
-		if (c.Asynchronous || w.commitsLocally) && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
+		if (c.mayLoseRows(r) || w.commitsLocally) && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
 			c.Log("  %d rows of %s are lost, acknowledged within %.1f s", len(a.Lost), w.name, a.Lost[len(a.Lost)-1].Done.Sub(a.Lost[0].Done).Seconds())
 			if c.lost[w] == nil {
 				c.lost[w] = map[int64]bool{}

@@ -206,7 +206,7 @@ var faults = []fault{
 	{"recover", func(t target) injection {
 		return t.operatorCommand("an operator has "+t.host.Name+" copied anew", "recover", t.host.Name)
 	}},
-	{"promoted-by-hand", promoteByHand},
+	{promotedByHand, promoteByHand},
 	{ClockSteps, func(t target) injection {
 		step := clockSteps[t.random.IntN(len(clockSteps))]
 		return injection{
@@ -216,6 +216,8 @@ var faults = []fault{
 		}
 	}},
 }
+
+const promotedByHand = "promoted-by-hand"
 
 // ClockSteps is the name of the fault that changes a member's clock. It requires a binary from
 // installation.BuildSteppable.

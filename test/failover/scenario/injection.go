@@ -34,6 +34,11 @@ type injection struct {
 	wipesDataDir bool
 	needs        string // another component, which must stay intact during this fault
 
+	// These fields matter only on a drawn installation.
+	host     *rig.Host // the affected host
+	persists bool      // after lasts, the fault continues until writes have returned
+	waits    wait      // set if the fault stops writes on every installation
+
 	// then lists the injections that follow this routine work in place of a random fault.
 	then []injection
 	// afterwards runs after the cluster has recovered from all injections of the round. It may be nil.
@@ -57,6 +62,11 @@ func (c *Chaos) draw(r *Run, number int) []injection {
 	if c.random.IntN(3) > 0 {
 		return []injection{one}
 	}
+	return c.withSecond(r, one)
+}
+
+// withSecond returns one and a random fault that can be combined with it.
+func (c *Chaos) withSecond(r *Run, one injection) []injection {
 	for range 10 { // limited, because a compatible second fault may not exist
 		if other := c.drawOne(r, c.faults); !other.clashes(one) {
 			return []injection{one, other}
@@ -72,8 +82,7 @@ func (c *Chaos) drawOne(r *Run, from []fault) injection {
 		i = slices.Index(servers, r.Primary)
 	}
 	d := target{Run: r, random: c.random, outsiders: c.outsiders, host: servers[i], other: servers[(i+1)%len(servers)]}
-	// The duration is log-uniform: 0.1 to 1 s is as likely as 1 to 10 s.
-	d.lasts = time.Duration(float64(shortest) * math.Pow(float64(longest/shortest), c.random.Float64()))
+	d.lasts = c.drawDuration()
 	if c.Day { // the work must still be running when the primary changes
 		d.lasts = max(d.lasts, 3*time.Second)
 	}
@@ -83,8 +92,13 @@ func (c *Chaos) drawOne(r *Run, from []fault) injection {
 		d.host, d.other = d.other, d.host
 	}
 	s := f.on(d)
-	s.lasts = d.lasts
+	s.lasts, s.host = d.lasts, d.host
 	return s
+}
+
+// drawDuration returns a log-uniform duration: 0.1 to 1 s is as likely as 1 to 10 s.
+func (c *Chaos) drawDuration() time.Duration {
+	return time.Duration(float64(shortest) * math.Pow(float64(longest/shortest), c.random.Float64()))
 }
 
 // restart waits until the member has exited and starts it again, as systemd would.
@@ -98,7 +112,7 @@ func startEnded(h *rig.Host) error {
 	if len(h.MemberProcesses()) > 0 {
 		return nil
 	}
-	return h.StartMember()
+	return unlessOff(h.StartMember())
 }
 
 // restartAfter is the value of RestartSec in pgproxy's systemd unit.
@@ -108,10 +122,9 @@ const restartAfter = 500 * time.Millisecond
 // that cannot write to its disk. It skips members that one of the injections affects.
 func (r *Run) superviseUntil(ctx context.Context, until time.Time, injections []injection) error {
 	for time.Now().Before(until) {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(min(restartAfter, time.Until(until))):
+		sleep(ctx, min(restartAfter, time.Until(until)))
+		if err := ctx.Err(); err != nil {
+			return err
 		}
 		for _, h := range r.Hosts {
 			if slices.ContainsFunc(injections, injection{part: "pgproxy of " + h.Name}.clashes) {
@@ -129,7 +142,7 @@ func (r *Run) superviseUntil(ctx context.Context, until time.Time, injections []
 func (c *Chaos) inject(ctx context.Context, r *Run, all []injection) error {
 	began := time.Now()
 	for _, s := range all {
-		if s.end == nil {
+		if s.end == nil || s.persists {
 			c.Log("  %s", s.what)
 		} else {
 			c.Log("  %s, %.1f s", s.what, s.lasts.Seconds())
@@ -156,7 +169,7 @@ func (c *Chaos) inject(ctx context.Context, r *Run, all []injection) error {
 		if s.operate == nil {
 			continue
 		}
-		if err := s.operate(ctx); err != nil {
+		if err := unlessOff(s.operate(ctx)); err != nil {
 			return fmt.Errorf("after: %s: %w", s.what, err)
 		}
 	}

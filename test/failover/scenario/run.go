@@ -67,6 +67,8 @@ type Run struct {
 	quiet    time.Time // start of the repair phase, in which the writer must see no error
 	sessions int       // number of sessions that the writer had opened by the time quiet
 
+	operator *operator // nil unless the installation is drawn
+
 	marks   []Mark
 	readers []*Reader
 	extra   []*Writer

@@ -116,7 +116,9 @@ func (t target) confirmsNothing(ctx context.Context, from *rig.Host) error {
 }
 
 // streamsTo returns an SQL condition that selects the rows of pg_stat_replication that stream to h.
-func streamsTo(h *rig.Host) string { return "state = 'streaming' AND client_addr = '" + h.IP + "'" }
+func streamsTo(h *rig.Host) string {
+	return "state = 'streaming' AND client_addr IN ('" + h.IP + "', '" + h.IPOn(rig.ReplicationSubnet) + "')"
+}
 
 // isStandby returns an SQL condition that selects the row of pg_stat_replication for the standby on h. A
 // standby's application_name begins with its backend name.

@@ -1,0 +1,84 @@
+// Package site describes the installations that the chaos test builds, and draws them with their faults from a seed.
+// It does no I/O.
+package site
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Site is a kind of installation. It has one value for each property.
+type Site [properties]string
+
+// These are the properties, as indexes of a Site.
+const (
+	Hosts = iota
+	Synchronous
+	Priorities
+	Networks
+	Files
+	Difference
+	properties
+)
+
+// values lists the values of each property, beginning with the default. No value occurs twice.
+var values = [properties][]string{
+	Hosts:       {"three", "five", "witness", "wait", "primary_continues", "fence"},
+	Synchronous: {"on", "any", "strict", "off"},
+	Priorities:  {"equal", "preferred", "excluded"},
+	Networks:    {"one-network", "three-networks"},
+	Files:       {"full-files", "own-files"},
+	Difference:  {"same", "lease-differs", "mode-differs", "two_hosts-differs"},
+}
+
+// Parse is the inverse of String. It accepts the values in any order, and omitted properties have their defaults.
+func Parse(name string) (s Site, err error) {
+	for p := range s {
+		s[p] = values[p][0]
+	}
+	for value := range strings.SplitSeq(name, "/") {
+		p := slices.IndexFunc(values[:], func(all []string) bool { return slices.Contains(all, value) })
+		if p < 0 {
+			return s, fmt.Errorf("installation %s: %q is not one of %v", name, value, values)
+		}
+		s[p] = value
+	}
+	if why := s.contradiction(); why != "" {
+		return s, fmt.Errorf("installation %s: %s", name, why)
+	}
+	return s, nil
+}
+
+func (s Site) String() string { return strings.Join(s[:], "/") }
+
+// contradiction returns the reason why the values cannot be combined, or "" if they can.
+func (s Site) contradiction() string {
+	switch {
+	case s[Difference] == "two_hosts-differs" && !s.TwoMembers():
+		return "watchdog.two_hosts applies only to two members"
+	case s[Priorities] == "excluded" && s.Servers() == 2 && s[Synchronous] != "off":
+		return "the only standby is excluded, so it cannot be synchronous"
+	}
+	return ""
+}
+
+// Servers returns the number of hosts with a server.
+func (s Site) Servers() int {
+	switch s[Hosts] {
+	case "three":
+		return 3
+	case "five":
+		return 5
+	}
+	return 2
+}
+
+// TwoMembers reports whether there are two hosts and no witness. s[Hosts] is then the value of watchdog.two_hosts.
+func (s Site) TwoMembers() bool { return s.Servers() == 2 && s[Hosts] != "witness" }
+
+// Priority returns the values of failover_priority that differ from the default, by host name.
+func (s Site) Priority() map[string]int {
+	last := fmt.Sprint("h", s.Servers())
+	return map[string]map[string]int{"preferred": {last: 5}, "excluded": {last: 0}}[s[Priorities]]
+}

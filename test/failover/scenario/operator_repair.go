@@ -1,0 +1,130 @@
+package scenario
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+)
+
+const (
+	lookEvery   = 500 * time.Millisecond // interval at which the operator looks at the cluster
+	lookTimeout = 5 * time.Second
+	patience    = 8 * time.Second // how long the operator leaves a problem to pgproxy
+)
+
+// view is the JSON output of the command "watchdog".
+type view struct {
+	Members  []member
+	Problems []problem
+}
+
+type member struct{ Name, State string }
+
+type problem struct {
+	Kind, Node, Member, Text string
+	Note                     bool
+}
+
+func viewOf(ctx context.Context, h *rig.Host) (v view, err error) {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	text, err := h.PCP(ctx, "-o", "json", "watchdog")
+	if err != nil {
+		return v, err
+	}
+	if err := json.Unmarshal([]byte(text), &v); err != nil {
+		return v, fmt.Errorf("read members: %w: %s", err, text)
+	}
+	return v, nil
+}
+
+func (v view) votes(h *rig.Host) bool {
+	return slices.Contains(v.Members, member{h.Name, "leader"}) || slices.Contains(v.Members, member{h.Name, "follower"})
+}
+
+func statusOf(ctx context.Context, h *rig.Host) string {
+	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
+	defer cancel()
+	text, _ := h.PCP(ctx, "status") // the command fails if there is a problem
+	return text
+}
+
+func (o *operator) statusOfAll(ctx context.Context) string {
+	var b strings.Builder
+	for _, h := range o.Hosts {
+		if h.IsOff() {
+			fmt.Fprintf(&b, "-- %s is off\n", h.Name)
+		} else {
+			fmt.Fprintf(&b, "-- status on %s\n%s", h.Name, statusOf(ctx, h))
+		}
+	}
+	return b.String()
+}
+
+// tend takes the steps that follow the end of a fault: it switches hosts on, corrects a differing key that keeps the
+// cluster from recovering, and rebuilds the servers for which status asks. It returns the problems that remain.
+func (o *operator) tend(ctx context.Context) error {
+	if !o.tookOver {
+		if err := each(o.Hosts, (*rig.Host).SwitchOn); err != nil {
+			return err
+		}
+	}
+	key := &o.chaos.key
+	if key.host != nil && key.name == modeKey && key.reported && !key.host.IsOff() && o.hasLasted(modeKey, writesReturn) {
+		o.Log("  the operator corrects %s", key.name)
+		return errors.Join(errors.New("a member is restarting"), key.correct(ctx))
+	}
+	leader := o.Cluster.Leader(ctx)
+	if leader == nil {
+		return errors.New("no member leads")
+	}
+	v, err := viewOf(ctx, leader)
+	if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(o.Hosts, func(h *rig.Host) bool { return !h.IsOff() && !v.votes(h) }); i >= 0 {
+		return fmt.Errorf("%s has no vote", o.Hosts[i].Name)
+	}
+	if i := slices.IndexFunc(o.Hosts, (*rig.Host).IsOff); i >= 0 { // after a takeover, one host at a time
+		return errors.Join(fmt.Errorf("%s is starting", o.Hosts[i].Name), o.Hosts[i].SwitchOn())
+	}
+	for _, p := range v.Problems {
+		if (p.Kind == "node_quarantined" || strings.Contains(p.Text, "pgproxy recover")) && o.hasLasted(p.Node, patience) {
+			return errors.Join(errors.New(p.Text), o.run(ctx, leader, "recover", p.Node, "--yes"))
+		}
+		// A new problem is a note at first, but the next round must not begin without a synchronous standby.
+		if !key.explains(p) && (!p.Note || p.Kind == "unprotected") {
+			err = errors.Join(err, fmt.Errorf("status shows %s %s: %s", p.Kind, p.Node, p.Text))
+		}
+	}
+	return err
+}
+
+// hasLasted reports whether the given time has passed since the first call for a subject. If so, the next call counts as
+// the first.
+func (o *operator) hasLasted(subject string, length time.Duration) bool {
+	since, known := o.noticed[subject]
+	if !known {
+		o.noticed[subject] = time.Now()
+	} else if time.Since(since) >= length {
+		delete(o.noticed, subject)
+		return true
+	}
+	return false
+}
+
+// requireAgents corrects a differing failover.mode before an operation that needs the agents of all hosts.
+func (o *operator) requireAgents(ctx context.Context) error {
+	key := &o.chaos.key
+	if key.host == nil || key.name != modeKey {
+		return nil
+	}
+	o.Log("  the operator corrects %s", key.name)
+	return errors.Join(key.correct(ctx), o.chaos.settle(ctx, o.Run))
+}

@@ -1,0 +1,147 @@
+package scenario
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/test/failover/internal/site"
+)
+
+// NewSiteChaos returns a Chaos that runs the rounds of a plan, on a cluster with SiteOptions. It plays the operator
+// where pgproxy waits for one, and checks three more rules:
+//
+//  12. Writes return within 20 s, even while a single fault lasts, unless the manual lists the situation. In that case
+//     they return after the operator's steps.
+//  13. A fence device switches off only a host that a fault affects, and never both hosts.
+//  14. Status names a key that differs on one host.
+func NewSiteChaos(seed uint64, plan site.Plan, log func(format string, args ...any)) (*Chaos, error) {
+	known := slices.Concat(Menu(plan.Site))
+	for _, entry := range plan.Faults {
+		name, role, _ := strings.Cut(entry, "@")
+		if !slices.Contains(known, name) || !slices.Contains([]string{"", "primary", "standby"}, role) {
+			return nil, fmt.Errorf("fault %s: want one of %s, optionally followed by @primary or @standby", entry, strings.Join(known, ", "))
+		}
+	}
+	c, err := NewChaos(seed, nil, log)
+	if err != nil {
+		return nil, err
+	}
+	c.source.Seed(seed, uint64(crc32.ChecksumIEEE([]byte(plan.Site.String()))))
+	c.plan, c.key = &plan, newDifferingKey(plan.Site)
+	c.Asynchronous = plan.Site[site.Synchronous] == "off"
+	return c, errors.Join(c.Omit(ClockSteps), c.Omit(promotedByHand)) // c.faults supplies the second fault of a round
+}
+
+// SiteOptions returns the options of a cluster for s.
+func SiteOptions(s site.Site) rig.Options {
+	o := rig.Options{
+		Servers: s.Servers(), Witness: s[site.Hosts] == "witness", Fence: s[site.Hosts] == "fence", Priority: s.Priority(),
+		Networks: s[site.Networks] == "three-networks", OwnHostOnly: s[site.Files] == "own-files",
+	}
+	o.Outside = true       // as on Debian, so that a host keeps its configuration without its data
+	o.Gateway = o.Networks // as docs/networks.md asks
+	if s.TwoMembers() {
+		o.Watchdog = "two_hosts: " + s[site.Hosts] + "\n"
+	}
+	mode := s[site.Synchronous]
+	if mode == "any" {
+		mode = "on, synchronous_method: any"
+	}
+	o.Sections = "failover: {synchronous: " + mode + "}\n"
+	return o
+}
+
+// prepareSite adds the other hosts to the first one, if each file lists only its own host.
+func (c *Chaos) prepareSite(ctx context.Context, cluster *rig.Cluster) error {
+	if c.plan.Site[site.Files] != "own-files" {
+		return nil
+	}
+	for _, h := range cluster.Hosts[1:] {
+		if err := addMember(ctx, cluster.Hosts[0], h); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// addMember starts the member of h, which has no state, and adds it to the cluster of via.
+func addMember(ctx context.Context, via, h *rig.Host) error {
+	if err := h.StartMember(); err != nil {
+		return err
+	}
+	args := []string{"watchdog", "add", h.Name, h.MemberAddress()}
+	if !h.HasServer {
+		args = append(args, "--witness")
+	}
+	return eventually(ctx, h.Name+" votes", func(ctx context.Context) error {
+		if v, err := viewOf(ctx, via); err != nil || v.votes(h) {
+			return err
+		}
+		_, err := via.PCP(ctx, args...)
+		sleep(ctx, lookEvery)
+		return errors.Join(errors.New("it has no vote"), err)
+	})
+}
+
+// drawForSite returns the injections of a round of the plan. A fault that can persist does so in half of the rounds,
+// and always if the plan names a role. Half of the other basic faults are combined with a second one.
+func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection {
+	name, role, _ := strings.Cut(c.plan.Faults[number-1], "@")
+	all := slices.Concat(faults, siteFaults)
+	i := slices.IndexFunc(all, func(f fault) bool { return f.name == name })
+	t := target{Run: r, random: c.random, host: r.Primary, other: c.drawStandby(ctx, r), lasts: c.drawDuration()}
+	if role == "standby" || role == "" && (c.random.IntN(2) == 0 || name == "promote" || name == "recover") {
+		t.host, t.other = t.other, t.host
+	}
+	persists := slices.Contains(canPersist, name) && (role != "" || c.random.IntN(2) == 0)
+	if persists {
+		t.lasts = persistsAtMost
+	}
+	s := all[i].on(t)
+	if s.host == nil {
+		s.host = t.host
+	}
+	if s.persists = s.persists || persists; s.persists {
+		s.lasts = max(s.lasts, persistsAtLeast)
+	} else if s.lasts == 0 {
+		s.lasts = t.lasts
+	}
+	if name == promotedByHand {
+		s.host, s.operate = t.standby(), nil // the operator finds the server in quarantine
+	} else if i < len(faults) && !s.persists && role == "" && c.random.IntN(2) == 0 {
+		return c.withSecond(r, s)
+	}
+	return []injection{s}
+}
+
+// drawStandby returns the host of a standby. In two of three draws it prefers a synchronous one.
+func (c *Chaos) drawStandby(ctx context.Context, r *Run) *rig.Host {
+	standbys := except(r.Servers(), r.Primary)
+	drawn := standbys[c.random.IntN(len(standbys))]
+	if c.random.IntN(3) > 0 {
+		for _, h := range standbys {
+			if state, _ := r.Primary.Query(ctx, "SELECT sync_state FROM pg_stat_replication WHERE "+isStandby(h)); state == "sync" {
+				return h
+			}
+		}
+	}
+	return drawn
+}
+
+// except returns a copy of hosts without one host.
+func except(hosts []*rig.Host, omit *rig.Host) []*rig.Host {
+	return slices.DeleteFunc(slices.Clone(hosts), func(h *rig.Host) bool { return h == omit })
+}
+
+// each calls do for each host, and joins the errors.
+func each(hosts []*rig.Host, do func(*rig.Host) error) (err error) {
+	for _, h := range hosts {
+		err = errors.Join(err, do(h))
+	}
+	return err
+}
