@@ -15,7 +15,6 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
 
-
 // siteFlags holds the command-line flags for drawn installations.
 type siteFlags struct {
 	count, from  int

@@ -188,7 +188,11 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 		missed = errors.Join(missed, err)
 		// Wait once more, so that the other rules can still be checked.
 		if err := c.recovers(ctx, r); err != nil {
-			return fmt.Errorf("rule 4: not in twice the time either: %w", late.Wrong(err))
+			stop()
+			r.wait.Wait()
+			checking, cancel := context.WithTimeout(ctx, lookTimeout) // the standbys may never get the rows
+			defer cancel()
+			return errors.Join(fmt.Errorf("rule 4: not in twice the time either: %w", late.Wrong(err)), c.keepsRows(checking, r, writers))
 		}
 	}
 	c.Log("  all is up after %.1f s", time.Since(mended).Seconds())
@@ -291,9 +295,13 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 // membersVote returns an error unless every member is the leader or a follower. A member that lost its
 // data_dir must be a voter again before the next round, because a second such loss would leave no majority.
 func (r *Run) membersVote(ctx context.Context) error {
-	watchdog, err := viewOf(ctx, r.Hosts[0])
+	text, err := r.Hosts[0].PCP(ctx, "-o", "json", "watchdog")
 	if err != nil {
 		return err
+	}
+	var watchdog struct{ Members []member }
+	if err := json.Unmarshal([]byte(text), &watchdog); err != nil {
+		return fmt.Errorf("read members: %w", err)
 	}
 	for _, m := range watchdog.Members {
 		if m.State != "leader" && m.State != "follower" {

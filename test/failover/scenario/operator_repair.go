@@ -18,34 +18,28 @@ const (
 	patience    = 8 * time.Second // how long the operator leaves a problem to pgproxy
 )
 
-// view is the JSON output of the command "watchdog".
+// view is the JSON output of the command "status".
 type view struct {
-	Members  []member
-	Problems []problem
+	Watchdog       struct{ Members []member }
+	Trouble, Notes []problem
 }
 
 type member struct{ Name, State string }
 
-type problem struct {
-	Kind, Node, Member, Text string
-	Note                     bool
-}
+type problem struct{ Kind, Node, Member, Reason string }
 
 func viewOf(ctx context.Context, h *rig.Host) (v view, err error) {
 	ctx, cancel := context.WithTimeout(ctx, lookTimeout)
 	defer cancel()
-	text, err := h.PCP(ctx, "-o", "json", "watchdog")
-	if err != nil {
-		return v, err
-	}
-	if err := json.Unmarshal([]byte(text), &v); err != nil {
-		return v, fmt.Errorf("read members: %w: %s", err, text)
+	text, err := h.PCP(ctx, "-o", "json", "status") // the command also fails if there is a problem
+	if invalid := json.NewDecoder(strings.NewReader(text)).Decode(&v); invalid != nil {
+		return v, fmt.Errorf("read status: %w", errors.Join(invalid, err))
 	}
 	return v, nil
 }
 
 func (v view) votes(h *rig.Host) bool {
-	return slices.Contains(v.Members, member{h.Name, "leader"}) || slices.Contains(v.Members, member{h.Name, "follower"})
+	return slices.Contains(v.Watchdog.Members, member{h.Name, "leader"}) || slices.Contains(v.Watchdog.Members, member{h.Name, "follower"})
 }
 
 func statusOf(ctx context.Context, h *rig.Host) string {
@@ -94,13 +88,13 @@ func (o *operator) tend(ctx context.Context) error {
 	if i := slices.IndexFunc(o.Hosts, (*rig.Host).IsOff); i >= 0 { // after a takeover, one host at a time
 		return errors.Join(fmt.Errorf("%s is starting", o.Hosts[i].Name), o.Hosts[i].SwitchOn())
 	}
-	for _, p := range v.Problems {
-		if (p.Kind == "node_quarantined" || strings.Contains(p.Text, "pgproxy recover")) && o.hasLasted(p.Node, patience) {
-			return errors.Join(errors.New(p.Text), o.run(ctx, leader, "recover", p.Node, "--yes"))
+	for i, p := range slices.Concat(v.Trouble, v.Notes) {
+		if (p.Kind == "node_quarantined" || strings.Contains(p.Reason, "pgproxy recover")) && o.hasLasted(p.Node, patience) {
+			return errors.Join(errors.New(p.Reason), o.run(ctx, leader, "recover", p.Node, "--yes"))
 		}
 		// A new problem is a note at first, but the next round must not begin without a synchronous standby.
-		if !key.explains(p) && (!p.Note || p.Kind == "unprotected") {
-			err = errors.Join(err, fmt.Errorf("status shows %s %s: %s", p.Kind, p.Node, p.Text))
+		if !key.explains(p) && (i < len(v.Trouble) || p.Kind == "unprotected") {
+			err = errors.Join(err, fmt.Errorf("status shows %s %s: %s", p.Kind, p.Node, p.Reason))
 		}
 	}
 	return err

@@ -68,8 +68,8 @@ func (k *differingKey) explains(p problem) bool {
 	if k.host == nil {
 		return false
 	}
-	named := strings.Contains(p.Text, k.name)
-	k.reported = k.reported || named && strings.Contains(p.Member+" "+p.Text, k.host.Name)
+	named := strings.Contains(p.Reason, k.name)
+	k.reported = k.reported || named && strings.Contains(p.Member+" "+p.Reason, k.host.Name)
 	return named || k.name == modeKey // a host in external mode has no agent, which causes further problems
 }
 

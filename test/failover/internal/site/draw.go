@@ -46,7 +46,7 @@ func Draw(seed uint64, count, rounds int, menu Menu) []Plan {
 func drawSeries(random *rand.Rand, sites []Site, rounds int, menu Menu) (plans []Plan, seen coverage) {
 	seen = coverage{}
 	type candidate struct {
-		site Site
+		site    Site
 		covered int // weighted number of the site's pairs that have occurred
 	}
 	var candidates []*candidate
@@ -117,7 +117,7 @@ func All() []Site {
 }
 
 func (s Site) pairs() []pair {
-pairs := make([]pair, 0, properties*(properties-1)/2)
+	pairs := make([]pair, 0, properties*(properties-1)/2)
 	for i, a := range s {
 		for _, b := range s[i+1:] {
 			pairs = append(pairs, pair{a, b})
