@@ -70,6 +70,7 @@ type Options struct {
 	Gateway    bool // makes the client host the gateway in vip.check
 	Networks   bool // adds networks for heartbeats and replication to the hosts with a server
 	Archive    bool // makes all servers archive their WAL to ArchiveDir
+	ConfigFile bool // sets agent.config_file, as init and join do
 	Fence      bool // gives each host a fence device, and lists the devices in watchdog.fence
 
 	Priority map[string]int // failover_priority by host name; other hosts have the default

@@ -72,6 +72,9 @@ log: {level: %s}
   connect: "host=%s port=%d user=%s"
   replication: {user: %s, password_file: %s}
 `, h.DataDir, c.bin.Dir, h.SocketDir, ServerPort, pgserver.Superuser, pgserver.ReplUser, h.credentialFile(ReplicationPassword))
+		if c.o.ConfigFile {
+			fmt.Fprintf(&b, "  config_file: %s/postgresql.conf\n", h.serverConfDir())
+		}
 		if c.o.Space {
 			fmt.Fprintln(&b, "  tablespaces:")
 			for _, other := range c.Servers() {

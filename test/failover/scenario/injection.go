@@ -35,6 +35,7 @@ type injection struct {
 	needs        string // another component, which must stay intact during this fault
 
 	// These fields matter only on a drawn installation.
+	name     string    // name of the fault
 	host     *rig.Host // the affected host
 	persists bool      // after lasts, the fault continues until writes have returned
 	waits    wait      // set if the fault stops writes on every installation
@@ -92,7 +93,7 @@ func (c *Chaos) drawOne(r *Run, from []fault) injection {
 		d.host, d.other = d.other, d.host
 	}
 	s := f.on(d)
-	s.lasts, s.host = d.lasts, d.host
+	s.name, s.lasts, s.host = f.name, d.lasts, d.host
 	return s
 }
 

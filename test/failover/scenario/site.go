@@ -43,8 +43,8 @@ func SiteOptions(s site.Site) rig.Options {
 		Servers: s.Servers(), Witness: s[site.Hosts] == "witness", Fence: s[site.Hosts] == "fence", Priority: s.Priority(),
 		Networks: s[site.Networks] == "three-networks", OwnHostOnly: s[site.Files] == "own-files",
 	}
-	o.Outside = true       // as on Debian, so that a host keeps its configuration without its data
-	o.Gateway = o.Networks // as docs/networks.md asks
+	o.Outside, o.ConfigFile = true, true // as on Debian, so that a host keeps its configuration without its data
+	o.Gateway = o.Networks               // as docs/networks.md asks
 	if s.TwoMembers() {
 		o.Watchdog = "two_hosts: " + s[site.Hosts] + "\n"
 	}
@@ -103,6 +103,7 @@ func (c *Chaos) drawForSite(ctx context.Context, r *Run, number int) []injection
 		t.lasts = persistsAtMost
 	}
 	s := all[i].on(t)
+	s.name = name
 	if s.host == nil {
 		s.host = t.host
 	}

@@ -23,6 +23,7 @@ const (
 	waitTwoHosts    wait = "With `two_hosts: wait`"
 	waitPrimaryHost wait = "With `two_hosts: primary_continues`"
 	waitSlowDevice  wait = "With `two_hosts: fence`, the device"
+	waitHang        wait = "With `two_hosts: fence`, a host is overloaded, its pgproxy or its disk hangs, or the link loses packets"
 	waitExcluded    wait = "The primary fails, and every remaining standby has `failover_priority: 0`"
 	waitStrict      wait = "No standby confirms commits"
 	waitRepeated    wait = "A primary was replaced because it could not write or was unreachable"
@@ -48,6 +49,8 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 		return waitTwoHosts
 	case in[site.Hosts] == "primary_continues" && losesMember && s.host == primary:
 		return waitPrimaryHost
+	case in[site.Hosts] == "fence" && slices.Contains([]string{"pgproxy-frozen", "host-frozen", "disk-stalled", "packet-loss"}, s.name):
+		return waitHang
 	case usable == 0:
 		return waitExcluded
 	case usable == 1 && in[site.Synchronous] == "strict":
