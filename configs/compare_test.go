@@ -37,6 +37,7 @@ var atOnce = strings.Fields(`
 	failover.synchronous failover.synchronous_method failover.synchronous_standbys
 	failover.patroni.urls failover.patroni.backend_urls failover.patroni.user failover.patroni.password_file
 	failover.patroni.ca_file failover.patroni.cert_file failover.patroni.key_file
+	failover.patroni.timers.ttl failover.patroni.timers.loop_wait failover.patroni.timers.retry_timeout
 	hold.timeout hold.drain hold.max_clients
 	limits[].user limits[].database limits[].max_clients limits[].max_connections limits[].query
 	limits[].transaction limits[].idle_in_transaction limits[].idle limits[].stalled

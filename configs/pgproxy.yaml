@@ -336,6 +336,15 @@ failover:
     #cert_file: ""
     # A secret file with the private key of `cert_file`.
     #key_file: ""
+    # Patroni's timers, for a start with an empty `data_dir` while Patroni cannot read its store.
+    # Set all three or none. The values that pgproxy has read from Patroni take precedence.
+    #timers:
+      # Patroni's `ttl`, such as 30s.
+      #ttl: 0s
+      # Patroni's `loop_wait`, such as 10s.
+      #loop_wait: 0s
+      # Patroni's `retry_timeout`, such as 10s.
+      #retry_timeout: 0s
   # How long a member can be without a majority before its agent restarts the local primary as a
   # standby. Right after pgproxy starts, `start_wait` is added to it. Range: 1s to 24h.
   fence_after: 10s

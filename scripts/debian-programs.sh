@@ -41,8 +41,8 @@ apt=(-q -o "Dir::Etc::sourcelist=$PWD/apt/sources.list" -o Dir::Etc::sourceparts
 	-o "APT::Sandbox::User=$(id -un)" -o Acquire::IndexTargets::deb::DEP-11::DefaultEnabled=false)
 apt-get "${apt[@]}" update
 
-# Select the requested packages, those of PostgreSQL and Python, and the libraries. Skip the JIT compiler and packages that are
-# needed only for installation.
+# Select the requested packages, those of PostgreSQL and Python, and the libraries. Skip the JIT compiler and
+# packages that are needed only for installation.
 packages=$(apt-get "${apt[@]}" --simulate --no-install-recommends install "$@" |
 	awk -v wanted=" $* " '$1 == "Inst" && $2 !~ /^lib(llvm|perl|z3|.*-perl$)/ &&
 		(index(wanted, " " $2 " ") || $2 ~ /^(postgresql-(client-)?[0-9]+|lib.*|python3.*|zlib1g)$/) {print $2}')

@@ -26,7 +26,7 @@ func (c *Client) Check(ctx context.Context, backends []cluster.Spec) Checked {
 
 func (c *Client) check(ctx context.Context, timeout time.Duration, backends []cluster.Spec) Checked {
 	var troubles []string
-	k := knowledge{servers: make(map[string]*server)}
+	k := knowledge{servers: make(map[string]*server), configured: timers(c.cfg.Timers)}
 	seeds := c.askAll(ctx, timeout, c.seeds)
 	var err error
 	if k.Scope, err = chooseScope("", seeds); err != nil {
@@ -41,6 +41,10 @@ func (c *Client) check(ctx context.Context, timeout time.Duration, backends []cl
 	if seeds = slices.DeleteFunc(seeds, func(a answer) bool { return a.err != nil }); len(seeds) == 0 {
 		return Checked{Troubles: troubles}
 	}
+	if slices.ContainsFunc(seeds, func(a answer) bool { return a.status.Failsafe }) {
+		return Checked{Troubles: append(troubles, errNoStore.Error())}
+	}
+	k.Adjusts = seeds[0].status.adjustsTimers()
 	l, err := c.list(ctx, timeout, k.Scope, seeds)
 	if err != nil {
 		return Checked{Troubles: append(troubles, err.Error())}
@@ -62,5 +66,5 @@ func (c *Client) check(ctx context.Context, timeout time.Duration, backends []cl
 		k.servers[names[i]] = &server{url: a.url}
 		k.hear(k.servers[names[i]], sent, a.status, a.err)
 	}
-	return Checked{backends, k.Timers.failoverTime(), slices.Concat(troubles, k.mismatches(backends, &c.cfg), k.troubles(sent.Time))}
+	return Checked{backends, k.currentTimers().failoverTime(), slices.Concat(troubles, k.mismatches(backends, &c.cfg), k.troubles(sent.Time))}
 }

@@ -123,6 +123,8 @@ func notPatroni(base, path string) error {
 	return fmt.Errorf("%s does not respond to GET %s as Patroni does", base, path)
 }
 
+var errNoResponse = errors.New("no response in time")
+
 // explain rewrites a network error for an operator. The text omits the local port, so that it stays the same
 // while the cause does.
 func explain(base string, err error) error {
@@ -132,7 +134,7 @@ func explain(base string, err error) error {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return fmt.Errorf("%s is unreachable: %w", base, syscall.ECONNREFUSED)
 	case errors.Is(err, context.DeadlineExceeded):
-		return fmt.Errorf("%s is unreachable: no response in time", base)
+		return fmt.Errorf("%s is unreachable: %w", base, errNoResponse)
 	case verification != nil:
 		return fmt.Errorf("%s has a certificate that pgproxy does not accept (failover.patroni.ca_file): %s", base, cleantext.Message(verification.Err.Error()))
 	case op != nil && op.Op == "remote error":
@@ -158,8 +160,10 @@ type status struct {
 	LastSeen int64 `json:"dcs_last_seen"`
 	// Failsafe is true if the leader continues without the store, because all members agree.
 	Failsafe bool `json:"failsafe_mode_is_active"`
+	// Unlocked is true if the cluster has no leader, or if the member's last attempt to read the store has failed.
+	Unlocked bool `json:"cluster_unlocked"`
 	// Patroni.Scope is the name of the Patroni cluster.
-	Patroni struct{ Scope string } `json:"patroni"`
+	Patroni struct{ Scope, Name, Version string } `json:"patroni"`
 }
 
 // runsPrimary reports whether the member's server is a primary, with or without the leader key. Patroni 4
@@ -233,7 +237,8 @@ func (c *Client) members(ctx context.Context, timeout time.Duration, base string
 // truthy interprets the value of a tag as Python does, and thus as Patroni does.
 func truthy(value any) bool { return value != nil && value != false && value != "" && value != 0.0 }
 
-// timers returns the timers from Patroni's dynamic configuration.
+// timers returns the timers from Patroni's dynamic configuration. Patroni reads its store for that only if its
+// last attempt has failed.
 func (c *Client) timers(ctx context.Context, timeout time.Duration, base string) (timers, error) {
 	// These are Patroni's defaults. json.Number also accepts a number in quotes, as Patroni does.
 	config := struct {

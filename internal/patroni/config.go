@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Config is the section failover.patroni of the configuration file.
@@ -20,6 +21,29 @@ type Config struct {
 	CAFile       string            `yaml:"ca_file"` // empty for the system's certificate authorities
 	CertFile     string            `yaml:"cert_file"`
 	KeyFile      string            `yaml:"key_file"`
+	Timers       Timers            `yaml:"timers"`
+}
+
+// Timers repeats Patroni's timers, for a pgproxy that first starts while Patroni cannot read its store.
+type Timers struct {
+	TTL          time.Duration `yaml:"ttl"`
+	LoopWait     time.Duration `yaml:"loop_wait"`
+	RetryTimeout time.Duration `yaml:"retry_timeout"`
+}
+
+func (t Timers) validate() error {
+	if t == (Timers{}) {
+		return nil
+	}
+	for _, d := range []time.Duration{t.TTL, t.LoopWait, t.RetryTimeout} {
+		if d <= 0 || d > 24*time.Hour || d%time.Second != 0 {
+			return errors.New("needs ttl, loop_wait and retry_timeout, each in whole seconds from 1s to 24h")
+		}
+	}
+	if timers(t).lease() == 0 {
+		return fmt.Errorf("ttl must exceed loop_wait + retry_timeout by at least %v, or writes are held; Patroni 3.2 and later apply %v instead", 2*minLease, timers(t).adjusted())
+	}
+	return nil
 }
 
 // Validate calls fault for each error, with the key relative to the section.
@@ -39,6 +63,9 @@ func (c *Config) Validate(fault func(key, format string, args ...any)) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(c.BackendURLs)) {
 		check("backend_urls."+name, c.BackendURLs[name])
+	}
+	if err := c.Timers.validate(); err != nil {
+		fault("timers", "%v", err)
 	}
 	switch {
 	case c.User != "" && c.PasswordFile == "":

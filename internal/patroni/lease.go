@@ -22,29 +22,6 @@ const (
 	maxRequestTimeout = 3 * time.Second
 )
 
-// timers holds the settings of Patroni that determine how long the leader key lasts. The zero value means
-// that they are unknown.
-type timers struct {
-	TTL          time.Duration `json:"ttl"`
-	LoopWait     time.Duration `json:"loop_wait"`
-	RetryTimeout time.Duration `json:"retry_timeout"`
-}
-
-// slack returns how long the leader key lasts at least, after its holder has claimed to have it. A leader
-// renews the key every loop_wait, and gives up the claim after it has failed for retry_timeout.
-func (t timers) slack() time.Duration { return t.TTL - t.LoopWait - t.RetryTimeout }
-
-// failoverTime returns how long Patroni may need to promote a standby after its leader is lost.
-func (t timers) failoverTime() time.Duration { return t.TTL + t.LoopWait }
-
-// lease returns the length of a lease. It is 0 if the timers are unknown or leave too little time.
-func (t timers) lease() time.Duration {
-	if t.slack() < 2*minLease {
-		return 0
-	}
-	return max(t.slack()-margin, t.slack()/2)
-}
-
 // server holds what the Patroni of one backend has said.
 type server struct {
 	url     string
@@ -74,28 +51,14 @@ type knowledge struct {
 	// earlier limits the lease until earlierUntil, because the leader key keeps its old ttl until it is renewed.
 	earlier      timers
 	earlierUntil time.Time
-	lastPause    lease // result of pause after the last request
-}
-
-// setTimers records Patroni's timers.
-func (k *knowledge) setTimers(t timers, now time.Time) {
-	if t != k.Timers && t.TTL >= k.Timers.TTL && k.Timers.lease() > 0 && !now.Before(k.earlierUntil) {
-		k.earlier, k.earlierUntil = k.Timers, now.Add(k.Timers.TTL)
-	}
-	k.Timers = t
-}
-
-// timersAt returns the timers that apply to a request that was sent at the given time.
-func (k *knowledge) timersAt(sent time.Time) timers {
-	if sent.Before(k.earlierUntil) && k.earlier.TTL <= k.Timers.TTL && k.earlier.lease() <= k.Timers.lease() {
-		return k.earlier
-	}
-	return k.Timers
+	lastPause    lease  // result of pause after the last request
+	configured   timers // failover.patroni.timers
+	leaderSeen   bool   // a member has responded with status 200
 }
 
 // requestTimeout returns the timeout of a request. It is short enough that a lease survives one lost request.
 func (k *knowledge) requestTimeout() time.Duration {
-	if length := k.Timers.lease(); length > 0 {
+	if length := k.currentTimers().lease(); length > 0 {
 		return min(length/3, maxRequestTimeout)
 	}
 	return maxRequestTimeout
@@ -112,7 +75,7 @@ func (k *knowledge) hear(s *server, sent suspend.Instant, got status, err error)
 	}
 	first := !s.responds()
 	if err == nil {
-		s.followLoop(sent.Time, got, k.Timers.LoopWait)
+		s.followLoop(sent.Time, got, k.currentTimers().LoopWait)
 	}
 	if s.sent, s.err = sent, err; err != nil {
 		return
@@ -120,6 +83,9 @@ func (k *knowledge) hear(s *server, sent suspend.Instant, got status, err error)
 	// Members learn of a pause or its end at different times, so only a change is news.
 	if first || got.Paused != s.status.Paused {
 		k.Paused = got.Paused
+	}
+	if got.Leader || !k.leaderSeen { // the members' versions differ during an upgrade
+		k.Adjusts, k.leaderSeen = got.adjustsTimers(), got.Leader
 	}
 	s.status, s.claimed = got, suspend.Instant{}
 	if !got.Leader {
@@ -240,6 +206,16 @@ func (k *knowledge) leases(now time.Time) map[string]lease {
 	return all
 }
 
+// anyResponse reports whether the last request to any backend's Patroni got a response that matches.
+func (k *knowledge) anyResponse(matches func(status) bool) bool {
+	for _, s := range k.servers {
+		if s.responds() && matches(s.status) {
+			return true
+		}
+	}
+	return false
+}
+
 // troubles describes what keeps this member from following Patroni.
 func (k *knowledge) troubles(now time.Time) (all []string) {
 	paused, heard := now.Before(k.pause().until), false
@@ -250,9 +226,15 @@ func (k *knowledge) troubles(now time.Time) (all []string) {
 			all = append(all, fmt.Sprintf("the Patroni of %s at %v", name, s.err))
 		}
 	}
+	if k.anyResponse(func(s status) bool { return s.Leader && s.Failsafe }) {
+		all = append(all, "Patroni cannot reach its store and runs in failsafe mode, so a lost primary is not replaced")
+	}
+	if k.configured != (timers{}) && k.applied(k.configured) != k.currentTimers() && k.Timers != (timers{}) {
+		all = append(all, fmt.Sprintf("failover.patroni.timers differs from Patroni's timers; set it to %v", k.currentTimers()))
+	}
 	switch leaders := k.leaders(now); {
-	case k.Timers == timers{}:
-	case k.Timers.lease() == 0:
+	case k.currentTimers() == timers{}:
+	case k.currentTimers().lease() == 0:
 		all = append(all, fmt.Sprintf("writes are held, because Patroni's ttl must exceed loop_wait + retry_timeout by at least %v; raise it with patronictl edit-config", 2*minLease))
 	case len(leaders) > 1:
 		all = append(all, strings.Join(leaders, " and ")+" each claim to be Patroni's leader")

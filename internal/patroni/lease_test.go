@@ -84,7 +84,7 @@ func TestLeases(t *testing.T) {
 		"paused-leader":  {Leader: true, Role: "master", Paused: true},
 		"paused-primary": {Role: "master", Paused: true},
 		"paused":         {Role: "replica", Paused: true},
-		"foreign":        {Leader: true, Role: "master", Patroni: struct{ Scope string }{"other"}},
+		"foreign":        {Leader: true, Role: "master", Patroni: struct{ Scope, Name, Version string }{Scope: "other"}},
 	}
 	failures := map[string]error{"refused": syscall.ECONNREFUSED, "silent": errTimeout}
 	for _, test := range []struct {

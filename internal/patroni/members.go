@@ -20,7 +20,8 @@ import (
 type stored struct {
 	Scope   string   `json:"scope"` // name of the Patroni cluster
 	Paused  bool     `json:"paused"`
-	Timers  timers   `json:"timers"`
+	Timers  timers   `json:"timers"`                   // as in Patroni's configuration
+	Adjusts bool     `json:"adjusts_timers,omitempty"` // the leader applies timers.adjusted
 	Members []member `json:"members"`
 }
 
@@ -161,6 +162,7 @@ type listing struct {
 
 // list reads the members and the timers from the first source that belongs to the cluster scope and provides
 // them. It asks the leader last, because that makes Patroni update status.LastSeen even if its loop hangs.
+// After a timeout it asks no other source, because that one would wait for the same store.
 func (c *Client) list(ctx context.Context, timeout time.Duration, scope string, sources []answer) (l listing, err error) {
 	var first, last []answer
 	for _, a := range sources {
@@ -188,7 +190,9 @@ func (c *Client) list(ctx context.Context, timeout time.Duration, scope string, 
 		if err == nil {
 			return l, nil
 		}
-		failures = append(failures, err.Error())
+		if failures = append(failures, err.Error()); a.err == nil && errors.Is(err, errNoResponse) {
+			break
+		}
 	}
 	return listing{}, fmt.Errorf("cannot read the list of members: %s", strings.Join(failures, "; "))
 }

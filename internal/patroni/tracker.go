@@ -23,10 +23,8 @@ import (
 const (
 	// pollEvery is the interval between the requests to one backend's Patroni. It is shorter for a short lease.
 	pollEvery = time.Second
-	// refreshEvery is how often the members and timers are read. Without a leader they are read every
-	// refreshSoon, because the leader may be a new member.
-	refreshEvery = 10 * time.Second
-	refreshSoon  = 2 * time.Second
+	// storeRetry is the time between two attempts to write the file.
+	storeRetry = 10 * time.Second
 	// troubleAfter is how long a trouble must last before it is reported. A switchover is shorter.
 	troubleAfter = 3 * time.Second
 )
@@ -57,6 +55,7 @@ type Tracker struct {
 		tried        bool      // the first attempt to read the members has ended
 		listed       time.Time // when the request for the members was sent; zero if they come from the file
 		listErr      error     // error of the last attempt to read the members
+		scopeErr     error     // not nil if the configured URLs lead to different clusters
 		encoded      []byte    // stored, as JSON
 		leased       []string  // backends that had a lease after the last change
 		pausedSince  time.Time // last change at which Patroni was not known to be paused
@@ -100,7 +99,7 @@ func (t *Tracker) Left(backend string) time.Duration {
 func (t *Tracker) FailoverTime() time.Duration {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.mu.Timers.failoverTime()
+	return t.mu.currentTimers().failoverTime()
 }
 
 // Report returns this member's view of Patroni, for the leader of the watchdog.
@@ -112,7 +111,7 @@ func (t *Tracker) Report() *cluster.PatroniReport {
 	if leaders := t.mu.leaders(now); len(leaders) == 1 && t.Left(leaders[0]) > 0 {
 		r.Leader = leaders[0]
 	}
-	r.Starting = r.Leader == "" && (!t.mu.tried || len(t.mu.servers) == 0 && t.mu.listErr == nil)
+	r.Starting = r.Leader == "" && (!t.mu.tried || len(t.mu.servers) == 0 && t.mu.listErr == nil && t.mu.scopeErr == nil)
 	for _, s := range t.mu.servers {
 		r.Starting = r.Starting || r.Leader == "" && s.sent.IsZero()
 	}
@@ -140,6 +139,9 @@ func (t *Tracker) trouble(now time.Time) (string, time.Duration) {
 	if t.mu.listErr != nil && (polled || len(t.mu.servers) == 0) {
 		all = append(all, t.mu.listErr.Error())
 	}
+	if t.mu.scopeErr != nil {
+		all = append(all, t.mu.scopeErr.Error())
+	}
 	if len(all) == 0 {
 		t.mu.troubleSince = time.Time{}
 		return "", 0
@@ -166,6 +168,7 @@ func (t *Tracker) backends() []cluster.Spec {
 func (t *Tracker) update(change func(k *knowledge)) {
 	t.mu.Lock()
 	change(&t.mu.knowledge)
+	t.mu.configured = timers(t.client.Load().cfg.Timers)
 	now := time.Now()
 	if !now.Before(t.mu.pause().until) {
 		t.mu.pausedSince = now
@@ -200,7 +203,7 @@ func (t *Tracker) update(change func(k *knowledge)) {
 func (t *Tracker) Run(ctx context.Context) error {
 	var all sync.WaitGroup
 	defer all.Wait()
-	all.Go(func() { t.refresh(ctx) })
+	all.Go(func() { (&refresher{tracker: t}).run(ctx) })
 	all.Go(func() { t.store(ctx) })
 	pollers := make(map[*server]context.CancelFunc)
 	for {
@@ -269,64 +272,6 @@ func (t *Tracker) poll(ctx context.Context, s *server) {
 	}
 }
 
-// refresh reads the members and the timers until ctx ends.
-func (t *Tracker) refresh(ctx context.Context) {
-	tick := time.NewTicker(refreshSoon)
-	defer tick.Stop()
-	for due := true; ; {
-		configured := t.configured.Next()
-		t.mu.Lock()
-		due = due || t.mu.listErr != nil || len(t.mu.leased) == 0 || time.Since(t.mu.listed) > refreshEvery-refreshSoon/2
-		t.mu.Unlock()
-		if due {
-			t.readMembers(ctx)
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			due = false
-		case <-configured:
-			due = true
-		}
-	}
-}
-
-// readMembers reads the members and the timers from a backend's Patroni or a configured URL.
-func (t *Tracker) readMembers(ctx context.Context) {
-	client := t.client.Load()
-	seeds := client.askAll(ctx, maxRequestTimeout, client.seeds)
-	var sources []answer
-	t.mu.Lock()
-	scope, mixed := chooseScope(t.mu.Scope, seeds)
-	for _, s := range t.mu.servers { // the random order of the map spreads the requests
-		if s.responds() {
-			sources = append(sources, answer{url: s.url, status: s.status})
-		}
-	}
-	t.mu.Unlock()
-	sent := time.Now()
-	l, err := listing{}, mixed
-	if scope != "" || mixed == nil {
-		l, err = client.list(ctx, maxRequestTimeout, scope, append(sources, seeds...))
-	}
-	if ctx.Err() != nil {
-		return
-	}
-	t.update(func(k *knowledge) {
-		if t.mu.tried, t.mu.listErr = true, err; err != nil {
-			return
-		}
-		if scope != k.Scope && k.Scope != "" {
-			*k = knowledge{servers: make(map[string]*server)}
-		}
-		t.mu.listed, t.mu.listErr = sent, mixed
-		k.Scope, k.Paused = scope, l.paused
-		k.setTimers(l.timers, time.Now())
-		k.setMembers(l.members, t.backends())
-	})
-}
-
 // store writes the file after each change, until ctx ends. It has its own goroutine, so that a slow disk
 // delays no request.
 func (t *Tracker) store(ctx context.Context) {
@@ -342,7 +287,7 @@ func (t *Tracker) store(ctx context.Context) {
 		if known && !bytes.Equal(encoded, written) {
 			if err := writeStored(t.deps.File, encoded); err == nil {
 				written = encoded
-			} else if retry = time.After(refreshEvery); failures.Count(fmt.Sprint(err)) > 0 {
+			} else if retry = time.After(storeRetry); failures.Count(fmt.Sprint(err)) > 0 {
 				t.deps.Logger.Warn("patroni: cannot store the list of members", "err", err)
 			}
 		}

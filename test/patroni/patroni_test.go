@@ -1,7 +1,9 @@
 package patroni
 
 import (
+	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"strings"
@@ -15,13 +17,16 @@ import (
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// Patroni 3.1 and later accept no ttl below 20 seconds.
+// Patroni 3.2 and later accept no ttl below 20 seconds.
 const (
 	ttl    = 20 * time.Second
 	timers = "ttl: 20, loop_wait: 1, retry_timeout: 5"
 )
 
-var binary string
+var (
+	binary string
+	newest = flag.Bool("newest", false, "use the Patroni of Debian's unstable release in all tests")
+)
 
 func TestMain(m *testing.M) { os.Exit(proxytest.Main(m, &binary)) }
 
@@ -32,11 +37,23 @@ type scenario struct {
 	ctx context.Context
 }
 
+func newestPatroni(t *testing.T) string {
+	t.Helper()
+	path, err := lab.NewestPatroni(t.Context(), "../..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return path
+}
+
 func start(t *testing.T, o lab.Options) *scenario {
+	if *newest {
+		o.Patroni = newestPatroni(t)
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	s := &scenario{t: t, ctx: ctx}
-	o.Binary, o.Timers = binary, timers
+	o.Binary, o.Timers = binary, cmp.Or(o.Timers, timers)
 	var err error
 	s.Lab, err = lab.Start(ctx, o)
 	s.must(err)

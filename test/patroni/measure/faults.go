@@ -56,10 +56,10 @@ var faults = []fault{
 type result struct{ pgproxy, haproxy lab.Account }
 
 // run injects the fault into a new cluster, at a random point of Patroni's loop.
-func (f fault) run(ctx context.Context, binary string, logs bool) (r result, err error) {
+func (f fault) run(ctx context.Context, o lab.Options, logs bool) (r result, err error) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
-	l, err := lab.Start(ctx, lab.Options{Binary: binary})
+	l, err := lab.Start(ctx, o)
 	if err != nil {
 		return r, err
 	}

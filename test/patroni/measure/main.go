@@ -11,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"slices"
 	"strconv"
 	"strings"
@@ -20,6 +21,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/test/document"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
+	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 )
 
 func main() { installation.Main("measure", measure) }
@@ -29,6 +31,7 @@ func measure(ctx context.Context) error {
 	parallel := flag.Int("parallel", 6, "number of clusters that run at the same time")
 	names := flag.String("fault", "", "comma-separated names of the faults to inject (default all)")
 	bin := flag.String("bin", "bin", "directory that contains the pgproxy binary")
+	patroni := flag.String("patroni", "", "path of Patroni (default: the one in Debian's unstable release)")
 	doc := flag.String("markdown", "", "also write the table into this Markdown file, between its marker lines")
 	logs := flag.Bool("report", false, "print the logs of every run")
 	flag.Parse()
@@ -39,14 +42,23 @@ func measure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t := table{parallel: *parallel, faults: chosen, results: make(map[string][]result)}
+	if *patroni == "" {
+		if *patroni, err = lab.NewestPatroni(ctx, "."); err != nil {
+			return err
+		}
+	}
+	version, err := exec.CommandContext(ctx, *patroni, "--version").Output()
+	if err != nil {
+		return fmt.Errorf("run %s: %w", *patroni, err)
+	}
+	t := table{version: strings.TrimSpace(strings.TrimPrefix(string(version), "patroni")), parallel: *parallel, faults: chosen, results: make(map[string][]result)}
 	var mu sync.Mutex
 	all, ctx := errgroup.WithContext(ctx)
 	all.SetLimit(*parallel)
 	for range *runs {
 		for _, f := range chosen {
 			all.Go(func() error {
-				r, err := f.run(ctx, installation.In(*bin).Proxy, *logs)
+				r, err := f.run(ctx, lab.Options{Binary: installation.In(*bin).Proxy, Patroni: *patroni}, *logs)
 				if err != nil {
 					return fmt.Errorf("%s: %w", f.name, err)
 				}

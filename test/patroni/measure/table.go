@@ -16,6 +16,7 @@ const maxExtraGap = 3 * time.Second
 
 // table holds the results of all runs.
 type table struct {
+	version  string // of Patroni
 	parallel int
 	faults   []fault
 	results  map[string][]result // by the name of the fault
@@ -54,8 +55,8 @@ func (s *summary) cells() string {
 
 func (t *table) markdown() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "\nMeasured on Linux with %d CPUs and %d clusters at a time, at load averages of %.0f to %.0f.\n\n",
-		runtime.NumCPU(), t.parallel, slices.Min(t.loads), slices.Max(t.loads))
+	fmt.Fprintf(&b, "\nMeasured on Linux with Patroni %s, %d CPUs and %d clusters at a time, at load averages of %.0f to %.0f.\n\n",
+		t.version, runtime.NumCPU(), t.parallel, slices.Min(t.loads), slices.Max(t.loads))
 	b.WriteString("| fault | proxy | median time without writes | longest | lost rows, all runs | idle sessions kept |\n|---|---|--:|--:|--:|--:|\n")
 	for _, f := range t.faults {
 		pgproxy, haproxy := t.summaries(f)

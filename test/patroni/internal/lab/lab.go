@@ -28,7 +28,8 @@ const (
 
 // Options describes a Lab.
 type Options struct {
-	Binary string // path of pgproxy
+	Binary  string // path of pgproxy
+	Patroni string // path of Patroni; empty for the installed one
 	// Timers holds ttl, loop_wait and retry_timeout in YAML flow style. It is empty for Patroni's defaults.
 	Timers string
 	// NoLoadBalance is the name of a member that gets the tag noloadbalance.
@@ -43,6 +44,7 @@ type Options struct {
 type Lab struct {
 	Members []*Member // h1, h2 and h3; h1 is the first leader
 	Etcd    *netlab.Host
+	Store   *Process // etcd
 	Client  *netlab.Host
 
 	o       Options
@@ -92,7 +94,7 @@ func (l *Lab) start(ctx context.Context) (err error) {
 	}
 	// Patroni 3.0 can return the leader key to a replaced leader with etcd's API v3, so the lab uses v2.
 	clients := "http://" + etcdIP + ":2379"
-	if _, err := l.spawn(l.Etcd, "etcd", "etcd", "--data-dir", l.path("etcd"), "--enable-v2", "--unsafe-no-fsync",
+	if l.Store, err = l.spawn(l.Etcd, "etcd", "etcd", "--data-dir", l.path("etcd"), "--enable-v2", "--unsafe-no-fsync",
 		"--listen-client-urls", clients, "--advertise-client-urls", clients); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -100,7 +101,7 @@ postgresql:
 
 // StartPatroni starts the member's Patroni, which must not be running.
 func (m *Member) StartPatroni() (err error) {
-	m.Patroni, err = m.lab.spawn(m.Net, m.Name, "patroni", m.lab.path(m.Name+".yml"))
+	m.Patroni, err = m.lab.spawn(m.Net, m.Name, cmp.Or(m.lab.o.Patroni, "patroni"), m.lab.path(m.Name+".yml"))
 	return err
 }
 

@@ -1,0 +1,134 @@
+package patroni
+
+import (
+	"fmt"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// failingStore models the REST APIs of the leader h1 and the standby h2, with default timers and failsafe mode.
+// Their store does not respond between fails and returns.
+type failingStore struct {
+	fails, returns time.Time
+
+	sync.Mutex
+	listed  map[string]time.Time // last successful GET /cluster, by host
+	polls   int                  // requests for /primary
+	blocked []time.Duration      // when each request that waits for the store arrived, counted from fails
+}
+
+func (f *failingStore) RoundTrip(r *http.Request) (*http.Response, error) {
+	if w := httptest.NewRecorder(); f.respond(w, r.URL.Host, r.URL.Path) {
+		return w.Result(), nil
+	}
+	<-r.Context().Done()
+	return nil, r.Context().Err()
+}
+
+func (f *failingStore) respond(w http.ResponseWriter, host, path string) bool {
+	f.Lock()
+	defer f.Unlock()
+	now := time.Now()
+	down, run := !now.Before(f.fails) && now.Before(f.returns), now.Truncate(defaultTimers.LoopWait)
+	if down {
+		run = f.fails.Truncate(defaultTimers.LoopWait)
+	}
+	noticed := now.Sub(run) >= defaultTimers.LoopWait+defaultTimers.RetryTimeout
+	switch {
+	case path == "/primary":
+		if f.polls++; host != "h1" {
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		fmt.Fprintf(w, `{"state": "running", "dcs_last_seen": %d, "failsafe_mode_is_active": %t, "patroni": {"scope": "lab"}}`, max(run.Unix(), f.listed[host].Unix()), noticed)
+	case path == "/config" && !noticed:
+		fmt.Fprint(w, "{}")
+	case down:
+		f.blocked = append(f.blocked, now.Sub(f.fails))
+		return false
+	default:
+		f.listed[host] = now
+		fmt.Fprint(w, `{"members": [{"name": "h1", "host": "h1", "api_url": "http://h1"}, {"name": "h2", "host": "h2", "api_url": "http://h2"}]}`)
+	}
+	return true
+}
+
+func storeFailsIn(d time.Duration) *failingStore {
+	return &failingStore{fails: time.Now().Add(d), returns: time.Now().Add(d + 2*time.Minute), listed: make(map[string]time.Time)}
+}
+
+// follow runs a new Tracker until the test ends.
+func (f *failingStore) follow(t *testing.T, cfg Config) *Tracker {
+	client := &Client{cfg: cfg, seeds: []string{"http://h1"}, load: func() (http.RoundTripper, error) { return f, nil }}
+	client.cfg.URLs = client.seeds
+	state := &cluster.State{Backends: []cluster.Backend{{Name: "h1", Address: "h1:5432"}, {Name: "h2", Address: "h2:5432"}}}
+	tracker := NewTracker(client, Deps{
+		File: filepath.Join(t.TempDir(), "patroni.json"), State: func() *cluster.State { return state },
+		StateChanged: func() <-chan struct{} { return nil }, Changed: func() {}, Logger: slog.New(slog.DiscardHandler),
+	})
+	var running sync.WaitGroup
+	running.Go(func() { _ = tracker.Run(t.Context()) })
+	t.Cleanup(running.Wait)
+	return tracker
+}
+
+func TestNoRequestsWhileStoreFails(t *testing.T) {
+	for phase := 100 * time.Millisecond; phase < defaultTimers.LoopWait; phase += time.Second {
+		synctest.Test(t, func(t *testing.T) {
+			f := storeFailsIn(time.Minute + phase)
+			tracker, began := f.follow(t, Config{}), time.Now()
+			for time.Since(f.returns) < 2*defaultTimers.LoopWait {
+				if <-time.After(time.Second); tracker.Left("h1") <= 0 {
+					t.Fatalf("%v after the failure, there is no lease on h1, want one", time.Since(f.fails))
+				}
+			}
+			if r := tracker.Report(); r.ListAge > time.Since(f.returns) || r.Trouble != "" {
+				t.Errorf("after the store has returned, Report() = %+v, want a new list and no trouble", r)
+			}
+			f.Lock()
+			defer f.Unlock()
+			if len(f.blocked) > 1 || len(f.blocked) == 1 && f.blocked[0] > 2*pollEvery {
+				t.Errorf("requests waited for the store %v after its failure, want at most one, within %v", f.blocked, 2*pollEvery)
+			}
+			if want := 2 * int(time.Since(began)/pollEvery); f.polls < want {
+				t.Errorf("%d requests for /primary, want at least %d", f.polls, want)
+			}
+		})
+	}
+}
+
+func TestFirstStartInFailsafeMode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := storeFailsIn(-time.Minute)
+		urls := map[string]string{"h1": "http://h1"}
+		without := f.follow(t, Config{BackendURLs: urls})
+		with := f.follow(t, Config{BackendURLs: urls, Timers: Timers{time.Hour, time.Second, time.Second}})
+		<-time.After(2 * time.Second)
+		if r := without.Report(); r.Leader != "" || !strings.Contains(r.Trouble, "failover.patroni.timers") {
+			t.Errorf("without timers, Report() = %+v, want no leader and the name of the key", r)
+		}
+		if r := with.Report(); r.Leader != "h1" {
+			t.Errorf("with timers, Report() = %+v, want the leader h1", r)
+		}
+		<-time.After(time.Until(f.returns) + defaultTimers.LoopWait)
+		if left := with.Left("h1"); left <= 0 || left > defaultTimers.TTL {
+			t.Errorf("after the store has returned, Left(h1) = %v, want a lease within Patroni's ttl", left)
+		}
+		if got, want := with.Report().Trouble, "set it to {ttl: 30s, loop_wait: 10s, retry_timeout: 10s}"; !strings.Contains(got, want) {
+			t.Errorf("the trouble is %q, want %q", got, want)
+		}
+		f.Lock()
+		defer f.Unlock()
+		if len(f.blocked) > 0 {
+			t.Errorf("%d requests waited for the store, want none", len(f.blocked))
+		}
+	})
+}
