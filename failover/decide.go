@@ -129,15 +129,16 @@ var steps = []func(*pass){
 	followPatroni,
 	unlessPatroni(clearPrimaryWithOtherData),
 	unlessPatroni(adoptNewTimeline),
-	unlessPatroni(leaveDesertedPrimary),
+	byTimeline(leaveDesertedPrimary),
 	finishBarrierPhase,
 	finishStopPhase,
 	finishRestartPhase,
 	abandonFailedCandidate,
 	adoptPromotedCandidate,
 	finishDetachPhase,
-	unlessPatroni(adoptFormerPrimary),
-	unlessPatroni(adoptExternalPromotion),
+	unlessPatroni(followOnlyWriter),
+	byTimeline(adoptFormerPrimary),
+	byTimeline(adoptExternalPromotion),
 	unlessPatroni(adoptFirstPrimary),
 	unlessPatroni(followPrimaryAlias),
 	beginFailover,
@@ -215,7 +216,7 @@ func (p *pass) setRole(b *cluster.Backend, r cluster.Role) {
 func (p *pass) adopt(o cluster.Observation, reason string) {
 	p.propose(cluster.Command{
 		Kind: cluster.KindAdoptPrimary, Backend: o.Backend,
-		Timeline: o.Timeline, SystemID: o.SystemID, Reason: reason,
+		Timeline: p.state.TimelineFor(o), SystemID: o.SystemID, Reason: reason,
 	})
 }
 
@@ -390,6 +391,8 @@ func (p *pass) describeBackends() string {
 			parts = append(parts, b.Name+" does not respond")
 		case !o.Ready:
 			parts = append(parts, b.Name+" is not ready")
+		case o.NoPositions != "":
+			parts = append(parts, fmt.Sprintf("%s is a %s of system %d", b.Name, o.Role, o.SystemID))
 		default:
 			parts = append(parts, fmt.Sprintf("%s is a %s of system %d on timeline %d", b.Name, o.Role, o.SystemID, o.Timeline))
 		}

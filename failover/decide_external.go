@@ -65,16 +65,22 @@ func (p *pass) followsPromotions() bool {
 // leaveDesertedPrimary stops using a primary that is still running, if another server is a primary on a newer
 // timeline and no standby follows the recorded one. The other tool has then probably replaced the primary
 // without being able to stop it, and will discard its further commits.
+//
+// The standbys do not count if the primary is shutting down, because they stream from it until it exits. Its
+// remaining sessions are no risk: a member closes its connections to one primary when it moves to another.
 func leaveDesertedPrimary(p *pass) {
 	b := p.state.Backend(p.state.Primary)
 	if !p.followsPromotions() || b == nil {
 		return
 	}
-	if o, probed := p.observation(b); !probed || b.Status == cluster.StatusDown && !o.Ready {
+	o, probed := p.observation(b)
+	if !probed || b.Status == cluster.StatusDown && !o.Ready {
 		return
 	}
 	if newer := p.newerPrimaries(b.Name); len(newer) > 0 && !p.hasFollower(p.state.Timeline) && !p.standbyUnknown() {
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: fmt.Sprintf("%s is a primary on timeline %d, and no standby follows %s", newer[0].Backend, newer[0].Timeline, b.Name)})
+	} else if len(newer) > 0 && o.StartsOrStops {
+		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: fmt.Sprintf("%s is a primary on timeline %d, and %s accepts no sessions", newer[0].Backend, newer[0].Timeline, b.Name)})
 	}
 }
 
@@ -148,8 +154,8 @@ func (p *pass) aheadOfPrimary(b *cluster.Backend) bool {
 // ServerIdentity identifies one run of a server on one timeline, regardless of the address that leads to it.
 type ServerIdentity struct {
 	SystemID uint64
-	Timeline uint32
-	Started  int64 // pg_postmaster_start_time() in microseconds since 1970
+	Timeline uint32 // 0 if the server provides no WAL positions
+	Started  int64  // pg_postmaster_start_time() in microseconds since 1970
 }
 
 // identityOf returns the identity of the server that a successful probe has reached. It returns the zero
@@ -170,7 +176,7 @@ func (id ServerIdentity) is(o cluster.Observation) bool {
 // value if it is unknown or pgproxy manages the servers.
 func (p *pass) primaryIdentity() ServerIdentity {
 	id := p.in.Known.trackPrimaryServer(&p.state, p.in.Reports).PrimaryServer
-	if p.managed() || id.SystemID != p.state.SystemID || id.Timeline != p.state.Timeline {
+	if p.managed() || id.SystemID != p.state.SystemID || id.Timeline != 0 && id.Timeline != p.state.Timeline {
 		return ServerIdentity{}
 	}
 	return id
@@ -181,7 +187,7 @@ func (p *pass) primaryIdentity() ServerIdentity {
 // last promotion. That backend is the writer endpoint, and the promotion was merely seen through the reader
 // endpoint first.
 func followPrimaryAlias(p *pass) {
-	if p.state.Operation != nil || p.state.Format < cluster.FourthRelease {
+	if p.state.Operation != nil || p.state.Format < cluster.FourthRelease || p.lacksPositions() && len(p.observedPrimaries("")) > 1 {
 		return
 	}
 	id, previous := p.primaryIdentity(), ""
@@ -197,7 +203,7 @@ func followPrimaryAlias(p *pass) {
 	}
 	if next != "" && next != p.state.LastPrimary() {
 		p.propose(cluster.Command{
-			Kind: cluster.KindAdoptPrimary, Backend: next, Timeline: id.Timeline, SystemID: id.SystemID, Override: true,
+			Kind: cluster.KindAdoptPrimary, Backend: next, Timeline: p.state.Timeline, SystemID: id.SystemID, Override: true,
 			Reason: "it leads to the same server as " + p.state.LastPrimary(),
 		})
 	}

@@ -15,6 +15,7 @@ type patroniView struct {
 	leaders []string               // backends that some member knows to be Patroni's leader
 	known   bool                   // some member has finished asking
 	paused  bool                   // some member knows that Patroni is paused
+	standby bool                   // some member knows that Patroni runs a standby cluster
 	list    *cluster.PatroniReport // report with the most recent list of members, or nil
 }
 
@@ -26,6 +27,7 @@ func (p *pass) patroniView() (v patroniView) {
 			continue
 		}
 		v.known, v.paused = v.known || !r.Patroni.Starting, v.paused || r.Patroni.Paused
+		v.standby = v.standby || r.Patroni.Standby
 		if name := r.Patroni.Leader; name != "" && !slices.Contains(v.leaders, name) {
 			v.leaders = append(v.leaders, name)
 		}
@@ -74,20 +76,36 @@ func followPatroni(p *pass) {
 	if v.known && p.state.Primary != "" && !slices.Contains(v.leaders, p.state.Primary) {
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "Patroni does not confirm it as the leader"})
 	}
-	if len(v.leaders) == 0 {
+	if len(v.leaders) == 0 && v.standby {
+		p.followStandbyCluster()
+	} else if len(v.leaders) == 0 {
 		p.wait("no backend is known to be Patroni's leader: %s", p.describeBackends())
 	} else {
 		p.wait("Patroni's leader is %s: %s", v.leaders[0], p.describeBackends())
 	}
 }
 
+// followStandbyCluster forgets the former primary of a cluster that Patroni has demoted to a standby cluster.
+func (p *pass) followStandbyCluster() {
+	const why = "Patroni runs a standby cluster"
+	p.wait(why)
+	if p.state.Primary == "" && p.state.Format >= cluster.FifthRelease {
+		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
+		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Override: true, Reason: why})
+	}
+}
+
 // adoptPatroniLeader records the observed server as the primary. The event says so if the server may lack
 // commits of the previous primary.
 func (p *pass) adoptPatroniLeader(o cluster.Observation) {
-	c := cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: o.Backend, Timeline: o.Timeline, SystemID: o.SystemID, Override: true}
+	c := cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: o.Backend, Timeline: p.state.TimelineFor(o), SystemID: o.SystemID, Override: true}
 	switch last := p.state.LastPrimary(); {
 	case !p.sameCluster(o):
 		c.Reason = "Patroni's leader, with another system identifier"
+	case o.NoPositions != "" && o.Backend == p.state.Primary:
+		return
+	case o.NoPositions != "":
+		c.Reason = "Patroni's leader"
 	case o.Timeline < p.state.Timeline:
 		c.Reason = fmt.Sprintf("Patroni's leader, although the timeline was already %d", p.state.Timeline)
 	case o.Timeline == p.state.Timeline && last != "" && last != o.Backend:

@@ -9,7 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// parsePatroni parses the words after "patroni" in a report: leader=NAME, members=NAME+NAME, paused and
+// parsePatroni parses the words after "patroni" in a report: leader=NAME, members=NAME+NAME, paused, standby and
 // starting. A member's name can end with ! for the tag noloadbalance.
 func parsePatroni(t *testing.T, d *datadriven.TestData, words []string) *cluster.PatroniReport {
 	r := new(cluster.PatroniReport)
@@ -19,6 +19,8 @@ func parsePatroni(t *testing.T, d *datadriven.TestData, words []string) *cluster
 			r.Leader = value
 		case "paused":
 			r.Paused = true
+		case "standby":
+			r.Standby = true
 		case "starting":
 			r.Starting = true
 		case "members":

@@ -82,7 +82,7 @@ func clearPrimaryWithOtherData(p *pass) {
 	switch {
 	case !p.sameCluster(o):
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its system identifier changed"})
-	case o.Timeline < p.state.Timeline:
+	case p.state.TimelineFor(o) < p.state.Timeline:
 		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its timeline went back"})
 	default:
 		return
@@ -212,6 +212,10 @@ func quarantineFalsePrimaries(p *pass) {
 	for _, b := range p.activeBackends() {
 		o, ok := p.readyObservation(b)
 		if !ok || o.Role != cluster.RolePrimary || b.Name == p.state.Primary || p.expectedAsPrimary(b) || p.notRunningAsPrimary(b) || p.state.Passive(b.Name) {
+			continue
+		}
+		if o.NoPositions != "" && !p.isPrimaryAlias(o) { // followOnlyWriter still needs the earlier role
+			p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary, but is not the recorded primary")
 			continue
 		}
 		p.setRole(b, cluster.RoleUnknown)

@@ -253,7 +253,7 @@ func (k Known) Hear(s *cluster.State, reports map[string]cluster.Reported, since
 // primary running as a primary on the recorded timeline.
 func (k Known) trackPrimaryServer(s *cluster.State, reports map[string]cluster.Reported) Known {
 	if b := s.Backend(s.Primary); b != nil {
-		if o, ok := cluster.Reports(reports).LastReady(b); ok && o.Role == cluster.RolePrimary && o.SystemID == s.SystemID && o.Timeline == s.Timeline {
+		if o, ok := cluster.Reports(reports).LastReady(b); ok && o.Role == cluster.RolePrimary && o.SystemID == s.SystemID && s.TimelineFor(o) == s.Timeline {
 			k.PrimaryServer = identityOf(o)
 		}
 	}

@@ -20,6 +20,7 @@ func reportOf(now time.Time, epoch uint64, all []cluster.Observation) map[string
 		probe := cluster.ProbeResult{
 			Backend: o.Backend, Address: o.Address, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, Streaming: o.Streaming, PostmasterAt: o.PostmasterAt, Seen: true,
+			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions,
 		}
 		if o.Err != nil {
 			probe.Error = o.Err.Error()
@@ -223,6 +224,8 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			if err := v.Role.UnmarshalText([]byte(key)); err != nil {
 				d.Fatalf(t, "%v", err)
 			}
+		case "no-wal":
+			v.Timeline, v.Streaming, v.NoPositions = 0, false, "not supported"
 		case "starting":
 			v.Alive = true
 		case "dead":
@@ -421,6 +424,10 @@ func parseObservations(t *testing.T, d *datadriven.TestData) map[string]cluster.
 				o.Streaming = false
 			case "started":
 				o.PostmasterAt = testStart.Add(time.Duration(n) * time.Second)
+			case "stopping":
+				o.Alive, o.StartsOrStops = true, true
+			case "no-wal":
+				o.Timeline, o.Streaming, o.NoPositions = 0, false, "not supported"
 			case "starting":
 				o.Alive = true
 				o.Err = errors.New("FATAL: the database system is starting up (SQLSTATE 57P03)")

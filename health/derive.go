@@ -91,11 +91,13 @@ func derive(probes []lastProbe, ref primaryReference, wal *primaryWAL) map[strin
 			continue // not probed yet
 		}
 		o := s.obs
-		if s.standby() {
+		if s.standby() && o.NoPositions != "" {
+			o.Incompatible = "provides no WAL positions"
+		} else if s.standby() {
 			age, _ := wal.lag(s)
 			o.LagBytes, o.LagSeconds = wal.lagBytes(s), age.Seconds()
 		}
-		if s.standby() && ref.info != nil {
+		if s.standby() && o.NoPositions == "" && ref.info != nil {
 			o.Incompatible = incompatibility(s.info, ref.info)
 			o.ClockOff = s.clock.mayDifferFrom(clock)
 			if rep := replicaOf(probes, i, ref.info.replicas); rep != nil && primaryReady {
@@ -154,6 +156,9 @@ func syncStandbys(primary string, replicas []replica, probes []lastProbe) []clus
 // primary, or "" if it finds none. It compares the timeline, the major version, the collation versions and
 // outputSettings.
 func incompatibility(standby, primary *serverInfo) string {
+	if primary.noPositions != "" {
+		return "has a primary that provides no WAL positions"
+	}
 	if standby.timeline != primary.timeline {
 		return fmt.Sprintf("timeline is %d, but the primary's is %d", standby.timeline, primary.timeline)
 	}

@@ -82,7 +82,7 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	l.err = err
 	if err == nil {
 		c := pgprobe.Keep(pg, raw, p.request)
-		if l.info, l.err = queryServerInfo(ctx, c, prepareInfoSQL+executeInfoSQL, last); l.err == nil || ctx.Err() != nil {
+		if l.info, l.err = p.firstQuery(ctx, c, last); l.err == nil || ctx.Err() != nil {
 			p.retain(c)
 		} else {
 			c.Close()

@@ -46,6 +46,8 @@ type Monitor struct {
 	log     *slog.Logger
 	begin   time.Time // reference point for local times when measuring clock offsets
 
+	walOptional func() bool // nil unless AllowMissingPositions was called
+
 	observations atomic.Pointer[map[string]cluster.Observation]
 
 	mu struct {
@@ -94,6 +96,7 @@ func (m *Monitor) Configure(cfg Config, backends []Target) error {
 		p := old[t.Name]
 		if p == nil || p.target != t {
 			p = newProber(t, &m.cfg, m.conn, m.log, m.post, func() int { return m.members() })
+			p.walOptional = func() bool { return m.walOptional != nil && m.walOptional() }
 		}
 		next[t.Name] = p
 	}
@@ -234,6 +237,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 			Seen: s.seen, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, LSN: o.LSN, LagBytes: o.LagBytes,
 			PostmasterAt: o.PostmasterAt, Streaming: o.Streaming || o.ReplicaState == "streaming",
+			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions,
 			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.info),
 		}
 		if o.Err != nil {
@@ -264,7 +268,7 @@ func (m *Monitor) Sampler() *Sampler { return m.sampler }
 
 // post stores a prober's result, and then recomputes and publishes the observations of all backends.
 func (m *Monitor) post(p *prober, s lastProbe) {
-	primary, _ := m.primary()
+	primary, timeline := m.primary()
 	m.mu.Lock()
 	if (*m.probers.Load())[s.obs.Backend] != p {
 		m.mu.Unlock()
@@ -282,8 +286,12 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 	if s.obs.Ready {
 		// Tell the sampler first, because the new observation lets sessions use the server.
 		m.sampler.follow(s.obs.Backend, s.info.server())
+		m.sampler.skip(s.obs.Backend, s.obs.NoPositions != "")
 	}
 	m.mu.lastProbes[i] = s
+	if primary == "" && timeline == 0 { // a standby cluster is not compared with its former primary
+		m.mu.ref, m.mu.wal = primaryReference{}, primaryWAL{}
+	}
 	if s.obs.Backend == primary && s.obs.Ready && s.obs.Role == cluster.RolePrimary {
 		m.mu.ref = m.mu.ref.observe(s, m.mu.lastProbes)
 	}
@@ -303,6 +311,9 @@ func (m *Monitor) post(p *prober, s lastProbe) {
 
 	if !s.obs.Ready {
 		m.sampler.invalidate(s.obs.Backend)
+	}
+	if why := s.obs.NoPositions; why != "" && (before.info == nil || before.info.noPositions == "") {
+		m.log.Warn("the server provides no WAL positions, so reads are not balanced", "backend", s.obs.Backend, "err", why)
 	}
 	if suggestsFailover(before, s) {
 		m.expectMoves()

@@ -33,7 +33,7 @@ const (
 func (f *serverInfo) server() uint64 { return uint64(f.startedAt.UnixMicro()) }
 
 // suggestsFailover reports whether two consecutive probes of a backend show a sign of a failover: a primary has
-// failed or lost a standby, or a server is on a new timeline.
+// failed or lost a standby, or a server is on a new timeline. Without timelines, a new role is such a sign.
 func suggestsFailover(before, now lastProbe) bool {
 	switch {
 	case !before.obs.Ready:
@@ -41,7 +41,7 @@ func suggestsFailover(before, now lastProbe) bool {
 	case !now.obs.Ready:
 		return before.obs.Role == cluster.RolePrimary
 	}
-	return now.info.timeline > before.info.timeline ||
+	return now.info.timeline > before.info.timeline || now.obs.NoPositions != "" && now.obs.Role != before.obs.Role ||
 		now.obs.Role == cluster.RolePrimary && len(now.info.replicas) < len(before.info.replicas)
 }
 

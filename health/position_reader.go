@@ -44,6 +44,7 @@ type positionReader struct {
 	generation uint64
 	connected  atomic.Bool   // true while conn is not nil
 	probed     atomic.Uint64 // ID of the server that the prober last reached, or 0 (see moves.go)
+	skipped    atomic.Bool   // true if that server provides no WAL positions
 
 	conn           *pgconn.PgConn // nil while disconnected
 	connGeneration uint64         // value of generation when conn was opened
@@ -93,7 +94,7 @@ func (a *positionReader) readOnce(ctx context.Context) bool {
 	if a.connGeneration != a.s.generationOf(a) {
 		a.close()
 	}
-	if !a.s.recentlyRequested() {
+	if !a.s.recentlyRequested() || a.skipped.Load() {
 		return false // nobody needs a sample, as when the reader was woken only to close its connection
 	}
 	a.started = time.Now()

@@ -36,7 +36,8 @@ type prober struct {
 	log    *slog.Logger
 	post   func(*prober, lastProbe)
 	// members returns the number of members that take turns to test logins.
-	members func() int
+	members     func() int
+	walOptional func() bool // see Monitor.AllowMissingPositions
 
 	requested chan struct{} // requests an immediate probe; capacity 1
 	stats     atomic.Pointer[Stats]
@@ -256,7 +257,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.Alive, o.Ready = true, true
 		o.Role, o.SystemID, o.Timeline = f.role, f.systemID, f.timeline
 		o.PostmasterAt = f.startedAt
-		o.Isolation = f.isolation
+		o.Isolation, o.NoPositions = f.isolation, f.noPositions
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {
@@ -267,7 +268,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 	case errors.Is(a.err, errSkipped):
 		o.Alive, o.Failures = p.last.obs.Alive, p.last.obs.Failures
 	case isServerResponse(a.err):
-		o.Alive = true
+		o.Alive, o.StartsOrStops = true, startingOrStopping(a.err)
 	default:
 		o.Failures, o.Refused = p.last.obs.Failures+1, refused(a.err)
 	}

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,9 @@ import (
 
 // serverInfo is the result of the probe query on one server. It is immutable.
 type serverInfo struct {
+	noPositions string    // see cluster.Observation.NoPositions
+	refusedAt   time.Time // when the server last refused a WAL function; zero if noPositions is empty
+
 	role     cluster.Role
 	systemID uint64
 	timeline uint32
@@ -96,43 +100,48 @@ const executeInfoSQL = "EXECUTE facts; EXECUTE replicas"
 //
 // One libc collation and one ICU collation represent the versions of their libraries. All servers have the
 // same catalog, so they pick the same collations.
-var prepareInfoSQL = `PREPARE facts AS SELECT
-	CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END,
-	CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END,
-	pg_last_wal_replay_lsn(),
-	pg_last_wal_receive_lsn(),
-	` + standbyTimeline + `,
-	extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()),
+var prepareInfoSQL = prepareFactsSQL(func(column string) string { return column }) + `;
+PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.sync_state, s.slot_name, r.flush_lsn,
+		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false)
+	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
+`
+
+// prepareFactsSQL returns the first probe statement. wal maps each column that needs a WAL function.
+func prepareFactsSQL(wal func(column string) string) string {
+	return `PREPARE facts AS SELECT
+	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END`) + `,
+	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_walfile_name(pg_current_wal_insert_lsn()) END`) + `,
+	` + wal(`pg_last_wal_replay_lsn()`) + `,
+	` + wal(`pg_last_wal_receive_lsn()`) + `,
+	` + wal(standbyTimeline) + `,
+	` + wal(`extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp())`) + `,
 	(SELECT system_identifier FROM pg_control_system()),
 	current_setting('server_version_num'),
 	` + startedSQL + `,
 	pg_size_bytes(current_setting('wal_segment_size')),
 	current_setting('wal_block_size'),
 	CASE WHEN NOT pg_is_in_recovery() THEN current_setting('synchronous_standby_names') END,
-	(SELECT status FROM pg_stat_wal_receiver),
-	(SELECT slot_name FROM pg_stat_wal_receiver),
-	(SELECT conninfo FROM pg_stat_wal_receiver),
+	` + wal(`(SELECT status FROM pg_stat_wal_receiver)`) + `,
+	` + wal(`(SELECT slot_name FROM pg_stat_wal_receiver)`) + `,
+	` + wal(`(SELECT conninfo FROM pg_stat_wal_receiver)`) + `,
 	concat_ws(' ',
 		(SELECT 'libc ' || pg_collation_actual_version(oid) FROM pg_collation
 			WHERE collprovider = 'c' AND collcollate <> 'C' AND collcollate <> 'POSIX' AND collcollate NOT LIKE 'C.%'
 			ORDER BY oid LIMIT 1),
 		(SELECT 'icu ' || pg_collation_actual_version(oid) FROM pg_collation
 			WHERE collprovider = 'i' AND collname = 'und-x-icu' LIMIT 1))` +
-	settingColumns() + `,
+		settingColumns() + `,
 	(extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
 	CASE WHEN NOT pg_is_in_recovery() AND current_setting('synchronous_standby_names') <> '' THEN
 		(SELECT string_agg(pid || '/' || coalesce(backend_xid::text, ''), ' ') FROM pg_stat_activity WHERE wait_event = 'SyncRep') END,
-	(SELECT extract(epoch FROM clock_timestamp() - last_msg_receipt_time) FROM pg_stat_wal_receiver),
+	` + wal(`(SELECT extract(epoch FROM clock_timestamp() - last_msg_receipt_time) FROM pg_stat_wal_receiver)`) + `,
 	current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
 		- coalesce(current_setting('reserved_connections', true)::int, 0),
 	(SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'),
-	(SELECT string_agg(concat_ws(' ', slot_name, restart_lsn, active), ',')
-		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL),
-	current_setting('default_transaction_isolation');
-PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.sync_state, s.slot_name, r.flush_lsn,
-		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false)
-	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
-`
+	` + wal(`(SELECT string_agg(concat_ws(' ', slot_name, restart_lsn, active), ',')
+		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL)`) + `,
+	current_setting('default_transaction_isolation')`
+}
 
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
 const startedSQL = `(extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint`
@@ -178,7 +187,9 @@ func queryServerInfo(ctx context.Context, conn *pgprobe.Conn, query string, last
 	if addr, err := netip.ParseAddrPort(conn.RemoteAddr().String()); err == nil {
 		f.remote = addr.Addr().Unmap()
 	}
-	if last != nil && last.startedAt.Equal(f.startedAt) && f.role == cluster.RoleStandby {
+	if last != nil && f.noPositions != "" {
+		f.noPositions, f.refusedAt = cmp.Or(last.noPositions, f.noPositions), last.refusedAt
+	} else if last != nil && last.startedAt.Equal(f.startedAt) && f.role == cluster.RoleStandby {
 		// Never report a lower timeline than the previous probe did. A running server's timeline does not
 		// decrease, but the value from the control file may be outdated.
 		f.timeline = max(f.timeline, last.timeline)
@@ -191,7 +202,7 @@ func parseServerInfo(r *row) *serverInfo {
 	f := &serverInfo{role: cluster.RoleStandby, xactAge: -1, lastMessageAge: -1}
 	insert, walFile := r.text(), r.text()
 	f.replayed, f.received = r.lsn(), r.lsn()
-	f.timeline = uint32(r.uint(32))
+	timeline := r.text()
 	if age := r.text(); age != "" {
 		f.xactAge = r.float(age)
 	}
@@ -220,7 +231,14 @@ func parseServerInfo(r *row) *serverInfo {
 		}
 	}
 	f.isolation = r.text()
-	if insert != "" {
+	switch {
+	case len(r.values) > 0: // only prepareWithoutWALSQL has another column
+		if f.noPositions = "a WAL function is unavailable"; r.text() == "f" {
+			f.role = cluster.RolePrimary
+		}
+	case insert == "":
+		f.timeline = uint32(r.parseUint(timeline, 32))
+	default:
 		f.role = cluster.RolePrimary
 		f.insert = trimHeader(r.parseLSN(insert), segment, block)
 		f.timeline = r.fileTimeline(walFile)
@@ -310,8 +328,10 @@ func (r *row) int() int64 {
 	return n
 }
 
-func (r *row) uint(bits int) uint64 {
-	n, err := strconv.ParseUint(r.text(), 10, bits)
+func (r *row) uint(bits int) uint64 { return r.parseUint(r.text(), bits) }
+
+func (r *row) parseUint(s string, bits int) uint64 {
+	n, err := strconv.ParseUint(s, 10, bits)
 	if err != nil {
 		r.fail(err)
 	}

@@ -65,11 +65,15 @@ func (s *Server) adoptProbed(ctx context.Context, r *request, state *cluster.Sta
 	}
 	for i := range state.Backends {
 		other := &state.Backends[i]
-		if newer, ok := reports.LastReady(other); ok && other.Status != cluster.StatusDetached && b.Name != state.Primary && newer.Supersedes(o) {
+		switch newer, ok := reports.LastReady(other); {
+		case !ok || other.Status == cluster.StatusDetached || b.Name == state.Primary:
+		case o.NoPositions != "" && newer.Role == cluster.RolePrimary && newer.SystemID == o.SystemID && !newer.PostmasterAt.Equal(o.PostmasterAt):
+			return conflict("%s also runs as a primary: stop or detach it first", other.Name)
+		case newer.Supersedes(o):
 			return conflict("%s runs as a primary on timeline %d, which is newer than timeline %d of %s: stop or detach %[1]s first", other.Name, newer.Timeline, o.Timeline, b.Name)
 		}
 	}
-	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: o.Timeline, SystemID: o.SystemID, Override: true})
+	_, changed, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAdoptPrimary, Backend: b.Name, Timeline: state.TimelineFor(o), SystemID: o.SystemID, Override: true})
 	if err != nil {
 		return err
 	}

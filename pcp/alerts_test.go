@@ -30,6 +30,9 @@ func TestAlerts(t *testing.T) {
 		t.Fatal(err)
 	}
 	for kind := cluster.ProblemUnknown + 1; kind.String() != ""; kind++ {
+		if kind == cluster.ProblemStandbyCluster || kind == cluster.ProblemNoWALPositions {
+			continue // these notes describe a permanent set-up, so an alert would never end
+		}
 		alerts := 0
 		for _, r := range file.Groups[0].Rules {
 			if strings.Contains(r.Expr, `pgproxy_problem{kind="`+kind.String()+`"}`) {

@@ -54,6 +54,32 @@ func (d *Deps) WritesAvailable() bool {
 	return b != nil && b.Status == cluster.StatusUp && !fail && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
 }
 
+// ServesOnlyReads reports whether the cluster is meant to have no primary, and has a standby that is up.
+func (d *Deps) ServesOnlyReads() bool {
+	if d.StandbyCluster == nil || !d.StandbyCluster() {
+		return false
+	}
+	s := d.Cluster.State()
+	return s.Primary == "" && slices.ContainsFunc(s.Backends, func(b cluster.Backend) bool { return b.Status == cluster.StatusUp })
+}
+
+// limitedServiceNotes returns a note for a standby cluster, and one for each server without WAL positions.
+func (d *Deps) limitedServiceNotes(s *cluster.State, now time.Time) (all []cluster.Problem) {
+	if d.ServesOnlyReads() {
+		all = append(all, cluster.Problem{Kind: cluster.ProblemStandbyCluster, Since: now})
+	}
+	if d.Observations == nil {
+		return all
+	}
+	observed := d.Observations()
+	for _, b := range s.Backends {
+		if why := observed[b.Name].NoPositions; why != "" {
+			all = append(all, cluster.Problem{Kind: cluster.ProblemNoWALPositions, Backend: b.Name, Detail: why, Since: b.Since})
+		}
+	}
+	return all
+}
+
 // OwnFault returns an error if this member cannot serve clients for a reason that may not affect the other
 // members.
 func (d *Deps) OwnFault(ctx context.Context) error {
@@ -117,6 +143,7 @@ func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now ti
 		}
 	}
 	all = append(all, reports.PatroniProblems(now)...)
+	all = append(all, d.limitedServiceNotes(s, now)...)
 	all = append(all, reports.SettingsProblems(s)...)
 	all = append(all, reports.KeyProblems(now)...)
 	for _, a := range s.Addresses {

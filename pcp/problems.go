@@ -36,6 +36,8 @@ func (d *Deps) Summary(now time.Time) string {
 	text := "no primary"
 	if b := s.Backend(s.Primary); b != nil && b.Status == cluster.StatusUp {
 		text = "primary " + s.Primary
+	} else if d.ServesOnlyReads() {
+		text = "standby cluster"
 	}
 	if o := s.Operation; o != nil {
 		text += ", " + o.Kind.String() + " from " + o.Old + " in progress"

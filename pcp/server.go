@@ -80,6 +80,8 @@ type Deps struct {
 	// NoBackends reports whether the configuration has no backends for the cluster, which then only manages the
 	// members and the virtual IPs. It may be nil.
 	NoBackends func() bool
+	// StandbyCluster reports whether Patroni runs a standby cluster. It may be nil.
+	StandbyCluster func() bool
 	// Retired is closed when the cluster is removed or restarted, which ends the streams about it. It may be nil.
 	Retired <-chan struct{}
 

@@ -503,7 +503,11 @@ func (e *edit) clearPrimaryCommand(c Command) error {
 	if o := e.Operation; o != nil {
 		return fmt.Errorf("a %s is under way", o.Kind)
 	}
-	e.clearPrimary(c.Reason)
+	if c.Override {
+		e.forgetPrimary(c.Reason)
+	} else {
+		e.clearPrimary(c.Reason)
+	}
 	return nil
 }
 

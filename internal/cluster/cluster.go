@@ -96,6 +96,11 @@ type Observation struct {
 	Err          error // reason why the server is not Ready, or nil
 	Failures     int   // number of consecutive probes, including this one, in which the server was not Alive
 	Refused      bool  // the host refused the connection, so the server is not Alive
+	// StartsOrStops is true if the server refuses all new sessions with SQLSTATE 57P03.
+	StartsOrStops bool
+	// NoPositions is the error of a Ready server that refuses the WAL functions. Its timeline, WAL positions and
+	// replication state are then unknown, and their fields are zero.
+	NoPositions string
 
 	Role      Role
 	SystemID  uint64
@@ -137,6 +142,15 @@ type Observation struct {
 // Supersedes reports whether o is a primary of the same cluster as other, but on a newer timeline.
 func (o *Observation) Supersedes(other Observation) bool {
 	return o.Role == RolePrimary && o.SystemID == other.SystemID && o.Timeline > other.Timeline
+}
+
+// TimelineFor returns the timeline to record if the observed server is adopted as the primary. A primary must
+// have one in the State, so a server without WAL positions keeps the recorded number, or gets 1.
+func (s *State) TimelineFor(o Observation) uint32 {
+	if o.NoPositions != "" {
+		return max(s.Timeline, 1)
+	}
+	return o.Timeline
 }
 
 // Slot is a physical replication slot.

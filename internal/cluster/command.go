@@ -207,7 +207,8 @@ type Command struct {
 	Forced bool   `json:"forced,omitempty"`
 	Token  string `json:"token,omitempty"` // used by KindRenameStandbys and KindImpostor
 	// Override is set in a KindAdoptPrimary to accept Backend with any timeline and system identifier. Unlike
-	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents.
+	// Renew, it marks no server to be rebuilt, so it suits a cluster without agents. A KindClearPrimary with
+	// Override forgets the former primary, the timeline and the system identifier.
 	Override bool          `json:"override,omitempty"`
 	Takeover *Takeover     `json:"takeover,omitempty"` // used by KindTakeover
 	CatchUp  *CatchUp      `json:"catch_up,omitempty"` // used by KindCatchUp
@@ -224,7 +225,8 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindMarks, c.Problem == ProblemKeysDiffer:
+	case c.Kind >= KindMarks, c.Problem == ProblemKeysDiffer, c.Problem == ProblemStandbyCluster, c.Problem == ProblemNoWALPositions,
+		c.Kind == KindClearPrimary && c.Override:
 		return FifthRelease
 	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):

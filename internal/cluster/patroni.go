@@ -14,6 +14,7 @@ type PatroniReport struct {
 	Leader    string        `json:"leader,omitempty"`
 	Paused    bool          `json:"paused,omitempty"`     // Patroni is in maintenance mode and promotes no server
 	PausedFor time.Duration `json:"paused_for,omitempty"` // how long the member has known that
+	Standby   bool          `json:"standby,omitempty"`    // a backend leads a standby cluster
 
 	Members []PatroniMember `json:"members,omitempty"` // Patroni's list of members; nil if it is unknown
 	ListAge time.Duration   `json:"list_age"`          // time since Members was read
@@ -91,4 +92,15 @@ func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
 		}
 	}
 	return false
+}
+
+// forgetPrimary makes a cluster that has no primary like one that has never had one. Its servers may then follow
+// any timeline, and the lack of a primary is no outage.
+func (e *edit) forgetPrimary(reason string) {
+	if e.Former == "" {
+		return
+	}
+	e.addEvent(Event{Kind: EventPrimaryGone, Backend: e.Former, Reason: reason})
+	e.Former, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", 0, 0, nil, nil
+	e.Sync, e.Guarantee, e.Interruption = Sync{}, nil, nil
 }

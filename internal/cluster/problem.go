@@ -78,6 +78,8 @@ const (
 	ProblemNoReaders      // the primary gets all reads; Detail has the reason for each standby
 	ProblemSyncChanged    // synchronous_standby_names was changed outside of pgproxy; Detail is the value
 	ProblemPatroniPaused  // Patroni is in maintenance mode
+	ProblemStandbyCluster // Patroni runs a standby cluster
+	ProblemNoWALPositions // a server refuses the WAL functions; Detail is its error
 	ProblemSlow           // a backend responds slowly; Detail is the evidence
 
 	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
@@ -102,6 +104,8 @@ var problemForms = []struct {
 	ProblemCannotServe:        {"cannot_serve", "the member cannot serve clients: %s", false},
 	ProblemPatroni:            {"patroni", "%s", false},
 	ProblemPatroniPaused:      {"patroni_paused", "Patroni is paused, so a lost primary is not replaced: patronictl resume", true},
+	ProblemStandbyCluster:     {"standby_cluster", "Patroni runs a standby cluster, which serves only reads", true},
+	ProblemNoWALPositions:     {"no_wal_positions", "reads are not balanced, because the server provides no WAL positions: %s", true},
 	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
 	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link", false},
 	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back", false},
@@ -317,7 +321,7 @@ func (k ProblemKind) resolvedText() string {
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
 		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
-		ProblemTwoHosts, ProblemSettingsDiffer, ProblemKeysDiffer,
+		ProblemTwoHosts, ProblemSettingsDiffer, ProblemKeysDiffer, ProblemStandbyCluster, ProblemNoWALPositions,
 		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
 	}
 	return "responds in time again"

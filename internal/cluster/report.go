@@ -111,6 +111,9 @@ type ProbeResult struct {
 	// probe.
 	CommitWaits bool      `json:"commit_waits,omitempty"`
 	Evidence    *Evidence `json:"evidence,omitempty"` // nil if the member runs an older release
+
+	StartsOrStops bool   `json:"starts_or_stops,omitempty"`
+	NoPositions   string `json:"no_positions,omitempty"`
 }
 
 // Observation converts the result of a probe that ended at the given time.
@@ -119,7 +122,7 @@ func (r *ProbeResult) Observation(at time.Time) Observation {
 		Backend: r.Backend, Address: r.Address, At: at, ProbeDuration: r.Took,
 		Alive: r.Alive, Ready: r.Ready, Refused: r.Refused, Failures: r.Failures,
 		Role: r.Role, SystemID: r.SystemID, Timeline: r.Timeline, LSN: r.LSN, LagBytes: r.LagBytes,
-		PostmasterAt: r.PostmasterAt, Streaming: r.Streaming,
+		PostmasterAt: r.PostmasterAt, Streaming: r.Streaming, StartsOrStops: r.StartsOrStops, NoPositions: r.NoPositions,
 	}
 	if r.Error != "" {
 		o.Err = errors.New(r.Error)

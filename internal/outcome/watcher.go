@@ -172,6 +172,9 @@ func (w *Watcher) check(ctx context.Context) {
 		if state.LastPrimary() != "" && !w.starting { // a cluster that is being set up has no outage
 			w.suspect(w.lastTick)
 			w.fail(time.Now(), func(f *failure) { f.block(step) })
+		} else if !w.starting && step == cluster.StepNoPrimary { // it has become a standby cluster
+			w.suspicion = time.Time{}
+			w.endFailure()
 		}
 		return
 	}

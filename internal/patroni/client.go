@@ -170,6 +170,9 @@ type status struct {
 // has renamed the role.
 func (s status) runsPrimary() bool { return s.Role == "primary" || s.Role == "master" }
 
+// leadsStandbys reports whether the member leads a standby cluster, which replicates from a primary elsewhere.
+func (s status) leadsStandbys() bool { return s.Role == "standby_leader" }
+
 func (c *Client) status(ctx context.Context, timeout time.Duration, base string) (s status, err error) {
 	code, err := c.get(ctx, timeout, base, "/primary", &s, http.StatusServiceUnavailable)
 	if err == nil && (s.State == "" && s.Role == "" || len(s.Patroni.Scope) > maxName) {

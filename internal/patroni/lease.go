@@ -54,6 +54,7 @@ type knowledge struct {
 	lastPause    lease  // result of pause after the last request
 	configured   timers // failover.patroni.timers
 	leaderSeen   bool   // a member has responded with status 200
+	standby      bool   // the last leader was that of a standby cluster
 }
 
 // requestTimeout returns the timeout of a request. It is short enough that a lease survives one lost request.
@@ -87,6 +88,7 @@ func (k *knowledge) hear(s *server, sent suspend.Instant, got status, err error)
 	if got.Leader || !k.leaderSeen { // the members' versions differ during an upgrade
 		k.Adjusts, k.leaderSeen = got.adjustsTimers(), got.Leader
 	}
+	k.standby = got.leadsStandbys() || k.standby && !got.Leader && !got.runsPrimary()
 	s.status, s.claimed = got, suspend.Instant{}
 	if !got.Leader {
 		return
@@ -238,7 +240,7 @@ func (k *knowledge) troubles(now time.Time) (all []string) {
 		all = append(all, fmt.Sprintf("writes are held, because Patroni's ttl must exceed loop_wait + retry_timeout by at least %v; raise it with patronictl edit-config", 2*minLease))
 	case len(leaders) > 1:
 		all = append(all, strings.Join(leaders, " and ")+" each claim to be Patroni's leader")
-	case len(leaders) == 0 && heard && !paused:
+	case len(leaders) == 0 && heard && !paused && !k.anyResponse(status.leadsStandbys):
 		all = append(all, "no backend is known to be Patroni's leader; see patronictl list")
 	}
 	return all

@@ -71,7 +71,7 @@ func (r *refresher) round(ctx context.Context) {
 	all := r.sources(ctx)
 	ready := r.withStore(all)
 	t.mu.Lock()
-	scope, age, leaderless := t.mu.Scope, time.Since(t.mu.listed), len(t.mu.leased) == 0
+	scope, age, leaderless := t.mu.Scope, time.Since(t.mu.listed), len(t.mu.leased) == 0 && !t.mu.anyResponse(status.leadsStandbys)
 	neverListed := t.mu.listed.IsZero()
 	t.mu.Unlock()
 

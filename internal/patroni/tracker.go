@@ -102,6 +102,13 @@ func (t *Tracker) FailoverTime() time.Duration {
 	return t.mu.currentTimers().failoverTime()
 }
 
+// StandbyCluster reports whether Patroni's last known leader was that of a standby cluster.
+func (t *Tracker) StandbyCluster() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.mu.standby
+}
+
 // Report returns this member's view of Patroni, for the leader of the watchdog.
 func (t *Tracker) Report() *cluster.PatroniReport {
 	t.mu.Lock()
@@ -111,6 +118,7 @@ func (t *Tracker) Report() *cluster.PatroniReport {
 	if leaders := t.mu.leaders(now); len(leaders) == 1 && t.Left(leaders[0]) > 0 {
 		r.Leader = leaders[0]
 	}
+	r.Standby = t.mu.anyResponse(status.leadsStandbys)
 	r.Starting = r.Leader == "" && (!t.mu.tried || len(t.mu.servers) == 0 && t.mu.listErr == nil && t.mu.scopeErr == nil)
 	for _, s := range t.mu.servers {
 		r.Starting = r.Starting || r.Leader == "" && s.sent.IsZero()

@@ -56,6 +56,8 @@ var problemDetails = map[cluster.ProblemKind]rule{
 	cluster.ProblemLoopStalled:        nil,                                 // never in the State
 	cluster.ProblemPatroni:            nil,                                 // never in the State
 	cluster.ProblemPatroniPaused:      nil,                                 // never in the State
+	cluster.ProblemStandbyCluster:     nil,                                 // never in the State
+	cluster.ProblemNoWALPositions:     nil,                                 // never in the State
 	cluster.ProblemNoCarrier:          nil,                                 // never in the State
 	cluster.ProblemGatewayUnreachable: nil,                                 // never in the State
 	cluster.ProblemLinkDown:           nil,                                 // never in the State

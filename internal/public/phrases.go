@@ -174,6 +174,10 @@ Patroni's leader, with another system identifier
 Patroni's leader, although the timeline was already NUMBER
 Patroni's leader, although NAME was the primary of this timeline
 Patroni does not confirm it as the leader
+Patroni runs a standby cluster
+it runs as a primary, but is not the recorded primary
+NAME is a primary on timeline NUMBER, and NAME accepts no sessions
+several servers are primaries, and their WAL positions are unavailable
 it runs as a primary, but Patroni does not confirm it as the only leader
 pgproxy does not manage the servers
 it leads to the same server as NAME

@@ -179,6 +179,9 @@ func Observations(observed map[string]cluster.Observation) map[string]cluster.Ob
 		case o.Err != nil || o.LoginRefused != "":
 			p.Err = errHidden
 		}
+		if o.NoPositions != "" {
+			p.NoPositions = Hidden
+		}
 		if o.LoginRefused != "" {
 			p.LoginRefused = Hidden
 		}

@@ -282,7 +282,7 @@ func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProb
 	switch {
 	case operation != nil && time.Since(operation.Since) > operationGrace:
 		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " is taking longer than expected; see pgproxy events"})
-	case operation == nil && s.Primary == "" && !s.Watchdog.NoBackends:
+	case operation == nil && s.Primary == "" && !s.Watchdog.NoBackends && !s.standbyCluster():
 		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
 	}
 	lost := make(map[string]bool)
@@ -384,6 +384,8 @@ func firstLine(s clusterStatus, v view) (line string, addressesFit bool) {
 	var since, operation, count string
 	primary, addresses := "NO PRIMARY", strings.Join(s.virtualIPs(), "; ")
 	switch c := s.Change; {
+	case s.standbyCluster():
+		primary = "standby cluster"
 	case s.primaryDown():
 		primary, since = primary+": "+s.Primary+" down", " since "+shortTime(*s.Since, v.now)
 	case c != nil && c.From != "": // use the time of the promotion, which a restart in place does not change
@@ -429,6 +431,11 @@ func firstLine(s clusterStatus, v view) (line string, addressesFit bool) {
 		}
 	}
 	return join(), addressesFit
+}
+
+// standbyCluster reports whether the cluster is meant to have no primary.
+func (s clusterStatus) standbyCluster() bool {
+	return slices.ContainsFunc(s.Watchdog.Problems, func(p pcp.Problem) bool { return p.Kind == "standby_cluster" })
 }
 
 // primaryDown reports whether the server that has the primary role is down.

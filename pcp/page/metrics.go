@@ -35,7 +35,7 @@ func (statusCollector) Describe(all chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	operator := &c.page.public
-	if !operator.HasNoBackends() {
+	if !operator.HasNoBackends() && !operator.ServesOnlyReads() {
 		all <- prometheus.MustNewConstMetric(writesMetric, prometheus.GaugeValue, gauge(operator.WritesAvailable()))
 	}
 

@@ -71,7 +71,7 @@ func newOverviewRow(cluster *pcp.Deps, now snapshot) overviewRow {
 	row.Summary = now.status.Summary(now.at)
 	row.Problems, _ = now.status.Problems()
 	switch {
-	case now.status.CutOff != nil, row.Cluster != "" && !cluster.WritesAvailable():
+	case now.status.CutOff != nil, row.Cluster != "" && !cluster.WritesAvailable() && !cluster.ServesOnlyReads():
 	case len(row.Problems) > 0:
 		row.Tone = "warn"
 	default:

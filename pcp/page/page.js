@@ -112,6 +112,10 @@ function verdict() {
         'There was no primary at that time, but a server may have been promoted since.',
       act: `Open the page of ${list(cut.others, 'or')}.`};
   }
+  if (state.notes.some(p => p.kind === 'standby_cluster')) {
+    const tone = state.problems.length ? 'warn' : 'ok';
+    return {tone, sign: tone, head: 'This is a standby cluster.', more: state.problems, text: 'It serves only reads.', act: ''};
+  }
   const stops = stopped(), rank = p => stops && STOPS.includes(p.kind) ? STOPS.indexOf(p.kind) : STOPS.length;
   const [first, ...more] = [...state.problems, ...state.notes.filter(p => p.kind === 'paused')].sort((a, b) => rank(a) - rank(b));
   if (operation && !status.watchdog.outage && !state.problems.some(p => p.kind === 'operation_late')) {

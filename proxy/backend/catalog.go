@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -67,7 +68,7 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 	if err != nil {
 		return nil, err
 	}
-	if _, err := conn.Exec(ctx, flushWALSQL); err != nil {
+	if _, err := conn.Exec(ctx, flushWALSQL); err != nil && pgprobe.Unavailable(err) == "" {
 		return nil, fmt.Errorf("flush WAL after reading the catalog: %w", err)
 	}
 	return cat, nil

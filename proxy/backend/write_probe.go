@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
 
 // beginProbeSQL begins the transaction that tests whether the primary accepts writes. It selects two values:
@@ -59,7 +60,7 @@ func (c *Connector) ProbeWrite(ctx context.Context, primary cluster.Backend, rea
 }
 
 // probeWrite begins a transaction and writes in it. It returns the LSN of its WAL record, or 0 if the role
-// may not emit one.
+// or the server cannot emit one.
 func probeWrite(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err error) {
 	row, err := lastRow(ctx, conn, beginProbeSQL)
 	if err != nil {
@@ -69,10 +70,13 @@ func probeWrite(ctx context.Context, conn *pgconn.PgConn) (lsn cluster.LSN, err 
 		return 0, &pgconn.PgError{Severity: "ERROR", Code: pgerrcode.ReadOnlySQLTransaction, Message: "default_transaction_read_only is on"}
 	}
 	if string(row[1]) == "t" {
-		if row, err = lastRow(ctx, conn, writeWALSQL); err != nil {
-			return 0, err
+		if row, err = lastRow(ctx, conn, "SAVEPOINT message; "+writeWALSQL); err == nil {
+			lsn, err = cluster.ParseLSN(string(row[0]))
+		} else if pgprobe.Unavailable(err) != "" {
+			// A standby also refuses the message, but it has already refused BEGIN READ WRITE.
+			_, err = conn.Exec(ctx, "ROLLBACK TO message").ReadAll()
 		}
-		if lsn, err = cluster.ParseLSN(string(row[0])); err != nil {
+		if err != nil {
 			return 0, err
 		}
 	}

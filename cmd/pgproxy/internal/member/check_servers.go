@@ -99,6 +99,7 @@ func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) moni
 				return // the first login has failed in the same way
 			}
 			defer conn.Close(ctx)
+			all[i] = append(all[i], probeWarnings(ctx, cfg, b.Name, conn)...)
 			if text := agent.TooOld(b.Name, conn); text != "" {
 				all[i] = []string{text} // the other warnings follow from this one
 			}

@@ -87,7 +87,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 	return pcp.Deps{
 		Member: s.cfg.Name, Managed: s.cfg.Failover.Mode == failover.ModeManaged, Patroni: s.cfg.FollowsPatroni(),
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
-		Cluster: shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
+		StandbyCluster: func() bool { return s.patroni != nil && s.patroni.StandbyCluster() },
+		Cluster:        shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
 		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },

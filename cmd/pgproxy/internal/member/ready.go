@@ -64,7 +64,7 @@ func (m *member) summary(now time.Time) string {
 	}
 	var troubled []string
 	for _, s := range all {
-		if !s.public.WritesAvailable() || len(s.problems()) > 0 {
+		if !s.public.WritesAvailable() && !s.public.ServesOnlyReads() || len(s.problems()) > 0 {
 			troubled = append(troubled, s.name+": "+s.public.Summary(now))
 		}
 	}

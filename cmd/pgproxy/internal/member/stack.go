@@ -247,6 +247,7 @@ func (s *stack) newMonitor() (*health.Monitor, error) {
 		return nil, err
 	}
 	monitor.SetCluster(s.watchdog)
+	monitor.AllowMissingPositions(func() bool { return !needsPositions(s.running.Load().Config) })
 	monitor.SetMembers(func() int {
 		if w := s.running.Load().Watchdog; w != nil {
 			return max(len(w.Members), len(s.watchdog.Others())+1)
