@@ -92,14 +92,20 @@ func (w *Watchdog) useHosts(s *cluster.State) {
 
 // followHosts keeps the directory up to date with the cluster state until ctx ends.
 func (w *Watchdog) followHosts(ctx context.Context) {
-	for next := w.Ready(); ; {
+	for ready := w.Ready(); ; {
+		changed := w.Changed()
+		// A new member may reach the leader only at a published address, so it cannot wait until it is ready. A
+		// restarted member skips the states that precede the one from loadHosts.
+		if state, stored := w.State(), w.stored.Load(); ready == nil || stored == nil || state.Epoch > stored.Epoch {
+			w.useHosts(state)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-next:
+		case <-ready:
+			ready = nil
+		case <-changed:
 		}
-		next = w.Changed()
-		w.useHosts(w.State())
 	}
 }
 

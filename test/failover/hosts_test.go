@@ -175,3 +175,14 @@ func TestHostJoinsCompleteFiles(t *testing.T) {
 	p.remove(h3, p.h1, p.h2)
 	stop()
 }
+
+// TestWitnessJoinsOnOtherNetwork adds a witness that lists only itself and cannot reach the leader's first address.
+func TestWitnessJoinsOnOtherNetwork(t *testing.T) {
+	pgtest.Long(t)
+	in := startWithTimers(t.Context(), t, rig.Options{Servers: 1, Witness: true, Networks: true, OwnHostOnly: true, Watchdog: pairWatchdog})
+	p, witness := &pair{Installation: in, t: t, h1: in.Hosts[0]}, in.Host("w1")
+	p.must(witness.StartMember())
+	p.says(witness, "watchdog", witness.Name)
+	p.order(p.h1, "watchdog", "add", witness.Name, witness.MemberAddress(), "--witness")
+	p.says(p.h1, "watchdog", " follower ")
+}
