@@ -118,6 +118,9 @@ func (h *Host) reportPCP(ctx context.Context, b *strings.Builder, verbs ...strin
 // Logs returns the paths of the pgproxy log, the server log used by StartServer, and the server logs that the
 // agent has created.
 func (h *Host) Logs() []string {
+	if !h.HasServer {
+		return []string{h.MemberLog}
+	}
 	all := []string{h.MemberLog, h.ServerLog()}
 	for _, pattern := range []string{"*.log", "*/*.log"} {
 		found, err := filepath.Glob(filepath.Join(h.MemberDir, pattern))

@@ -78,7 +78,7 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 	if o.waits != "" {
 		limit *= 2
 	}
-	quietFrom := began
+	quietFrom, after := began, o.waits.operatorAfter()
 	if active != nil {
 		quietFrom = o.lastAcked().Done
 	}
@@ -92,7 +92,7 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 		if active == nil {
 			_ = o.tend(ctx) // settle reports what remains wrong
 		}
-		if o.waits == "" || time.Since(quietFrom) < writesReturn || o.lastAcked().Sent.After(began) {
+		if after == 0 || time.Since(quietFrom) < after || o.lastAcked().Sent.After(began) {
 			continue
 		}
 		advised, err := o.intervene(ctx, active)
@@ -100,9 +100,9 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 			o.Log("  %v", err)
 		}
 		if advised {
-			quietFrom = time.Now().Add(patience - writesReturn)
+			quietFrom = time.Now().Add(patience - after)
 		} else if active != nil && !o.tookOver {
-			o.Log("  the operator repairs the fault")
+			o.Log("  the operator repairs the fault, because status suggests no command:\n%s", o.statusOfAll(ctx))
 			return nil
 		}
 	}

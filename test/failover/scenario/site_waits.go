@@ -27,8 +27,20 @@ const (
 	waitExcluded    wait = "The primary fails, and every remaining standby has `failover_priority: 0`"
 	waitStrict      wait = "No standby confirms commits"
 	waitRepeated    wait = "A primary was replaced because it could not write or was unreachable"
-	waitKey         wait = "A host fails while `failover.mode`, `watchdog.two_hosts` or `watchdog.lease` differs"
+	waitKey         wait = "A host fails while `failover.mode` or `watchdog.two_hosts` differs"
+	waitLease       wait = "One of two hosts fails while a member has a longer `watchdog.lease`"
 )
+
+// operatorAfter returns the time without writes after which the operator intervenes, or 0 if pgproxy needs no operator.
+func (w wait) operatorAfter() time.Duration {
+	if w == "" || w == waitLease {
+		return 0
+	}
+	if w == waitHang { // pgproxy ends most of these waits by itself
+		return 2 * writesReturn
+	}
+	return writesReturn
+}
 
 // allowedWait returns the situation of the manual that a fault creates, or "" if writes must return by themselves. It
 // uses only the installation and the fault, and nothing that pgproxy reports.
@@ -55,10 +67,12 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 		return waitExcluded
 	case usable == 1 && in[site.Synchronous] == "strict":
 		return waitStrict
-	case c.key.host != nil && (c.key.name == modeKey || in.TwoMembers()):
+	case c.key.host != nil && in[site.Difference] != "lease-differs":
 		return waitKey
 	case mayRepeat && s.host == primary && len(timelines(c.writers)) > 1:
 		return waitRepeated
+	case c.key.host != nil && in.TwoMembers():
+		return waitLease
 	}
 	return ""
 }
