@@ -1,6 +1,10 @@
 package lb
 
-import "github.com/pgproxy/pgproxy/internal/routing"
+import (
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/routing"
+)
 
 // countedAs returns Verdict.Reason for the statement that p has classified.
 func (p *classification) countedAs(st statement) routing.Reason {
@@ -12,13 +16,15 @@ func (p *classification) countedAs(st statement) routing.Reason {
 	case !isQuery(st) || p.effects&EffectSetConfig != 0:
 		return routing.None
 	}
-	locks := p.effects&(EffectSessionLock|EffectUnpin) != 0
+	locks, system := p.effects&(EffectSessionLock|EffectUnpin) != 0, false
 	for i, t := range st {
 		switch before := st.at(i - 1); {
 		case (t.is("update") || t.is("share")) && (before.is("for") || before.is("key")):
 			locks = true
 		case t.is("into") || t.is("update") || t.is("delete"):
 			return routing.None
+		case t.ident() && systemName(t.text):
+			locks, system = locks || strings.Contains(t.text, "_advisory_"), true
 		}
 	}
 	switch {
@@ -26,7 +32,7 @@ func (p *classification) countedAs(st statement) routing.Reason {
 		return routing.Lock
 	case p.unknown:
 		return routing.Catalog
-	case p.quiet:
+	case p.quiet || system:
 		return routing.ServerSpecific
 	}
 	return routing.Function

@@ -92,7 +92,7 @@ func TestOperatorSeesEveryCluster(t *testing.T) {
 	f.expect(0, "PAUSED", "status", "--cluster", "shop")
 }
 
-// testPage follows the link from the overview to the paused cluster.
+// testPage follows the link from the overview to the paused cluster, and draws its bar of reads.
 func testPage(t *testing.T, url string) {
 	pgtest.Long(t)
 	b, err := browser.Start(t.Context(), exec.CommandContext)
@@ -103,6 +103,16 @@ func testPage(t *testing.T, url string) {
 	must(t, b.Eval(t.Context(), `[...document.links].find(a => a.textContent === 'damaged').href`, &link))
 	must(t, b.Open(t.Context(), link))
 	must(t, b.Until(t.Context(), `document.querySelector('#do').textContent.includes('pgproxy resume --cluster damaged')`))
+	var bar string
+	must(t, b.Eval(t.Context(), `((kept) => {
+		points = [{reads: {transaction: 2}}, {reads: {transaction: 1, standby: 1}}];
+		drawReads();
+		points = kept;
+		return [...document.querySelector('#shares').children].map(e => e.className + ' ' + e.style.flexGrow).join();
+	})(points)`, &bar))
+	if want := "standby 25,avoidable 75"; bar != want {
+		t.Errorf("the bar of reads is %q, want %q", bar, want)
+	}
 	if logged := b.Logged(); len(logged) > 0 {
 		t.Errorf("the browser logged %q", logged)
 	}

@@ -22,6 +22,7 @@ var (
 		"/* pgproxy: primary */ TABLE fixed -> configured; SELECT 'matched' -> configured",
 		"SELECT v FROM n FOR UPDATE -> lock; SELECT v FROM n FOR KEY SHARE -> lock; SELECT pg_advisory_lock(1) -> lock; SELECT pg_advisory_unlock(1) -> lock",
 		"SELECT undeclared('top secret') /* top secret */ -> function; SELECT count(*) FROM pg_class -> server_specific",
+		"SELECT pg_get_expr(adbin, adrelid), col_description(adrelid, 1) FROM pg_attrdef -> server_specific; SELECT pg_advisory_xact_lock(1) -> lock",
 		"BEGIN; TABLE fixed -> transaction; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
 		"BEGIN READ WRITE; TABLE fixed -> transaction_mode; COMMIT; BEGIN READ ONLY; TABLE fixed -> standby; COMMIT",
 		"BEGIN; DECLARE c CURSOR FOR TABLE fixed -> batch; FETCH c; COMMIT",
