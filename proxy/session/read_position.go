@@ -31,6 +31,9 @@ type readPosition struct {
 	// known to have caught up, that read waits for a new WAL position sample instead of going to the primary,
 	// because many sessions read only once.
 	firstRead bool
+	// firstTx is the same for the first transaction that may write, whose first read chooses the server for all
+	// its reads. A framework that connects for each request runs queries of its own before that transaction.
+	firstTx bool
 
 	set   bool
 	round uint64 // a standby must have replayed a WAL position that was sampled after this round
@@ -83,7 +86,7 @@ const (
 // begin initializes the read position from the last write of the user's earlier sessions.
 func (pl *router) begin(s *Start) {
 	position := &pl.readPosition
-	position.firstRead = s.FirstReadWaits
+	position.firstRead, position.firstTx = s.FirstReadWaits, s.FirstReadWaits
 	if s.Written {
 		position.set, position.round, position.primaryReads = true, s.Mark, minPrimaryReads
 	}

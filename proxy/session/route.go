@@ -168,6 +168,9 @@ func (pl *router) chooseRead() Slot {
 	if name == "" || pl.clockSkewed(name) {
 		return pl.toPrimary()
 	}
+	if pl.readPosition.firstTx && pl.exchange.standbyTx().deferred {
+		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
+	}
 	run := uint64(0)
 	switch {
 	case s.attached() && name == s.backend:
