@@ -7,7 +7,7 @@ PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 .PHONY: $(PARTS:%=part-%)
 
 # NAMED are the packages below test/ that have parts of their own.
-NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage
+NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage applications
 TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 
 deps-%:
@@ -83,6 +83,9 @@ part-chaos:
 	$(MAKE) chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
 
 part-frameworks: test-frameworks
+
+part-applications: build deps-applications
+	$(GOTEST) -v ./test/applications
 
 part-regress: test-regress
 
