@@ -12,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
@@ -145,8 +146,9 @@ func BenchmarkEnvironment(b *testing.B) {
 				e.database.Catalog.Replace(lbtest.Catalog(lbtest.Schema{Tables: []string{"pgbench_accounts"}}), catalog.TrustUnwatched)
 				s.mu.servers[c.slot] = &attachedConn{serverConn: &pool.LeasedConn{BackendConn: &pool.BackendConn{Backend: "h2"}}}
 				for pb.Next() {
-					e.Classify(text)
+					v := e.Classify(text)
 					if c.slot == session.Standby {
+						e.CountRead(v, v, routing.Standby, routing.SimpleQuery)
 						e.Choose("", lb.ToAny)
 						e.ReadsOwnWrites()
 						e.Samples()
