@@ -99,10 +99,11 @@ func testPage(t *testing.T, url string) {
 	must(t, err)
 	defer func() { must(t, b.Close()) }()
 	must(t, b.Open(t.Context(), url))
+	must(t, b.Until(t.Context(), `[...document.links].some(a => a.textContent === 'damaged')`))
 	var link string
 	must(t, b.Eval(t.Context(), `[...document.links].find(a => a.textContent === 'damaged').href`, &link))
 	must(t, b.Open(t.Context(), link))
-	must(t, b.Until(t.Context(), `document.querySelector('#do').textContent.includes('pgproxy resume --cluster damaged')`))
+	must(t, b.Until(t.Context(), `document.querySelector('#do')?.textContent.includes('pgproxy resume --cluster damaged')`))
 	var bar string
 	must(t, b.Eval(t.Context(), `((kept) => {
 		points = [{reads: {transaction: 2}}, {reads: {transaction: 1, standby: 1}}];

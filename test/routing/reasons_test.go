@@ -56,9 +56,9 @@ func TestReasons(t *testing.T) {
 		conn := connect(t, p.Proxy)
 		p.check(t, conn, extended, "TABLE fixed", "standby off")
 		p.check(t, conn, simple, "PREPARE p AS TABLE fixed", "")
-		p.check(t, conn, simple, "EXECUTE p", "standby client")
 		p.checkHint(t, "set balance.transactions: until_write", false)
 		p.check(t, conn, simple, "BEGIN", "")
+		p.check(t, conn, simple, "EXECUTE p", "transaction client")
 		for range 100 + p.report(t).Reads {
 			must(t, conn.Exec(t.Context(), "TABLE fixed").Close())
 		}
