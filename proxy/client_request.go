@@ -74,7 +74,8 @@ func (c *client) serverCredential() *auth.Credential {
 func (c *client) login() *clientLogin {
 	return &clientLogin{
 		Identity: backend.Identity{
-			User: c.role(), Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.serverCredential(), Account: c.Account,
+			User: c.role(), Database: c.Database, Params: c.Params, Replication: c.Replication, Credential: c.serverCredential(),
+			Account: c.Account, Provenance: c.Provenance,
 		},
 		appName: c.AppName, overridesAppName: c.overridesAppName, loop: c.loop,
 	}

@@ -161,6 +161,8 @@ func (s *clientSession) attachEnded(ctx context.Context, slot session.Slot, back
 	case s.over(), s.mu.core.Closed():
 		return
 	case rerouted, err == nil:
+	case errors.Is(err, errAccountReplaced):
+		s.mu.core.End(s.accountReplaced().Encode(pgwire.SeverityFatal))
 	default:
 		s.upstream.log.Debug("could not get a server connection for a client session", "slot", slot.String(), "session", s.id, "error", err)
 		if slot == session.Standby && !canceled {

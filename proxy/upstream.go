@@ -90,6 +90,7 @@ func (s *Server) newUpstream(name string, cfg Config, deps Deps) (*Upstream, err
 		Dial:           s.dialBackend,
 		BelowTLS:       func(raw net.Conn) net.Conn { return &tlsTransport{Conn: raw} },
 		Builtins:       &s.builtins,
+		EndReplaced:    u.endReplacedSessions,
 		CommittingPIDs: u.committingPIDs,
 		StateChanged:   func() { u.announced = u.announcePause(u.announced) },
 	})
@@ -125,6 +126,7 @@ func (u *Upstream) runBackground(ctx context.Context) {
 	defer wg.Wait()
 	wg.Go(func() { u.enforceLimits(ctx) })
 	wg.Go(func() { u.notifyCommitWaits(ctx) })
+	wg.Go(func() { u.followLineage(ctx) })
 	u.cluster.Run(ctx)
 }
 

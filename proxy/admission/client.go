@@ -66,6 +66,8 @@ type ClientInfo struct {
 	// Account holds the identity and the settings of the role and the database at the time of the login.
 	Account auth.Account
 	Asked   time.Time // when Account was looked up
+	// Provenance tells where the OIDs in Account are valid.
+	Provenance *auth.Provenance
 	// Console is true if the client connects to the PgBouncer console instead of a database.
 	Console bool
 

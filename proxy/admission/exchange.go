@@ -306,7 +306,7 @@ func (x *exchange) setAccess(access *auth.Access, at time.Time) {
 	x.access, x.accessTime = access, at
 	if access != nil {
 		x.auth.Know(access.Present())
-		x.Account, x.Asked = access.OnServers().Account, at
+		x.Account, x.Provenance, x.Asked = access.OnServers().Account, access.OnServers().Provenance, at
 	}
 }
 

@@ -69,6 +69,8 @@ type Access struct {
 	// The following privileges give a role access to all data, even if it is not a superuser.
 	Replicates     bool // has the REPLICATION attribute, and so can copy the whole cluster
 	ReadsVerifiers bool // may call pgproxy.user_lookup, and so can read all password verifiers
+	// Provenance tells where the OIDs are valid.
+	Provenance *Provenance
 	// As is the fixed role of the client's route, or nil if the client uses its own role on the servers.
 	As *Access
 }

@@ -51,6 +51,7 @@ type accountQueries struct {
 type monitorSession struct {
 	*MonitorConn
 	user, database string
+	origin         auth.Sighting // the server when the connection was opened; zero if it refused the query
 }
 
 // accountQuery is one query that looks up the accounts of several logins.
@@ -127,6 +128,13 @@ func (a *accountQueries) noteChange() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.mu.changed = time.Now()
+}
+
+// forget drops the cached results.
+func (a *accountQueries) forget() {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	clear(a.mu.last)
 }
 
 // cached returns the latest result from the primary for name, or nil.
@@ -255,6 +263,11 @@ func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName
 				return nil, err
 			}
 			a.conn = &monitorSession{MonitorConn: conn}
+			// Logins work without the origin, but their sessions cannot follow a rename.
+			if a.conn.origin, err = conn.locate(ctx); err != nil && (conn.IsClosed() || ctx.Err() != nil) {
+				a.closeConn()
+				return nil, err
+			}
 		}
 		found, err := a.query(ctx, names)
 		if err == nil || ctx.Err() != nil || a.conn != nil || again == 0 {
@@ -266,7 +279,7 @@ func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName
 // accountSQL looks up pairs of role and database names. It requires search_path = pg_catalog. The subqueries
 // use index scans, so their cost does not depend on the number of roles.
 var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.rolcanlogin, r.rolsuper, r.rolreplication, ` + readsVerifiersSQL + `,` +
-	` d.oid, d.datallowconn, d.datconnlimit = -2, has_database_privilege(r.oid, d.oid, 'CONNECT'), ` + settingsSQL("r.oid", "d.oid") +
+	` d.oid, d.datallowconn, d.datconnlimit = -2, has_database_privilege(r.oid, d.oid, 'CONNECT'), ` + settingsSQL("r.oid", "d.oid") + `, ` + positionSQL +
 	` FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS q (u, d, n)` +
 	` LEFT JOIN LATERAL (SELECT oid, rolcanlogin, rolsuper, rolreplication FROM pg_roles WHERE rolname = q.u::name OFFSET 0) AS r ON true` +
 	` LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit FROM pg_database WHERE datname = q.d::name OFFSET 0) AS d ON true` +
@@ -372,11 +385,12 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 	defer rows.Close()
 	found := make([]*auth.Access, 0, len(names))
 	var monitor, at string
+	seen := a.conn.origin
 	for rows.Next() {
 		var role, database *uint32
 		var canLogin, super, replicates, readsVerifiers, allows, invalid, connect *bool
 		var settings *string
-		if err := rows.Scan(&monitor, &at, &role, &canLogin, &super, &replicates, &readsVerifiers, &database, &allows, &invalid, &connect, &settings); err != nil {
+		if err := rows.Scan(&monitor, &at, &role, &canLogin, &super, &replicates, &readsVerifiers, &database, &allows, &invalid, &connect, &settings, &seen.LSN); err != nil {
 			return nil, err
 		}
 		f := &auth.Access{
@@ -401,7 +415,8 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 		return nil, fmt.Errorf("server returned %d rows for %d names", len(found), len(names))
 	}
 	for i, f := range found {
-		f.User = names[i].User
+		f.User, f.Provenance, seen.Names = names[i].User, new(auth.Provenance), names[i]
+		f.Provenance.Note(seen)
 	}
 	if a.conn.user == "" {
 		a.conn.user, a.conn.database = monitor, at

@@ -40,6 +40,8 @@ type Deps struct {
 	// CheckServer is called after each login of a client or of a shared LISTEN connection. If it returns an
 	// error, the connection is closed. It may be nil.
 	CheckServer func(ctx context.Context, b cluster.Backend, t Term, s Server) error
+	// EndReplaced ends the sessions that Connector.Replaced reports. It may be nil.
+	EndReplaced func(ctx context.Context, primary cluster.Backend) error
 	// BelowTLS wraps raw before the TLS handshake. The owner of the connection can retrieve the wrapper with
 	// tls.Conn.NetConn.
 	BelowTLS func(raw net.Conn) net.Conn
@@ -106,6 +108,9 @@ func (c *Connector) RecentAccess(name auth.AccountName, age time.Duration) *auth
 // earlier results. For example, if a test suite drops and recreates its database, its next login must see the
 // new one.
 func (c *Connector) AccountsChanged() { c.accounts.noteChange() }
+
+// ForgetAccounts drops the results that Access would return while the primary is unreachable.
+func (c *Connector) ForgetAccounts() { c.accounts.forget() }
 
 // CloseIdle closes the persistent connections that have not been used for the given time. Later queries open
 // new ones.

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // OpenListener opens a connection for LISTEN to a database on the primary of term t. It logs in as the
@@ -20,14 +19,20 @@ func (c *Connector) OpenListener(ctx context.Context, b cluster.Backend, t Term,
 	if oid == 0 || !NoDatabase(err) {
 		return conn, err
 	}
-	now, fail := c.monitor.currentNames(ctx, &auth.Account{Database: oid})
+	// If the OID means another database on this primary, the subscribers must not receive its notifications.
+	if c.deps.EndReplaced != nil {
+		if fail := c.deps.EndReplaced(ctx, b); fail != nil {
+			return nil, fail
+		}
+	}
+	names, fail := c.Ask(ctx, b, fmt.Sprintf("SELECT datname FROM pg_database WHERE oid = '%d'", oid))
 	if fail != nil {
 		return nil, fail
 	}
-	if now.Database == "" || now.Database == database {
+	if len(names) == 0 || names[0] == database {
 		return nil, err
 	}
-	return c.monitor.connectTo(ctx, b, t, now.Database, oid)
+	return c.monitor.connectTo(ctx, b, t, names[0], oid)
 }
 
 // listenerSQL identifies the server and the database of a new connection.

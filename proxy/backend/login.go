@@ -36,6 +36,8 @@ type Identity struct {
 	// Account identifies the role and database as they were when the client connected. They may have been
 	// renamed since.
 	Account auth.Account
+	// Provenance tells where the OIDs in Account are valid.
+	Provenance *auth.Provenance
 }
 
 // Conn is an authenticated connection to a server that is ready for a query.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -19,7 +18,8 @@ var ErrOtherAccount = errors.New("has a different role or database with that nam
 
 // LogIn opens a connection to b for a client. t is the primary's term, or nil for a standby. It logs in to
 // the role and database that the client originally connected to, using their new names if they have been
-// renamed. It does not follow renames for replication connections, or if who.Account is unknown.
+// renamed. It does not follow renames for replication connections, or if who.Account is unknown. It returns
+// ErrAccountReplaced if the OIDs may mean other objects now (lineage.go).
 //
 // If the server refuses, the error is a *pgwire.ServerError. Other errors meant for the client are of type
 // *pgwire.Error.
@@ -32,8 +32,10 @@ func (c *Connector) LogIn(ctx context.Context, b cluster.Backend, t Term, who *I
 	if conn != nil {
 		conn.terminate()
 	}
-	now, fail := c.monitor.currentNames(ctx, &who.Account)
+	now, fail := c.monitor.currentNames(ctx, who)
 	switch {
+	case errors.Is(fail, ErrAccountReplaced):
+		return nil, fail
 	case fail != nil:
 		return nil, errors.Join(err, fail)
 	case now.User == "":
@@ -103,23 +105,4 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 // client authenticated to pgproxy.
 func refusesCredential(err error) bool {
 	return pgwire.RefusesPassword(err) || errors.Is(err, auth.ErrKeyMismatch) || errors.Is(err, auth.ErrOtherVerifier)
-}
-
-// currentNames returns the current names of the role and database in a. A name is "" if the object has been
-// dropped. Only the primary can confirm that, so an object that is missing on a standby causes an error.
-func (m *monitor) currentNames(ctx context.Context, a *auth.Account) (now auth.AccountName, err error) {
-	err = m.onAny(ctx, func(ctx context.Context, conn *MonitorConn) error {
-		var role, database pgtype.Text
-		err := conn.QueryRow(ctx, "SELECT (SELECT rolname::text FROM pg_roles WHERE oid = $1),"+
-			" (SELECT datname::text FROM pg_database WHERE oid = $2)", a.Role, a.Database).Scan(&role, &database)
-		now = auth.AccountName{User: role.String, Database: database.String}
-		if err == nil && conn.term == nil && !(role.Valid && database.Valid) {
-			return fmt.Errorf("the standby at %s does not have the role or database yet, or %w", conn.address, ErrOtherAccount)
-		}
-		return err
-	})
-	if err != nil {
-		return auth.AccountName{}, fmt.Errorf("look up the names of a role and a database: %w", err)
-	}
-	return now, nil
 }

@@ -32,11 +32,13 @@ func TestOnlyThePrimarySaysThatARoleIsGone(t *testing.T) {
 			c.deps.State = func() *cluster.State { return &cluster.State{Backends: []cluster.Backend{b}} }
 			c.deps.Term = func(cluster.Backend) (Term, error) { return test.term, nil }
 			t.Cleanup(c.monitor.close)
-			now, err := c.monitor.currentNames(t.Context(), &auth.Account{Role: 10, Database: 1})
+			who := &Identity{User: pgtest.Superuser, Database: "template1", Account: auth.Account{Role: 10, Database: 1}, Provenance: new(auth.Provenance)}
+			now, err := c.monitor.currentNames(t.Context(), who)
 			if err != nil || now.User != pgtest.Superuser || now.Database != "template1" {
 				t.Errorf("who is there is called %+v, error %v", now, err)
 			}
-			now, err = c.monitor.currentNames(t.Context(), &auth.Account{Role: 10, Database: nobody})
+			who.Account.Database = nobody
+			now, err = c.monitor.currentNames(t.Context(), who)
 			if gone := err == nil && now.Database == ""; gone != (test.term != nil) || !gone && !errors.Is(err, ErrOtherAccount) {
 				t.Errorf("of a database that it does not have it says %+v, error %v", now, err)
 			}

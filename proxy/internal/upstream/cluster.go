@@ -63,6 +63,8 @@ type Deps struct {
 	Builtins *lb.Builtins
 	// CommittingPIDs returns the processes of the primary that may be committing for a session.
 	CommittingPIDs func() []uint32
+	// EndReplaced ends the sessions that Connector.Replaced reports. It may be nil.
+	EndReplaced func(ctx context.Context, primary cluster.Backend) error
 	// StateChanged is called before each update of the routing, so that sessions can react to a pause.
 	StateChanged func()
 }
@@ -288,6 +290,7 @@ func (c *Cluster) connectorDeps() backend.Deps {
 		},
 		Builtins:    c.Builtins,
 		CheckServer: c.checkServer,
+		EndReplaced: c.EndReplaced,
 		BelowTLS:    c.BelowTLS,
 		Dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 			return c.Dial(ctx, network, address)

@@ -82,3 +82,17 @@ func (c *Cluster) checkOrigin(ctx context.Context, s backend.Server, o *cluster.
 	}
 	return nil
 }
+
+// PrimaryReplaced drops cached facts that may not hold on a new primary. otherSystem is true if that server has
+// another system identifier, so that no fact about the old one is valid.
+func (c *Cluster) PrimaryReplaced(otherSystem bool) {
+	c.Connector.AccountsChanged()
+	if !otherSystem {
+		return
+	}
+	c.Connector.ForgetAccounts()
+	c.Verifiers.Forget()
+	for _, d := range c.Databases() {
+		d.Catalog.Invalidate(true)
+	}
+}
