@@ -395,7 +395,8 @@ hold:
   timeout: 30s
   # How long a switchover waits for transactions on the old primary. After that they fail with
   # SQLSTATE 40001, or with 08007 if their outcome is unknown. It is also how long new
-  # transactions wait at a time before a virtual IP is handed over. Range: 0 to 1m.
+  # transactions wait at a time before a virtual IP is handed over. A switchover also waits for
+  # advisory locks and WITH HOLD cursors until they are this old. Range: 0 to 1m.
   drain: 1s
   # The maximum number of clients that wait for a primary. Further statements fail immediately
   # with SQLSTATE 57P03. Range: 1 to 1000000.

@@ -257,7 +257,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.Alive, o.Ready = true, true
 		o.Role, o.SystemID, o.Timeline = f.role, f.systemID, f.timeline
 		o.PostmasterAt = f.startedAt
-		o.Isolation, o.NoPositions = f.isolation, f.noPositions
+		o.Isolation, o.NoPositions, o.LockWaiters = f.isolation, f.noPositions, f.lockWaiters
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {

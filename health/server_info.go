@@ -40,6 +40,7 @@ type serverInfo struct {
 	commitStillWaiting bool     // true if one of waitingCommits was also waiting at the previous probe
 	settings           []string // values of outputSettings
 	isolation          string   // default_transaction_isolation
+	lockWaiters        []uint32 // see cluster.Observation.LockWaiters
 	connectionSlots    int      // max_connections minus the reserved connections
 	// clients is the number of client sessions. Without pg_monitor, only the monitor role's own sessions are
 	// counted.
@@ -140,7 +141,9 @@ func prepareFactsSQL(wal func(column string) string) string {
 	(SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'),
 	` + wal(`(SELECT string_agg(concat_ws(' ', slot_name, restart_lsn, active), ',')
 		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL)`) + `,
-	current_setting('default_transaction_isolation')`
+	current_setting('default_transaction_isolation'),
+	CASE WHEN pg_is_in_recovery() THEN
+		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END`
 }
 
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
@@ -231,6 +234,9 @@ func parseServerInfo(r *row) *serverInfo {
 		}
 	}
 	f.isolation = r.text()
+	for pid := range strings.FieldsSeq(r.text()) {
+		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
+	}
 	switch {
 	case len(r.values) > 0: // only prepareWithoutWALSQL has another column
 		if f.noPositions = "a WAL function is unavailable"; r.text() == "f" {

@@ -185,7 +185,7 @@ func (s *clientSession) recheckReadOnlyServer() {
 	s.mu.draining = blocked
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
-		s.upstream.switchoverDrain.note(o.ID, s, s.onPrimary())
+		s.upstream.switchoverDrain.note(o.ID, s, blocked && s.prepareSwitchover(state) || s.onPrimary())
 	}
 }
 

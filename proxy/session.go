@@ -57,12 +57,14 @@ type clientSession struct {
 		// pauseTimer fails the statements that have waited hold.timeout inside the session for a paused or
 		// draining primary. It is nil if none are waiting there.
 		pauseTimer *time.Timer
+		held       heldState
 		sampleWait sampleWait
 		timer      *statementTimer // nil while log.slow is off
 		// lingerUntil is the time until which the session keeps its idle connection to the primary instead of
 		// releasing it. It is zero if the session is not doing so.
 		lingerUntil        time.Time
 		lingerTimerRunning bool // true while a goroutine (endLinger) waits for lingerUntil
+		parkTimerRunning   bool // true while a timer is due to call parkIdleTx
 
 		rerouted   bool // true if the destination of the session's route has changed, so that the session must end
 		cancelling bool // true while client input is blocked to cancel a timed-out statement
@@ -213,6 +215,7 @@ func (s *clientSession) wakeAll() {
 // noteState publishes the session's current state for operators, metrics and timeouts. s.mu must be held.
 func (s *clientSession) noteState() {
 	was := s.state.Load()
+	s.noteHeld()
 	if sv := s.mu.servers[session.Primary]; sv != nil && sv.pinned != s.mu.core.Pinned() {
 		sv.pinned = !sv.pinned
 		s.cluster.Pools.SetKept(sv.serverConn, sv.pinned)
@@ -224,6 +227,7 @@ func (s *clientSession) noteState() {
 		s.state.store(stateQueued)
 	case s.mu.core.InTransaction(), s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)
+		s.watchStandbyTx()
 	default:
 		s.state.store(stateIdle)
 	}

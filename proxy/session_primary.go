@@ -61,8 +61,37 @@ func (s *clientSession) applyPrimaryBlock() {
 	}
 	s.limitQueuedWait()
 	if o := drainingSwitchover(state); o != nil {
-		s.upstream.switchoverDrain.note(o.ID, s, s.mu.core.OnPrimary())
+		s.upstream.switchoverDrain.note(o.ID, s, s.prepareSwitchover(state))
 	}
+}
+
+// heldState tells since when a session has had advisory locks or WITH HOLD cursors.
+type heldState struct {
+	since  int64       // monotonic time
+	period uint16      // session.Core.HeldPeriod at that time
+	timer  *time.Timer // tells a switchover when they are no longer recent; nil until needed
+}
+
+// noteHeld updates s.mu.held. s.mu must be held.
+func (s *clientSession) noteHeld() {
+	if period := s.mu.core.HeldPeriod(); period != s.mu.held.period {
+		s.mu.held.period, s.mu.held.since = period, s.env.time()
+	}
+}
+
+// prepareSwitchover reports whether the drain of a switchover should wait for the session. Locks and cursors count
+// until they have been held for hold.drain, and not at all during a pause. s.mu must be held.
+func (s *clientSession) prepareSwitchover(state *cluster.State) (wait bool) {
+	s.noteHeld()
+	held := &s.mu.held
+	left := s.upstream.cfg.Load().Hold.Drain - time.Duration(s.env.time()-held.since)
+	recent := held.period != 0 && left > 0 && state.Paused == nil
+	if recent && held.timer == nil {
+		held.timer = time.AfterFunc(left, s.recheck)
+	} else if recent {
+		held.timer.Reset(left)
+	}
+	return s.mu.core.PrepareSwitchover(recent)
 }
 
 // releasePromotedStandby releases the standby connection of a bounded session if that server has become the

@@ -125,6 +125,8 @@ type Observation struct {
 	Sync        SyncView // synchronous standbys, if the server is the recorded primary
 	CommitWaits bool     // a commit on this primary has waited for a synchronous standby since the previous probe
 	Streaming   bool     // the WAL receiver of this standby is streaming
+	// LockWaiters lists the processes of this standby that wait for a lock, if WAL replay is one of them.
+	LockWaiters []uint32
 	// ClockOff is true if this standby's clock is not known to agree with the primary's clock.
 	ClockOff  bool
 	Isolation string // the server's default_transaction_isolation; "" if unknown

@@ -122,7 +122,7 @@ func (c *Core) prepareServer(base []byte) sendStep {
 		// fail, the client's messages must go to another connection. So hold the messages back, unless they
 		// can be kept and sent again. A write must never run under the wrong settings or role.
 		return sendLater
-	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary():
+	case slot == Primary && c.router.isDraining() && !c.exchange.continuesOnPrimary() && !c.router.mayFinish():
 		return sendLater
 	case c.input.batch.failure != nil:
 		c.exchange.failBatch(c.input.batch.failure)

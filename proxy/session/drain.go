@@ -10,9 +10,14 @@ import (
 // already waiting for a primary connection may be rerouted to a standby, which withdraws the connection
 // request.
 func (c *Core) SetDraining(on bool) {
+	resumes := c.router.isDraining() && !on
 	c.router.setDraining(on)
 	if on && c.exchange.conn(Primary).attached() && !c.OnPrimary() && !c.settings.pinned(pinBound) && c.statements.allRetained(false) {
 		c.releaseConn(Primary)
+		resumes = true
+	}
+	if resumes { // a client that waits for a replayed batch sends no input that would trigger the replay
+		c.resumeReplay()
 	}
 }
 
@@ -21,7 +26,7 @@ func (pl *router) setDraining(on bool) {
 	if on && !pl.draining {
 		pl.rerouteRead()
 	}
-	pl.draining = on
+	pl.draining, pl.finishing = on, false
 }
 
 func (pl *router) isDraining() bool { return pl.draining }

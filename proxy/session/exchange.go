@@ -152,7 +152,7 @@ func (x *exchange) status() byte {
 	if slot := x.txSlot(); slot != None {
 		return x.server[slot].tx
 	}
-	if x.txOnStandby.mayWrite || x.txMoving() { // no server has confirmed the BEGIN yet
+	if x.txOnStandby.mayWrite || x.txOnStandby.parked || x.txMoving() { // no server has confirmed the BEGIN yet
 		return pgwire.TxInTransaction
 	}
 	return pgwire.TxIdle

@@ -117,7 +117,10 @@ func (pl *router) routeFacts() routeFacts {
 	case f.busy == Primary || f.attached && f.tx != pgwire.TxIdle:
 	case f.busy == Standby:
 		f.standbyFits = pl.standbyCanContinue()
+	case r.hasState:
+		f.movable = true
 	case r.deferred:
+		f.movable = true
 		f.standbyFits = b.fitsStandbyTx && !b.readsOnPrimary && !pl.tooLarge() && !pl.primaryOnlyTx()
 	case r.open:
 		if f.standbyFits = pl.fitsStandbyTx(); !f.standbyFits {

@@ -54,6 +54,7 @@ type settings struct {
 	// recheckPins is true if the server must be asked whether the session still has the state that pins it to
 	// its connection, such as a temporary table.
 	recheckPins bool
+	heldPeriod  uint8 // incremented when the server reports no advisory lock and no WITH HOLD cursor
 
 	reported reportedParams
 	// rareSettings points to the shared, read-only noRareSettings until ensureRare allocates a private copy.

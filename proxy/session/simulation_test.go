@@ -263,6 +263,11 @@ func (s *simulation) step() bool {
 	case 9:
 		s.sample()
 		s.primaryLeaves()
+		if s.core.HasTxOnStandby() && s.r.IntN(2) == 0 {
+			s.note("park")
+			s.core.ParkTransaction(true)
+			s.collect()
+		}
 	}
 	return false
 }

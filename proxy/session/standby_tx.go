@@ -19,9 +19,12 @@ type standbyTransaction struct {
 	usesTime   bool        // a query depends on the current time, such as now(), which is fixed at BEGIN
 	first      *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 
+	deferred bool // the client's BEGIN has been answered, but no server has the transaction
+	parked   bool // the transaction has been parked at least once (park.go)
+	hasState bool // it was parked with savepoints or settings, which only a move restores
+
 	// The remaining fields describe a transaction that may write (until_write.go).
 	mayWrite bool
-	deferred bool // the core has answered BEGIN, and has not sent it to a server yet
 	failed   bool // the standby has reported the transaction as failed
 }
 

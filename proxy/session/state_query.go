@@ -99,6 +99,9 @@ func (own *settings) handleStateRow(primary *server, body []byte) {
 		}
 	}
 	own.pins &^= pinNeedsQuery
+	if !own.pinned(pinHeld) {
+		own.heldPeriod++
+	}
 	// If the connection is listening but no channel is known, a function must have run LISTEN.
 	own.unknownChannels = own.unknownChannels || own.pinned(pinListen) && len(own.channels) == 0
 	// Update the pins that would remain after a ROLLBACK. The query ran before any transaction that is open
@@ -246,4 +249,12 @@ func (own *settings) setConfigSQL(name, value string) (string, bool) {
 
 func ascii(text string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool { return r >= utf8.RuneSelf })
+}
+
+// currentHeldPeriod implements Core.HeldPeriod.
+func (own *settings) currentHeldPeriod() uint16 {
+	if !own.pinned(pinHeld) {
+		return 0
+	}
+	return uint16(own.heldPeriod) + 1
 }

@@ -235,7 +235,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	}
 	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
 	x.replay.incomplete = x.replay.incomplete || r.answered
-	if r.mayWrite && !r.deferred {
+	if r.mayWrite && (!r.deferred || r.parked) {
 		x.noteLeftStandby(true)
 	}
 }

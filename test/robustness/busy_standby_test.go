@@ -24,7 +24,7 @@ func TestWriteBesideBusyStandby(t *testing.T) {
 	writer := r.standbyWire(t)
 	for range 2 {
 		reader := r.standbyWire(t)
-		reader.exec("BEGIN READ ONLY")
+		reader.exec("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // keeps its standby while it is idle
 		reader.value("SELECT count(*) FROM generate_series(1, 10)")
 	}
 	must(t, writer.SetDeadline(time.Now().Add(hangTimeout)))

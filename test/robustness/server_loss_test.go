@@ -232,7 +232,7 @@ func TestStandbyLost(t *testing.T) {
 	mustExec(t, lock, "LOCK TABLE locked IN ACCESS EXCLUSIVE MODE")
 	must(t, r.cluster.WaitForCatchup(t.Context()))
 	waiting.query(count)
-	readOnly.exec("BEGIN READ ONLY")
+	readOnly.exec("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY") // keeps its standby while it is idle
 	readOnly.value("SELECT count(*) FROM generate_series(1, 10)")
 	r.on(t, r.cluster.Standbys()[0], "SELECT count(*) = 2 FROM pg_stat_activity WHERE usename = 'app' AND state = 'active'")
 	must(t, r.cluster.Standbys()[0].Stop(t.Context(), pgtest.StopImmediate)) // Do not wait for running queries.

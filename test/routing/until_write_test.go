@@ -145,20 +145,21 @@ func fetchAcrossWrite(t *testing.T, conn *pgconn.PgConn) {
 
 // loseStandbyInTransaction ends the transaction's process on the standby. The client must not notice.
 func (f *fixture) loseStandbyInTransaction(t *testing.T, conn *pgconn.PgConn) {
-	f.runTransactions(t, conn, simple, "BEGIN; SAVEPOINT a; SELECT v FROM fixed -> standby")
-	ended := 0
-	for _, s := range f.Servers[1:] {
-		const open = "FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename = '" + pgtest.AppUser + "'"
-		n, err := s.QueryValue(t.Context(), "postgres", "SELECT count(pg_terminate_backend(pid)) "+open)
-		must(t, err)
-		must(t, s.AwaitTrue(t.Context(), "SELECT count(*) = 0 "+open))
-		if n != "0" {
-			ended++
+	// On a slow machine, the idle transaction may leave its standby first.
+	await(t, "the loss of one standby's transaction", func(context.Context) bool {
+		f.runTransactions(t, conn, simple, "ROLLBACK; BEGIN; SAVEPOINT a; SELECT v FROM fixed -> standby")
+		ended := 0
+		for _, s := range f.Servers[1:] {
+			const open = "FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename = '" + pgtest.AppUser + "'"
+			n, err := s.QueryValue(t.Context(), "postgres", "SELECT count(pg_terminate_backend(pid)) "+open)
+			must(t, err)
+			must(t, s.AwaitTrue(t.Context(), "SELECT count(*) = 0 "+open))
+			if n != "0" {
+				ended++
+			}
 		}
-	}
-	if ended != 1 {
-		t.Fatalf("%d standbys had the transaction, want 1", ended)
-	}
+		return ended == 1
+	})
 	f.runTransactions(t, conn, simple, "SELECT v FROM fixed -> primary; UPDATE n SET v = 7; ROLLBACK TO a; SELECT v FROM n -> = 0; COMMIT")
 }
 

@@ -65,6 +65,8 @@ type Deps struct {
 	CommittingPIDs func() []uint32
 	// EndReplaced ends the sessions that Connector.Replaced reports. It may be nil.
 	EndReplaced func(ctx context.Context, primary cluster.Backend) error
+	// ReplayBlocked makes the sessions leave a standby whose WAL replay waits for a lock.
+	ReplayBlocked func(standby string, o cluster.Observation)
 	// StateChanged is called before each update of the routing, so that sessions can react to a pause.
 	StateChanged func()
 }
@@ -219,7 +221,7 @@ func (c *Cluster) Run(ctx context.Context) {
 func (c *Cluster) followState(ctx context.Context) {
 	lapse := time.NewTimer(0)
 	defer lapse.Stop()
-	probed := make(map[string]time.Time)
+	probed, blocked := make(map[string]time.Time), make(map[string]time.Time)
 	for {
 		changed, leased := c.Changed(), c.Lease.Changed()
 		var seen <-chan struct{}
@@ -233,6 +235,7 @@ func (c *Cluster) followState(ctx context.Context) {
 		} else {
 			lapse.Stop()
 		}
+		c.reportBlockedStandbys(blocked)
 		select {
 		case <-ctx.Done():
 			return

@@ -42,6 +42,12 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	state := c.State()
 	r := &Routing{Standbys: lb.UsableStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)}
 	r.ReadOnlyStandbys = lb.CurrentStandbys(state, c.Observations(), c.settings.Load().Balance.MaxLag)
+	if c.primaryOpen(state) {
+		r.Standbys = slices.DeleteFunc(r.Standbys, c.replayWaits)
+	}
+	if free := slices.DeleteFunc(slices.Clone(r.ReadOnlyStandbys), c.replayWaits); lb.TotalWeight(free) > 0 {
+		r.ReadOnlyStandbys = free
+	}
 	r.All = slices.Clone(r.Standbys)
 	r.Isolation = c.Observations()[state.Primary].Isolation
 	for _, s := range r.Standbys {
@@ -66,6 +72,27 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	c.Metrics.Configure(state.Backends)
 	c.Routing.Store(r)
 	return remaining
+}
+
+// primaryOpen reports whether the primary accepts new work from this member.
+func (c *Cluster) primaryOpen(state *cluster.State) bool {
+	return state.UpPrimary() != nil && !state.PrimaryBlocked() && c.Lease.Left(state.Primary) > 0
+}
+
+// replayWaits reports whether the standby's WAL replay waits for a lock. A read of that table would wait behind it.
+func (c *Cluster) replayWaits(standby lb.Candidate) bool {
+	return len(c.Observations()[standby.Name].LockWaiters) > 0
+}
+
+// reportBlockedStandbys calls Deps.ReplayBlocked once for each probe that has found a standby's replay waiting for a
+// lock. reported holds the time of each standby's last such probe.
+func (c *Cluster) reportBlockedStandbys(reported map[string]time.Time) {
+	for name, o := range c.Observations() {
+		if len(o.LockWaiters) > 0 && o.At.After(reported[name]) && c.primaryOpen(c.State()) {
+			reported[name] = o.At
+			c.ReplayBlocked(name, o)
+		}
+	}
 }
 
 // reportProbes tells the pool which server the latest probe of each backend has reached, and how many connection
