@@ -118,3 +118,22 @@ func TestAccountsOnAnotherTimeline(t *testing.T) {
 	wantAccount(t, before, "renamed_before in postgres")
 	wantAccount(t, after, "renamed_after in postgres")
 }
+
+// TestAccountsWithoutWALFunctions checks that a session follows a rename on a server that reports no WAL positions.
+func TestAccountsWithoutWALFunctions(t *testing.T) {
+	l := newPooledLeased(t, 0)
+	execAlone(t, l.pg.Primary(), createRole("before"), "ALTER FUNCTION pg_current_wal_insert_lsn RENAME TO hidden")
+	l.cluster.Connector.CloseIdle(0)
+	l.clientAs("before", "postgres")
+	execAlone(t, l.pg.Primary(), "ALTER ROLE before RENAME TO renamed")
+	term, err := l.cluster.Pools.Term(l.State().Backends[0])
+	if err != nil {
+		t.Fatal(err)
+	}
+	sessions := l.all()
+	conn, err := l.cluster.Connector.LogIn(t.Context(), l.State().Backends[0], term, &sessions[len(sessions)-1].client.login().Identity)
+	if err != nil {
+		t.Fatalf("login after the rename: %v, want success", err)
+	}
+	_ = conn.Close()
+}

@@ -278,12 +278,17 @@ func (a *accountQueries) queryServer(b cluster.Backend, names []auth.AccountName
 
 // accountSQL looks up pairs of role and database names. It requires search_path = pg_catalog. The subqueries
 // use index scans, so their cost does not depend on the number of roles.
-var accountSQL = `SELECT SESSION_USER::text, current_database()::text, r.oid, r.rolcanlogin, r.rolsuper, r.rolreplication, ` + readsVerifiersSQL + `,` +
-	` d.oid, d.datallowconn, d.datconnlimit = -2, has_database_privilege(r.oid, d.oid, 'CONNECT'), ` + settingsSQL("r.oid", "d.oid") + `, ` + positionSQL +
-	` FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS q (u, d, n)` +
-	` LEFT JOIN LATERAL (SELECT oid, rolcanlogin, rolsuper, rolreplication FROM pg_roles WHERE rolname = q.u::name OFFSET 0) AS r ON true` +
-	` LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit FROM pg_database WHERE datname = q.d::name OFFSET 0) AS d ON true` +
-	` ORDER BY q.n`
+// position is the expression for the last column.
+func accountSQL(position string) string {
+	return `SELECT SESSION_USER::text, current_database()::text, r.oid, r.rolcanlogin, r.rolsuper, r.rolreplication, ` + readsVerifiersSQL + `,` +
+		` d.oid, d.datallowconn, d.datconnlimit = -2, has_database_privilege(r.oid, d.oid, 'CONNECT'), ` + settingsSQL("r.oid", "d.oid") + `, ` + position +
+		` FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS q (u, d, n)` +
+		` LEFT JOIN LATERAL (SELECT oid, rolcanlogin, rolsuper, rolreplication FROM pg_roles WHERE rolname = q.u::name OFFSET 0) AS r ON true` +
+		` LEFT JOIN LATERAL (SELECT oid, datallowconn, datconnlimit FROM pg_database WHERE datname = q.d::name OFFSET 0) AS d ON true` +
+		` ORDER BY q.n`
+}
+
+var accountWithPositionSQL, accountWithoutPositionSQL = accountSQL(positionSQL), accountSQL("0")
 
 // readsVerifiersSQL tests whether the role was directly granted EXECUTE on pgproxy.user_lookup, the function
 // that returns password verifiers. A grant to PUBLIC does not count, because it is no reason to reject one
@@ -335,7 +340,11 @@ func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName
 		all[i], databases[i] = n.User, n.Database
 	}
 	var batch pgx.Batch
-	batch.Queue(accountSQL, all, databases)
+	sql := accountWithPositionSQL
+	if a.conn.origin.Timeline == 0 {
+		sql = accountWithoutPositionSQL
+	}
+	batch.Queue(sql, all, databases)
 	for _, user := range users {
 		batch.Queue(a.conn.rules.authQuery, user)
 	}

@@ -2,11 +2,13 @@ package backend
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -34,11 +36,16 @@ const locateSQL = `SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN 
 	` (pg_control_checkpoint()).timeline_id, (pg_control_recovery()).min_recovery_end_timeline)` +
 	` ELSE ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::int END, ` + positionSQL + `, pg_is_in_recovery() FROM pg_control_system()`
 
-// locate returns a sighting without names for the server's current position.
+// locate returns a sighting without names for the server's current position. If the server has no WAL functions, the
+// timeline is 0 and its start time stands in for the system identifier, so that the sighting is valid only there.
 func (conn *MonitorConn) locate(ctx context.Context) (at auth.Sighting, err error) {
 	var id int64 // PostgreSQL shows the unsigned value as a bigint
 	var standby bool
-	if err := conn.QueryRow(ctx, locateSQL, pgx.QueryExecModeExec).Scan(&id, &at.Timeline, &at.LSN, &standby); err != nil {
+	err = conn.QueryRow(ctx, locateSQL, pgx.QueryExecModeExec).Scan(&id, &at.Timeline, &at.LSN, &standby)
+	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && !pgerrcode.IsOperatorIntervention(refused.Code) {
+		err = conn.QueryRow(ctx, startedSQL+", pg_is_in_recovery()").Scan(&id, &standby)
+	}
+	if err != nil {
 		return auth.Sighting{}, fmt.Errorf("query system identifier and timeline: %w", err)
 	}
 	if at.SystemID = uint64(id); !standby {
@@ -90,7 +97,7 @@ func (conn *MonitorConn) trace(ctx context.Context, clients []*Identity) ([]trac
 		return nil, err
 	}
 	state := conn.connector.deps.State()
-	if state.SystemID != 0 && now.SystemID != state.SystemID || now.Timeline < state.Timeline {
+	if now.Timeline != 0 && (state.SystemID != 0 && now.SystemID != state.SystemID || now.Timeline < state.Timeline) {
 		return nil, fmt.Errorf("the server at %s is not on the cluster's timeline, and possibly %w", conn.address, ErrOtherAccount)
 	}
 	traced := make([]tracedAccount, len(clients))
