@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -61,6 +62,9 @@ func (o *operator) statusOfAll(ctx context.Context) string {
 	return b.String()
 }
 
+// rebuildAdvice matches the problems of a server that has no data or is in quarantine.
+var rebuildAdvice = regexp.MustCompile(`pgproxy recover|an operator must (inspect|decide)`)
+
 // tend takes the steps that follow the end of a fault: it switches hosts on, corrects a differing key that keeps the
 // cluster from recovering, and rebuilds the servers for which status asks. It returns the problems that remain.
 func (o *operator) tend(ctx context.Context) error {
@@ -89,7 +93,7 @@ func (o *operator) tend(ctx context.Context) error {
 		return errors.Join(fmt.Errorf("%s is starting", o.Hosts[i].Name), o.Hosts[i].SwitchOn())
 	}
 	for i, p := range slices.Concat(v.Trouble, v.Notes) {
-		if (p.Kind == "node_quarantined" || strings.Contains(p.Reason, "pgproxy recover")) && o.hasLasted(p.Node, patience) {
+		if rebuildAdvice.MatchString(p.Reason) && o.hasLasted(p.Node, patience) {
 			return errors.Join(errors.New(p.Reason), o.run(ctx, leader, "recover", p.Node, "--yes"))
 		}
 		// A new problem is a note at first, but the next round must not begin without a synchronous standby.
