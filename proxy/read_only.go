@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -60,6 +61,26 @@ func (c *Config) standbysOnly(by *client) bool {
 	return address != nil && address.StandbysOnly || (by.byReadOnlyPort || by.currentRoute().ReadOnly) && c.Listen.ReadOnlyFallback == FallbackNone
 }
 
+// readOnlyStandbys returns the standbys that may serve this read-only session. A standby with weight 0 leaves the
+// session to a primary that takes reads. The virtual IP for reads is exempt, because its clients expect the standby
+// on its host. r may be nil.
+func (s *clientSession) readOnlyStandbys(r *upstream.Routing) []lb.Candidate {
+	if r == nil {
+		return nil
+	}
+	if r.PrimaryWeight == 0 || len(r.WeightedReadOnly) == len(r.ReadOnlyStandbys) {
+		return r.ReadOnlyStandbys
+	}
+	if cfg := s.upstream.server.cfg.Load(); cfg.standbysOnly(s.client) || cfg.readAddress(s.client) != nil {
+		return r.ReadOnlyStandbys
+	}
+	return r.WeightedReadOnly
+}
+
+func hasStandby(standbys []lb.Candidate, name string) bool {
+	return slices.ContainsFunc(standbys, func(c lb.Candidate) bool { return c.Name == name })
+}
+
 // readOnlyServer chooses the server for a read-only session. It returns nil if none is available. s.mu must
 // be held.
 func (s *clientSession) readOnlyServer() *cluster.Backend {
@@ -68,8 +89,9 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 	if r == nil {
 		return nil
 	}
+	standbys := s.readOnlyStandbys(r)
 	fit := func(name string) bool {
-		return r.ServesReadOnly(name) && !(name == e.avoided && e.time() < e.avoidedUntil)
+		return hasStandby(standbys, name) && !(name == e.avoided && e.time() < e.avoidedUntil)
 	}
 	address := cfg.readAddress(s.client)
 	// For a client of the virtual IP for reads, prefer the server on this host. This member holds the address
@@ -81,11 +103,11 @@ func (s *clientSession) readOnlyServer() *cluster.Backend {
 	}
 	if !fit(e.readBackend) {
 		e.readBackend = ""
-		if i := u.cluster.ReadOnlyRoundRobin.Next(r.ReadOnlyStandbys); i >= 0 && fit(r.ReadOnlyStandbys[i].Name) {
-			e.readBackend = r.ReadOnlyStandbys[i].Name
-		} else if i := slices.IndexFunc(r.ReadOnlyStandbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
+		if i := u.cluster.ReadOnlyRoundRobin.Next(standbys); i >= 0 && fit(standbys[i].Name) {
+			e.readBackend = standbys[i].Name
+		} else if i := slices.IndexFunc(standbys, func(c lb.Candidate) bool { return fit(c.Name) }); i >= 0 {
 			// no usable standby was picked by weight; take any
-			e.readBackend = r.ReadOnlyStandbys[i].Name
+			e.readBackend = standbys[i].Name
 		}
 	}
 	if b := state.UpStandby(e.readBackend); b != nil {
@@ -168,13 +190,13 @@ func (s *clientSession) recheckReadOnlyServer() {
 	state, core := s.cluster.State(), s.mu.core
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
-		r := s.cluster.Routing.Load()
+		standbys := s.readOnlyStandbys(s.cluster.Routing.Load())
 		primary := sv.toPrimary()
 		promoted := !primary && state.Primary == sv.serverConn.Backend
 		blocked = (primary || promoted) && state.PrimaryBlocked()
 		core.SetWritable(primary || promoted || state.Operation != nil && state.Operation.Candidate == sv.serverConn.Backend)
-		fallsBack := primary && !blocked && (r == nil || len(r.ReadOnlyStandbys) == 0) && !s.upstream.server.cfg.Load().standbysOnly(s.client)
-		if stays := r.ServesReadOnly(sv.serverConn.Backend) || fallsBack; !stays {
+		fallsBack := primary && !blocked && len(standbys) == 0 && !s.upstream.server.cfg.Load().standbysOnly(s.client)
+		if stays := hasStandby(standbys, sv.serverConn.Backend) || fallsBack; !stays {
 			core.SetDraining(true)
 		}
 		if promoted && (core.KeepsIdle() || core.OnPrimary()) {

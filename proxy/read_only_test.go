@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -275,5 +276,25 @@ func TestReaderWithoutFallback(t *testing.T) {
 	r.lag(nil, 2)
 	if value(t, conn, "pg_is_in_recovery()::text") != "true" {
 		t.Error("the session has not gone on on a standby")
+	}
+}
+
+// TestReadOnlyWeightZero checks that a standby with weight 0 serves a read-only session only if the primary takes
+// no reads.
+func TestReadOnlyWeightZero(t *testing.T) {
+	r := newReaders(t, pool.Session)
+	r.lag(map[string]float64{"h3": 60}, 1)
+	conn := r.reader()
+	for _, c := range []struct {
+		primary, standby int
+		want             string
+	}{{1, 0, "false"}, {0, 0, "true"}, {1, 0, "false"}, {1, 1, "true"}} {
+		r.change(func(s *cluster.State) { s.Backends[0].Weight, s.Backends[1].Weight = c.primary, c.standby })
+		eventually(t, "move the session", func() error {
+			if got := value(t, conn, "pg_is_in_recovery()::text"); got != c.want {
+				return fmt.Errorf("with weights %d and %d, pg_is_in_recovery() = %s, want %s", c.primary, c.standby, got, c.want)
+			}
+			return nil
+		})
 	}
 }

@@ -15,6 +15,7 @@ import (
 type Routing struct {
 	Standbys         []lb.Candidate // standbys that may receive load-balanced reads
 	ReadOnlyStandbys []lb.Candidate // standbys that may serve read-only sessions
+	WeightedReadOnly []lb.Candidate // those of ReadOnlyStandbys whose weight is not 0
 	All              []lb.Candidate // the standbys for load-balanced reads, plus the primary if it is usable
 	StandbyWeight    int
 	PrimaryWeight    int
@@ -48,6 +49,7 @@ func (c *Cluster) UpdateRouting() time.Duration {
 	if free := slices.DeleteFunc(slices.Clone(r.ReadOnlyStandbys), c.replayWaits); lb.TotalWeight(free) > 0 {
 		r.ReadOnlyStandbys = free
 	}
+	r.WeightedReadOnly = slices.DeleteFunc(slices.Clone(r.ReadOnlyStandbys), func(c lb.Candidate) bool { return c.Weight == 0 })
 	r.All = slices.Clone(r.Standbys)
 	r.Isolation = c.Observations()[state.Primary].Isolation
 	for _, s := range r.Standbys {
@@ -108,11 +110,6 @@ func (c *Cluster) reportProbes(probed map[string]time.Time) {
 			c.Pools.KeepRoom(name, o.Slots, o.FreeSlots)
 		}
 	}
-}
-
-// ServesReadOnly reports whether the named standby may serve read-only sessions.
-func (r *Routing) ServesReadOnly(name string) bool {
-	return r != nil && slices.ContainsFunc(r.ReadOnlyStandbys, func(c lb.Candidate) bool { return c.Name == name })
 }
 
 // AnyReadOnlyStandby picks a standby for a read-only replication client. It returns nil if none is available.
