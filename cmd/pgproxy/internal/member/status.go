@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"net/netip"
 	"strings"
 	"time"
 
@@ -26,6 +27,8 @@ type statusServer struct {
 	address string
 	tls     *tls.Config
 	http    http.Server
+	// isBalancer reports whether an address may send a PROXY header. If it is nil, no address may.
+	isBalancer func(netip.Addr) bool
 }
 
 func newStatusServer(address string, metrics prometheus.Gatherer, readiness func(cluster string) (problems []string, err error), page func(*http.ServeMux), certificate func() (*tls.Certificate, error)) *statusServer {
@@ -66,7 +69,7 @@ func (s *statusServer) Run(ctx context.Context) error {
 
 func (s *statusServer) serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = s.http.Close() })()
-	if err := s.http.Serve(&dualListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls}); !errors.Is(err, http.ErrServerClosed) {
+	if err := s.http.Serve(&dualListener{halfopen.Listen(listener, halfopen.Limits{Max: maxStatusConnections}), s.tls, s.isBalancer}); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

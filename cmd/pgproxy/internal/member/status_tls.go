@@ -13,10 +13,12 @@ import (
 	"math/big"
 	"net"
 	"net/http"
+	"net/netip"
 	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/halfopen"
 )
 
 // tlsHandshake is the first byte that a TLS client sends (RFC 8446, 5.1). No HTTP request begins with it.
@@ -25,7 +27,8 @@ const tlsHandshake = 22
 // dualListener accepts both HTTP and HTTPS on one port.
 type dualListener struct {
 	net.Listener
-	tls *tls.Config
+	tls        *tls.Config
+	isBalancer func(netip.Addr) bool
 }
 
 // Accept implements net.Listener. It returns a *dualConn.
@@ -34,22 +37,27 @@ func (l *dualListener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &dualConn{Conn: conn, tls: l.tls}, nil
+	return &dualConn{Conn: conn, tls: l.tls, fromBalancer: l.isBalancer != nil && l.isBalancer(halfopen.AddrOf(conn.RemoteAddr()))}, nil
 }
 
 // dualConn is a connection that uses TLS if the client starts a handshake. The first Read detects this, under
 // the deadline of the first request.
 type dualConn struct {
 	net.Conn
-	tls        *tls.Config
-	detectOnce sync.Once
-	stream     net.Conn // plain or TLS connection that carries the data; set by detectTLS
+	tls          *tls.Config
+	fromBalancer bool // true if the connection may begin with a PROXY header
+	detectOnce   sync.Once
+	stream       net.Conn // plain or TLS connection that carries the data; set by detectTLS
 }
 
 func (c *dualConn) detectTLS() {
+	conn := c.Conn
+	if c.fromBalancer {
+		conn = skipProxyHeader(conn)
+	}
 	first := make([]byte, 1)
-	n, _ := c.Conn.Read(first) // a read error recurs on the next Read
-	c.stream = &prefixConn{c.Conn, first[:n]}
+	n, _ := conn.Read(first) // a read error recurs on the next Read
+	c.stream = &prefixConn{conn, first[:n]}
 	if n > 0 && first[0] == tlsHandshake {
 		c.stream = tls.Server(c.stream, c.tls)
 	}
