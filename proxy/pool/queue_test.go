@@ -495,6 +495,21 @@ func TestPoolLearnsDefaults(t *testing.T) {
 	})
 }
 
+// TestPoolMinWithShortLifetime checks that an unused pool stops replacing its connections.
+func TestPoolMinWithShortLifetime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := transactionPool()
+		cfg.Size, cfg.Min, cfg.Lifetime = 4, 3, time.Second
+		pp := newPipePools(testSettings(cfg), oneBackend(0))
+		go pp.Run(t.Context())
+		pp.Release(pp.wantOn(0, testRequest("u")).lc, true)
+		advance(5 * cfg.Lifetime)
+		if n := pp.Counts()["h1"]; n != [4]int{} {
+			t.Errorf("the pool has %v connections after five lifetimes without a client, want none", n)
+		}
+	})
+}
+
 func TestPoolMin(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg := transactionPool()

@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -14,7 +15,8 @@ func (p *Pool) warm() {
 		if p.mu.cfg.Min == 0 && len(p.mu.routes) == 0 || p.mu.shutdown {
 			return nil
 		}
-		limit := time.Now().Add(-p.mu.cfg.Idle)
+		// With a short pool.lifetime, an unused pool would otherwise replace its connections again and again.
+		limit := time.Now().Add(-min(p.mu.cfg.Idle, cmp.Or(p.mu.cfg.Lifetime, p.mu.cfg.Idle)))
 		for _, bp := range p.mu.byName {
 			if !p.mayWarm(bp) {
 				continue
