@@ -68,6 +68,7 @@ type Connector struct {
 	defaults *defaultsQueries
 	catalogs catalogCache
 	groups   groupQueries
+	warnings loginWarnings
 	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
 	names      sync.Map
 	lookupHost func(ctx context.Context, network, host string) ([]netip.Addr, error)

@@ -80,7 +80,9 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 			break
 		}
 	}
-	if err == nil && conn.Account.Settings != "" {
+	if err != nil {
+		c.warnOfLogin(b.Name, as, err)
+	} else if conn.Account.Settings != "" {
 		conn.Defaults = c.defaults.of(ctx, &conn.Account)
 	}
 	if !refusesCredential(err) {
