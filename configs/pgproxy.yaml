@@ -46,7 +46,7 @@ listen:
   # The networks or addresses of load balancers, such as `[10.0.0.0/24]`. Their connections must
   # begin with a PROXY protocol header of version 1 or 2, and pgproxy uses the client address in
   # it. A header from any other address is refused. Every host in these networks can claim any
-  # client address.
+  # client address. On the status port (`metrics.listen`), the header is optional and ignored.
   proxy_protocol: []
   # The maximum number of concurrent client connections. Further clients are refused with SQLSTATE
   # 53300. A low limit on open files (`LimitNOFILE`) lowers this maximum. Range: 1 to 1000000.
@@ -114,6 +114,9 @@ auth:
   # time of the password. If it is empty, pgproxy calls the function that `pgproxy setup-sql`
   # creates.
   query: ""
+  # The database in which a custom `query` runs. Empty means `monitor.database`. In any other
+  # database, an old password can remain valid for up to `cache`.
+  database: ""
   # How long a cached verifier may be used while the primary is unreachable. While the primary is
   # reachable, logins use role data that is at most 200 ms old. Range: 0 to 24h; with 0, every
   # login queries the server.
@@ -225,8 +228,8 @@ pool:
   # If true, `size` limits all connections of a pool in session mode too. A further client waits
   # until another one disconnects, for at most `wait`.
   bounded: false
-  # The number of idle connections to keep ready for each database and user that is in use. Range:
-  # 0 to `size`.
+  # The number of idle connections to keep ready for each database and user that was used within
+  # `idle` and `lifetime`. Range: 0 to `size`.
   min: 0
   # How long a client waits for a server connection before it gets SQLSTATE 53300. Clients are
   # served in order of arrival. Range: 0 to 24h.

@@ -136,6 +136,9 @@ func (v validator) auth() {
 	if v.Auth.Query != "" && !strings.Contains(v.Auth.Query, "$1") {
 		v.fault("auth.query", "must use $1, the user name")
 	}
+	if v.Auth.Database != "" && v.Auth.Query == "" {
+		v.fault("auth.database", "requires auth.query; the built-in query runs in monitor.database")
+	}
 	if v.Auth.UserFileOnly && v.Auth.UserFile == "" {
 		v.fault("auth.user_file_only", "requires auth.user_file")
 	}

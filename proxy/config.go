@@ -100,8 +100,9 @@ type AuthConfig struct {
 	IdentFile string `yaml:"ident_file"` // file in pg_ident.conf syntax; empty means no user name maps
 	// Query is a custom auth query, or empty for the built-in one. It takes the user name as $1 and returns
 	// the name, the password verifier, whether the role can log in, and the expiry time.
-	Query string        `yaml:"query"`
-	Cache time.Duration `yaml:"cache"` // how long a password verifier is cached
+	Query    string        `yaml:"query"`
+	Database string        `yaml:"database"` // where Query runs; empty means monitor.database
+	Cache    time.Duration `yaml:"cache"`    // how long a password verifier is cached
 	// UserFile is a file in the format of PgBouncer's auth_file. It replaces the auth query for the users that
 	// it lists. With UserFileOnly, other users cannot log in.
 	UserFile     string `yaml:"user_file"`

@@ -80,7 +80,7 @@ func (e *LimitConfig) connections() pool.Limit {
 func newRules(cfg *Config, monitorPassword string) (*backend.Rules, error) {
 	return backend.NewRules(backend.Config{
 		TLS: cfg.BackendTLS, PasswordFile: cfg.Auth.PasswordFile, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
-		Monitor: cfg.Monitor, MonitorPassword: monitorPassword, AuthQuery: cfg.Auth.Query,
+		Monitor: cfg.Monitor, MonitorPassword: monitorPassword, AuthQuery: cfg.Auth.Query, AuthDatabase: cfg.Auth.Database,
 	})
 }
 

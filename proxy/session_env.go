@@ -197,7 +197,10 @@ func (e *sessionEnv) CloseIdle(slot session.Slot) {
 	e.cluster.SchemaWatch.Suspend()
 	if sv := e.session.mu.servers[slot]; sv != nil {
 		backend := sv.serverConn.Backend
-		e.session.spawn(func() { e.cluster.Pools.CloseIdle(backend) })
+		e.session.spawn(func() {
+			e.cluster.Pools.CloseIdle(backend)
+			e.cluster.Connector.LeaveAuthDatabase()
+		})
 	}
 }
 

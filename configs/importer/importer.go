@@ -103,6 +103,10 @@ func Import(path string, o Options) (*Result, error) {
 	if err := t.faults.Err(); err != nil {
 		return nil, err
 	}
+	if mode := t.doc.get("backend_tls.mode"); mode != "verify-ca" && mode != "verify-full" {
+		t.addDifference("if a server asks for a cleartext password over TCP, as with ldap, pam, radius or a cloud's tokens, pgproxy refuses to send it; " +
+			"backend_tls.mode: verify-full allows it")
+	}
 	t.addDifference("pgproxy opens a few server connections outside the pools, as the role " + monitorRole +
 		", and serves metrics and a status page on port 9719 of all addresses (metrics.listen)")
 	return t.result()
@@ -189,6 +193,9 @@ func (t *translation) readRelated(name string) (path, text string, found bool) {
 func (t *translation) readPasswords(name string) (path, text string, found bool) {
 	path = t.relatedPath(name)
 	data, err := t.ReadFile(path)
+	if bytes.Count(data, []byte("\r")) > bytes.Count(data, []byte("\r\n")) {
+		t.addNote(Unsupported, setting{file: path}, t.product+" does not take a bare CR for a line end; the import does, so all users of this file can now log in")
+	}
 	return path, string(data), t.wasRead(err)
 }
 

@@ -84,6 +84,7 @@ backend_hostname0 = 'server1'
 backend_data_directory0 = '/var/lib/postgresql/15/main'
 backend_hostname1 = 'server2'
 backend_port1 = 5433
+backend_weight0 = 1
 backend_weight1 = 0.5
 backend_data_directory1 = '/var/lib/pgsql/15/data'
 backend_hostname2 = 'server3'
@@ -108,7 +109,7 @@ func TestPgpoolCluster(t *testing.T) {
 	if c.Name != "server2" || c.Listen.Address != "*:9999" || c.Watchdog.Listen != "*:9000" {
 		t.Errorf("name %q, clients at %q, members at %q", c.Name, c.Listen.Address, c.Watchdog.Listen)
 	}
-	for i, want := range []string{"server1 server1:5432 100 server1", "server2 server2:5433 50 server2", "server3 server3:5432 100 server3"} {
+	for i, want := range []string{"server1 server1:5432 100 server1", "server2 server2:5433 50 server2", "server3 server3:5432 0 server3"} {
 		b := c.Backends[i]
 		if got := fmt.Sprintf("%s %s %d %s", b.Name, b.Address, b.Weight, b.Agent); got != want {
 			t.Errorf("backend %d is %s, want %s", i, got, want)
@@ -231,7 +232,6 @@ func TestFaultsNameTheLine(t *testing.T) {
 		{"pgpool.conf", oneServer + "client_idle_limit = soon", `pgpool.conf:2: client_idle_limit: want a time`},
 		{"pgpool.conf", oneServer + "\nssl = maybe", `pgpool.conf:3: ssl: want on or off, got "maybe"`},
 		{"pgpool.conf", oneServer + "log_line_prefix = 'x", `pgpool.conf:2: want name = value`},
-		{"pgpool.conf", oneServer + "ssl = \"on\"", `pgpool.conf:2: ssl: want on or off`},
 		{"pgpool.conf", oneServer + "include = 'none.conf'", `pgpool.conf:2: include: open /etc/old/none.conf`},
 		{"pgpool.conf", oneServer + "include = 'pgpool.conf'", `pgpool.conf:2: include: files include each other`},
 		{"pgpool.conf", oneServer + "enable_pool_hba = on", `pool_hba.conf: the file is missing, but enable_pool_hba is on`},

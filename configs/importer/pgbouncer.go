@@ -19,14 +19,15 @@ type bouncer struct {
 	listed   *logins // the users of auth_file
 	fileOnly bool    // true if no database admits users that are not listed
 
-	mainHasLimits bool // true if the top-level section limits exists, which other clusters inherit
+	poolModes     map[string]bool // the pool modes of all routes
+	mainHasLimits bool            // true if the top-level section limits exists, which other clusters inherit
 }
 
 // pgbouncer converts pgbouncer.ini and the files that it refers to.
 func (t *translation) pgbouncer(text string) {
 	file := t.readPgBouncer(text)
 	t.apply(pgbouncerRules)
-	b := &bouncer{translation: t, users: file.users, byName: make(map[string]*database)}
+	b := &bouncer{translation: t, users: file.users, byName: make(map[string]*database), poolModes: make(map[string]bool)}
 	t.listen(t.get("listen_addr"), t.get("listen_port"))
 	t.unixSocket(t.get("unix_socket_dir"), t.get("unix_socket_mode"))
 	t.doc.set("listen.max_clients", t.intValue(t.get("max_client_conn")), t.get("max_client_conn"), "")
@@ -40,9 +41,13 @@ func (t *translation) pgbouncer(text string) {
 	if b.readDatabases(file.databases.all); len(b.clusters) == 0 || t.faults.Stopped() {
 		return
 	}
+	if len(b.clusters) > 1 {
+		b.addNote(Unsupported, b.get("max_client_conn"), "the last tenth of listen.max_clients is reserved for clusters that have less than an equal share of the clients; raise it if one cluster needs them all")
+	}
 	b.authentication()
 	b.writeClusters()
 	b.writeRoutes()
+	b.noteTimeouts()
 	for _, c := range b.clusters {
 		b.writeLimits(c)
 	}

@@ -208,9 +208,9 @@ func (b *bouncer) convertLookup(c *cluster) {
 			b.addDifference("auth_file has no password for the auth_user " + user + "; pgproxy looks up users as its own role, so they can log in even if the servers refused " + user)
 		}
 	}
-	query, database := "", "postgres"
+	query, database := "", ""
 	if chosen.query != "" {
-		query, database = "SELECT *, true, NULL::timestamptz FROM pgproxy_import.auth_query($1)", cmp.Or(chosen.database, first.target, database)
+		query, database = "SELECT *, true, NULL::timestamptz FROM pgproxy_import.auth_query($1)", cmp.Or(chosen.database, first.target, "postgres")
 		connection := "dbname='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(database) + "'"
 		body := "SELECT name::text, password::text FROM (" + chosen.query + "\n) AS found(name, password)"
 		b.lookupSQL[c.name] = fmt.Sprintf(lookupFunction, doubleQuote(connection), sqlquote.Literal(body), doubleQuote(chosen.user), monitorRole)
@@ -218,5 +218,5 @@ func (b *bouncer) convertLookup(c *cluster) {
 			", which pgproxy uses for all databases of the cluster; the query must return password hashes of existing roles")
 	}
 	b.setForCluster(c, "auth.query", query, "", from)
-	b.setForCluster(c, "monitor.database", database, "postgres", setting{})
+	b.setForCluster(c, "auth.database", database, "", setting{})
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
 // section is one entry of [databases] or [users] in pgbouncer.ini.
@@ -204,10 +206,8 @@ func unquote(text string, quote byte) (value, rest string, ok bool) {
 // password of each user.
 func (t *translation) readUserlist(path, text string) *logins {
 	all := new(logins)
-	number := 0
-	for line := range strings.Lines(text) {
-		number++
-		if line = strings.TrimLeft(line, " \t\r\n\v\f"); line == "" || line[0] == ';' {
+	for number, line := range textfile.Entries(text) {
+		if line = strings.TrimLeft(line, " \t\r\n\v\f"); line[0] == ';' {
 			continue
 		}
 		name, rest, ok := unquote(strings.TrimPrefix(line, `"`), '"')
@@ -218,7 +218,9 @@ func (t *translation) readUserlist(path, text string) *logins {
 				"PgBouncer ignores the rest of the file, so the import does too")
 			break
 		}
-		all.set(name, password)
+		if name != "" { // No client has an empty name, but in routes and limits it would match every user.
+			all.set(name, password)
+		}
 	}
 	return all
 }

@@ -11,11 +11,19 @@ import (
 
 // timeLimits maps the time limits of an entry in limits to the parameters of [pgbouncer] and [users].
 var timeLimits = [...]struct{ key, parameter string }{
-	{"query", "query_timeout"},
-	{"transaction", "transaction_timeout"},
-	{"idle_in_transaction", "idle_transaction_timeout"},
-	{"idle", "client_idle_timeout"},
+	queryLimit:           {"query", "query_timeout"},
+	transactionLimit:     {"transaction", "transaction_timeout"},
+	idleTransactionLimit: {"idle_in_transaction", "idle_transaction_timeout"},
+	idleClientLimit:      {"idle", "client_idle_timeout"},
 }
+
+// These are the indexes of timeLimits.
+const (
+	queryLimit = iota
+	transactionLimit
+	idleTransactionLimit
+	idleClientLimit
+)
 
 // counts holds limits on clients and on server connections. Zero means no limit.
 type counts struct{ clients, connections int }
@@ -55,7 +63,36 @@ func (b *bouncer) userLimit(e section) limit {
 	for i, t := range timeLimits {
 		l.times[i] = cmp.Or(time.Duration(max(e.number(t.parameter), 0))*time.Second, b.durationValue(b.get(t.parameter)))
 	}
+	if !b.poolModes["transaction"] {
+		l.times[idleClientLimit] = 0 // see noteTimeouts
+	}
+	// Unlike limits[].transaction, transaction_timeout also applies to a statement outside a transaction block.
+	query, transaction := l.times[queryLimit], l.times[transactionLimit]
+	l.times[queryLimit] = cmp.Or(min(query, transaction), query, transaction)
 	return l
+}
+
+// noteTimeouts names the timeouts that pgproxy applies differently.
+func (b *bouncer) noteTimeouts() {
+	note := func(parameter, text string) {
+		if b.isSet(parameter) {
+			b.addNote(Unsupported, b.get(parameter), text)
+		}
+		for _, user := range b.users.all {
+			if user.number(parameter) > 0 {
+				b.addNote(Unsupported, user.get(parameter), text)
+			}
+		}
+	}
+	note("query_timeout", "pgproxy cancels the statement and keeps the session, where PgBouncer disconnects the client")
+	note("transaction_timeout", "outside a transaction block, pgproxy cancels the statement and keeps the session (limits[].query)")
+	const unused = "in session mode, PgBouncer applies this only until a client's first statement"
+	switch {
+	case !b.poolModes["transaction"]:
+		note("client_idle_timeout", unused+", so it is not converted; set limits[].idle to disconnect all idle clients")
+	case b.poolModes["session"]:
+		note("client_idle_timeout", unused+", but limits[].idle disconnects all idle clients, even those that LISTEN; to keep some, give them an earlier entry in limits")
+	}
 }
 
 // userLimits returns the limits of the users who need an entry of their own.

@@ -22,7 +22,7 @@ var pgbouncerRules = []rule{
 	{Taken, "auth.hba_file", nil, []string{"auth_type=md5", "auth_hba_file=", "auth_ldap_options="}},
 	{Taken, "auth.ident_file", nil, []string{"auth_ident_file="}},
 	{Taken, "auth.user_file", nil, []string{"auth_file="}},
-	{Taken, "auth.user_file_only; a custom query also sets auth.query and monitor.database", nil, []string{
+	{Taken, "auth.user_file_only; a custom query also sets auth.query and auth.database", nil, []string{
 		"auth_query=SELECT rolname, CASE WHEN rolvaliduntil < now() THEN NULL ELSE rolpassword END FROM pg_authid WHERE rolname=$1 AND rolcanlogin",
 		"auth_user=", "auth_dbname=",
 	}},
@@ -66,8 +66,8 @@ var pgbouncerRules = []rule{
 	// Timeouts.
 	{Taken, "limits[].query", nil, []string{"query_timeout=0s"}},
 	{Taken, "limits[].idle_in_transaction", nil, []string{"idle_transaction_timeout=0s"}},
-	{Taken, "limits[].transaction", nil, []string{"transaction_timeout=0s"}},
-	{Taken, "limits[].idle", nil, []string{"client_idle_timeout=0s"}},
+	{Taken, "limits[].transaction and query", nil, []string{"transaction_timeout=0s"}},
+	{Taken, "limits[].idle, unless all pools are in session mode", nil, []string{"client_idle_timeout=0s"}},
 	{NotNeeded, "a cancel request does not have to wait for a pooled connection", nil, []string{"cancel_wait_timeout=10s"}},
 	{NotNeeded, "there is no SUSPEND command; during a restart, listen.drain sets how long busy sessions get to finish", nil, []string{"suspend_timeout=10s"}},
 	// Administration, logging and process settings.

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 const (
@@ -59,7 +60,8 @@ type router struct {
 	groups        [][]section       // the entries of [users] that have pool keys, grouped by the values of these keys
 	passwordFiles map[string]string // file names by password
 	count         int
-	transactions  bool // true if any pool is in transaction mode
+	singleUse     bool // true if server_lifetime is 0, so that no connection can be kept ready
+	hasMin        bool // true if any pool has a minimum size
 }
 
 // writeRoutes converts the entries of [databases], and the pool settings of all sections.
@@ -67,11 +69,12 @@ func (b *bouncer) writeRoutes() {
 	mode, size, least := b.get("pool_mode"), b.get("default_pool_size"), b.get("min_pool_size")
 	b.checkPoolMode(mode)
 	r := &router{bouncer: b, passwordFiles: make(map[string]string), global: poolSettings{strings.ToLower(mode.value), b.intValue(size), b.intValue(least)}}
+	r.singleUse = b.doc.get("pool.lifetime") == time.Millisecond
 	pool := r.global.supported()
 	b.doc.set("pool.mode", pool.mode, mode, "")
 	b.doc.set("pool.size", pool.size, size, "")
 	b.doc.set("pool.bounded", true, setting{}, "as with PgBouncer, pool.size also limits the connections in session mode")
-	if pool.min > 0 {
+	if pool.min > 0 && !r.singleUse {
 		b.doc.set("pool.min", pool.min, least, "")
 	}
 	r.groupUsers()
@@ -82,7 +85,12 @@ func (b *bouncer) writeRoutes() {
 		}
 	}
 	b.doc.set("unrouted", "refuse", setting{}, "clients that match no route are refused")
-	if r.transactions {
+	if r.hasMin && r.singleUse {
+		b.addNote(Unsupported, b.get("server_lifetime"), "pgproxy keeps no idle connections with this lifetime, so min_pool_size is not converted")
+	} else if r.hasMin {
+		b.addDifference("unlike min_pool_size, pool.min counts only idle connections, and pgproxy opens them only for a pool that was used within pool.idle and pool.lifetime")
+	}
+	if b.poolModes["transaction"] {
 		b.addDifference("in transaction mode, a session with state such as a temporary table keeps its server connection; a pool can open its size again for such sessions (docs/pooling.md)")
 	}
 }
@@ -182,14 +190,14 @@ func (r *router) add(db *database, users userSet, pool poolSettings) string {
 		r.doc.set(item+"dbname", db.target, setting{}, "")
 	}
 	pool, inherited := pool.supported(), r.global.supported()
-	r.transactions = r.transactions || pool.mode == "transaction"
+	r.poolModes[pool.mode], r.hasMin = true, r.hasMin || pool.min > 0
 	if pool.mode != inherited.mode {
 		r.doc.set(item+"pool.mode", pool.mode, setting{}, "")
 	}
 	if pool.size != inherited.size {
 		r.doc.set(item+"pool.size", pool.size, setting{}, "")
 	}
-	if pool.min != inherited.min {
+	if pool.min != inherited.min && !r.singleUse {
 		r.doc.set(item+"pool.min", pool.min, setting{}, "")
 	}
 	return item

@@ -67,7 +67,11 @@ func TestPgBouncerConversion(t *testing.T) {
 			"the totals can be higher",
 		},
 		{"limits of main only", "a = host=h1 max_db_connections=1\nb = host=h2", []string{"- name: h2", "limits: []"}, ""},
-		{"CA without verification", "a =\n[pgbouncer]\nserver_tls_sslmode = Require", []string{"mode: require"}, ""},
+		{"CA without verification", "a =\n[pgbouncer]\nserver_tls_sslmode = Require", []string{"mode: require"}, "verify-full allows it"},
+		{"transaction timeout", "a =\n[pgbouncer]\ntransaction_timeout = 5\nquery_timeout = 9", []string{"- {query: 5s, transaction: 5s}"}, "outside a transaction block"},
+		{"connections for one use", "a = min_pool_size=3\n[pgbouncer]\nserver_lifetime = 0", []string{"- {database: a}"}, "min_pool_size is not converted"},
+		{"idle clients of session pools", "a =\n[pgbouncer]\nclient_idle_timeout = 5\nquery_timeout = 9", []string{"- {query: 9s}"}, "so it is not converted"},
+		{"idle clients of mixed pools", "a =\nb = pool_mode=transaction\n[users]\nanna = client_idle_timeout=5", []string{"- {user: anna, idle: 5s}"}, "even those that LISTEN"},
 		{"verification without CA", "a =\n[pgbouncer]\nserver_tls_sslmode = verify-full", []string{"mode: verify-full", "ca_file: " + systemAuthorities}, systemAuthorities},
 		{"peers", "a =\n[peers]\n1 = host=h", nil, "add a watchdog section"},
 	} {

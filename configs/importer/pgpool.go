@@ -199,8 +199,8 @@ func (t *translation) weights(all []server) []int {
 	scale := 1.0
 	for i, s := range all {
 		from := t.get(fmt.Sprintf("backend_weight%d", s.number))
-		weights[i] = 1
-		if from.line == 0 {
+		if from.line == 0 && len(all) == 1 { // The default of 0 has no effect on a single server.
+			weights[i] = 1
 			continue
 		}
 		n, ok := parseQuantity(from.value, "")

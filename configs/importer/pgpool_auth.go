@@ -4,6 +4,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
 // pgpoolAuthentication converts pool_hba.conf and pool_passwd. pgpool-II needs an entry in pool_passwd for
@@ -78,7 +80,10 @@ func (t *translation) readPoolPasswd(s setting) (known, readable *logins) {
 		return known, readable
 	}
 	path, text, _ := t.readPasswords(s.value)
-	for i, line := range strings.Split(text, "\n") {
+	if strings.Contains(text, "\r\n") {
+		t.addNote(Unsupported, setting{file: path}, "pgpool-II takes the CR of a CRLF line end for part of the password; the import removes it, so these users can now log in")
+	}
+	for number, line := range textfile.Entries(text) {
 		m := passwdEntry.FindStringSubmatch(line)
 		if m == nil || line[0] == '#' {
 			continue
@@ -89,7 +94,7 @@ func (t *translation) readPoolPasswd(s setting) (known, readable *logins) {
 		}
 		known.set(user, "")
 		if strings.HasPrefix(password, "AES") {
-			t.addNote(Unsupported, setting{file: path, line: i + 1, value: user}, "the import cannot decrypt this password, so the user must log in with its password on the servers; "+
+			t.addNote(Unsupported, setting{file: path, line: number, value: user}, "the import cannot decrypt this password, so the user must log in with its password on the servers; "+
 				"to use another one, or the method trust or cert, add the password to the file "+usersFile+" (auth.user_file)")
 			continue
 		}

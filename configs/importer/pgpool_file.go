@@ -9,9 +9,9 @@ import (
 
 // pgpoolSetting matches a setting of pgpool.conf: a name, an optional equals sign and a value. The value is a
 // string in single quotes, a word, a number or any single character. Backslashes in a string are kept as they
-// are.
+// are. Of a word in double quotes, pgpool-II takes only the first quote as the value.
 var pgpoolSetting = regexp.MustCompile(`^([A-Za-z_\x80-\x{10FFFF}][A-Za-z_0-9\x80-\x{10FFFF}]*)(?:\s*=\s*|\s+|\b)` +
-	`(?:'((?:[^'\\]|\\.)*\\?)'|([\w.:/+\x80-\x{10FFFF}-]+|[^\s'#=]))\s*`)
+	`(?:'((?:[^'\\]|\\.)*\\?)'|(")[A-Za-z_]\w*"|([\w.:/+\x80-\x{10FFFF}-]+|[^\s'#=]))\s*`)
 
 // readPgpool parses a file in pgpool.conf syntax into t.settings. As in pgpool-II, a line may hold several
 // settings.
@@ -24,7 +24,7 @@ func (t *translation) readPgpool(path, text string) {
 				t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), "want name = value, with single quotes around a string value")
 				break
 			}
-			s := setting{file: path, line: i + 1, name: m[1], value: m[2] + m[3]}
+			s := setting{file: path, line: i + 1, name: m[1], value: m[2] + m[3] + m[4]}
 			if line = line[len(m[0]):]; s.name == "include" {
 				t.include(s, besideFile(path, s.value), t.readPgpool)
 			} else {

@@ -85,6 +85,11 @@ func (t *translation) apply(rules []rule) {
 	for _, s := range t.sortedSettings() {
 		name := t.parameter(s.name)
 		r, known := byName[name]
+		if initial := t.defaults[name]; s.value == `"` && (initial == "on" || initial == "off") {
+			s.value = "on"
+			t.settings[s.name] = s
+			t.addNote(Unsupported, s, `pgpool-II reads every word in double quotes as on, even "off", so the import does too`)
+		}
 		switch {
 		case !known:
 			t.addNote(VerdictUnknown, s, t.product+" has no such parameter")

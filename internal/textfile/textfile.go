@@ -1,9 +1,11 @@
-// Package textfile checks the encoding of text files that operators edit by hand.
+// Package textfile handles the encodings and line ends of text files that operators edit by hand.
 package textfile
 
 import (
 	"bytes"
 	"errors"
+	"iter"
+	"strings"
 )
 
 // ErrUTF16 is returned for a file in UTF-16. Its text explains how to convert the file; the caller adds the
@@ -19,4 +21,33 @@ func UTF8(data []byte) ([]byte, error) {
 		return nil, ErrUTF16
 	}
 	return bytes.TrimPrefix(data, []byte("\ufeff")), nil
+}
+
+// Entries yields the lines of a password list with their numbers, and skips those that contain only white space.
+// A line ends with LF, CRLF or CR. In a line that begins with a double quote, as in PgBouncer's auth_file, a CR
+// between quotes is part of the name or password.
+func Entries(text string) iter.Seq2[int, string] {
+	return func(yield func(int, string) bool) {
+		for number, rest := 1, text; rest != ""; number++ {
+			line := rest[:lineLength(rest)]
+			rest = strings.TrimPrefix(strings.TrimPrefix(rest[len(line):], "\r"), "\n")
+			if strings.TrimSpace(line) != "" && !yield(number, line) {
+				return
+			}
+		}
+	}
+}
+
+// lineLength returns the length of the first line of text, without its line end.
+func lineLength(text string) int {
+	hasQuotes, quoted := strings.HasPrefix(strings.TrimLeft(text, " \t"), `"`), false
+	for i := range len(text) {
+		switch c := text[i]; {
+		case c == '"':
+			quoted = hasQuotes && !quoted
+		case c == '\n', c == '\r' && !quoted:
+			return i
+		}
+	}
+	return len(text)
 }

@@ -267,7 +267,7 @@ func TestParseUsers(t *testing.T) {
 		{"alice:" + sum + "00", "line 1: want name:md5, with the hash from pg_md5"},
 		{"alice:" + sum + "\nalice:" + sum, "line 2: duplicate user alice"},
 	} {
-		users, err := parseUsers(strings.NewReader(test.content))
+		users, err := parseUsers(test.content)
 		if test.err == "" && (err != nil || len(users) != 2 || users["bob"] != sum) || test.err != "" && (err == nil || err.Error() != test.err) {
 			t.Errorf("%q: %v, %v, want %q", test.content, users, err, test.err)
 		}

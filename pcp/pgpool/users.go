@@ -1,18 +1,16 @@
 package pgpool
 
 import (
-	"bufio"
-	"bytes"
 	"crypto/md5" //nolint:gosec // the PCP protocol requires MD5
 	"crypto/subtle"
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
 // maxUsersFile is the size limit of a pcp.conf, in bytes. It is read at each login.
@@ -32,19 +30,17 @@ func ReadUsers(path string) (Users, error) {
 	if err != nil {
 		return nil, err
 	}
-	users, err := parseUsers(bytes.NewReader(data))
+	users, err := parseUsers(string(data))
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	return users, nil
 }
 
-func parseUsers(r io.Reader) (Users, error) {
+func parseUsers(text string) (Users, error) {
 	users := make(Users)
-	lines := bufio.NewScanner(r)
-	for number := 1; lines.Scan(); number++ {
-		line := strings.TrimSpace(lines.Text())
-		if line == "" || line[0] == '#' {
+	for number, line := range textfile.Entries(text) {
+		if line = strings.TrimSpace(line); line[0] == '#' {
 			continue
 		}
 		name, sum, _ := strings.Cut(line, ":")
@@ -56,9 +52,6 @@ func parseUsers(r io.Reader) (Users, error) {
 			return nil, fmt.Errorf("line %d: duplicate user %s", number, name)
 		}
 		users[name] = sum
-	}
-	if err := lines.Err(); err != nil {
-		return nil, fmt.Errorf("read: %w", err)
 	}
 	if len(users) == 0 {
 		return nil, errors.New("the file contains no users")

@@ -10,6 +10,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
 // Passfile holds the entries of a password file in libpq's format (manual, "The Password File"). Each line is
@@ -58,11 +59,8 @@ func ParsePassfile(r io.Reader, name string) (*Passfile, error) {
 	}
 	p, h := new(Passfile), newHasher(0)
 	var errs inputlimit.Faults
-	number := 0
-	for line := range strings.Lines(string(text)) {
-		number++
-		line = strings.TrimRight(line, "\r\n")
-		if line == "" || line[0] == '#' {
+	for number, line := range textfile.Entries(string(text)) {
+		if line[0] == '#' {
 			continue
 		}
 		if len(p.entries) == maxConfRules {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
+	"github.com/pgproxy/pgproxy/internal/textfile"
 )
 
 // UserFile holds the users of auth.user_file, which has the format of PgBouncer's auth_file. A listed user is
@@ -63,11 +64,9 @@ func ParseUserFile(r io.Reader, name string, only bool) (*UserFile, error) {
 	f := &UserFile{users: make(map[string]*listedUser), only: only}
 	h, now := newHasher(0), time.Now()
 	var errs, warnings inputlimit.Faults
-	number := 0
-	for line := range strings.Lines(string(text)) {
-		number++
+	for number, line := range textfile.Entries(string(text)) {
 		line = strings.TrimLeft(line, " \t\n\v\f\r")
-		if line == "" || line[0] == ';' {
+		if line[0] == ';' {
 			continue
 		}
 		place := fmt.Sprintf("%s:%d", name, number)

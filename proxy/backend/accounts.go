@@ -299,10 +299,10 @@ const readsVerifiersSQL = `EXISTS (SELECT FROM pg_proc AS p, aclexplode(p.proacl
 var errRenamed = errors.New("the monitor's role or database has been renamed")
 
 // query looks up names on the persistent connection, and closes the connection if it has become unusable. It
-// sends the auth query in the same batch, unless that failed recently, so that a password change takes effect
-// immediately.
+// sends the auth query in the same batch, unless that failed recently or needs another database, so that a
+// password change takes effect immediately.
 func (a *accountQueries) query(ctx context.Context, names []auth.AccountName) ([]*auth.Access, error) {
-	if a.conn.rules == a.authQueryFailure.rules && time.Since(a.authQueryFailure.at) < authQueryRetry {
+	if a.conn.rules.separateAuthDatabase() || a.conn.rules == a.authQueryFailure.rules && time.Since(a.authQueryFailure.at) < authQueryRetry {
 		return a.queryWith(ctx, names, nil)
 	}
 	var users []string

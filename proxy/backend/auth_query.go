@@ -19,7 +19,7 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	if c.Users().Decides(user) {
 		return auth.Role{Name: user}, nil
 	}
-	err = c.monitor.onAnyForLogin(ctx, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.onAnyForLogin(ctx, c.rules.Load().authDatabase, func(ctx context.Context, conn *MonitorConn) error {
 		role, err = queryRole(ctx, conn.Conn, conn.rules.authQuery, user)
 		conn.rules.noteAuthQuery(err)
 		return err
@@ -32,6 +32,16 @@ func (c *Connector) Role(ctx context.Context, user string) (role auth.Role, err 
 	}
 	return role, nil
 }
+
+// LeaveAuthDatabase closes the idle connections to auth.database, so that a client can drop or copy it.
+func (c *Connector) LeaveAuthDatabase() {
+	if c.rules.Load().separateAuthDatabase() {
+		c.monitor.closeIdle()
+	}
+}
+
+// separateAuthDatabase reports whether the auth query runs in another database than pgproxy's other queries.
+func (r *Rules) separateAuthDatabase() bool { return r.authDatabase != r.monitor.Database }
 
 // Users returns the current user file, or nil if there is none.
 func (c *Connector) Users() *auth.UserFile { return c.rules.Load().users }

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"fmt"
 	"sync/atomic"
 
@@ -72,6 +73,7 @@ type Config struct {
 	Monitor         MonitorConfig
 	MonitorPassword string
 	AuthQuery       string // value of auth.query; "" means auth.DefaultAuthQuery
+	AuthDatabase    string // value of auth.database; "" means Monitor.Database
 	UserFile        string // value of auth.user_file, or "" if there is none
 	UserFileOnly    bool
 }
@@ -79,12 +81,13 @@ type Config struct {
 // Rules is a Config together with the contents of the files that it names. The settings are immutable,
 // except that the TLS certificate files are read again when they change.
 type Rules struct {
-	tls        *serverTLS
-	passfile   *auth.Passfile // passwords from auth.password_file and auth.user_file; nil if neither is set
-	users      *auth.UserFile // nil if no user file is configured
-	monitor    MonitorConfig
-	credential *auth.Credential // the monitor's password; caches the derived SCRAM keys
-	authQuery  string
+	tls          *serverTLS
+	passfile     *auth.Passfile // passwords from auth.password_file and auth.user_file; nil if neither is set
+	users        *auth.UserFile // nil if no user file is configured
+	monitor      MonitorConfig
+	credential   *auth.Credential // the monitor's password; caches the derived SCRAM keys
+	authQuery    string
+	authDatabase string // where authQuery runs
 	// noAuthQuery is not nil while the auth query is known to be unusable with these settings.
 	noAuthQuery atomic.Pointer[auth.NoAuthQueryError]
 }
@@ -93,6 +96,7 @@ type Rules struct {
 func NewRules(cfg Config) (*Rules, error) {
 	r := &Rules{
 		monitor: cfg.Monitor, credential: auth.NewPasswordCredential(cfg.MonitorPassword), authQuery: cfg.AuthQuery,
+		authDatabase: cmp.Or(cfg.AuthDatabase, cfg.Monitor.Database),
 	}
 	if r.authQuery == "" {
 		r.authQuery = auth.DefaultAuthQuery
@@ -121,5 +125,5 @@ func (r *Rules) monitorLogin(d *dialed) *auth.Login {
 // sameAuthQuery reports whether r and o run the same auth query with the same monitor settings, so that its
 // results are the same.
 func (r *Rules) sameAuthQuery(o *Rules) bool {
-	return r.monitor == o.monitor && r.authQuery == o.authQuery && r.credential.Equal(o.credential)
+	return r.monitor == o.monitor && r.authQuery == o.authQuery && r.authDatabase == o.authDatabase && r.credential.Equal(o.credential)
 }

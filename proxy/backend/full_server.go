@@ -65,12 +65,12 @@ func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnCon
 	return conn, err
 }
 
-// onAnyForLogin is like onAny, but waits up to fullServerWait for a free connection slot, as the client would in
+// onAnyForLogin is like onAnyIn, but waits up to fullServerWait for a free connection slot, as the client would in
 // its pool.
-func (m *monitor) onAnyForLogin(ctx context.Context, query func(context.Context, *MonitorConn) error) error {
+func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
 	for began := time.Now(); ; {
 		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
-		err := m.onAny(attempt, query)
+		err := m.onAnyIn(attempt, database, query)
 		cancel()
 		if !isServerFull(err) || time.Since(began) >= fullServerWait {
 			return err

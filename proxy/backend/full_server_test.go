@@ -37,7 +37,7 @@ func TestLookupsWaitForFullServer(t *testing.T) {
 	var clients sync.WaitGroup
 	for range 50 {
 		clients.Go(func() {
-			if err := c.monitor.onAnyForLogin(t.Context(), func(context.Context, *MonitorConn) error { return nil }); err != nil {
+			if err := c.monitor.onAnyForLogin(t.Context(), "postgres", func(context.Context, *MonitorConn) error { return nil }); err != nil {
 				t.Errorf("lookup = %v, want success", err)
 			}
 		})

@@ -24,7 +24,7 @@ type groupQueries struct {
 // fails on every server, it returns the last known result, or an error if there is none.
 func (c *Connector) Groups(ctx context.Context, user string) ([]string, error) {
 	var groups []string
-	err := c.monitor.onAnyForLogin(ctx, func(ctx context.Context, conn *MonitorConn) error {
+	err := c.monitor.onAnyForLogin(ctx, c.rules.Load().monitor.Database, func(ctx context.Context, conn *MonitorConn) error {
 		rows, err := conn.Query(ctx, groupsSQL, user)
 		if err != nil {
 			return err

@@ -139,7 +139,7 @@ func (m *monitor) currentNames(ctx context.Context, who *Identity) (auth.Account
 func (c *Connector) Replaced(ctx context.Context, primary cluster.Backend, clients []*Identity) (indexes []int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	err = c.monitor.runOn(ctx, primary, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.runOn(ctx, primary, c.rules.Load().monitor.Database, func(ctx context.Context, conn *MonitorConn) error {
 		traced, err := conn.trace(ctx, clients)
 		for i := range traced {
 			if !traced[i].same {

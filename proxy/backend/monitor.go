@@ -59,6 +59,7 @@ type MonitorConn struct {
 	*pgx.Conn
 	connector *Connector
 	address   string
+	database  string
 	// term is the period in which this member may use the server as the primary. It is nil for a standby.
 	term  Term
 	rules *Rules
@@ -84,6 +85,11 @@ func newMonitor(to *Connector) *monitor {
 // onAny runs query on the primary or, if there is none or it fails, on each usable standby in turn until one
 // succeeds.
 func (m *monitor) onAny(ctx context.Context, query func(context.Context, *MonitorConn) error) error {
+	return m.onAnyIn(ctx, m.connector.rules.Load().monitor.Database, query)
+}
+
+// onAnyIn is like onAny, but runs query in the given database instead of monitor.database.
+func (m *monitor) onAnyIn(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
 	select {
 	case m.slots <- struct{}{}:
 		defer func() { <-m.slots }()
@@ -93,7 +99,7 @@ func (m *monitor) onAny(ctx context.Context, query func(context.Context, *Monito
 	state := m.connector.deps.State()
 	servers, err := usable(state), noServer(state)
 	for i, b := range servers {
-		if err = m.runOnWithTimeout(ctx, b, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
+		if err = m.runOnWithTimeout(ctx, b, database, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
 			break
 		}
 	}
@@ -128,29 +134,29 @@ func usable(s *cluster.State) []cluster.Backend {
 
 // runOnWithTimeout runs query on b. If another server remains to be tried, b must respond within
 // Connector.Patience, so that an unresponsive server does not hold up the query.
-func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error, another bool) error {
+func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, database string, query func(context.Context, *MonitorConn) error, another bool) error {
 	if another {
 		within, cancel := context.WithTimeout(ctx, m.connector.Patience)
 		defer cancel()
 		ctx = within
 	}
-	return m.runOn(ctx, b, query)
+	return m.runOn(ctx, b, database, query)
 }
 
 // runOn runs query on b. It uses an idle connection if there is one, and retries on a new connection if that
 // one is broken.
-func (m *monitor) runOn(ctx context.Context, b cluster.Backend, query func(context.Context, *MonitorConn) error) error {
+func (m *monitor) runOn(ctx context.Context, b cluster.Backend, database string, query func(context.Context, *MonitorConn) error) error {
 	t, err := m.connector.deps.Term(b)
 	if err != nil {
 		return err
 	}
-	if conn := m.takeIdle(b.Address, t); conn != nil {
+	if conn := m.takeIdle(b.Address, database, t); conn != nil {
 		err := m.run(ctx, conn, query)
 		if err == nil || !conn.IsClosed() || ctx.Err() != nil {
 			return err
 		}
 	}
-	conn, err := m.connect(ctx, b, t, m.connector.rules.Load().monitor.Database, authQueryTimeout)
+	conn, err := m.connect(ctx, b, t, database, authQueryTimeout)
 	if err != nil {
 		return err
 	}
@@ -170,13 +176,13 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 	return err
 }
 
-// takeIdle removes and returns an idle connection to address that belongs to the primary's term t and was
-// opened with the current settings. It returns nil if there is none.
+// takeIdle removes and returns an idle connection to database at address that belongs to the primary's term t and
+// was opened with the current settings. It returns nil if there is none.
 //
 // It also closes stale connections, such as those to a former primary, which must no longer be used (rule S1
 // in docs/failover.md). Recently used connections to other servers are kept, because queries alternate
 // between standbys.
-func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
+func (m *monitor) takeIdle(address, database string, t Term) *MonitorConn {
 	m.mu.Lock()
 	var found *MonitorConn
 	var old []*MonitorConn
@@ -185,7 +191,7 @@ func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
 		conn := m.mu.kept[i]
 		switch {
 		case conn.rules == rules && conn.address == address && conn.term == t:
-			if found != nil {
+			if found != nil || conn.database != database {
 				continue
 			}
 			found = conn
@@ -204,7 +210,7 @@ func (m *monitor) takeIdle(address string, t Term) *MonitorConn {
 // Ask runs sql on b as the monitor role and returns the first column of each row. The caller must limit the
 // duration and the number of concurrent calls.
 func (c *Connector) Ask(ctx context.Context, b cluster.Backend, sql string) (rows []string, err error) {
-	err = c.monitor.runOn(ctx, b, func(ctx context.Context, conn *MonitorConn) error {
+	err = c.monitor.runOn(ctx, b, c.rules.Load().monitor.Database, func(ctx context.Context, conn *MonitorConn) error {
 		results, err := conn.PgConn().Exec(ctx, sql).ReadAll()
 		if err != nil {
 			return err
@@ -267,7 +273,7 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 		return nil, err
 	}
 	m.noteVersion(conn.PgConn().ParameterStatus("server_version"))
-	return &MonitorConn{Conn: conn, connector: m.connector, address: b.Address, term: t, rules: rules}, nil
+	return &MonitorConn{Conn: conn, connector: m.connector, address: b.Address, database: database, term: t, rules: rules}, nil
 }
 
 // noteRefusal records the result of a login of the monitor role.

@@ -55,6 +55,16 @@ func (c *Connector) MissingPrivileges(ctx context.Context, address string) (warn
 	}
 	defer conn.Close(ctx)
 	r := c.rules.Load()
+	if r.separateAuthDatabase() {
+		config.Database = r.authDatabase
+		if conn, err = pgconn.ConnectConfig(ctx, config); err != nil {
+			if refused, ok := errors.AsType[*pgconn.PgError](err); ok {
+				return []string{"the monitor role cannot connect to auth.database: " + refused.Message}, nil
+			}
+			return nil, err
+		}
+		defer conn.Close(ctx)
+	}
 	if !r.users.Only() {
 		err := conn.ExecParams(ctx, r.authQuery, [][]byte{[]byte(r.monitor.User)}, nil, nil, nil).Read().Err
 		switch unusable := authQueryUnusable(err); {

@@ -102,15 +102,16 @@ func (s *stage) connect(ctx context.Context, p proxy, c client) (*pgconn.PgConn,
 // inConsole is the place of a client that has reached the console.
 const inConsole = "the console"
 
-// full matches a refusal because of a client limit, toward which the previous client may still count.
-var full = regexp.MustCompile(`too many clients|client connections exceeded|no more connections allowed`)
+// tooEarly matches a refusal because of a client limit, toward which the previous client may still count, or because
+// pgproxy listens before it has found the primary.
+var tooEarly = regexp.MustCompile(`too many clients|client connections exceeded|no more connections allowed|cannot look up role`)
 
 // visit returns the role, database and server that the client reaches, or an error if it is refused.
 func (s *stage) visit(t *testing.T, p proxy, c client) (place string, err error) {
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	conn, err := s.connect(ctx, p, c)
-	for err != nil && full.MatchString(err.Error()) {
+	for err != nil && tooEarly.MatchString(err.Error()) {
 		conn, err = s.connect(ctx, p, c)
 	}
 	if err == nil {

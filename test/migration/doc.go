@@ -1,6 +1,6 @@
 // Package migration checks pgproxy import against real PgBouncer and pgpool-II.
 //
-// Each test generates a configuration from a seed. It starts the old product with that configuration, and
+// TestPgBouncer and TestPgpool generate configurations from seeds. They start the old product with each one, and
 // pgproxy with the imported one, in front of the same PostgreSQL servers. A matrix of clients then tries both:
 //
 //  1. pgproxy must not admit a client that the old product refuses to authenticate.
@@ -9,6 +9,8 @@
 //     name a difference that concerns this client.
 //  4. A crowd of equal clients must get the same number of server connections, unless that section says
 //     otherwise.
+//
+// TestTimeouts and TestIdleLogins compare in the same way what happens as time passes.
 //
 // The tests take both products from bin/peers, which scripts/install-deps.sh migration fills. To repeat one
 // configuration, use -run 'TestPgBouncer/seed=17$'.

@@ -16,14 +16,7 @@ func TestPgBouncer(t *testing.T) {
 	s := newStage(t)
 	eachSeed(t, 8, 100, func(t *testing.T, d dice) {
 		configuration := s.bouncerFiles(t, d)
-		x := comparison{stage: s, old: s.newProxy(t, configuration)}
-		args := []string{x.old.path("pgbouncer.ini")}
-		if os.Getuid() == 0 {
-			check(t, os.Chmod(x.old.path("proxy.key"), 0o644))
-			args = append(args, "--user=nobody")
-		}
-		x.old.start(t, x.old.listens, peer(t, "pgbouncer"), args...)
-		x.imported, x.differences = s.migrate(t, configuration, "pgbouncer.ini")
+		x := s.withPgBouncer(t, configuration)
 		admitted := x.compareLogins(t, x.matrix(d, "app", "shop", "anna", "my.alias", "postgres", "pgbouncer"), bouncerDifferences(x.differences, configuration["userlist.txt"]))
 		if len(admitted) > 0 && !otherCounts.MatchString(x.differences) {
 			x.compareCrowds(t, admitted[0])
@@ -31,8 +24,21 @@ func TestPgBouncer(t *testing.T) {
 	})
 }
 
+// withPgBouncer starts PgBouncer and the imported pgproxy.
+func (s *stage) withPgBouncer(t *testing.T, configuration files) comparison {
+	x := comparison{stage: s, old: s.newProxy(t, configuration)}
+	args := []string{x.old.path("pgbouncer.ini")}
+	if os.Getuid() == 0 {
+		check(t, os.Chmod(x.old.path("proxy.key"), 0o644))
+		args = append(args, "--user=nobody")
+	}
+	x.old.start(t, x.old.listens, peer(t, "pgbouncer"), args...)
+	x.imported, x.differences = s.migrate(t, configuration, "pgbouncer.ini")
+	return x
+}
+
 // otherCounts matches the differences that change the number of server connections for a crowd.
-var otherCounts = regexp.MustCompile(`uses transaction mode instead|share the sum of their connection limits|now share max_`)
+var otherCounts = regexp.MustCompile(`uses transaction mode instead|share the sum of their connection limits|now share max_|max_client_conn = 5: the last tenth`)
 
 // bouncerDifferences lists the differences by which pgproxy refuses clients that PgBouncer admits.
 func bouncerDifferences(summary, userlist string) []difference {
@@ -89,6 +95,11 @@ func (s *stage) bouncerFiles(t *testing.T, d dice) files {
 	users := "[users]\n" + d.maybe(2, "anna = pool_mode=transaction\n", "anna = pool_mode=session pool_size=1\n", "anna = max_user_connections=1\n") +
 		d.maybe(3, "service = pool_size=5\n", "service = max_user_connections=2\n", "carl = pool_size=1\n", "bert = query_timeout=60\n")
 	databases := s.bouncerDatabases(d, authType == "any")
+	// PgBouncer counts a forced user's idle connections toward max_user_connections, but does not close them for a
+	// client of another database. That client waits until they time out.
+	if strings.Contains(databases, " user=") && strings.Contains(users+strings.Join(settings, ""), "max_user_connections") {
+		settings = append(settings, "server_idle_timeout = 0.3")
+	}
 	// The list may be missing only if no auth_user needs its password from it.
 	if d.oneIn(8) && !strings.Contains(databases+strings.Join(settings, ""), "auth_user") {
 		settings = append(settings, d.maybe(2, "auth_file = missing.txt"))
@@ -135,6 +146,9 @@ func (s *stage) bouncerDatabases(d dice, mostlyForced bool) string {
 
 func (s *stage) userlist(d dice) string {
 	lines := []string{`"lookup" "it's lookup"`}
+	for _, name := range patterns {
+		lines[0] += fmt.Sprintf("\n%q \"other\"", name)
+	}
 	for _, name := range []string{"anna", "bert", "service", stranger} {
 		hash := fmt.Sprintf("md5%x", md5.Sum([]byte(password(name)+name)))
 		secret := d.pick(password(name), password(name), password(name), password(name), hash, s.verifiers[name], "other", "")

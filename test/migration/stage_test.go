@@ -42,11 +42,14 @@ var roles = []string{"anna", "bert", "carl", "boss", "lookup", "service"}
 // stranger is a user that is not a role on the servers.
 const stranger = "ghost"
 
+// patterns are names in every user list. They must not match any other user.
+var patterns = []string{"/.", ".*", "*", "all", "+carl", "@carl", "carl|boss", "carl,boss"}
+
 func password(user string) string { return "it's " + user }
 
 func newStage(t *testing.T) *stage {
 	s := &stage{authority: fake.NewAuthority(t), certificates: make(map[string]tls.Certificate), verifiers: make(map[string]string)}
-	s.strict = pgtest.StartCluster(t, pgtest.Options{}).Primary()
+	s.strict = pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"log_connections": "on"}}).Primary()
 	s.trusting = pgtest.StartCluster(t, pgtest.Options{HBA: "local all all trust\nhost all pgproxy 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n"}).Primary()
 	statements := []string{run(t, exec.CommandContext(t.Context(), binary, "setup-sql"))}
 	for _, role := range roles {
@@ -162,7 +165,8 @@ func (p proxy) start(t *testing.T, ready func() bool, program string, args ...st
 
 // accepts reports whether the proxy listens on the address of a transport.
 func (p proxy) accepts(via transport) bool {
-	conn, err := net.Dial(p.address(via))
+	network, address := p.address(via) // go vet's hostport analyzer panics if net.Dial has one argument.
+	conn, err := net.Dial(network, address)
 	return err == nil && conn.Close() == nil
 }
 

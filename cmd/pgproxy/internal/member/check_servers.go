@@ -71,7 +71,7 @@ func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) moni
 	}
 	rules, err := backend.NewRules(backend.Config{
 		TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password,
-		AuthQuery: cfg.Auth.Query, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
+		AuthQuery: cfg.Auth.Query, AuthDatabase: cfg.Auth.Database, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
 	})
 	if err != nil {
 		return monitorLogins{warnings: []string{err.Error()}}
