@@ -51,6 +51,10 @@ func (p *Pool) KnownParams(b cluster.Backend, r *Request) (known *InitialParams,
 	if known == nil || known.gen != bp.gen || time.Since(known.checked) > p.mu.cfg.Trust {
 		return nil, false
 	}
+	// Another route may log in as the same role with another password, so its success proves nothing for r.
+	if up := bp.users[r.User]; up == nil || !up.accepted {
+		return nil, false
+	}
 	return known, true
 }
 

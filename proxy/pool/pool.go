@@ -340,6 +340,7 @@ func (p *Pool) dial(ctx context.Context, g grant, r *Request, starting bool) (c 
 			g.pool.noteParams(c)
 		}
 		c.userPool = g.pool.userPool(r.User)
+		c.userPool.accepted = true
 		c.userPool.account = c.Account
 		c.status = connCheckedOut
 		g.pool.conns[c] = struct{}{}

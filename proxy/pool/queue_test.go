@@ -451,6 +451,11 @@ func TestPoolKnownParams(t *testing.T) {
 		if again := paramsOf("u"); &again[0] != &first[0] || pp.mu.logins != 1 {
 			t.Error("a server was asked again")
 		}
+		routed := *testRequest("u").Requester
+		routed.User.Route = "other"
+		if _, ok := pp.KnownParams(b, NewRequest(routed)); ok {
+			t.Error("KnownParams = true for a route that has never logged in, want false")
+		}
 		advance(11 * time.Second)
 		if again := paramsOf("u"); &again[0] != &first[0] || pp.mu.logins != 2 {
 			t.Errorf("%d logins, want a second one for the old answer", pp.mu.logins)

@@ -67,6 +67,8 @@ type userPool struct {
 	account    any
 	lastUsed   time.Time         // when a connection was last requested or released
 	unreplaced [loginReasons]int // closed connections that have not been replaced yet, by reason
+	// accepted is true if the server has accepted a login for this user pool.
+	accepted bool
 }
 
 // userPool returns the user pool for key, creating it if necessary.
