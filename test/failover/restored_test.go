@@ -23,7 +23,6 @@ type restoreTest struct {
 }
 
 func newRestoreTest(t *testing.T) restoreTest {
-	pgtest.Long(t)
 	in := start(t.Context(), t, rig.Options{Servers: 2, Witness: true, Sections: "failover: {synchronous: strict, start_wait: 20s}\n"})
 	r := restoreTest{t, in.Cluster, in.Host("h1"), in.Host("h2"), in.Host("w1")}
 	r.shows("events", "only the unique names")
@@ -106,6 +105,7 @@ func (r restoreTest) snapshot(h *rig.Host) (restore func()) {
 
 // TestRestoredPrimary checks that the standby replaces a restored primary, whichever program starts that.
 func TestRestoredPrimary(t *testing.T) {
+	pgtest.Long(t)
 	for _, starter := range []string{"agent", "host"} {
 		t.Run(starter, func(t *testing.T) {
 			r := newRestoreTest(t)
@@ -123,6 +123,7 @@ func TestRestoredPrimary(t *testing.T) {
 
 // TestAdoptRestoredPrimary keeps the restored data on purpose.
 func TestAdoptRestoredPrimary(t *testing.T) {
+	pgtest.Long(t)
 	r := newRestoreTest(t)
 	r.run("failover", "off")
 	r.snapshot(r.h1)()
@@ -138,6 +139,7 @@ func TestAdoptRestoredPrimary(t *testing.T) {
 // TestRestoredStandby checks that even a new leader does not promote a restored standby by itself. The lost primary
 // then returns as a new installation.
 func TestRestoredStandby(t *testing.T) {
+	pgtest.Long(t)
 	r := newRestoreTest(t)
 	restore := r.snapshot(r.h2)
 	// No command shows the recorded positions, so look for them in the Raft log.
