@@ -153,7 +153,9 @@ test-ci: build $(TOOLS)/epoll ## run what continuous integration adds to make te
 	$(MAKE) test-packages
 	$(MAKE) other-versions
 	$(MAKE) test-versions QUICK=-short VERSIONS='$(OTHER_VERSIONS)'
-	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false'
+	$(MAKE) chaos CHAOS='-for 1m -seed 1 -clocks=false'
+	$(MAKE) chaos CHAOS='-seed 1 -installation fence/own-files -faults host-lost@primary'
+	$(MAKE) chaos CHAOS='-seed 1 -installation witness/strict/three-networks -faults disk-restored@primary,reload'
 	$(MAKE) chaos CHAOS='-singles 6 -pairs 2 -parallel 4 -seed 1'
 	@$(TRIED)
 
@@ -216,10 +218,11 @@ bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients
 	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients or patroni)) $(BENCH)
 
 # CHAOS passes flags (CHAOS=-h lists them). docs/dev/testing.md has examples. It needs root.
-CHAOS ?= -singles 30 -pairs 12 -for 10m
-chaos: build ## inject faults into three hosts and check the safety rules
+RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin
+chaos: build ## inject faults into drawn installations and check the safety rules
 	@scripts/install-deps.sh failover
-	go run ./test/failover/chaos -bin bin $(CHAOS)
+	$(RUNCHAOS) $(or $(CHAOS),-installations 5)
+	$(if $(CHAOS),,$(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual
 	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/...

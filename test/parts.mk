@@ -7,7 +7,8 @@ PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
 .PHONY: $(PARTS:%=part-%)
 
 # NAMED are the packages below test/ that have parts of their own.
-NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage applications
+NAMED     = transparency differential drivers robustness simulation failover clients patroni migration packages storage \
+	applications extensions helm
 TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 
 deps-%:
@@ -63,6 +64,13 @@ part-clients: deps-clients deps-failover
 part-patroni: deps-patroni
 	$(RACE) ./test/patroni
 
+part-patroni-newest: build deps-patroni
+	$(GOTEST) -timeout 30m ./test/patroni -newest
+
+part-helm: build deps-test
+	scripts/install-kubernetes.sh
+	$(GOTEST) ./test/helm
+
 part-migration: test-migration
 
 part-packages: build packages-deps
@@ -81,6 +89,14 @@ part-drbd: build deps-test deps-failover
 part-chaos:
 	$(MAKE) chaos CHAOS='-for 2m -seed 1 -clocks=false -async'
 	$(MAKE) chaos CHAOS='-day -clocks=false -rounds 10 -seed 1'
+
+# Each run draws other installations.
+part-installations:
+	$(MAKE) chaos CHAOS='-installations 5 -keep-going'
+
+part-extensions: build deps-test
+	scripts/postgres-extensions.sh bin/extensions
+	PGPROXY_POSTGRES=$(CURDIR)/bin/extensions/bin $(GOTEST) ./test/extensions
 
 part-frameworks: test-frameworks
 
