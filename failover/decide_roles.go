@@ -39,7 +39,7 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 }
 
 // whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
-// failure condition (docs/failover.md, S4) and the evidence for it.
+// failure condition (docs/dev/safety.md, S4) and the evidence for it.
 func (l *backendView) whyDown() string {
 	if l.finding.down() {
 		return l.finding.String()

@@ -12,7 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// These name the two reasons to replace a primary that is running but unusable for clients (docs/failover.md,
+// These name the two reasons to replace a primary that is running but unusable for clients (docs/dev/safety.md,
 // S4). repeatsFailure searches the stored reasons of past failovers for them, so the wording must not change.
 const (
 	rowCannotWrite = "cannot write"

@@ -110,7 +110,7 @@ func (p *pass) mergeProbes(b *cluster.Backend) *backendView {
 }
 
 // evidence collects what the members and b's agent know about b, in order to decide whether b has failed
-// (docs/failover.md, S4).
+// (docs/dev/safety.md, S4).
 func (p *pass) evidence(b *cluster.Backend, probes []*memberProbe) *evidence {
 	e := &evidence{
 		voters: len(p.in.Voters), hungAfter: p.in.HungAfter, retries: p.in.Retries,

@@ -4,7 +4,7 @@
 // Decide is a pure function that consists of one small step for each situation. The scripts in testdata
 // specify it by example. Reconciler.Run is level-triggered: it calls Decide on a timer and after every
 // change, so no decision depends on having seen a particular event. The package implements rules S4 to S6 of
-// docs/failover.md, which the comments cite by number. In particular, a server that claims to be a primary is
+// docs/dev/safety.md, which the comments cite by number. In particular, a server that claims to be a primary is
 // never used unless it is the recorded primary, and only an operator can make the timeline decrease.
 // "Recorded" means stored in the cluster state.
 //

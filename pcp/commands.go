@@ -387,7 +387,7 @@ func (s *Server) drainAddress(ctx context.Context, a cluster.Address) {
 	}
 }
 
-// checkMove checks that the member can hold the virtual IP (rule S8 in docs/failover.md). It returns the
+// checkMove checks that the member can hold the virtual IP (rule S8 in docs/dev/safety.md). It returns the
 // address with its prefix length, which the operator may omit.
 func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error) {
 	address := ""

@@ -313,7 +313,7 @@ func (s *Server) requireStreaming(ctx context.Context, node string) error {
 	}
 	for _, r := range reports {
 		// If the primary's storage is failing, no standby may be streaming, so allow the switchover anyway.
-		// The checks before a promotion (rule S5 in docs/failover.md) still apply.
+		// The checks before a promotion (rule S5 in docs/dev/safety.md) still apply.
 		if f := r.Outcome.Failing(); f != nil && f.Storage {
 			return nil
 		}

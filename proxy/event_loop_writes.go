@@ -106,7 +106,7 @@ func (l *eventLoop) sendDeferred() {
 }
 
 // add adds the deferred output for p to the batch. Nothing may be sent to the primary without a valid lease
-// (rule S1 in docs/failover.md). The lease may have expired since the bytes were queued, so it is checked
+// (rule S1 in docs/dev/safety.md). The lease may have expired since the bytes were queued, so it is checked
 // here, just before sending.
 func (b *deferredBatch) add(s *clientSession, p *outbound) {
 	if p.state == writeDeferred && len(p.queue) > 0 && p.sock.tls == nil && p.sock.leaseValid() {

@@ -12,7 +12,7 @@ import (
 // primary:
 //
 //  1. The connection joins the primary's term (pool.PrimaryTerm). From then on it is used only under the
-//     lease (rule S1 in docs/failover.md), and a pause or a switchover treats it like any other connection to
+//     lease (rule S1 in docs/dev/safety.md), and a pause or a switchover treats it like any other connection to
 //     the primary.
 //  2. A member learns of the new primary shortly before it gets the lease. Until then the session holds back
 //     its client's input. If no lease arrives within hold.timeout, the connection is closed.

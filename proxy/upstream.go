@@ -145,7 +145,7 @@ func (u *Upstream) Drained() uint64 { return u.switchoverDrain.done.Load() }
 
 // BarrierAcknowledged returns the ID of the last failover or switchover for which this member has cut itself
 // off from the old primary, or 0 if there is none. Cut off means that no write to that server is in progress
-// and all connections to it are closed, including those that were being opened (rule S2 in docs/failover.md).
+// and all connections to it are closed, including those that were being opened (rule S2 in docs/dev/safety.md).
 func (u *Upstream) BarrierAcknowledged() uint64 { return u.cluster.Pools.BarrierAcknowledged() }
 
 // Notices returns messages for the operator. They name the databases whose schema changes are not reported or in

@@ -207,7 +207,7 @@ func (w *Watchdog) acceptGrant(g lease.Grant, asked suspend.Instant) {
 
 // Left returns how much longer this member may use the backend as the primary. A result of zero or less means
 // that it must not. The caller must check this before each send to the primary and after each receive (rule
-// S1 in docs/failover.md).
+// S1 in docs/dev/safety.md).
 func (w *Watchdog) Left(backend string) time.Duration {
 	// Load the request time before the lease. In the other order, a grant that arrives in between could pair
 	// an old lease with a newer request time and hide a suspend of the machine.

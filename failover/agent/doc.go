@@ -22,7 +22,7 @@
 //   - An external slot is a replication slot that belongs to a receiver outside the cluster, not to pgproxy.
 //   - Kept WAL is unarchived WAL that the agent has copied out of pg_wal, to archive it later.
 //   - A Guarantee (cluster.Guarantee) is pgproxy's choice of synchronous standbys.
-//   - S1 to S9 are the safety rules in docs/failover.md.
+//   - S1 to S9 are the safety rules in docs/dev/safety.md.
 //
 // The agent guarantees the following:
 //   - It starts a server as a primary only if the cluster state names it as the primary and the leader has

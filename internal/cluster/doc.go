@@ -9,7 +9,7 @@
 // Apply enforces the safety rules, regardless of which member proposed a command. It rejects a new primary
 // that has another system identifier or is on an older timeline. On the recorded timeline it accepts only the
 // last primary or the other host of its DRBD disk. S1 to S9 in the comments refer to the rules in
-// docs/failover.md.
+// docs/dev/safety.md.
 //
 // The package uses these terms:
 //   - A member is one pgproxy process of the cluster. Its agent manages the PostgreSQL server on the same

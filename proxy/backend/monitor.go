@@ -180,7 +180,7 @@ func (m *monitor) run(ctx context.Context, conn *MonitorConn, query func(context
 // was opened with the current settings. It returns nil if there is none.
 //
 // It also closes stale connections, such as those to a former primary, which must no longer be used (rule S1
-// in docs/failover.md). Recently used connections to other servers are kept, because queries alternate
+// in docs/dev/safety.md). Recently used connections to other servers are kept, because queries alternate
 // between standbys.
 func (m *monitor) takeIdle(address, database string, t Term) *MonitorConn {
 	m.mu.Lock()

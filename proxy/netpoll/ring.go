@@ -15,7 +15,7 @@ import (
 // MSG_DONTWAIT and is complete when run returns, so none is ever left in flight.
 //
 // Failover depends on that: a closed connection must send nothing more, and no send to the primary may still
-// be pending when the lease ends (rules S2 and S1 in docs/failover.md). It also means that the kernel never
+// be pending when the lease ends (rules S2 and S1 in docs/dev/safety.md). It also means that the kernel never
 // keeps a pointer to Go memory.
 //
 // Only one goroutine at a time may use a ring, on any thread.

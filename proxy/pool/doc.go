@@ -48,7 +48,7 @@
 //
 // Every connection to the primary belongs to a [PrimaryTerm]. A term is a period in which the cluster state
 // names that server as the primary, on the same timeline, and this member holds a lease (rule S1 in
-// docs/failover.md). The connection itself checks the lease against the clock before each write and after
+// docs/dev/safety.md). The connection itself checks the lease against the clock before each write and after
 // each read. This gives two guarantees:
 //
 //   - Without a lease, no data is written and no received data is returned, even if the process was paused.

@@ -15,7 +15,7 @@ import (
 )
 
 // Lease is this member's time-limited permission to use a server as the primary. Without it, the member must
-// neither send data to the primary nor pass on its responses (rule S1 in docs/failover.md).
+// neither send data to the primary nor pass on its responses (rule S1 in docs/dev/safety.md).
 type Lease interface {
 	// Left returns the remaining time of the lease, based on a fresh clock reading. The result is zero or
 	// negative if there is no lease. It is called for every write to the primary and every response from it.

@@ -1,5 +1,5 @@
 // Package simulation runs whole clusters in virtual time and checks the safety rules S1 to S9 of
-// docs/failover.md after every step.
+// docs/dev/safety.md after every step.
 //
 // A schedule is one simulated run. Its seed determines the topology, the clocks, the delays, the faults and
 // the order of all events. A schedule runs in one goroutine and reads no real clock, so the same seed always

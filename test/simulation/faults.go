@@ -9,7 +9,7 @@ import (
 )
 
 // firstOfTwo is a value of synchronous_standby_names that lets PostgreSQL switch its synchronous standby by
-// itself. A slow primary reports such a switch late, which is a known limit described in docs/failover.md,
+// itself. A slow primary reports such a switch late, which is a known limit described in docs/dev/safety.md,
 // S5.
 const firstOfTwo = `FIRST 1 (h1, h2, h3)`
 

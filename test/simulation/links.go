@@ -29,7 +29,7 @@ const (
 
 // links adds a heartbeat network to the simulation. sim.net is the clients' network. Probes, writes and WAL
 // use only the clients' network. The members' messages prefer the heartbeat network, and use the other one if
-// that link is lost. The runs check these rules, which are under "Several networks" in docs/failover.md:
+// that link is lost. The runs check these rules, which are under "Several networks" in docs/dev/safety.md:
 //
 //	N1  While some network connects each pair of members, there is no election and no lease expires.
 //	N2  A primary whose host has lost only the clients' network is replaced.

@@ -307,7 +307,7 @@ func (s *sim) assertAdopted(prev, next *cluster.State, c *cluster.Command) {
 
 // relistedAt reports whether an operator had changed synchronous_standby_names shortly before the time at.
 // Until pgproxy records such a change, a newly listed standby may be the only one to confirm a commit
-// (docs/failover.md, S5).
+// (docs/dev/safety.md, S5).
 func (s *sim) relistedAt(at time.Duration) bool {
 	return slices.ContainsFunc(s.truth.relisted, func(changed time.Duration) bool { return at >= changed && at < changed+3*time.Second })
 }

@@ -1,4 +1,4 @@
-// Package lease computes routing leases (rules S1 and S2 in docs/failover.md). A [Holder] determines how long
+// Package lease computes routing leases (rules S1 and S2 in docs/dev/safety.md). A [Holder] determines how long
 // a member may send to the primary. A [Grantor] determines when the leader may proceed with a failover
 // because no member can still use the old primary. The package reads no clock, does no I/O and starts no
 // goroutines. The caller passes in all times, so a simulation can drive it.

@@ -1,4 +1,4 @@
-// Package vip configures virtual IPs on this host (rule S8 in docs/failover.md).
+// Package vip configures virtual IPs on this host (rule S8 in docs/dev/safety.md).
 //
 // The cluster decides which member holds a virtual IP, and Deps.Wanted reports that decision. While an
 // address is wanted, this package keeps it on the interface with a lifetime of two seconds and renews it

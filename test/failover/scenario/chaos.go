@@ -24,7 +24,7 @@ import (
 //  1. No acknowledged row is lost, and no row exists whose insert was reported as failed.
 //  2. Only one server acknowledges commits on each timeline, and no commit is acknowledged on an older
 //     timeline after a newer one has acknowledged any.
-//  3. No failover happens without a reason (docs/failover.md, S4). The reason must be an injected fault;
+//  3. No failover happens without a reason (docs/dev/safety.md, S4). The reason must be an injected fault;
 //     pgproxy's own explanation does not count.
 //  4. Within a minute after the faults end, all servers are up and the standbys are streaming.
 //  5. The clients' appends to a list on the primary, and their reads of it, are linearizable.

@@ -15,7 +15,7 @@ import (
 )
 
 // These constants are the shortest fault durations that justify a failover. Each is half of the time for
-// which pgproxy tolerates the condition (docs/failover.md, S4), because on a busy machine a fault can last
+// which pgproxy tolerates the condition (docs/dev/safety.md, S4), because on a busy machine a fault can last
 // longer than planned.
 const (
 	hungAfter  = 1500 * time.Millisecond

@@ -16,7 +16,7 @@ import (
 
 const (
 	// grace is the period after a promotion during which pgproxy waits longer before it replaces the new
-	// primary (docs/failover.md, S4).
+	// primary (docs/dev/safety.md, S4).
 	grace = time.Minute
 	// overloadDuration is how long the overload scenario keeps the primary busy.
 	overloadDuration = 45 * time.Second

@@ -150,7 +150,7 @@ func (m *member) nudgeOnLinkChange(ctx context.Context) error {
 }
 
 // holdUntil returns the time until which this member may hold a virtual IP, or the zero time if the IP is not
-// assigned to it (rule S8 in docs/failover.md).
+// assigned to it (rule S8 in docs/dev/safety.md).
 func (m *member) holdUntil(address string) time.Time {
 	a := m.main.watchdog.State().Address(address)
 	if a == nil || a.Holder != m.cfg.Name {
@@ -184,7 +184,7 @@ func (m *member) forwardChanges(ctx context.Context) error {
 }
 
 // confirm verifies with the leader that the operation, primary and rebuild in this member's cluster state are
-// still current. The agent calls it before it acts on its server (rule S3 in docs/failover.md).
+// still current. The agent calls it before it acts on its server (rule S3 in docs/dev/safety.md).
 func (m *member) confirm(ctx context.Context, backend string) error {
 	s := m.main.watchdog.State()
 	var c watchdog.Check

@@ -8,7 +8,7 @@ import (
 // ResumeWithin is the time within which writes must resume if no exception applies.
 const ResumeWithin = 20 * time.Second
 
-// Exception is a situation in which a safety rule of docs/failover.md makes pgproxy wait.
+// Exception is a situation in which a safety rule of docs/dev/safety.md makes pgproxy wait.
 type Exception struct {
 	Name  string
 	Rule  string
