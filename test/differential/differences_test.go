@@ -2,7 +2,7 @@ package differential
 
 import "regexp"
 
-// documented reports whether got is one of the deviations from PostgreSQL that docs/pooling.md and
+// documented reports whether got is one of the deviations from PostgreSQL that docs/session-state.md and
 // docs/compatibility.md describe.
 func (r *row) documented(m mode, got answer) bool {
 	switch got.code {

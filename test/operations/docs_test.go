@@ -220,17 +220,17 @@ func sources(t *testing.T) string {
 	return all.String()
 }
 
-// TestDocumentedConfigurationLoads checks that the example configuration in docs/installation.md parses without
+// TestDocumentedConfigurationLoads checks that the example configuration in docs/installation-by-hand.md parses without
 // errors or warnings, both alone and combined with the documented fragments for a witness and for systemctl.
 func TestDocumentedConfigurationLoads(t *testing.T) {
-	doc := readFile(t, root+"/docs/installation.md") + readFile(t, root+"/docs/administration.md")
+	doc := readFile(t, root+"/docs/installation-by-hand.md") + readFile(t, root+"/docs/start-stop.md")
 	blocks := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(doc, -1)
 	if len(blocks) != 3 {
-		t.Fatalf("%d yaml blocks in docs/installation.md and docs/administration.md, want the three hosts, the witness and the commands of systemctl", len(blocks))
+		t.Fatalf("%d yaml blocks in docs/installation-by-hand.md and docs/start-stop.md, want the three hosts, the witness and the commands of systemctl", len(blocks))
 	}
 	whole := blocks[0][1]
 	parse := func(what, text string) {
-		f := configs.Parse("docs/installation.md", []byte(text))
+		f := configs.Parse("docs/installation-by-hand.md", []byte(text))
 		if len(f.Faults) > 0 || len(f.Warnings) > 0 {
 			t.Errorf("%s: faults %v, warnings %v", what, f.Faults, f.Warnings)
 		}

@@ -3,7 +3,7 @@
 // covers:
 //   - installing the deb with the commands in the README, and removing it;
 //   - pgproxy init, join and leave with the commands in the README;
-//   - the ten steps of docs/installation.md on three hosts;
+//   - the ten steps of docs/installation-by-hand.md on three hosts;
 //   - upgrading those hosts while a client writes;
 //   - the routine tasks of docs/administration.md, with the commands of the manual, while a client writes;
 //   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;

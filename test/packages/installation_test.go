@@ -116,7 +116,7 @@ func (m *machine) configure(s step, name string) {
 	m.runWithInput(config, "cat >/etc/pgproxy/pgproxy.yaml")
 }
 
-// TestTenSteps builds a three-host cluster with the exact commands in docs/installation.md, and checks that
+// TestTenSteps builds a three-host cluster with the exact commands in docs/installation-by-hand.md, and checks that
 // it survives the loss of its primary.
 func TestTenSteps(t *testing.T) {
 	pgtest.Long(t)
@@ -126,13 +126,13 @@ func TestTenSteps(t *testing.T) {
 	c.losePrimary()
 }
 
-// threeHosts returns the steps of docs/installation.md.
+// threeHosts returns the steps of docs/installation-by-hand.md.
 func threeHosts(t *testing.T) []step {
 	t.Helper()
-	return readSteps(t, "installation.md", "Three hosts in ten steps")
+	return readSteps(t, "installation-by-hand.md", "Three hosts in ten steps")
 }
 
-// tenSteps installs deb by following docs/installation.md, and waits until h1 is the primary with two
+// tenSteps installs deb by following docs/installation-by-hand.md, and waits until h1 is the primary with two
 // standbys.
 func (c cluster) tenSteps(deb []byte) {
 	c.t.Helper()

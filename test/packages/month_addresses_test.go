@@ -3,7 +3,7 @@ package packages
 import "strings"
 
 func (s *site) newAddress() {
-	p := readProcedure(s.t, "administration.md", "Change the address of a host")
+	p := readProcedure(s.t, "networks.md", "Change the address of a host")
 	s.makePrimary("h1")
 	h1, h3 := s.hosts["h1"], s.hosts["h3"]
 	h3.follow("", p.step(2))
@@ -17,7 +17,7 @@ func (s *site) newAddress() {
 }
 
 func (s *site) newNetwork() {
-	p := readProcedure(s.t, "administration.md", "Move all hosts to a new network")
+	p := readProcedure(s.t, "networks.md", "Move all hosts to a new network")
 	s.listAllHosts()
 	s.awaitProtected()
 	primary := s.primary()

@@ -42,7 +42,7 @@ func (s *site) addAndRemoveHost() {
 }
 
 func (s *site) addByHandAndRemoveDead() {
-	add := readProcedure(s.t, "administration.md", "Add a host by hand")
+	add := readProcedure(s.t, "installation-by-hand.md", "Add a host by hand")
 	h1, h4, install := s.hosts["h1"], s.bootAgain(s.t, "h4"), threeHosts(s.t)
 	h4.put(s.deb)
 	h4.follow("", install[1].block("sudo apt-get install")+install[2].block("sudo tee"))

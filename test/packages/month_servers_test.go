@@ -58,7 +58,7 @@ func (s *site) minorUpgrade() {
 }
 
 func (s *site) secondSite() {
-	p := readProcedure(s.t, "replication.md", "A standby at a second site")
+	p := readProcedure(s.t, "external-standbys.md", "A standby at a second site")
 	s.makePrimary("h2")
 	h1, far := s.hosts["h1"], boot(s.t, s.lab, "h5", debian)
 	defer s.extendAll("vip:\n" + p.step(1))()

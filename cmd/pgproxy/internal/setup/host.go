@@ -39,7 +39,7 @@ func Lock() (unlock func(), err error) {
 		return nil, errors.New("this command must run as root; use sudo")
 	}
 	if !exists("/run/systemd/system") {
-		return nil, errors.New(`this command needs systemd; see "Three hosts in ten steps" in installation.md`)
+		return nil, errors.New(`this command needs systemd; see installation-by-hand.md`)
 	}
 	f, err := os.OpenFile(lockFile, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
