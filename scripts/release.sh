@@ -11,12 +11,14 @@ version=${1:?usage: scripts/release.sh VERSION DIRECTORY}
 out=${2:?usage: scripts/release.sh VERSION DIRECTORY}
 tools=$PWD/bin/tools
 
-case $version in
-*dirty | devel)
+if [[ $version == *dirty ]] || ! git rev-parse HEAD &>/dev/null; then
 	echo "release: version $version is not reproducible; build from a Git checkout without uncommitted changes" >&2
 	exit 1
-	;;
-esac
+fi
+if tag=$(git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null) && [ "$tag" != "v$version" ]; then
+	echo "release: this commit has the tag $tag, but its version is $version; correct internal/version/VERSION" >&2
+	exit 1
+fi
 "$tools/govulncheck" ${VULNDB:+-db "$VULNDB"} ./...
 
 work=$(mktemp -d)

@@ -2,12 +2,18 @@
 package version
 
 import (
+	_ "embed"
 	"fmt"
 	"runtime"
 	"runtime/debug"
 	"strings"
 	"sync"
 )
+
+// release is the version of this source tree. scripts/version.sh reads the same file.
+//
+//go:embed VERSION
+var release string
 
 // Text returns one line with the version, commit, Go version and platform. linked is the version that was set
 // with linker flags, or "" if none was set.
@@ -29,10 +35,7 @@ func Short(linked string) string {
 // line formats the result of Text. The commit is "unknown" if the binary was built outside a Git checkout.
 func line(version string, info *debug.BuildInfo) string {
 	if version == "" {
-		version = info.Main.Version
-	}
-	if version == "" {
-		version = "(devel)"
+		version = strings.TrimSpace(release)
 	}
 	commit := "unknown"
 	modified := ""
