@@ -136,7 +136,7 @@ auth:
   stats_users: []
 
 # The PostgreSQL servers of the cluster `main`. At least one is required, unless the file has
-# `clusters`. Each entry has these keys:
+# `clusters` or `failover.mode: patroni`. Each entry has these keys:
 # - `name`: A unique name of up to 63 letters, digits, dots, dashes and underscores, beginning
 #   with a letter or digit. `primary` and `standby` are reserved. Names that differ only in case
 #   are an error with `failover.synchronous`, and a warning otherwise.

@@ -26,41 +26,7 @@
 //
 // # Endpoints
 //
-// The API is HTTP/1.1 with JSON bodies. An error is {"error": "..."} with a 4xx or 5xx status.
-//
-//	GET  /v1/nodes            []Node     ?watch=1 streams the list at each change
-//	GET  /v1/watchdog         Watchdog
-//	GET  /v1/health           []Health
-//	GET  /v1/pools            []Pool     ?all=1 covers all members; the Pgproxy-Absent header lists missing ones
-//	GET  /v1/routing          []Routing  ?all=1 as for pools
-//	GET  /v1/sessions         []Session  ?all=1 works as for pools
-//	GET  /v1/events           []Event    ?follow=1 streams each new event
-//	GET  /v1/history          []Change
-//	GET  /v1/config           Running
-//	GET  /v1/clusters         []string   empty unless the configuration has a clusters section
-//	POST /v1/adopt            {"node"}
-//	POST /v1/attach           {"node"}
-//	POST /v1/detach           {"node", "for_seconds"}
-//	POST /v1/recover          {"node", "in_place"}             streams Progress
-//	POST /v1/promote          {"node", "wait_seconds", "accept_loss"}  streams Event
-//	POST /v1/failover         {"on"}
-//	POST /v1/pause            {"wait_seconds", "for_seconds"}  streams {"running"}
-//	POST /v1/resume           {}
-//	POST /v1/watchdog/add     {"name", "address", "witness"}
-//	POST /v1/watchdog/remove  {"name"}
-//	POST /v1/vip/move         {"address", "member"}
-//	POST /v1/kill             {"session", "member"}
-//	POST /v1/profile          {"seconds"}                      streams one profile in base64
-//	POST /v1/reload           {}
-//	POST /v1/stop             {}
-//
-// Each endpoint also exists below /v1/clusters/NAME/, where it applies to that cluster. If a member has several
-// clusters, it refuses requests that concern a cluster but name none.
-//
-// The response to a successful command is {"done": "description of the result"}. A stream is a sequence of
-// {"item": ...} lines, with a {} keepalive line about every five seconds. Its last line is {"done": ...}
-// or {"error": ...}. A stream that ends without such a line was interrupted, and the operation continues in
-// the cluster. Unknown numbers are null.
+// The API is HTTP/1.1 with JSON bodies. docs/api.md lists the endpoints, and describes errors and streams.
 //
 // # Goroutines
 //

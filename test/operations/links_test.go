@@ -1,6 +1,7 @@
 package operations
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -9,7 +10,7 @@ import (
 )
 
 // TestDocumentedLinksResolve checks that each link in the manual leads to an existing file and heading. It also
-// checks the pages that the source code, the units and the alert rules name.
+// checks the pages that the source code, the units and the files in deploy name.
 func TestDocumentedLinksResolve(t *testing.T) {
 	anchored := 0
 	check := func(from, file, anchor string) {
@@ -32,12 +33,20 @@ func TestDocumentedLinksResolve(t *testing.T) {
 		}
 	}
 	others := map[string]string{"the source code": sources(t)}
-	for _, file := range []string{"Makefile", "configs/pgproxy.yaml", "deploy/prometheus/pgproxy.rules.yml", "systemd/pgproxy.service"} {
-		others[file] = readFile(t, filepath.Join(root, file))
+	for _, path := range []string{"Makefile", "configs/pgproxy.yaml", "deploy", "packaging", "systemd"} {
+		err := fs.WalkDir(os.DirFS(root), path, func(file string, d fs.DirEntry, err error) error {
+			if err == nil && !d.IsDir() {
+				others[file] = readFile(t, filepath.Join(root, file))
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 	for from, text := range others {
-		for _, m := range regexp.MustCompile(`(docs/[a-z/-]+\.md)(?:#([a-z0-9_-]+))?`).FindAllStringSubmatch(text, -1) {
-			check(from, m[1], m[2])
+		for _, m := range pageMention.FindAllStringSubmatch(text, -1) {
+			check(from, "docs/"+m[1], m[2])
 		}
 	}
 	if anchored < 100 {
@@ -45,7 +54,19 @@ func TestDocumentedLinksResolve(t *testing.T) {
 	}
 }
 
+// TestIndexListsAllPages checks that the manual's index leads to every page.
+func TestIndexListsAllPages(t *testing.T) {
+	index := readFile(t, root+"/docs/README.md")
+	for _, page := range pages(t) {
+		if name, ok := strings.CutPrefix(page, "docs/"); ok && name != "README.md" && !strings.Contains(index, "]("+name+")") {
+			t.Errorf("docs/README.md has no link to %s, want one", name)
+		}
+	}
+}
+
 var (
+	// pageMention matches a page's path, or its bare name after a word that introduces it in a message.
+	pageMention   = regexp.MustCompile(`(?:docs/|\b(?:see|in|as|follow) )([a-z-]+\.md|dev/[a-z-]+\.md)\b(?:#([a-z0-9_-]+))?`)
 	heading       = regexp.MustCompile(`(?m)^#+ (.+)$`)
 	notInAnAnchor = regexp.MustCompile(`[^a-z0-9_ -]`)
 )
