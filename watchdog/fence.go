@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/run"
 	"github.com/pgproxy/pgproxy/internal/takeover"
 )
 
@@ -35,8 +35,6 @@ const (
 	fenceCheckInterval = time.Minute
 	// statusOff is the exit status of the action "status" for a host that is switched off.
 	statusOff = 2
-	// maxAgentOutput is the number of bytes of a failed agent's output that its error includes.
-	maxAgentOutput = 500
 )
 
 // Device returns the fence device of a member, or nil.
@@ -55,26 +53,12 @@ func (f *Fence) run(ctx context.Context, member, action string) error {
 	if d == nil {
 		return fmt.Errorf("%s has no fence device", member)
 	}
-	ctx, cancel := context.WithTimeout(ctx, f.Timeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, d.Agent)
-	cmd.Stdin = strings.NewReader(strings.Join(append(slices.Clip(d.Options), "action="+action), "\n") + "\n")
-	// Kill the agent's children too, so that none switches the host off after the attempt was given up.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second
-	out, err := cmd.CombinedOutput()
-	switch {
-	case err == nil:
-		return nil
-	case ctx.Err() != nil:
-		err = fmt.Errorf("no result within %v", f.Timeout)
+	input := strings.Join(append(slices.Clip(d.Options), "action="+action), "\n") + "\n"
+	agent := run.Command{Args: []string{d.Agent}, Input: []byte(input), Timeout: f.Timeout, Keep: run.Capabilities | run.Priority}
+	if err := agent.Run(ctx); err != nil {
+		return fmt.Errorf("%s for %s: %w", d.Agent, member, err)
 	}
-	// The last line alone is often only the advice to read the agent's help.
-	if text := strings.Join(strings.Fields(string(out)), " "); text != "" {
-		err = fmt.Errorf("%w: %s", err, strings.ToValidUTF8(text[max(len(text)-maxAgentOutput, 0):], ""))
-	}
-	return fmt.Errorf("%s for %s: %w", d.Agent, member, err)
+	return nil
 }
 
 // reportsOff reports whether err is the result of the action "status" for a host that is switched off.

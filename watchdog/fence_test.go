@@ -182,7 +182,7 @@ func TestFenceCheck(t *testing.T) {
 	for script, want := range map[string]string{
 		"exit 0": "",
 		"exit 2": "",
-		"echo no plug; echo; echo use -h; exit 1": "exit status 1: no plug use -h",
+		"echo no plug; echo; echo use -h; exit 1": "exit status 1: no plug; use -h",
 		"power_timeout=50":                        "may need 50s: raise watchdog.fence.delay (30s)",
 		"power_timeout=150":                       "raise watchdog.fence.timeout (1m0s)",
 	} {

@@ -219,11 +219,9 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 		return fmt.Errorf("open the file for archive_command: %w", err)
 	}
 	defer file.Close()
-	ctx, cancel := context.WithTimeout(ctx, archiveTimeout)
-	defer cancel()
 	before := pageHeaderOf(file)
 	command = strings.NewReplacer("%%", "%", "%p", filepath.Join("pg_wal", name), "%f", name).Replace(command)
-	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment()); err != nil {
+	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment(), archiveTimeout); err != nil {
 		return err
 	}
 	// A standby recycles old segments regardless of their archive status. If the page header has changed, the

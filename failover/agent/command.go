@@ -13,6 +13,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 // command returns a Cmd for one of PostgreSQL's binaries. The binary runs with untranslated messages and
@@ -38,15 +40,9 @@ func (a *Agent) command(ctx context.Context, program string, args ...string) *ex
 // commandError appends the last lines of a failed command's standard error to err.
 func commandError(err error) error {
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
-		return fmt.Errorf("%w: %s", err, lastLines(string(exit.Stderr), 3))
+		return fmt.Errorf("%w: %s", err, run.LastLines(string(exit.Stderr), 3))
 	}
 	return err
-}
-
-// lastLines returns the last n lines of text, joined into one line.
-func lastLines(text string, n int) string {
-	lines := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' })
-	return strings.Join(lines[max(0, len(lines)-n):], "; ")
 }
 
 // notStartedError means that a command could not be started, and so has changed nothing.
@@ -89,9 +85,9 @@ func runChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
 			_, _ = io.Copy(io.Discard, r)
 		}
 	}()
-	// Pdeathsig fires when the thread that started the child exits. withoutPrivileges uses a dedicated thread
+	// Pdeathsig fires when the thread that started the child exits. run.With uses a dedicated thread
 	// that lives until the child exits.
-	err := withoutPrivileges(cmd.Run)
+	err := run.With(run.NoPrivileges, cmd.Run)
 	w.Close()
 	<-read
 	if err == nil {

@@ -1,12 +1,10 @@
 package agent
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -17,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/run"
 	"github.com/pgproxy/pgproxy/internal/shellquote"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -159,7 +158,7 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	cmd := a.command(context.WithoutCancel(ctx), "pg_ctl", args...)
 	// With a nil Env, the server would inherit the environment of pgproxy.
 	cmd.Env = append([]string{}, host.Environment...)
-	if err := withoutPrivileges(cmd.Start); err != nil {
+	if err := run.With(run.NoPrivileges, cmd.Start); err != nil {
 		return nil, fmt.Errorf("run pg_ctl: %w", err)
 	}
 	done := make(chan struct{})
@@ -174,23 +173,13 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 
 // shell runs agent.start_command or agent.stop_command and waits for it, for at most agent.stop_timeout.
 func (a *Agent) shell(ctx context.Context, command string) error {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.StopTimeout)
-	defer cancel()
-	return runShell(ctx, command, a.files.dir, ownEnvironment())
+	return runShell(ctx, command, a.files.dir, ownEnvironment(), a.cfg.StopTimeout)
 }
 
-func runShell(ctx context.Context, command, dir string, environment []string) error {
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)
-	cmd.Env, cmd.Dir = environment, dir
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	// Do not wait long for the output after the shell exits, because a process that the command started may
-	// keep the pipes open.
-	cmd.WaitDelay = time.Second
-	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := withoutPrivileges(cmd.Run); err != nil && !errors.Is(err, exec.ErrWaitDelay) {
-		return fmt.Errorf("run %q: %w: %s", command, err, lastLines(out.String(), 3))
+func runShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
+	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}
+	if err := shell.Run(ctx); err != nil {
+		return fmt.Errorf("run %q: %w", command, err)
 	}
 	return nil
 }

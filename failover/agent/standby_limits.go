@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+
+	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 // standbyLimits are the settings that must be at least as high on a standby as on its primary. Otherwise the
@@ -158,7 +160,7 @@ func (a *Agent) configuredValue(ctx context.Context, options []string, name stri
 	args := slices.Concat([]string{"-D", a.cfg.DataDirectory}, options, []string{"-C", name})
 	out, err := a.command(ctx, "postgres", args...).Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-		return "", fmt.Errorf("read the server's configuration: %s", lastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
+		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the server's configuration: %w", err)

@@ -91,7 +91,7 @@ var imports = map[string]struct {
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/inputlimit", "internal/invite", "internal/routing", "internal/suspend", "internal/version",
+	"internal/inputlimit", "internal/invite", "internal/routing", "internal/run", "internal/suspend", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

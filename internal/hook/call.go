@@ -8,63 +8,25 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os/exec"
-	"runtime"
-	"strings"
 	"syscall"
-	"time"
+
+	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 // call makes one attempt to pass an encoded Event to the hook.
 func (c *Config) call(ctx context.Context, event []byte) error {
+	if len(c.Command) > 0 {
+		return run.Command{
+			Args: c.Command, Input: event, Timeout: c.Timeout, Keep: run.Capabilities, DiscardStdout: true, EndWithParent: true,
+		}.Run(ctx)
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
-	send := c.post
-	if len(c.Command) > 0 {
-		send = c.run
-	}
-	err := send(ctx, event)
+	err := c.post(ctx, event)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("no result within %v", c.Timeout)
 	}
 	return err
-}
-
-// run runs the command with the event on its standard input. It kills the command's process group when ctx ends.
-func (c *Config) run(ctx context.Context, event []byte) error {
-	var stderr tail
-	cmd := exec.CommandContext(ctx, c.Command[0], c.Command[1:]...)
-	cmd.Stdin, cmd.Stderr = bytes.NewReader(event), &stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // a child of the command may keep the pipe open
-	// The kernel sends Pdeathsig when the thread that started the command ends (prctl(2)).
-	runtime.LockOSThread()
-	defer runtime.UnlockOSThread()
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	// The command must not keep the raised priority of the service. This fails if the priority is already lower.
-	_ = syscall.Setpriority(syscall.PRIO_PGRP, cmd.Process.Pid, 0)
-	err := cmd.Wait()
-	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
-		return nil
-	}
-	if text := strings.TrimSpace(string(stderr)); text != "" {
-		return fmt.Errorf("%w: %s", err, text)
-	}
-	return err
-}
-
-// tail is an io.Writer that keeps the last tailLength bytes.
-type tail []byte
-
-const tailLength = 300
-
-func (t *tail) Write(p []byte) (int, error) {
-	*t = append(*t, p[max(0, len(p)-tailLength):]...)
-	*t = (*t)[max(0, len(*t)-tailLength):]
-	return len(p), nil
 }
 
 // post sends the event to the webhook. It reads the secret files each time, so that they can be rotated.

@@ -64,9 +64,8 @@ func TestWebhook(t *testing.T) {
 }
 
 func TestFailedCommand(t *testing.T) {
-	c := Config{Command: []string{"sh", "-c", "seq 100000 >&2; cat >&2; exit 3"}, Timeout: time.Minute}
-	err := c.call(t.Context(), []byte("{}\n"))
-	if err == nil || !strings.HasPrefix(err.Error(), "exit status 3") || !strings.HasSuffix(err.Error(), "{}") || len(err.Error()) > 2*tailLength {
-		t.Errorf("got %v, want the exit status and the end of the output", err)
+	c := Config{Command: []string{"sh", "-c", "cat >&2; echo response; exit 3"}, Timeout: time.Minute}
+	if err, want := c.call(t.Context(), []byte("{}\n")), "exit status 3: {}"; err == nil || err.Error() != want {
+		t.Errorf("call = %v, want %s", err, want)
 	}
 }

@@ -5,14 +5,12 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"strconv"
-	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/run"
 )
 
 const (
@@ -103,36 +101,24 @@ func (h *hooks) exec(up bool, changed <-chan struct{}) error {
 	if len(argv) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), hookTimeout)
-	defer cancel()
 	p := h.cfg.prefix()
-	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
-	cmd.Env = append(os.Environ(),
+	command := run.Command{Args: argv, Timeout: hookTimeout, Keep: run.Capabilities | run.Priority}
+	command.Env = append(os.Environ(),
 		"PGPROXY_VIP_EVENT="+event(up),
 		"PGPROXY_VIP_ADDRESS="+p.Addr().String(),
 		"PGPROXY_VIP_PREFIX="+strconv.Itoa(p.Bits()),
 		"PGPROXY_VIP_INTERFACE="+h.cfg.Interface)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
-	cmd.WaitDelay = time.Second // a child that left the process group may keep the pipe open
-	ended := make(chan struct{})
-	var output []byte
-	var err error
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
 	go func() {
-		defer close(ended)
-		output, err = cmd.CombinedOutput()
+		select {
+		case <-changed:
+			cancel()
+		case <-ctx.Done():
+		}
 	}()
-	select {
-	case <-ended:
-	case <-changed:
-		cancel()
-		<-ended
-	}
-	if ctx.Err() != nil && err != nil {
-		return fmt.Errorf("run %s: killed: %w", argv[0], context.Cause(ctx))
-	}
-	if err != nil {
-		return fmt.Errorf("run %s: %w: %s", argv[0], err, lastLine(output))
+	if err := command.Run(ctx); err != nil {
+		return fmt.Errorf("run %s: %w", argv[0], err)
 	}
 	return nil
 }
@@ -142,11 +128,4 @@ func event(up bool) string {
 		return "up"
 	}
 	return "down"
-}
-
-// lastLine returns the last line of a command's output, truncated to 200 bytes.
-func lastLine(output []byte) string {
-	text := strings.TrimSpace(string(output))
-	text = text[strings.LastIndexByte(text, '\n')+1:]
-	return text[:min(len(text), 200)]
 }

@@ -1,0 +1,122 @@
+// Package run runs the commands that an operator has configured: those of on_event and of a virtual IP, fence
+// agents, the start and stop commands of the server, and archive_command.
+//
+// The exit status alone decides whether a command has succeeded. A command may leave jobs running in the
+// background. One goroutine for each command reads its output, and ends when the last of those jobs has closed it,
+// so that none is killed by SIGPIPE.
+package run
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+)
+
+const (
+	// These limit the output that the error of a failed command includes. The last line alone is often only the
+	// advice to read the program's help.
+	errorLines = 5
+	errorBytes = 500
+	// pipeWait is how long Run waits for a pipe that a background job keeps open.
+	pipeWait = time.Second
+)
+
+// Command describes one run of a program.
+type Command struct {
+	Args    []string // the program and its arguments
+	Dir     string   // working directory, or "" for that of pgproxy
+	Env     []string // environment, or nil for that of pgproxy
+	Input   []byte   // standard input
+	Timeout time.Duration
+	Keep    Privileges
+
+	DiscardStdout bool // an error includes only the standard error
+	EndWithParent bool // the kernel kills the program, but not its children, if pgproxy dies
+}
+
+// Run runs the command and waits for its exit. After Timeout, or when ctx ends, it kills the command's process
+// group. An error includes the last lines of the output, and wraps an *exec.ExitError if the command has failed by
+// itself.
+func (c Command) Run(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, c.Timeout, fmt.Errorf("no result within %v", c.Timeout))
+	defer cancel()
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	var output tail
+	closed := make(chan struct{})
+	go func() {
+		defer close(closed)
+		defer r.Close()
+		_, _ = io.Copy(&output, r) // Neither the pipe nor tail can fail.
+	}()
+	err = With(c.Keep, c.cmd(ctx, w).Run)
+	w.Close()
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) {
+		return nil
+	}
+	if ctx.Err() != nil {
+		err = context.Cause(ctx)
+	}
+	select {
+	case <-closed:
+	case <-time.After(pipeWait):
+	}
+	if text := output.String(); text != "" {
+		return fmt.Errorf("%w: %s", err, text)
+	}
+	return err
+}
+
+func (c Command) cmd(ctx context.Context, output *os.File) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, c.Args[0], c.Args[1:]...)
+	cmd.Dir, cmd.Env, cmd.Stderr = c.Dir, c.Env, output
+	if !c.DiscardStdout {
+		cmd.Stdout = output
+	}
+	if c.Input != nil {
+		cmd.Stdin, cmd.WaitDelay = bytes.NewReader(c.Input), pipeWait
+	}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	if c.EndWithParent {
+		cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	}
+	// Kill the children too, so that none of them acts after the attempt was given up.
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	return cmd
+}
+
+// tail is an io.Writer that keeps the last errorBytes bytes.
+type tail struct {
+	mu   sync.Mutex
+	last []byte
+}
+
+func (t *tail) Write(p []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.last = append(t.last, p[max(0, len(p)-errorBytes):]...)
+	t.last = t.last[max(0, len(t.last)-errorBytes):]
+	return len(p), nil
+}
+
+func (t *tail) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return LastLines(strings.TrimSpace(strings.ToValidUTF8(string(t.last), "")), errorLines)
+}
+
+// LastLines returns the last n lines of text that are not empty, joined into one line.
+func LastLines(text string, n int) string {
+	lines := strings.FieldsFunc(text, func(r rune) bool { return r == '\n' || r == '\r' })
+	return strings.Join(lines[max(0, len(lines)-n):], "; ")
+}
