@@ -252,14 +252,7 @@ func (p *pass) voter(member string) bool { return slices.Contains(p.in.Voters, m
 
 func (p *pass) majority() int { return len(p.in.Voters)/2 + 1 }
 
-// managed reports whether pgproxy itself promotes servers. That requires failover.mode to be "managed", and
-// at least one backend to have an agent.
-func (p *pass) managed() bool {
-	if p.in.Mode != ModeManaged {
-		return false
-	}
-	return slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent != "" })
-}
+func (p *pass) managed() bool { return p.state.FailsOver(p.in.Mode == ModeManaged) }
 
 // adoptConfiguration copies the backends and virtual IPs from the configuration into the State when the
 // reachable voters form a majority and all have the same configuration. A change that is rolled out member by

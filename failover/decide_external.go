@@ -40,7 +40,7 @@ func releaseAgentWork(p *pass) {
 // agent, or if the reachable voters form a majority and all leave the servers to another tool. The leader's
 // mode is not enough, because one member with another configuration must not erase the rebuild marks (S6).
 func (p *pass) agentsMayWork() bool {
-	if !slices.ContainsFunc(p.state.Backends, func(b cluster.Backend) bool { return b.Agent != "" }) {
+	if !p.state.HasAgents() {
 		return false
 	}
 	agreeing := 0

@@ -2,7 +2,6 @@ package pcp
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -25,7 +24,7 @@ func (s *Server) adopt(ctx context.Context, r *request) error {
 		return conflict("%s was removed from the configuration", o.Node)
 	case s.deps.Patroni && !cluster.Reports(reports).PatroniAbstains(time.Now()):
 		return conflict("Patroni determines the primary, unless it is paused and has no leader; see patronictl list")
-	case s.deps.Managed && slices.ContainsFunc(state.Backends, func(b cluster.Backend) bool { return b.Agent != "" }):
+	case state.FailsOver(s.deps.Managed):
 		return s.adoptManaged(ctx, r, b, reports)
 	}
 	return s.adoptProbed(ctx, r, state, b, reports)

@@ -225,7 +225,7 @@ func (s *Server) failover(ctx context.Context, r *request) error {
 	if !changed {
 		return r.out.end("failover was already %s", word)
 	}
-	w := Watchdog{Failover: *o.On, External: !s.deps.Managed, Patroni: s.deps.Patroni}
+	w := Watchdog{Failover: *o.On, External: !s.deps.Cluster.State().FailsOver(s.deps.Managed), Patroni: s.deps.Patroni}
 	return r.out.end("failover is %s", w.FailoverText())
 }
 

@@ -142,21 +142,28 @@ func TestRemovedMember(t *testing.T) {
 }
 
 // TestFailoverElsewhere checks that pgproxy does not claim to perform failovers if failover.mode is not
-// managed.
+// managed, or if no backend has an agent.
 func TestFailoverElsewhere(t *testing.T) {
-	f := newFixture(t)
-	f.deps.Managed = false
-	f.start()
-	c := f.client()
-	if _, err := c.SetFailover(t.Context(), false); err != nil {
-		t.Fatal(err)
-	}
-	const want = "not handled by pgproxy (failover.mode is not managed)"
-	if done, err := c.SetFailover(t.Context(), true); err != nil || done != "failover is "+want {
-		t.Errorf("%q, %v", done, err)
-	}
-	if w, err := c.Watchdog(t.Context()); err != nil || !w.Failover || w.FailoverText() != want {
-		t.Errorf("%+v, %v", w, err)
+	for name, prepare := range map[string]func(f *fixture){
+		"another mode": func(f *fixture) { f.deps.Managed = false },
+		"no agents": func(f *fixture) {
+			f.apply(cluster.Command{Kind: cluster.KindConfigure, Backends: []cluster.Spec{{Name: "h1", Address: "10.77.0.11:5432"}}})
+		},
+	} {
+		f := newFixture(t)
+		prepare(f)
+		f.start()
+		c := f.client()
+		if _, err := c.SetFailover(t.Context(), false); err != nil {
+			t.Fatal(err)
+		}
+		const want = "not handled by pgproxy (that requires agents and failover.mode: managed)"
+		if done, err := c.SetFailover(t.Context(), true); err != nil || done != "failover is "+want {
+			t.Errorf("%s: SetFailover = %q, %v, want %q", name, done, err, want)
+		}
+		if w, err := c.Watchdog(t.Context()); err != nil || !w.Failover || w.FailoverText() != want {
+			t.Errorf("%s: Watchdog = %+v, %v, want %q", name, w, err, want)
+		}
 	}
 }
 

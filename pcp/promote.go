@@ -79,8 +79,8 @@ func (s *Server) acceptLoss(ctx context.Context, r *request, node string) error 
 	if s.deps.Patroni {
 		return usePatroni("failover")
 	}
-	if !s.deps.Managed {
-		return conflict("promote requires failover.mode: managed")
+	if !s.deps.Cluster.State().FailsOver(s.deps.Managed) {
+		return conflict("promote requires failover.mode: managed, and servers with agents")
 	}
 	before := s.deps.Cluster.State().Epoch
 	if _, _, err := s.propose(ctx, r, cluster.Command{Kind: cluster.KindAcceptLoss, Backend: node}); err != nil {

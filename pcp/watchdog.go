@@ -14,7 +14,8 @@ type Watchdog struct {
 	Term     uint64 `json:"term"`
 	Quorum   bool   `json:"quorum"`   // true if a majority of the members is connected to the leader
 	Failover bool   `json:"failover"` // false if an operator has disabled automatic failover
-	// External is true if failover.mode is not managed, so pgproxy itself never replaces a lost primary.
+	// External is true if pgproxy itself never replaces a lost primary: failover.mode is not managed, or no
+	// backend has an agent.
 	External bool `json:"external,omitempty"`
 	Patroni  bool `json:"patroni,omitempty"` // true if failover.mode is patroni
 	// NoBackends is true for the cluster main if the configuration has backends only in its clusters section.
@@ -39,7 +40,7 @@ func (w *Watchdog) FailoverText() string {
 	case !w.Failover:
 		return "off"
 	case w.External:
-		return "not handled by pgproxy (failover.mode is not managed)"
+		return "not handled by pgproxy (that requires agents and failover.mode: managed)"
 	default:
 		return "on"
 	}
@@ -167,7 +168,7 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 	network := status.networkReports(reports, d.Member, now)
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
-		Failover: !s.FailoverOff, External: !d.Managed, Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
+		Failover: !s.FailoverOff, External: !s.FailsOver(d.Managed), Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
 		Problems: problems(slices.Concat(s.Standing(), d.derivedProblems(s, reports, now), network.NetworkProblems()), now),
 	}
 	w.Problems = append(w.Problems, status.Notes...)

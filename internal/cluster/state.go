@@ -211,6 +211,15 @@ func (s *State) Backend(name string) *Backend {
 	return nil
 }
 
+// HasAgents reports whether at least one backend has an agent.
+func (s *State) HasAgents() bool {
+	return slices.ContainsFunc(s.Backends, func(b Backend) bool { return b.Agent != "" })
+}
+
+// FailsOver reports whether pgproxy itself promotes servers, unless an operator has set FailoverOff. modeManaged is
+// true if failover.mode is managed. Without agents, that mode behaves like external.
+func (s *State) FailsOver(modeManaged bool) bool { return modeManaged && s.HasAgents() }
+
 // WasSplitBrain reports whether the State names a server other than backend as the primary of the given
 // timeline. If backend also ran as a primary on that timeline, the two wrote different WAL at the same
 // positions. Comparing their timeline histories cannot detect that (S6).

@@ -15,7 +15,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/certfile"
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
@@ -156,7 +155,7 @@ func (m *member) primaryConfiguration(ctx context.Context, name string) (*invite
 	s := m.main.watchdog.State()
 	primary := s.Backend(name)
 	switch {
-	case primary == nil && slices.ContainsFunc(s.Backends, func(b cluster.Backend) bool { return b.Agent != "" }):
+	case primary == nil && s.HasAgents():
 		return nil, errors.New("there is no primary")
 	case primary == nil || primary.Agent == "":
 		return nil, nil
