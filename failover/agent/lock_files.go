@@ -5,10 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -24,39 +21,34 @@ import (
 // Call removeStaleLocks only when no server process is left. If the ID is unused, it leaves the files to
 // PostgreSQL.
 func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
-	path := filepath.Join(dir, "postmaster.pid")
-	lock, err := lockLines(path)
-	if err != nil || len(lock) < 2 {
+	path := pgproc.PIDFile(dir)
+	lock, err := readLockFile(path)
+	if lock.PID <= 0 || lock.DataDirectory == "" || syscall.Kill(lock.PID, 0) != nil {
 		return err
-	}
-	pid, err := strconv.Atoi(strings.TrimPrefix(lock[0], "-")) // postgres --single writes a negative ID
-	if err != nil || pid <= 0 || syscall.Kill(pid, 0) != nil {
-		return nil
 	}
 	if err := a.checkNoListener(ctx); err != nil {
 		return err
 	}
-	// The lines of postmaster.pid are: process ID, data directory, start time, port, first socket directory.
-	if len(lock) > 4 && lock[4] != "" {
-		socket := filepath.Join(lock[4], ".s.PGSQL."+lock[3]+".lock")
-		other, err := lockLines(socket)
+	if lock.SocketDirectory != "" {
+		socket := filepath.Join(lock.SocketDirectory, fmt.Sprintf(".s.PGSQL.%d.lock", lock.Port))
+		other, err := readLockFile(socket)
 		if err != nil {
 			return err
 		}
-		if len(other) > 1 && other[0] == lock[0] && other[1] == lock[1] {
+		if other.PID == lock.PID && other.DataDirectory == lock.DataDirectory {
 			if err := remove(socket); err != nil {
 				return err
 			}
 		}
 	}
-	if now, err := lockLines(path); err != nil || len(now) < 2 || now[0] != lock[0] {
+	if now, err := readLockFile(path); now != lock {
 		// The file has changed, so another program is starting the server.
 		return err
 	}
 	if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
 		return err
 	}
-	a.log.Info("removing the stale lock file of a dead postmaster", "pid", pid)
+	a.log.Info("removing the stale lock file of a dead postmaster", "pid", lock.PID)
 	return remove(path)
 }
 
@@ -78,14 +70,11 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
 }
 
-// lockLines returns the lines of a lock file, or nil if the file does not exist.
-func lockLines(path string) ([]string, error) {
-	content, err := os.ReadFile(path)
+// readLockFile is like pgproc.ReadLockFile, but a missing file counts as empty.
+func readLockFile(path string) (pgproc.LockFile, error) {
+	lock, err := pgproc.ReadLockFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
+		err = nil
 	}
-	if err != nil {
-		return nil, fmt.Errorf("read lock file: %w", err)
-	}
-	return strings.Split(strings.TrimRight(string(content), "\n"), "\n"), nil
+	return lock, err
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -23,38 +22,28 @@ const pollInterval = 5 * time.Millisecond
 // none. It verifies the ID in postmaster.pid, because a killed postmaster leaves the file behind and the ID
 // may have been reused. If the file exists but cannot be read, it returns an error.
 func postmaster(dir string) (int, error) {
-	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return 0, nil
+	lock, err := readLockFile(pgproc.PIDFile(dir))
+	if lock.PID == 0 || lock.SingleUser {
+		return 0, err
 	}
-	if err != nil {
-		return 0, fmt.Errorf("read postmaster.pid: %w", err)
-	}
-	line, _, _ := strings.Cut(string(content), "\n")
-	pid, err := strconv.Atoi(strings.TrimSpace(line))
-	if err != nil || pid <= 0 { // postgres --single writes a negative ID
-		return 0, nil
-	}
-	link := fmt.Sprintf("/proc/%d/cwd", pid)
+	link := fmt.Sprintf("/proc/%d/cwd", lock.PID)
 	if cwd, err := os.Readlink(link); err != nil || cwd != dir || !pgproc.SameFile(link, dir) {
 		return 0, nil
 	}
-	return pid, nil
+	return lock.PID, nil
 }
 
-// stopping reports whether the postmaster that was found in dir is shutting down. The eighth line of
-// postmaster.pid holds its status (LOCK_FILE_LINE_PM_STATUS in the PostgreSQL source). A missing file also
+// stopping reports whether the postmaster that was found in dir is shutting down. A missing postmaster.pid also
 // counts, because the postmaster removes it just before exiting.
 func stopping(dir string) bool {
-	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
-	lines := strings.Split(string(content), "\n")
-	return errors.Is(err, fs.ErrNotExist) || len(lines) > 7 && strings.TrimSpace(lines[7]) == "stopping"
+	lock, err := pgproc.ReadLockFile(pgproc.PIDFile(dir))
+	return errors.Is(err, fs.ErrNotExist) || lock.Status == "stopping"
 }
 
 // killed reports whether the postmaster pid has died and left postmaster.pid behind. A regular shutdown
 // removes that file.
 func killed(dir string, pid int) bool {
-	if pid == 0 || !stateOfProcess(dir, pid).unknown() || !exists(filepath.Join(dir, "postmaster.pid")) {
+	if pid == 0 || !stateOfProcess(dir, pid).unknown() || !exists(pgproc.PIDFile(dir)) {
 		return false
 	}
 	now, err := postmaster(dir)
@@ -79,7 +68,7 @@ func findServer(ctx context.Context, dir string) (pid int, orphans bool, err err
 		}
 		left, err := pgproc.In(dir)
 		orphans = len(left) > 0
-		ending := orphans && !exists(filepath.Join(dir, "postmaster.pid")) // a killed postmaster leaves the file
+		ending := orphans && !exists(pgproc.PIDFile(dir)) // a killed postmaster leaves the file
 		return !ending && !slices.ContainsFunc(left, pgproc.MayBePostmaster), err
 	})
 	if errors.Is(err, ctx.Err()) {

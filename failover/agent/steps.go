@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
 // leaseLength is the duration of the lease that the leader grants to a member. It is also the maximum age of
@@ -173,7 +173,7 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 	// On a DRBD disk, remove postmaster.pid. It may have been written on the other host, and an unrelated
 	// process may have that ID on this one.
 	if a.deps.Disk != nil {
-		if err := os.Remove(filepath.Join(a.dataDir(), "postmaster.pid")); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Remove(pgproc.PIDFile(a.dataDir())); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove postmaster.pid of the other DRBD host: %w", err)
 		}
 	}

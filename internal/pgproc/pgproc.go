@@ -68,13 +68,9 @@ func runsPostgres(process, postmaster string) bool {
 // postmasterExecutable returns the executable of the process named in dir's postmaster.pid. It returns "" if
 // there is no such process, or if its working directory is not dir.
 func postmasterExecutable(dir string) string {
-	content, err := os.ReadFile(filepath.Join(dir, "postmaster.pid"))
-	if err != nil {
-		return ""
-	}
-	pid, _, _ := strings.Cut(string(content), "\n")
-	process := filepath.Join("/proc", filepath.Base(strings.TrimSpace(pid)))
-	if !SameFile(filepath.Join(process, "cwd"), dir) {
+	l, err := ReadLockFile(PIDFile(dir))
+	process := filepath.Join("/proc", strconv.Itoa(l.PID))
+	if err != nil || !SameFile(filepath.Join(process, "cwd"), dir) {
 		return ""
 	}
 	program, err := os.Readlink(filepath.Join(process, "exe"))

@@ -55,8 +55,8 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 // directory, postgres -C fails and only postgresql.conf itself can be read.
 func (s *Server) findSocket(ctx context.Context) {
 	var port, directories string
-	if lines := strings.Split(readText(filepath.Join(s.DataDirectory, "postmaster.pid")), "\n"); len(lines) > 4 && s.Running(ctx) {
-		port, directories = lines[3], lines[4]
+	if lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory)); lock.Port != 0 && s.Running(ctx) {
+		port, directories = strconv.Itoa(lock.Port), lock.SocketDirectory
 	} else if value, err := s.Setting(ctx, "port"); err == nil {
 		port = value
 		directories, _ = s.Setting(ctx, "unix_socket_directories") // The default below applies.
