@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
@@ -246,14 +247,13 @@ func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	}
 	var b bytes.Buffer
 	for line := range strings.Lines(string(content)) {
-		name, _, _ := strings.Cut(strings.TrimSpace(line), "=")
-		name = strings.ToLower(strings.TrimSpace(name))
+		name, _ := pgconf.ParseLine(line)
 		if !slices.ContainsFunc(settings, func(s setting) bool { return s.name == name }) && !slices.Contains(reset, name) {
 			b.WriteString(strings.TrimRight(line, "\r\n") + "\n")
 		}
 	}
 	for _, s := range settings {
-		fmt.Fprintf(&b, "%s = %s\n", s.name, quoteSetting(s.value))
+		b.WriteString(pgconf.FormatLine(s.name, s.value))
 	}
 	if bytes.Equal(b.Bytes(), content) {
 		return nil
@@ -294,11 +294,6 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 		}
 	}
 	return nil
-}
-
-// quoteSetting quotes a value for a configuration file in the same way as ALTER SYSTEM (see guc-file.l).
-func quoteSetting(value string) string {
-	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value) + "'"
 }
 
 // setSignal creates or removes standby.signal, which determines the role in which the server starts. It

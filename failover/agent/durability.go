@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // maxWeaknesses is the maximum number of unsafe settings that one problem lists.
@@ -45,7 +46,7 @@ func waitsForFlush(value string) bool {
 
 // flushesLocally reports whether this value of synchronous_commit makes a commit wait for the local WAL
 // flush.
-func flushesLocally(value string) bool { return !isOff(value) }
+func flushesLocally(value string) bool { return !pgconf.IsOff(value) }
 
 // Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for
 // pgproxy check. It returns nil if the server cannot be queried.

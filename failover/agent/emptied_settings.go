@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // savedSetting is the value that a setting had in postgresql.auto.conf before the agent emptied it.
@@ -34,7 +36,7 @@ func (e *emptiedSettings) save(dataDir string, settings []setting) error {
 	if e.pending() {
 		return nil
 	}
-	altered, err := readSettings(filepath.Join(dataDir, "postgresql.auto.conf"))
+	altered, err := pgconf.Read(filepath.Join(dataDir, "postgresql.auto.conf"))
 	if err != nil {
 		return err
 	}

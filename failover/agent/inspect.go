@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -20,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgdata"
 )
 
@@ -132,12 +132,10 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 // inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.
 // It determines the standby's source, the streamed WAL position, and whether hot_standby is off.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
-	settings, err1 := readSettings(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")))
-	altered, err2 := readSettings(filepath.Join(dir, "postgresql.auto.conf"))
-	if err1 != nil || err2 != nil {
+	settings, err := pgconf.Read(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")), filepath.Join(dir, "postgresql.auto.conf"))
+	if err != nil {
 		return
 	}
-	maps.Copy(settings, altered)
 	s.Follows = a.upstreamBackend(settings["primary_conninfo"], settings["primary_slot_name"])
 	// If the processes cannot be listed, the standby counts as not streaming.
 	_ = a.eachProcess("walreceiver", func(_ int, title string) error {
@@ -145,7 +143,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 		s.Streamed, _ = cluster.ParseLSN(position)
 		return nil
 	})
-	if s.NoHotStandby = isOff(settings["hot_standby"]); s.NoHotStandby {
+	if s.NoHotStandby = pgconf.IsOff(settings["hot_standby"]); s.NoHotStandby {
 		s.err = errors.New("the standby has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
 	}
 }

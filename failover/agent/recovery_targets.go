@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // A point-in-time restore can leave a recovery target in a server's configuration files. A primary ignores
@@ -30,7 +32,7 @@ var neutralTargets = []setting{
 // targets in postgresql.conf. others names the targets that need no override. If the file cannot be read, all
 // targets are overridden. configFile is "" if postgresql.conf is in the data directory.
 func targetOverrides(dataDir, configFile string) (needed []setting, others []string) {
-	files, err := readSettings(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
+	files, err := pgconf.Read(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
 	for _, t := range neutralTargets {
 		if value, set := files[t.name]; err != nil || set && value != t.value {
 			needed = append(needed, t)
@@ -52,7 +54,7 @@ func writeStandbySettings(dataDir, configFile string, settings ...setting) error
 // postgresql.auto.conf where they are not needed. A standby needs one only to cancel a target in
 // postgresql.conf, and a primary needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
-	altered, err := readSettings(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
+	altered, err := pgconf.Read(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
 	var reset []string
 	for _, t := range neutralTargets {
 		if value, set := altered[t.name]; set && value == t.value {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // rewind discards the server's changes after the timeline fork and starts it as a standby of source
@@ -238,7 +239,7 @@ func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err erro
 	}
 	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err == nil {
-		err = writeFile(path, []byte("restore_command = "+quoteSetting(command)+"\n"))
+		err = writeFile(path, []byte(pgconf.FormatLine("restore_command", command)))
 	}
 	return func() {
 		if err := remove(path); err != nil {

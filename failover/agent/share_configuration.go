@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
@@ -19,7 +18,7 @@ func (l *layout) share() (*invite.Postgres, error) {
 	var c invite.Collector
 	dir := filepath.Dir(l.ConfigFile)
 	err := errors.Join(
-		c.Add(invite.Include(l.ConfigFile), settingReferences),
+		c.AddSettings(l.ConfigFile),
 		c.Add(invite.Include(l.HBAFile), invite.RuleReferences),
 		c.Add(invite.IncludeIfExists(l.IdentFile), invite.RuleReferences),
 		c.Add(invite.IncludeIfExists(filepath.Join(dir, "environment")), nil),
@@ -32,13 +31,4 @@ func (l *layout) share() (*invite.Postgres, error) {
 		Major: l.Version / 10000, DataDirectory: l.DataDirectory, ConfigFile: l.ConfigFile, HBAFile: l.HBAFile, IdentFile: l.IdentFile,
 		Files: c.Files, Directories: c.Directories,
 	}, nil
-}
-
-// settingReferences returns the include directive in a line of postgresql.conf, if there is one.
-func settingReferences(line string) []invite.Reference {
-	name, value, _ := parseSetting(line)
-	if name = strings.ToLower(name); !invite.IsInclude(name) {
-		return nil
-	}
-	return []invite.Reference{{Directive: name, Path: value}}
 }

@@ -22,7 +22,7 @@ func TestShareConfiguration(t *testing.T) {
 	}
 	shared := map[string]string{
 		"postgresql.conf": "include_dir = 'conf.d' # x\nINCLUDE 'it''s.conf'\ninclude_if_exists 'absent'\n#include 'private'\nssl_key_file = 'private'\n",
-		"conf.d/a.conf":   "include '../postgresql.conf'\n",
+		"conf.d/a.conf":   "include '../it''s.conf'\n",
 		"it's.conf":       "work_mem = 8MB\n",
 		"pg_hba.conf":     "include \"more rules\"\nhost all bob,@admins all ldap ldapsuffix=\"@private\" # @private\nhost all \"@private\" all md5\n",
 		"more rules":      "local all all peer\n",

@@ -3,7 +3,6 @@ package agent
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // startup is the environment and the options with which the host starts its server. The agent uses the same
@@ -140,7 +140,7 @@ func isDebianCluster(configFile string) bool {
 func debianLogFile(configFile string) string {
 	dir := filepath.Dir(configFile)
 	if target, err := os.Readlink(filepath.Join(dir, "log")); err == nil {
-		return resolveRelative(configFile, target)
+		return pgconf.Resolve(configFile, target)
 	}
 	return fmt.Sprintf("/var/log/postgresql/postgresql-%s-%s.log", filepath.Base(filepath.Dir(dir)), filepath.Base(dir))
 }
@@ -157,23 +157,18 @@ func writable(file string) bool {
 // pg_ctlcluster, because that waits a second or more to see whether the server stays up.
 func debianStartup(configFile, dataDir string) (startup, error) {
 	dir := filepath.Dir(configFile)
-	environment, err := readSettings(filepath.Join(dir, "environment"))
+	environment, err := pgconf.ReadEnvironment(filepath.Join(dir, "environment"))
 	if err != nil {
 		return startup{}, err
 	}
-	control, err := readSettings(filepath.Join(dir, "pg_ctl.conf"))
+	control, err := pgconf.Read(filepath.Join(dir, "pg_ctl.conf"))
 	if err != nil {
 		return startup{}, err
 	}
-	server, err := readSettings(configFile)
+	server, err := pgconf.Read(configFile, filepath.Join(dataDir, "postgresql.auto.conf"))
 	if err != nil {
 		return startup{}, err
 	}
-	altered, err := readSettings(filepath.Join(dataDir, "postgresql.auto.conf"))
-	if err != nil {
-		return startup{}, err
-	}
-	maps.Copy(server, altered)
 	if _, ok := environment["LANG"]; !ok && server["lc_messages"] != "" {
 		environment["LANG"] = server["lc_messages"]
 	}

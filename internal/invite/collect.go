@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // These are the limits of one Collector. Its files must fit into the response to a call between members.
@@ -29,40 +30,36 @@ type Collector struct {
 	size        int      // bytes in Files
 }
 
-// Add collects the target of r. The function parse returns the references in one line of a file. It is nil
-// for a file that cannot include others.
+// AddSettings collects a file in the syntax of postgresql.conf.
+func (c *Collector) AddSettings(path string) error {
+	_, err := pgconf.Files{Read: c.read, List: c.list}.Settings(filepath.Clean(path))
+	return err
+}
+
+// Add collects the target of r, which is not in the syntax of postgresql.conf. The function parse returns the
+// references in one line of a file. It is nil for a file that cannot include others.
 func (c *Collector) Add(r Reference, parse func(line string) []Reference) error {
 	path := filepath.Clean(r.Path)
 	if r.Directive == "include_dir" {
-		return c.addDirectory(path, parse)
+		paths, err := c.list(path)
+		for i := 0; i < len(paths) && err == nil; i++ {
+			err = c.Add(Include(paths[i]), parse)
+		}
+		return err
 	}
-	if slices.ContainsFunc(c.Files, func(f File) bool { return f.Path == path }) {
+	if c.find(path) >= 0 {
 		return nil
 	}
-	info, err := os.Stat(path)
+	content, err := c.read(path)
 	if errors.Is(err, fs.ErrNotExist) && r.Directive == "include_if_exists" {
 		return nil
 	}
-	if err != nil {
+	if err != nil || parse == nil {
 		return err
-	}
-	content, err := inputlimit.ReadFile(path, maxCollectedSize)
-	if err != nil {
-		return err
-	}
-	if c.size += len(content); c.size > maxCollectedSize || len(c.Files) == maxCollectedFiles {
-		return fmt.Errorf("the configuration has more than %d files or %d bytes", maxCollectedFiles, maxCollectedSize)
-	}
-	c.Files = append(c.Files, File{Path: path, Mode: info.Mode().Perm(), Content: content})
-	if parse == nil {
-		return nil
 	}
 	for line := range strings.Lines(string(content)) {
 		for _, r := range parse(strings.TrimRight(line, "\r\n")) {
-			if !filepath.IsAbs(r.Path) {
-				r.Path = filepath.Join(filepath.Dir(path), r.Path)
-			}
-			if err := c.Add(r, parse); err != nil {
+			if err := c.Add(Reference{r.Directive, pgconf.Resolve(path, r.Path)}, parse); err != nil {
 				return err
 			}
 		}
@@ -70,28 +67,36 @@ func (c *Collector) Add(r Reference, parse func(line string) []Reference) error 
 	return nil
 }
 
-func (c *Collector) addDirectory(dir string, parse func(line string) []Reference) error {
-	if slices.Contains(c.Directories, dir) {
-		return nil
+func (c *Collector) find(path string) int {
+	return slices.IndexFunc(c.Files, func(f File) bool { return f.Path == path })
+}
+
+// read adds a file to Files unless it is there, and returns its content.
+func (c *Collector) read(path string) ([]byte, error) {
+	if i := c.find(path); i >= 0 {
+		return c.Files[i].Content, nil
 	}
-	c.Directories = append(c.Directories, dir)
-	entries, err := os.ReadDir(dir)
+	info, err := os.Stat(path)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	for _, e := range entries {
-		if name := e.Name(); !e.IsDir() && strings.HasSuffix(name, ".conf") && !strings.HasPrefix(name, ".") {
-			if err := c.Add(Reference{"include", filepath.Join(dir, name)}, parse); err != nil {
-				return err
-			}
-		}
+	content, err := inputlimit.ReadFile(path, maxCollectedSize)
+	if err != nil {
+		return nil, err
 	}
-	return nil
+	if c.size += len(content); c.size > maxCollectedSize || len(c.Files) == maxCollectedFiles {
+		return nil, fmt.Errorf("the configuration has more than %d files or %d bytes", maxCollectedFiles, maxCollectedSize)
+	}
+	c.Files = append(c.Files, File{Path: path, Mode: info.Mode().Perm(), Content: content})
+	return content, nil
 }
 
-// IsInclude reports whether word is an include directive.
-func IsInclude(word string) bool {
-	return word == "include" || word == "include_if_exists" || word == "include_dir"
+// list adds the target of include_dir to Directories unless it is there, and returns the files that it includes.
+func (c *Collector) list(dir string) ([]string, error) {
+	if !slices.Contains(c.Directories, dir) {
+		c.Directories = append(c.Directories, dir)
+	}
+	return pgconf.List(dir)
 }
 
 // ruleToken matches a comment or a token in a line of pg_hba.conf or pg_ident.conf.
@@ -100,7 +105,7 @@ var ruleToken = regexp.MustCompile(`#.*|(?:"[^"]*"|[^\s,#"])+`)
 // RuleReferences returns the include directive or the @file tokens in a line of pg_hba.conf or pg_ident.conf.
 func RuleReferences(line string) (all []Reference) {
 	tokens := slices.DeleteFunc(ruleToken.FindAllString(line, -1), func(t string) bool { return t[0] == '#' })
-	if len(tokens) == 2 && IsInclude(tokens[0]) {
+	if len(tokens) == 2 && pgconf.IsInclude(tokens[0]) {
 		return []Reference{{tokens[0], strings.ReplaceAll(tokens[1], `"`, "")}}
 	}
 	for _, t := range tokens {

@@ -159,6 +159,22 @@ func TestChooseServer(t *testing.T) {
 	}
 }
 
+func TestDataDirectoryInIncludedFile(t *testing.T) {
+	root := t.TempDir()
+	dir := filepath.Join(root, "etc/postgresql/15/main")
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	for name, content := range map[string]string{"postgresql.conf": "data_directory = '/old'\ninclude 'site'\n", "site": "Data_Directory '/srv/db'\n"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if s, err := (ServerFlags{}).choose(root); err != nil || s.DataDirectory != "/srv/db" {
+		t.Errorf("choose = %+v, %v, want the data directory /srv/db", s, err)
+	}
+}
+
 // terminalWith returns a terminal on which the text has been typed.
 func terminalWith(t *testing.T, typed string) *os.File {
 	t.Helper()

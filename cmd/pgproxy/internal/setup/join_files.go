@@ -120,7 +120,9 @@ func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.
 		return err
 	}
 	t := translation{primary: o.Postgres, server: j.server, own: j.progress.Settings, address: j.host.address}
-	j.files.postgres = t.convert(auto)
+	if j.files.postgres, err = t.convert(auto); err != nil {
+		return fmt.Errorf("convert the primary's configuration: %w", err)
+	}
 	for _, dir := range o.Postgres.Directories {
 		j.files.directories = append(j.files.directories, t.localPath(dir))
 	}

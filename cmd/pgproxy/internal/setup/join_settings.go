@@ -2,16 +2,15 @@ package setup
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"net/netip"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 const autoConf = "postgresql.auto.conf"
@@ -26,11 +25,6 @@ var hostSettings = []string{
 var tlsFiles = map[string]string{
 	"ssl_cert_file": "server.crt", "ssl_key_file": "server.key", "ssl_ca_file": "", "ssl_crl_file": "", "ssl_dh_params_file": "",
 }
-
-var (
-	assignment  = regexp.MustCompile(`^\s*([A-Za-z0-9_.]+)\s*(?:=|\s)\s*(?:'((?:[^'\\]|''|\\.)*)'|([^\s'#]+))\s*(?:#.*)?$`)
-	escapedRune = regexp.MustCompile(`''|\\.`)
-)
 
 // ownSettings returns this host's values of hostSettings. It omits a certificate that does not exist.
 func ownSettings(ctx context.Context, s *Server) map[string]string {
@@ -75,8 +69,8 @@ type translation struct {
 }
 
 // convert returns this host's files, by path. auto is the primary's postgresql.auto.conf.
-func (t *translation) convert(auto []byte) map[string]invite.File {
-	t.written, t.values = map[string]bool{}, map[string]string{}
+func (t *translation) convert(auto []byte) (map[string]invite.File, error) {
+	t.written = map[string]bool{}
 	all := map[string]invite.File{}
 	for _, f := range t.primary.Files {
 		all[t.localPath(f.Path)] = f
@@ -85,59 +79,49 @@ func (t *translation) convert(auto []byte) map[string]invite.File {
 		delete(all, t.localPath(filepath.Join(filepath.Dir(t.primary.ConfigFile), "environment")))
 		delete(all, t.localPath(filepath.Join(filepath.Dir(t.primary.ConfigFile), "pg_ctl.conf")))
 	}
-	t.convertFile(all, t.server.ConfigFile, map[string]bool{})
+	// Convert each file when the server would first read it, because only the converted directives name this host's paths.
+	converted := map[string]bool{}
+	files := pgconf.Files{
+		Read: func(path string) ([]byte, error) {
+			if f, sent := all[path]; sent && !converted[path] {
+				all[path], converted[path] = t.convertFile(f), true
+			}
+			return all[path].Content, nil
+		},
+		List: func(dir string) ([]string, error) {
+			return slices.DeleteFunc(slices.Sorted(maps.Keys(all)), func(path string) bool { return filepath.Dir(path) != dir || !pgconf.Listed(path) }), nil
+		},
+	}
+	if _, err := files.Settings(t.server.ConfigFile); err != nil {
+		return nil, err
+	}
 	main := all[t.server.ConfigFile]
 	for _, name := range slices.Sorted(maps.Keys(t.own)) {
 		if !t.written[name] {
-			main.Content = append(main.Content, t.convertLine(name+" = ''", "")+"\n"...)
+			main.Content = append(main.Content, pgconf.FormatLine(name, t.own[name])...)
 		}
 	}
 	all[t.server.ConfigFile] = main
 	path := filepath.Join(t.server.DataDirectory, autoConf)
-	all[path] = invite.File{Path: filepath.Join(t.primary.DataDirectory, autoConf), Mode: 0o600, Content: auto}
-	t.convertFile(all, path, map[string]bool{})
-	return all
+	all[path], converted[path] = invite.File{Path: filepath.Join(t.primary.DataDirectory, autoConf), Mode: 0o600, Content: auto}, false
+	var err error
+	t.values, err = files.Settings(t.server.ConfigFile, path)
+	return all, err
 }
 
-// convertFile converts a settings file and the files that it includes, in the order in which the server reads them.
-func (t *translation) convertFile(all map[string]invite.File, path string, seen map[string]bool) {
-	f, sent := all[path]
-	if !sent || seen[path] {
-		return
-	}
-	seen[path] = true
-	var text strings.Builder
+// convertFile converts one settings file, without the files that it includes.
+func (t *translation) convertFile(f invite.File) invite.File {
+	var content []byte
 	for line := range strings.Lines(string(f.Content)) {
-		line = t.convertLine(strings.TrimRight(line, "\r\n"), f.Path)
-		text.WriteString(line + "\n")
-		name, value := parseAssignment(line)
-		switch target := absoluteFrom(filepath.Dir(path), value); name {
-		case "include", "include_if_exists":
-			t.convertFile(all, target, seen)
-		case "include_dir":
-			for _, other := range slices.Sorted(maps.Keys(all)) {
-				if filepath.Dir(other) == target && strings.HasSuffix(other, ".conf") {
-					t.convertFile(all, other, seen)
-				}
-			}
-		}
+		content = append(content, t.convertLine(strings.TrimRight(line, "\r\n")+"\n", f.Path)...)
 	}
-	f.Content = []byte(text.String())
-	all[path] = f
-}
-
-// parseAssignment returns the lower-case name and the value in a line of a settings file, or two empty strings.
-func parseAssignment(line string) (name, value string) {
-	m := assignment.FindStringSubmatch(line)
-	if m == nil {
-		return "", ""
-	}
-	return strings.ToLower(m[1]), m[3] + escapedRune.ReplaceAllStringFunc(m[2], func(s string) string { return s[1:] })
+	f.Content = content
+	return f
 }
 
 // convertLine converts one line of the primary's file at path. It keeps a line whose value is right for this host.
 func (t *translation) convertLine(line, path string) string {
-	name, theirs := parseAssignment(line)
+	name, theirs := pgconf.ParseLine(line)
 	if name == "" {
 		return line
 	}
@@ -145,7 +129,7 @@ func (t *translation) convertLine(line, path string) string {
 	switch {
 	case isOwn:
 		t.written[name] = true
-	case strings.HasPrefix(name, "include"):
+	case pgconf.IsInclude(name):
 		value = t.localInclude(path, theirs)
 	case name == "listen_addresses":
 		value = t.listenAddresses(theirs)
@@ -154,10 +138,10 @@ func (t *translation) convertLine(line, path string) string {
 	default:
 		value = t.localValue(theirs)
 	}
-	if t.values[name] = value; value == theirs {
+	if value == theirs {
 		return line
 	}
-	return fmt.Sprintf("%s = '%s'", name, strings.NewReplacer(`\`, `\\`, `'`, `''`).Replace(value))
+	return pgconf.FormatLine(name, value)
 }
 
 // listenAddresses keeps a list that includes all interfaces. Any other list names addresses of the primary's host.
@@ -196,8 +180,8 @@ func (t *translation) localPath(path string) string {
 
 // localInclude converts the target of an include directive in the primary's file at path.
 func (t *translation) localInclude(path, target string) string {
-	local := t.localPath(absoluteFrom(filepath.Dir(path), target))
-	if absoluteFrom(filepath.Dir(t.localPath(path)), target) == local {
+	local := t.localPath(pgconf.Resolve(path, target))
+	if pgconf.Resolve(t.localPath(path), target) == local {
 		return target
 	}
 	return local
@@ -214,7 +198,7 @@ func (t *translation) localValue(value string) string {
 // neededFiles returns the paths of the TLS files that the converted configuration requires, by setting.
 func (t *translation) neededFiles() map[string]string {
 	needed := map[string]string{}
-	if !slices.Contains([]string{"on", "true", "yes", "1"}, strings.ToLower(t.values["ssl"])) {
+	if !pgconf.IsOn(t.values["ssl"]) {
 		return needed
 	}
 	for name, path := range tlsFiles {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // wantError checks that err contains the text, or is nil if the text is empty.
@@ -93,11 +94,14 @@ func TestTranslateBetweenLayouts(t *testing.T) {
 				own["data_directory"], own["hba_file"] = to.data, to.conf+"/pg_hba.conf"
 			}
 			tr := translation{primary: primary, own: own, address: netip.MustParseAddr("10.77.0.12"), server: &Server{DataDirectory: to.data, ConfigFile: to.conf + "/postgresql.conf"}}
-			files := tr.convert([]byte("listen_addresses = '10.77.0.11'\n"))
+			files, err := tr.convert([]byte("listen_addresses = '10.77.0.11'\n"))
+			if err != nil {
+				t.Fatal(err)
+			}
 			got := map[string]string{}
 			for _, path := range []string{to.conf + "/postgresql.conf", to.conf + "/conf.d/a.conf", to.data + "/" + autoConf} {
 				for line := range strings.SplitSeq(string(files[path].Content), "\n") {
-					if name, value := parseAssignment(line); name != "" {
+					if name, value := pgconf.ParseLine(line); name != "" {
 						got[name] = value
 					}
 				}

@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/spf13/pflag"
 
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
@@ -147,13 +147,10 @@ func programsFor(root, dataDirectory string) string {
 	return filepath.Dir(found[0])
 }
 
-// settingIn returns the last value of a setting in one configuration file, or "". It ignores included files.
-func settingIn(file, name string) (value string) {
-	line := regexp.MustCompile(`(?m)^[ \t]*` + name + `[ \t=]+(?:'([^'\n]*)'|([^\s#]+))`)
-	for _, m := range line.FindAllStringSubmatch(readText(file), -1) {
-		value = m[1] + m[2]
-	}
-	return value
+// settingIn returns the value of a setting in a configuration file and its included files, or "".
+func settingIn(file, name string) string {
+	settings, _ := pgconf.Read(file) // The server cannot start with such files either, and reports why.
+	return settings[name]
 }
 
 // readText returns the content of a file, or "" if it cannot be read.
