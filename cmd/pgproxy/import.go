@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgproxy/pgproxy/configs/importer"
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 )
@@ -130,8 +131,7 @@ func (c *importCommand) secret(name string) string {
 	return newSecret()
 }
 
-// writeImported removes and recreates a file, so that it has the right permissions before any data is
-// written.
+// writeImported writes a file and its directory.
 func writeImported(path string, file importer.File) error {
 	mode := fs.FileMode(0o644)
 	if file.Secret {
@@ -140,10 +140,7 @@ func writeImported(path string, file importer.File) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return os.WriteFile(path, file.Data, mode)
+	return atomicfile.Write(path, file.Data, mode)
 }
 
 // summary describes how the settings were converted, which files were written, and what to do next.

@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -135,7 +136,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	}
 	if len(names) > 0 {
 		k.a.log.Info("archiving WAL that the previous primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
-		err = errors.Join(err, syncDir(filepath.Dir(k.statusFile("", ".ready"))), k.wakeArchiver())
+		err = errors.Join(err, atomicfile.SyncDir(filepath.Dir(k.statusFile("", ".ready"))), k.wakeArchiver())
 	}
 	if len(missing) > 0 {
 		text := fmt.Sprintf("WAL files %s to %s were missing on this server when it had to archive them", missing[0], missing[len(missing)-1])
@@ -241,7 +242,7 @@ func (k *archiveKeeper) handToArchiver(name string) error {
 	}
 	// Mark the file again, because the archiver removes a .ready file whose WAL file does not exist.
 	if err == nil {
-		err = errors.Join(k.markReady(name), syncDir(filepath.Dir(k.statusFile("", ".ready"))))
+		err = errors.Join(k.markReady(name), atomicfile.SyncDir(filepath.Dir(k.statusFile("", ".ready"))))
 	}
 	if err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"math"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -112,15 +112,7 @@ func copyToDisk(from, to string) error {
 		return fmt.Errorf("copy file: %w", err)
 	}
 	defer source.Close()
-	target, err := os.OpenFile(to+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("copy file: %w", err)
-	}
-	_, err = io.Copy(target, source)
-	if err = errors.Join(err, target.Sync(), target.Close()); err != nil {
-		return errors.Join(fmt.Errorf("copy file: %w", err), remove(to+".tmp"))
-	}
-	return rename(to+".tmp", to)
+	return atomicfile.Replace(to, source, 0o600, nil)
 }
 
 // onHistory reports whether the whole file belongs to the given timeline history. The segment that contains

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -158,10 +159,7 @@ func copyConfiguration(from, to string) error {
 		if err != nil {
 			return err
 		}
-		if err := writeFile(target, content); err != nil {
-			return err
-		}
-		return os.Chmod(target, copiedMode(info))
+		return atomicfile.Replace(target, bytes.NewReader(content), 0o600, func(f *os.File) error { return f.Chmod(copiedMode(info)) })
 	})
 	return err
 }
@@ -327,7 +325,7 @@ func setStartable(dataDir string, startable bool) error {
 	if err := os.Chmod(dataDir, mode); err != nil {
 		return fmt.Errorf("change mode of data directory: %w", err)
 	}
-	return syncDir(dataDir)
+	return atomicfile.SyncDir(dataDir)
 }
 
 // startable reports whether dataDir exists and setStartable has not blocked it.

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
 // files gives access to the agent's state files in data_dir/agent.
@@ -205,24 +206,8 @@ func writeJSON(path string, v any) error {
 	return writeFile(path, append(content, '\n'))
 }
 
-// writeFile replaces a file atomically and syncs it to disk.
-func writeFile(path string, content []byte) error {
-	// Plain .tmp would collide with the temporary file of ALTER SYSTEM.
-	temp := path + ".pgproxy.tmp"
-	f, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return fmt.Errorf("write file: %w", err)
-	}
-	_, err = f.Write(content)
-	err = errors.Join(err, f.Sync(), f.Close())
-	if err == nil {
-		err = os.Rename(temp, path)
-	}
-	if err != nil {
-		return fmt.Errorf("write file: %w", err)
-	}
-	return syncDir(filepath.Dir(path))
-}
+// writeFile replaces a file atomically and durably. Only the server's user can read the new file.
+func writeFile(path string, content []byte) error { return atomicfile.Write(path, content, 0o600) }
 
 // remove removes a file if it exists, and syncs its directory.
 func remove(path string) error {
@@ -233,7 +218,7 @@ func remove(path string) error {
 	if err != nil {
 		return fmt.Errorf("remove file: %w", err)
 	}
-	return syncDir(filepath.Dir(path))
+	return atomicfile.SyncDir(filepath.Dir(path))
 }
 
 // rename renames a file or directory, and syncs both parent directories.
@@ -241,10 +226,10 @@ func rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return fmt.Errorf("rename: %w", err)
 	}
-	if err := syncDir(filepath.Dir(from)); err != nil {
+	if err := atomicfile.SyncDir(filepath.Dir(from)); err != nil {
 		return err
 	}
-	return syncDir(filepath.Dir(to))
+	return atomicfile.SyncDir(filepath.Dir(to))
 }
 
 // resolve returns path with symbolic links resolved. Unlike filepath.EvalSymlinks, it also works if the file
@@ -267,16 +252,4 @@ func resolve(path string) string {
 		return filepath.Join(parent, filepath.Base(path))
 	}
 	return filepath.Clean(path)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	defer d.Close()
-	if err := d.Sync(); err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	return nil
 }

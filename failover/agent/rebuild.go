@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -486,7 +487,7 @@ func relink(link, to string) error {
 	if err := os.Symlink(to, link); err != nil {
 		return fmt.Errorf("link directory: %w", err)
 	}
-	return syncDir(filepath.Dir(link))
+	return atomicfile.SyncDir(filepath.Dir(link))
 }
 
 // replaceDataDir stops the old server and moves the new directories into place. An in-place rebuild has

@@ -11,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
 // A data directory may contain user files that do not belong to PostgreSQL, such as a WAL archive, dumps or
@@ -135,7 +137,7 @@ func moveUserFiles(from, to string, names []string) error {
 			return fmt.Errorf("move user files: %w", err)
 		}
 	}
-	return errors.Join(syncDir(from), syncDir(to))
+	return errors.Join(atomicfile.SyncDir(from), atomicfile.SyncDir(to))
 }
 
 // sameFile reports whether two small files have the same content. That is the case for a configuration file

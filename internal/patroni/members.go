@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -38,19 +37,6 @@ func readStored(path string) (s stored, err error) {
 		return stored{}, err
 	}
 	return s, nil
-}
-
-// writeStored replaces the file at path atomically.
-func writeStored(path string, data []byte) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), path)
 }
 
 // memberOf returns the member of Patroni that manages a backend, or nil.

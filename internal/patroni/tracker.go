@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/logthrottle"
 	"github.com/pgproxy/pgproxy/internal/notify"
@@ -293,7 +294,7 @@ func (t *Tracker) store(ctx context.Context) {
 		t.mu.Unlock()
 		var retry <-chan time.Time
 		if known && !bytes.Equal(encoded, written) {
-			if err := writeStored(t.deps.File, encoded); err == nil {
+			if err := atomicfile.Write(t.deps.File, encoded, 0o600); err == nil {
 				written = encoded
 			} else if retry = time.After(storeRetry); failures.Count(fmt.Sprint(err)) > 0 {
 				t.deps.Logger.Warn("patroni: cannot store the list of members", "err", err)

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
 // These are the paths that the packages and the systemd unit use.
@@ -109,21 +111,9 @@ func WriteFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
 }
 
 func writeFile(path string, data []byte, owner Owner, mode fs.FileMode) error {
-	temporary := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".pgproxy-new")
-	_ = os.Remove(temporary) // An interrupted run may have left it. If it remains, OpenFile fails.
-	f, err := os.OpenFile(temporary, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Chown(owner.UID, owner.GID), f.Chmod(mode), f.Sync(), f.Close()); err == nil {
-		err = os.Rename(temporary, path)
-	}
-	if err != nil {
-		_ = os.Remove(temporary)
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return syncDirectory(filepath.Dir(path))
+	return atomicfile.Replace(path, bytes.NewReader(data), 0o600, func(f *os.File) error {
+		return errors.Join(f.Chown(owner.UID, owner.GID), f.Chmod(mode))
+	})
 }
 
 // EditFile replaces the content of an existing file with the result of edit. It keeps the owner and mode, and
@@ -151,14 +141,6 @@ func editFile(path string, edit func(old string) string) error {
 	}
 	stat := info.Sys().(*syscall.Stat_t)
 	return WriteFile(path, []byte(next), Owner{int(stat.Uid), int(stat.Gid)}, info.Mode().Perm())
-}
-
-func syncDirectory(path string) error {
-	d, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
 }
 
 func exists(path string) bool {

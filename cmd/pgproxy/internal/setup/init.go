@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -191,7 +192,7 @@ func (c *Init) configStep(owner Owner, config string) Step {
 				return err
 			}
 			// The permission must survive a power failure if the configuration does.
-			if err := errors.Join(syncDirectory(StateDirectory), syncDirectory(filepath.Dir(StateDirectory))); err != nil {
+			if err := errors.Join(atomicfile.SyncDir(StateDirectory), atomicfile.SyncDir(filepath.Dir(StateDirectory))); err != nil {
 				return err
 			}
 			return WriteFile(ConfigFile, []byte(config), Owner{}, 0o644)

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/pgdata"
 )
 
@@ -151,7 +152,7 @@ func setAside(dir, suffix string, owner Owner) error {
 		if err := makeOwnedDirectory(dir, owner, 0o700); err != nil {
 			return err
 		}
-		return errors.Join(os.Chown(dir, owner.UID, owner.GID), syncDirectory(filepath.Dir(dir)))
+		return errors.Join(os.Chown(dir, owner.UID, owner.GID), atomicfile.SyncDir(filepath.Dir(dir)))
 	})
 }
 

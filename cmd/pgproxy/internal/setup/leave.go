@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
@@ -185,7 +186,7 @@ func (l *leaving) forget(context.Context) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(os.Rename(leavingFile, ConfigFile+afterLeave), syncDirectory(ConfigDirectory))
+	return errors.Join(os.Rename(leavingFile, ConfigFile+afterLeave), atomicfile.SyncDir(ConfigDirectory))
 }
 
 func ignoreMissing(err error) error {
