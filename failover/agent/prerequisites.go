@@ -100,11 +100,24 @@ type Servers struct {
 // Missing returns the missing prerequisites and the unsafe settings of a server whose agent is not running.
 // It also reports unreachable servers, because no health checks are running that would do so. If the local
 // server cannot be queried, Missing returns an error together with the results from the other servers.
-func Missing(ctx context.Context, cfg Config, backend, password string, servers Servers, bounds Bounds) ([]string, error) {
-	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }, ReplicationAddress: servers.ReplicationAddress}}
+//
+// servers is a Servers, only its Backends, or nil. Released versions have declared either type, and only an interface
+// accepts the calls of both.
+func Missing(ctx context.Context, cfg Config, backend, password string, servers any, bounds Bounds) ([]string, error) {
+	var s Servers
+	switch servers := servers.(type) {
+	case nil:
+	case Servers:
+		s = servers
+	case []cluster.Backend:
+		s.Backends = servers
+	default:
+		return nil, fmt.Errorf("servers has the type %T, but must be agent.Servers or a slice of backends", servers)
+	}
+	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }, ReplicationAddress: s.ReplicationAddress}}
 	a.password.Store(&password)
 	a.savedLayout.Store(&layout{})
-	all, err := a.checkPrerequisites(ctx, servers.Backends, servers.Identified)
+	all, err := a.checkPrerequisites(ctx, s.Backends, s.Identified)
 	return append(all, a.Weaknesses(ctx)...), err
 }
 

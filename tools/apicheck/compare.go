@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"go/types"
 	"reflect"
 	"slices"
@@ -9,7 +10,7 @@ import (
 	"golang.org/x/exp/apidiff"
 )
 
-// breakingChanges returns one line for each incompatible change, except those of names that only this module can use.
+// breakingChanges returns one line for each incompatible change, except those that cannot break another module.
 func breakingChanges(released, current []*types.Package) []string {
 	var lines []string
 	for _, old := range released {
@@ -19,7 +20,7 @@ func breakingChanges(released, current []*types.Package) []string {
 			continue
 		}
 		for _, c := range changes(old, current[i]) {
-			if !c.Compatible && !unusableOutside(old, c.Message) && !onlyRenamed(c.Message) {
+			if !c.Compatible && !addedToClosedInterface(old, c.Message) && !onlyRenamed(c.Message) && !widenedMissing(old.Path(), c.Message) {
 				lines = append(lines, old.Path()+": "+c.Message)
 			}
 		}
@@ -87,28 +88,34 @@ func onlyRenamed(message string) bool {
 	return ok && from != to && renamed.Replace(from) == to
 }
 
-// unusableOutside reports whether the subject of a message of apidiff needs an internal type in the released package:
+// widenedMissing is the only exception for a single name. The fifth parameter of agent.Missing has a different type in
+// each of two releases. It is now any, so that the calls of both compile. Every other change of that function counts.
+func widenedMissing(path, message string) bool {
+	const signature = "func(context.Context, Config, string, string, %s, Bounds) ([]string, error)"
+	return path == "github.com/pgproxy/pgproxy/failover/agent" &&
+		slices.ContainsFunc([]string{"[]github.com/pgproxy/pgproxy/internal/cluster.Backend", "Servers"}, func(released string) bool {
+			return message == fmt.Sprintf("Missing: changed from "+signature+" to "+signature, released, "any")
+		})
+}
+
+// addedToClosedInterface reports whether a message of apidiff is about a new method of an interface that another module
+// cannot implement, because it would have to name an internal type.
 //
-//  1. a function or method with a parameter of such a type;
-//  2. a function type or a field of function type with such a parameter, which another module cannot implement;
-//  3. a method added to an interface that another module cannot implement.
-//
-// Other fields and results of an internal type do not count: another module can read them without naming the type.
-func unusableOutside(old *types.Package, message string) bool {
+// An internal type exempts nothing else. Another module can read such a value without naming its type, and can call a
+// function with nil or with a value that it has read.
+func addedToClosedInterface(old *types.Package, message string) bool {
 	name, member, isMember := subject(message)
 	object := old.Scope().Lookup(name)
-	if object == nil {
+	if object == nil || !isMember {
 		return false
 	}
-	if isMember {
-		owner := object.Type()
-		if object, _, _ = types.LookupFieldOrMethod(owner, true, old, member); object == nil {
-			i, ok := owner.Underlying().(*types.Interface)
-			return ok && slices.ContainsFunc(slices.Collect(i.Methods()), func(m *types.Func) bool { return needsInternal(m.Type()) })
-		}
+	i, ok := object.Type().Underlying().(*types.Interface)
+	if !ok {
+		return false
 	}
-	f, ok := object.Type().Underlying().(*types.Signature)
-	return ok && anyNeedsInternal(f.Params())
+	methods := slices.Collect(i.Methods())
+	return !slices.ContainsFunc(methods, func(m *types.Func) bool { return m.Name() == member }) &&
+		slices.ContainsFunc(methods, func(m *types.Func) bool { return needsInternal(m.Type()) })
 }
 
 // needsInternal reports whether another module would have to name an internal type to make a value of type t.

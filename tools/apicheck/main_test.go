@@ -76,7 +76,7 @@ func Uses(Moved) {}
 	for _, line := range strings.Split(err.Error(), "\n")[1:] {
 		got = append(got, strings.Split(line, ": ")[1])
 	}
-	if got, want := strings.Join(got, " "), "(*T).Plain Moved.Lost Open.B Plain Port Returns Second T.Read TakesConstant package removed"; got != want {
+	if got, want := strings.Join(got, " "), "(*T).Plain (*T).Takes Moved.Lost Open.B Plain Port Returns Second T.Hook T.Read Takes TakesConstant package removed"; got != want {
 		t.Errorf("reported %s, want %s\n%v", got, want, err)
 	}
 }
@@ -89,6 +89,19 @@ func TestOnlyRenamed(t *testing.T) {
 	} {
 		if got := onlyRenamed("T.F: changed from func() (m/internal/holding.Disk, int) to " + to); got != want {
 			t.Errorf("%s: %v, want %v", to, got, want)
+		}
+	}
+}
+
+func TestWidenedMissing(t *testing.T) {
+	const from = "Missing: changed from func(context.Context, Config, string, string, Servers, Bounds) ([]string, error) to "
+	for to, want := range map[string]bool{
+		"func(context.Context, Config, string, string, any, Bounds) ([]string, error)": true,
+		"func(context.Context, Config, string, string, any) ([]string, error)":         false,
+		"func(context.Context, Config, string, string, int, Bounds) ([]string, error)": false,
+	} {
+		if got := widenedMissing("github.com/pgproxy/pgproxy/failover/agent", from+to); got != want {
+			t.Errorf("widenedMissing for %s = %v, want %v", to, got, want)
 		}
 	}
 }
