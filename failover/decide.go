@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -181,6 +182,7 @@ type pass struct {
 // propose adds a command to the decision and applies it to p.state, so that later steps see its effect. It
 // drops a command that changes nothing or that cluster.Apply rejects.
 func (p *pass) propose(c cluster.Command) {
+	c = c.For(&p.state)
 	c.At, c.Expect = p.in.Now, p.state.Epoch
 	next, err := cluster.Apply(p.state, c)
 	if err != nil {
@@ -207,6 +209,14 @@ func (p *pass) wait(format string, args ...any) {
 
 func (p *pass) setStatus(b *cluster.Backend, s cluster.Status, reason string, args ...any) {
 	p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: s, Reason: fmt.Sprintf(reason, args...)})
+}
+
+func (p *pass) setStatusFor(b *cluster.Backend, s cluster.Status, why *cause.Cause) {
+	p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: s, Cause: why})
+}
+
+func (p *pass) clearPrimary(why *cause.Cause) {
+	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Cause: why})
 }
 
 func (p *pass) setRole(b *cluster.Backend, r cluster.Role) {

@@ -87,8 +87,8 @@ func (p *pass) whyCannotHold(member, address string) string {
 		return member + " cannot add the virtual IP to its interface"
 	}
 	if a := p.state.Address(address); a != nil && a.Holder == member {
-		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != "" && p.in.Now.Sub(since) >= cluster.OutageAfter {
-			return why
+		if since, why := cluster.Reports(p.in.Reports).Unreached(*a, p.in.Now); why != nil && p.in.Now.Sub(since) >= cluster.OutageAfter {
+			return why.Sentence() // the move of a virtual IP stores its reason as text
 		}
 	}
 	return ""

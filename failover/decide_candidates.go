@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -43,7 +44,7 @@ type candidate struct {
 // Rules 2 to 4 do not apply if an operator has named a standby in promote --accept-loss. If the old primary
 // runs as a standby, it has all commits that it acknowledged. A standby with a pending rebuild is chosen only
 // if no other standby qualifies.
-func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
+func (p *pass) choose(reported []candidate, old string) (*candidate, *cause.Cause) {
 	sound := slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return c.rebuilding })
 	best, why := p.mostAdvanced(sound, old)
 	if best != nil || len(sound) == len(reported) {
@@ -53,37 +54,37 @@ func (p *pass) choose(reported []candidate, old string) (*candidate, string) {
 	if best != nil && best.rebuilding {
 		// A standby that is waiting for a rebuild may have stopped receiving WAL long ago, so check its lag.
 		if lag, _ := p.excessiveLag(*best, reported, nil, false); lag != "" {
-			return nil, lag + ", and it is waiting for a rebuild"
+			return nil, cause.Quote(lag + ", and it is waiting for a rebuild")
 		}
 	}
 	return best, why
 }
 
-func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, string) {
+func (p *pass) mostAdvanced(reported []candidate, old string) (*candidate, *cause.Cause) {
 	reported = slices.DeleteFunc(slices.Clone(reported), func(c candidate) bool { return !p.state.Continues(c.timeline, c.end, c.history) })
 	if len(reported) == 0 {
-		return nil, "no standby on the cluster's timeline history is reachable"
+		return nil, cause.Quote("no standby on the cluster's timeline history is reachable")
 	}
 	if name := p.acceptedStandby(); name != "" {
 		i := slices.IndexFunc(reported, func(c candidate) bool { return c.name == name })
 		if i < 0 {
-			return nil, name + " was chosen by an operator, but cannot be promoted yet"
+			return nil, cause.Quote(name + " was chosen by an operator, but cannot be promoted yet")
 		}
-		return &reported[i], ""
+		return &reported[i], nil
 	}
 	reported, why := p.withoutRestored(reported, old)
-	if why != "" {
+	if why != nil {
 		return nil, why
 	}
 	if why := p.commitsAtRisk(reported, old); why != "" {
-		return nil, why
+		return nil, cause.Quote(why)
 	}
 	if missing := p.unreported(reported, old); missing != nil {
-		return nil, fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", "))
+		return nil, cause.Quote(fmt.Sprintf("acknowledged commits may exist only on %s", strings.Join(missing, ", ")))
 	}
 	best := slices.MaxFunc(reported, compareCandidates)
 	if lost := p.lostStandbyAhead(best, reported); lost != "" {
-		return nil, fmt.Sprintf("%s had more WAL than %s, which may include acknowledged commits", lost, best.name)
+		return nil, cause.Quote(fmt.Sprintf("%s had more WAL than %s, which may include acknowledged commits", lost, best.name))
 	}
 	return bestPromotable(reported, best, old)
 }

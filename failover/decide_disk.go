@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
@@ -138,11 +139,11 @@ func (p *pass) chooseDiskOwner(o *cluster.Operation) {
 		return
 	}
 	if last.Name == o.Old && p.whyCannotOwnDisk(last) == "" {
-		p.end("%s; %s can be started again", why, last.Name)
+		p.endFor(cause.PrimaryCanRestart, last, cause.Quote(why))
 		return
 	}
 	p.wait("%s: %s", o.Kind, why)
-	p.setNotReplaced(p.state.Backend(o.Old), notReplacedPrefix+why)
+	p.setNotReplaced(p.state.Backend(o.Old), cause.NotReplaced, cause.Quote(why))
 }
 
 // whyNoDiskSwitchover returns the reason to abort a switchover between DRBD hosts before the server is

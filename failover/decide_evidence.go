@@ -1,12 +1,11 @@
 package failover
 
 import (
-	"fmt"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -25,16 +24,13 @@ const (
 // rows of the table in docs/failover.md, S4.
 type finding struct {
 	verdict verdict
-	row     string // name of the row in docs/failover.md, S4
-	detail  string
+	cause   *cause.Cause
 }
 
 // down reports whether the verdict allows the server to be replaced.
 func (f finding) down() bool {
 	return f.verdict == verdictDead || f.verdict == verdictLost || f.verdict == verdictHung
 }
-
-func (f finding) String() string { return f.row + ": " + f.detail }
 
 const (
 	// forever is the age of an event that has never occurred.
@@ -115,7 +111,7 @@ func shutDown(e *evidence) finding {
 	if l := e.local; l == nil || l.Postmaster != cluster.PostmasterStopping || l.Server != cluster.ServerStopped || !l.Clean {
 		return finding{}
 	}
-	return finding{verdictDead, "shut down", "its postmaster is only waiting for the archiver or a WAL receiver"}
+	return finding{verdictDead, &cause.Cause{Code: cause.ShutDown}}
 }
 
 // noProcess returns verdictDead for a server if its agent sees no postmaster and the members' probes confirm
@@ -134,11 +130,11 @@ func noProcess(e *evidence) finding {
 	if len(newer) > 0 || len(refused) == 0 && len(e.failed()) < len(e.views) {
 		return finding{}
 	}
-	what := "its agent reports that PostgreSQL is not running"
+	code := cause.NoProcess
 	if e.local.Server != cluster.ServerStopped && e.local.Server != cluster.ServerMissing {
-		what = "its agent reports that the postmaster has exited"
+		code = cause.PostmasterExited
 	}
-	return finding{verdictDead, "no process", what + e.errors()}
+	return finding{verdictDead, &cause.Cause{Code: code, Errors: e.errors()}}
 }
 
 // postmasterGone reports whether the agent is reporting and has found no postmaster.
@@ -180,7 +176,7 @@ func refusedByTwo(e *evidence) finding {
 		case cluster.PostmasterGone, cluster.PostmasterKilled, cluster.PostmasterUnknown:
 		}
 	}
-	return finding{verdictDead, "refused", "it refuses connections from " + strings.Join(refused, ", ") + e.errors()}
+	return finding{verdictDead, &cause.Cause{Code: cause.Refused, Members: refused, Errors: e.errors()}}
 }
 
 // hostLost returns verdictLost for a server if its host acknowledges no TCP packets from a majority of the
@@ -201,11 +197,10 @@ func hostLost(e *evidence) finding {
 	if !e.majority(len(cut)) || e.answeredWithin(wait) || e.sinceWALMessage < wait {
 		return finding{}
 	}
-	what := "its host does not acknowledge TCP packets from " + strings.Join(cut, ", ")
 	if e.agent != "" {
-		what += ", and member " + e.agent + " does not report"
+		return finding{verdictLost, &cause.Cause{Code: cause.HostAndMemberLost, Members: cut, Member: e.agent}}
 	}
-	return finding{verdictLost, "host lost", what}
+	return finding{verdictLost, &cause.Cause{Code: cause.HostLost, Members: cut}}
 }
 
 // postmasterStopped returns verdictHung for a server if a signal such as SIGSTOP has suspended its postmaster
@@ -214,7 +209,7 @@ func postmasterStopped(e *evidence) finding {
 	if e.local == nil || e.local.Processes == nil || e.local.Processes.Frozen < e.hungAfter {
 		return finding{}
 	}
-	return finding{verdictHung, "stopped", fmt.Sprintf("its postmaster has been suspended by a signal for %v", round(e.local.Processes.Frozen))}
+	return finding{verdictHung, &cause.Cause{Code: cause.Suspended, Duration: round(e.local.Processes.Frozen)}}
 }
 
 // cutOff returns verdictDead for a server if it is running but a majority cannot connect to it, for example
@@ -226,7 +221,7 @@ func cutOff(e *evidence) finding {
 	if !e.majority(len(cut)) || e.answeredWithin(e.hungAfter) || e.local == nil || e.runningFor < e.hungAfter {
 		return finding{} // a server that has just started may not have been probed yet
 	}
-	return finding{verdictDead, "cut off", "it is running, but cannot be reached by " + strings.Join(cut, ", ") + e.errors()}
+	return finding{verdictDead, &cause.Cause{Code: cause.CutOff, Members: cut, Errors: e.errors()}}
 }
 
 // unansweredProbe judges a server that has stopped responding to all members. It decides whether the server
@@ -236,7 +231,9 @@ func unansweredProbe(e *evidence) finding {
 	answers := func(after time.Duration) bool {
 		return silence < after || !e.majority(len(e.failed()))
 	}
-	unresponsive := fmt.Sprintf("it has not responded to any member for %v", round(silence))
+	unresponsive := func(v verdict, code cause.Code) finding {
+		return finding{v, &cause.Cause{Code: code, Duration: round(silence), Member: e.agent}}
+	}
 	l := e.local
 	switch {
 	case l != nil && l.Postmaster == cluster.PostmasterStopping:
@@ -247,22 +244,22 @@ func unansweredProbe(e *evidence) finding {
 		}
 		// A healthy process wakes up as soon as it receives a query, so one that stays idle is hung.
 		if l.Processes.Idle >= e.hungAfter {
-			return finding{verdictHung, "hung", unresponsive + ", and the probed process is stopped or asleep"}
+			return unresponsive(verdictHung, cause.HungIdle)
 		}
-		return finding{verdictSlow, "slow", unresponsive + ", and the probed process is busy or waiting for I/O or CPU"}
+		return unresponsive(verdictSlow, cause.SlowBusy)
 	case l != nil && l.Postmaster == cluster.PostmasterUnknown && l.Server != cluster.ServerUnknown:
 		// An agent of an older release does not report what the processes are doing. An agent that could not
 		// inspect the server at all, for example for lack of file descriptors, is treated as absent.
 		if answers(e.hungAfter) || e.failures() <= e.retries {
 			return finding{}
 		}
-		return finding{verdictHung, "hung", unresponsive}
+		return unresponsive(verdictHung, cause.Hung)
 	case e.hostFrozen(silence):
-		return finding{verdictHung, "host frozen", unresponsive + ", and member " + e.agent + " does not report; only the kernel of its host responds"}
+		return unresponsive(verdictHung, cause.HostFrozen)
 	case !answers(noAgentWait):
-		return finding{verdictHung, "hung", unresponsive + ", and no agent can determine why"}
+		return unresponsive(verdictHung, cause.HungWithoutAgent)
 	case !answers(e.hungAfter):
-		return finding{verdictSlow, "slow", unresponsive}
+		return unresponsive(verdictSlow, cause.Slow)
 	}
 	return finding{}
 }
@@ -290,10 +287,10 @@ func unansweredLogin(e *evidence) finding {
 		return finding{}
 	}
 	if who := waits(noAgentWait); e.agent == "" && len(who) >= min(2, e.voters) {
-		return finding{verdictHung, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ") + ", and no agent can determine why"}
+		return finding{verdictHung, &cause.Cause{Code: cause.NoLoginsWithoutAgent, Members: who}}
 	}
 	if who := waits(e.hungAfter); len(who) > 0 {
-		return finding{verdictSlow, "no logins", "it does not respond to new logins from " + strings.Join(who, ", ")}
+		return finding{verdictSlow, &cause.Cause{Code: cause.NoLogins, Members: who}}
 	}
 	return finding{}
 }
@@ -358,18 +355,14 @@ func (e *evidence) firstRefusal() time.Duration {
 	return first
 }
 
-// errors returns the distinct errors of the failed probes in parentheses, or "" if there are none.
-func (e *evidence) errors() string {
-	var all []string
+// errors returns the distinct errors of the failed probes.
+func (e *evidence) errors() (all []string) {
 	for i := range e.views {
 		if l := &e.views[i]; !l.answers && l.err != "" && !slices.Contains(all, l.err) {
 			all = append(all, l.err)
 		}
 	}
-	if len(all) == 0 {
-		return ""
-	}
-	return " (" + strings.Join(all, "; ") + ")"
+	return all
 }
 
 // round rounds a duration to 100 ms for display.

@@ -1,10 +1,10 @@
 package failover
 
 import (
-	"fmt"
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -78,9 +78,9 @@ func leaveDesertedPrimary(p *pass) {
 		return
 	}
 	if newer := p.newerPrimaries(b.Name); len(newer) > 0 && !p.hasFollower(p.state.Timeline) && !p.standbyUnknown() {
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: fmt.Sprintf("%s is a primary on timeline %d, and no standby follows %s", newer[0].Backend, newer[0].Timeline, b.Name)})
+		p.clearPrimary(&cause.Cause{Code: cause.Deserted, Backend: newer[0].Backend, Timeline: newer[0].Timeline, Primary: b.Name})
 	} else if len(newer) > 0 && o.StartsOrStops {
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: fmt.Sprintf("%s is a primary on timeline %d, and %s accepts no sessions", newer[0].Backend, newer[0].Timeline, b.Name)})
+		p.clearPrimary(&cause.Cause{Code: cause.Superseded, Backend: newer[0].Backend, Timeline: newer[0].Timeline, Primary: b.Name})
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -30,15 +31,15 @@ func beginFailover(p *pass) {
 		o, ok := p.readyObservation(old)
 		demoted = ok && o.Role == cluster.RoleStandby
 	}
-	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.whyUnusable(old) == "" {
+	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.whyUnusable(old) == nil {
 		return
 	}
-	if why := p.whyNoFailover(old); why != "" {
+	if why := p.whyNoFailover(old); why != nil {
 		p.wait("%s is lost; %s", old.Name, why)
 		return
 	}
 	p.propose(cluster.Command{
-		Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Failover, Reason: p.whyLost(old, demoted), Silent: p.silentFor(old),
+		Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Failover, Cause: p.whyLost(old, demoted), Silent: p.silentFor(old),
 		Logs: p.knownWALEnds(),
 	})
 }
@@ -125,18 +126,18 @@ func (p *pass) downBeforeOperation(old *cluster.Backend) time.Duration {
 	return p.in.Known.Began.Sub(p.in.Known.Status[old.Name])
 }
 
-func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
+func (p *pass) whyLost(old *cluster.Backend, demoted bool) *cause.Cause {
 	if p.restored(old) {
-		return whyRestored
+		return &cause.Cause{Code: cause.Restored}
 	}
 	if demoted {
-		return "it is a standby now"
+		return &cause.Cause{Code: cause.Demoted}
 	}
 	if why := p.storageErrorWhileDown(old); why != "" {
-		return p.views[old.Name].whyDown() + "; " + rowCannotWrite + ": " + why
+		return &cause.Cause{Code: cause.DownAndCannotWrite, Inner: p.views[old.Name].whyDown(), Quote: why}
 	}
 	if l := p.agentReport(old); l != nil && l.CrashedAgain && p.views[old.Name].down {
-		return cluster.CrashedTwice + "; " + p.views[old.Name].whyDown()
+		return &cause.Cause{Code: cause.CrashedTwice, Inner: p.views[old.Name].whyDown()}
 	}
 	if l := p.views[old.Name]; l.down {
 		return l.whyDown()
@@ -144,44 +145,44 @@ func (p *pass) whyLost(old *cluster.Backend, demoted bool) string {
 	if !p.diskHangs(old) {
 		return p.whyUnusable(old)
 	}
-	return fmt.Sprintf("disk hangs: neither a test write nor the pending WAL has reached the disk for %v", p.in.DiskWait)
+	return &cause.Cause{Code: cause.DiskHangs, Duration: p.in.DiskWait}
 }
 
-// whyNoFailover returns the reason why the lost primary must not be replaced now, or "" if a failover can
+// whyNoFailover returns the reason why the lost primary must not be replaced now, or nil if a failover can
 // begin.
-func (p *pass) whyNoFailover(old *cluster.Backend) string {
+func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	switch {
 	case !p.managed():
-		return "pgproxy does not manage failover"
+		return cause.Quote("pgproxy does not manage failover")
 	case p.state.FailoverOff:
-		return "failover is off"
+		return cause.Quote("failover is off")
 	}
 	if other := p.otherHost(old); other != nil {
-		return p.whyNotMoved(old, other)
+		return cause.Quote(p.whyNotMoved(old, other))
 	}
 	// Give a primary that was shut down cleanly time to come back. Use its agent's last report for this, even
 	// if the agent has since stopped reporting.
 	if l := p.in.Reports[old.Agent].Local; l != nil && l.Backend == old.Name && l.Server == cluster.ServerStopped && l.Clean && !p.restored(old) {
 		// A primary whose status is not down yet has used none of its restart_wait.
 		if old.Status != cluster.StatusDown || p.timeInStatus(old) < p.in.RestartWait {
-			return fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait)
+			return cause.Quote(fmt.Sprintf("it was shut down cleanly and has %v to come back", p.in.RestartWait))
 		}
 		if l.Postmaster == cluster.PostmasterStopping && !p.standbyHasAllWAL(old) && p.timeInStatus(old) < p.in.StartWait {
-			return "it is still sending its last WAL, which no standby has yet"
+			return cause.Quote("it is still sending its last WAL, which no standby has yet")
 		}
 	}
 	if p.resumesFromFence(old) {
-		return "it was fenced, and is being started as the primary again"
+		return cause.Quote("it was fenced, and is being started as the primary again")
 	}
 	if p.isRestarting(old) {
-		return "it is being started again"
+		return cause.Quote("it is being started again")
 	}
 	if p.views[old.Name].seen < p.majority() && p.allStartedRecently() && !p.standbyHasAllWAL(old) && !p.leftBehind(old) && !p.restored(old) {
-		return fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait)
+		return cause.Quote(fmt.Sprintf("it has not been seen since the members started, and has %v to come up", p.in.StartWait))
 	}
 	if o, ok := p.readyObservation(old); ok && o.Role == cluster.RoleStandby && p.mayBecomePrimary(old) {
 		// The old primary now runs as a standby and can itself be promoted.
-		return ""
+		return nil
 	}
 	var candidates []candidate
 	for i := range p.state.Backends {
@@ -195,10 +196,10 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	}
 	best, why := p.choose(candidates, old.Name)
 	if best == nil {
-		return "no standby can be promoted: " + why
+		return &cause.Cause{Code: cause.NoCandidate, Inner: why}
 	}
 	if why := p.whyNotReplaced(old, *best, candidates); why != "" {
-		return why
+		return cause.Quote(why)
 	}
 	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It
 	// cannot return once the failover has begun, because its agent then keeps it stopped.
@@ -209,15 +210,15 @@ func (p *pass) whyNoFailover(old *cluster.Backend) string {
 	l := p.agentReport(old)
 	starts := p.canRestart(old) || l != nil && (l.Server == cluster.ServerBusy || l.Server == cluster.ServerStarting)
 	if best.rebuilding && starts && p.lostFor(old) < p.in.StartWait {
-		return "it is being started again, and the only candidate " + best.name + " is waiting for a rebuild"
+		return cause.Quote("it is being started again, and the only candidate " + best.name + " is waiting for a rebuild")
 	}
 	_, tried := p.sinceRestartAllowed()
 	runs := l != nil && (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerHung)
 	returns := p.views[old.Name].down && old.Status != cluster.StatusDetached && (!runs || tried)
 	if lag, _ := p.excessiveLag(*best, candidates, old, false); lag != "" && returns && p.lostFor(old) < p.in.StartWait {
-		return fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag)
+		return cause.Quote(fmt.Sprintf("it has %v to come back: %s", p.in.StartWait, lag))
 	}
-	return ""
+	return nil
 }
 
 // allStartedRecently reports whether all reachable members started less than start_wait ago, as after a power

@@ -3,6 +3,7 @@ package failover
 import (
 	"slices"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -39,8 +40,8 @@ func followOnlyWriter(p *pass) {
 	gone := ready || o.StartsOrStops || last.Status == cluster.StatusDown || last.Status == cluster.StatusDetached
 	switch {
 	case len(others) > 1, runs && len(others) > 0:
-		const why = "several servers are primaries, and their WAL positions are unavailable"
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: why})
+		why := &cause.Cause{Code: cause.SeveralPrimaries}
+		p.clearPrimary(why)
 		p.wait("%s: %s", why, p.describeBackends())
 	case runs && p.state.Primary == "" && !slices.ContainsFunc(p.activeBackends(), p.inDoubt):
 		p.adoptOnlyWriter(o, "the former primary is back")

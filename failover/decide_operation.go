@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -89,7 +90,7 @@ func finishDetachPhase(p *pass) {
 	}
 	old := p.state.Backend(o.Old)
 	if catchUp != nil {
-		p.waitForCandidate(old, late, fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", describeCatchUp(catchUp), catchUp.Source))
+		p.waitForCandidate(old, late, cause.Quote(fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", describeCatchUp(catchUp), catchUp.Source)))
 		return
 	}
 	_, tried := p.sinceRestartAllowed()
@@ -105,10 +106,10 @@ func finishDetachPhase(p *pass) {
 		lost := p.lostFor(old)
 		switch {
 		case lag != "" && p.canRestart(old) && (lost < p.in.StartWait || !tried && p.downBeforeOperation(old) < p.in.StartWait):
-			p.end("%s; %s can be started again", lag, o.Old)
+			p.endFor(cause.PrimaryCanRestart, old, cause.Quote(lag))
 		case lag != "" && lost < p.in.StartWait:
 			p.wait("failover: %s", lag)
-			p.setNotReplaced(old, notReplacedYetPrefix+lag)
+			p.setNotReplaced(old, cause.NotReplacedYet, cause.Quote(lag))
 		default:
 			reason := fmt.Sprintf("it has WAL up to %v on timeline %d", best.end, best.timeline)
 			if lag != "" {
@@ -123,19 +124,19 @@ func finishDetachPhase(p *pass) {
 
 // waitForCandidate keeps a failover waiting for the given reason, or aborts it if the old primary can return.
 // The argument late is true once the standbys have had detachWait to report.
-func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why string) {
+func (p *pass) waitForCandidate(old *cluster.Backend, late bool, why *cause.Cause) {
 	waited, tried := p.sinceRestartAllowed()
 	if seen, ok := p.readyObservation(old); ok && seen.Role == cluster.RolePrimary && seen.Timeline == p.state.Timeline {
-		p.end("%s is back, and %s", old.Name, why)
+		p.endFor(cause.PrimaryIsBack, old, why)
 		return
 	}
 	if late && p.canRestart(old) && (!tried || waited >= p.in.StartWait) {
-		p.end("%s; %s can be started again", why, old.Name)
+		p.endFor(cause.PrimaryCanRestart, old, why)
 		return
 	}
 	p.wait("failover: %s", why)
 	if late {
-		p.setNotReplaced(old, notReplacedPrefix+why)
+		p.setNotReplaced(old, cause.NotReplaced, why)
 	}
 }
 
@@ -263,7 +264,7 @@ func abandonFailedCandidate(p *pass) {
 	}
 	if slow {
 		p.wait("%s: %s is replaying WAL, and no other server has as much WAL", o.Kind, b.Name)
-		p.setNotReplaced(p.state.Backend(o.Old), notReplacedYetPrefix+b.Name+" is still replaying WAL, and no other server has as much WAL")
+		p.setNotReplaced(p.state.Backend(o.Old), cause.NotReplacedYet, cause.Quote(b.Name+" is still replaying WAL, and no other server has as much WAL"))
 		return
 	}
 	p.wait("%s: %s cannot be promoted (%s), and no other server can be", o.Kind, b.Name, why)
@@ -307,6 +308,11 @@ func (p *pass) advance(to cluster.Phase, candidate, reason string) {
 		c.Logs = p.knownWALEnds()
 	}
 	p.propose(c)
+}
+
+// endFor aborts a failover so that the old primary can continue. why is the obstacle to the failover.
+func (p *pass) endFor(code cause.Code, old *cluster.Backend, why *cause.Cause) {
+	p.propose(cluster.Command{Kind: cluster.KindEnd, Cause: &cause.Cause{Code: code, Primary: old.Name, Inner: why}})
 }
 
 func (p *pass) end(reason string, args ...any) {

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -21,9 +22,9 @@ const (
 
 // writeGap describes why and since when clients cannot write through one virtual IP or one member.
 type writeGap struct {
-	worked   time.Time // last time at which writes were known to work
-	began    time.Time // when the failure was first seen
-	cause    string    // empty if unknown
+	worked   time.Time    // last time at which writes were known to work
+	began    time.Time    // when the failure was first seen
+	cause    *cause.Cause // nil if unknown
 	sqlState string
 }
 
@@ -53,12 +54,12 @@ func updateOutage(p *pass) {
 	case failing && p.in.Now.Sub(open.Stated).Abs() >= causeUpdateInterval:
 		p.proposeOutage(g)
 	case proven, p.withoutBackends():
-		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true, Reason: p.whyLossUnknown(open)})
+		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true, Cause: p.whyLossUnknown(open)})
 	}
 }
 
 func (p *pass) proposeOutage(g writeGap) {
-	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Reason: g.cause, SQLState: g.sqlState})
+	p.propose(cluster.Command{Kind: cluster.KindOutage, Silent: p.in.Now.Sub(g.worked).Round(time.Millisecond), Cause: g.cause, SQLState: g.sqlState})
 }
 
 // writeStatus checks every path through which clients write. The paths are the virtual IPs for writes, or the
@@ -105,13 +106,13 @@ func (p *pass) gapAt(a cluster.Address) (g writeGap, found bool) {
 	if a.Address != "" {
 		since, why := cluster.Reports(p.in.Reports).Unavailable(a, p.in.Now)
 		if a.Holder != "" && !p.in.present(a.Holder) {
-			since, why = p.lastReport(a.Holder), a.Holder+" is unreachable"
+			since, why = p.lastReport(a.Holder), &cause.Cause{Code: cause.HolderUnreachable, Member: a.Holder}
 		}
 		// A virtual IP without a holder is no failure if a member is fit to hold it, because a later step of
 		// Decide assigns it.
-		if why != "" && (a.Holder != "" || p.fittest(a.Address) == "") {
+		if why != nil && (a.Holder != "" || p.fittest(a.Address) == "") {
 			since = later(since, p.in.Since)
-			return writeGap{worked: since, began: since, cause: "clients cannot connect to " + a.Address + ": " + why}, true
+			return writeGap{worked: since, began: since, cause: &cause.Cause{Code: cause.AddressUnavailable, Address: a.Address, Inner: why}}, true
 		}
 	}
 	r := p.in.Reports[a.Holder]
@@ -151,46 +152,56 @@ func (p *pass) gapWithoutLeader() (g writeGap, found bool) {
 			g.worked = later(g.worked, r.At.Add(-o.Failure.Worked))
 		}
 	}
-	if g.cause = "the members had no majority"; len(p.in.Voters) == 1 && len(p.state.Takeovers) == 0 {
-		g.cause = "pgproxy was not running"
+	g.cause = &cause.Cause{Code: cause.NoMajority}
+	if len(p.in.Voters) == 1 && len(p.state.Takeovers) == 0 {
+		g.cause = &cause.Cause{Code: cause.NotRunning}
 	}
 	return g, heard >= p.majority() && p.in.Since.Sub(g.worked) >= cluster.OutageAfter
 }
 
-// causeOf returns the cause of a member's write failure, or "" if no evidence explains it. The result is
-// shown on the unauthenticated status port, so it never contains an error message.
-func (p *pass) causeOf(member string, f *cluster.Failure) string {
+// causeOf returns the cause of a member's write failure, or nil if no evidence explains it.
+func (p *pass) causeOf(member string, f *cluster.Failure) *cause.Cause {
 	primary := p.state.Backend(p.state.Primary)
 	l := p.agentReport(primary)
 	switch o := p.state.Operation; {
 	case f.Step == cluster.StepPaused:
-		return "an operator has paused the primary"
+		return &cause.Cause{Code: cause.Paused}
 	case p.in.Reports[member].Fault != "":
-		return member + ": " + p.in.Reports[member].Fault
+		return &cause.Cause{Code: cause.MemberFault, Member: member, Quote: p.in.Reports[member].Fault}
 	case o != nil && o.Phase != cluster.PhaseCheckpoint:
-		return "a " + o.Kind.String() + " is under way"
+		return &cause.Cause{Code: cause.OperationUnderWay, Operation: o.Kind.String()}
 	case primary == nil:
-		return "there is no primary"
+		return &cause.Cause{Code: cause.NoPrimary}
 	case l != nil && l.Fenced:
-		return primary.Name + " was fenced because its member had no majority"
+		return &cause.Cause{Code: cause.PrimaryFenced, Primary: primary.Name}
 	case primary.Status == cluster.StatusDown:
-		return primary.Name + " is down"
+		return &cause.Cause{Code: cause.PrimaryDown, Primary: primary.Name}
 	case f.Step == cluster.StepNoLease:
-		return member + " has no lease"
+		return &cause.Cause{Code: cause.NoLease, Member: member}
 	case f.LoginRefused():
-		return primary.Name + " refuses the monitor role of " + member
+		return &cause.Cause{Code: cause.MonitorRefused, Primary: primary.Name, Member: member}
 	case slices.Contains(p.views[primary.Name].failed, member):
-		return primary.Name + " does not respond to member " + member
-	case l == nil:
-		return ""
+		return &cause.Cause{Code: cause.PrimarySilent, Primary: primary.Name, Member: member}
+	case l == nil: // the remaining causes need the report of the agent
 	case p.showsFailingStorage(l, f):
-		return primary.Name + " cannot write: " + storageCause(l, f)
+		return &cause.Cause{Code: cause.PrimaryCannotWrite, Primary: primary.Name, Inner: storageCause(l, f)}
 	case l.ReadOnly && !f.Hangs:
-		return "default_transaction_read_only is on"
+		return &cause.Cause{Code: cause.ReadOnly}
 	case f.Step == cluster.StepCommit && f.Hangs && l.Server == cluster.ServerPrimary && l.End >= f.LSN && p.commitsWait():
-		return cluster.CauseCommitsWait
+		return &cause.Cause{Code: cause.CommitsWait}
 	}
-	return ""
+	return p.precedingOperation(member, f)
+}
+
+// precedingOperation returns a cause that names the last failover or switchover if the member's failure began
+// before that ended. Writes resume a moment after the operation, so a leader can see the outage only then. It
+// returns nil if the primary has refused a write probe with a SQLSTATE, which says more.
+func (p *pass) precedingOperation(member string, f *cluster.Failure) *cause.Cause {
+	last, began := p.state.LastChange(), p.in.Reports[member].At.Add(-f.Began)
+	if last == nil || last.Kind == cluster.OperationUnknown || last.At.Before(began) || f.Step.Probed() && f.SQLState != "" {
+		return nil
+	}
+	return &cause.Cause{Code: cause.AfterOperation, Operation: last.Kind.String()}
 }
 
 // commitsWait reports whether commits on the primary wait for a standby, that is, a member has seen

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -74,7 +75,7 @@ func followPatroni(p *pass) {
 		p.adoptPatroniLeader(primaries[0])
 	}
 	if v.known && p.state.Primary != "" && !slices.Contains(v.leaders, p.state.Primary) {
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "Patroni does not confirm it as the leader"})
+		p.clearPrimary(&cause.Cause{Code: cause.NotPatroniLeader})
 	}
 	if len(v.leaders) == 0 && v.standby {
 		p.followStandbyCluster()
@@ -87,11 +88,11 @@ func followPatroni(p *pass) {
 
 // followStandbyCluster forgets the former primary of a cluster that Patroni has demoted to a standby cluster.
 func (p *pass) followStandbyCluster() {
-	const why = "Patroni runs a standby cluster"
-	p.wait(why)
+	why := &cause.Cause{Code: cause.StandbyCluster}
+	p.wait("%s", why)
 	if p.state.Primary == "" && p.state.Format >= cluster.FifthRelease {
 		p.propose(cluster.Command{Kind: cluster.KindOutage, Off: true})
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Override: true, Reason: why})
+		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Override: true, Cause: why})
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -24,16 +25,16 @@ func promotable(reported []candidate, old string) []candidate {
 }
 
 // bestPromotable returns the best candidate that may be promoted, given that top has the most WAL.
-func bestPromotable(reported []candidate, top candidate, old string) (*candidate, string) {
+func bestPromotable(reported []candidate, top candidate, old string) (*candidate, *cause.Cause) {
 	allowed := promotable(reported, old)
 	if len(allowed) == 0 {
-		return nil, fmt.Sprintf("%s has failover_priority 0; to promote it nevertheless, run pgproxy promote %s --accept-loss", top.name, top.name)
+		return nil, cause.Quote(fmt.Sprintf("%s has failover_priority 0; to promote it nevertheless, run pgproxy promote %s --accept-loss", top.name, top.name))
 	}
 	best := slices.MaxFunc(allowed, compareCandidates)
 	if best.timeline != top.timeline || best.end != top.end {
 		best.source, best.timeline, best.end = top.name, top.timeline, top.end
 	}
-	return &best, ""
+	return &best, nil
 }
 
 // beginCatchUp has best fetch the WAL of best.source. It returns a standby to promote instead if that WAL is

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -42,7 +43,7 @@ func updateProblems(p *pass) {
 				p.proposeProblem(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != "" {
+		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != nil {
 			continue
 		}
 		for _, known := range p.state.Problems {
@@ -82,8 +83,9 @@ func (p *pass) absentFor(known cluster.Problem) time.Duration {
 
 // proposeProblem proposes to record a problem, or to end it if over is true.
 func (p *pass) proposeProblem(problem cluster.Problem, over bool) {
-	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Off: over}
+	c := cluster.Command{Kind: cluster.KindTrouble, Backend: problem.Backend, Problem: problem.Kind, Reason: problem.Detail, Cause: problem.Cause, Off: over}.For(&p.state)
 	if p.state.Format < cluster.ThirdRelease {
+		problem.Detail = c.Reason
 		c.Problem, c.Reason, c.Off = cluster.ProblemUnknown, problem.LegacyText(), false
 		if over {
 			c.Reason = ""
@@ -128,7 +130,7 @@ func (p *pass) problems(b *cluster.Backend) (all []cluster.Problem) {
 		}
 	}
 	if v.finding.verdict == verdictSlow {
-		add(cluster.ProblemSlow, v.finding.String())
+		all = append(all, cluster.Problem{Kind: cluster.ProblemSlow, Backend: b.Name, Cause: v.finding.cause})
 	}
 	return all
 }
@@ -216,32 +218,23 @@ func (p *pass) idleStandby(b *cluster.Backend) (end cluster.LSN, idle bool) {
 // reportBlockedFailover records a problem that explains why a lost primary is not being replaced.
 func reportBlockedFailover(p *pass) {
 	if old := p.state.RestoredPrimary(); old != nil && p.state.Operation == nil {
-		if why := p.whyNoFailover(old); why != "" {
-			p.setNotReplaced(old, notReplacedPrefix+whyRestored+"; "+why)
+		if why := p.whyNoFailover(old); why != nil {
+			p.setNotReplaced(old, cause.NotReplaced, &cause.Cause{Code: cause.Both, Inner: &cause.Cause{Code: cause.Restored}, Next: why})
 		}
 	}
 	old := p.state.Backend(p.state.Primary)
-	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == "" || p.timeInStatus(old) < detachWait {
+	if old == nil || p.state.Operation != nil || !p.managed() || old.Status != cluster.StatusDown && !p.diskHangs(old) && p.whyUnusable(old) == nil || p.timeInStatus(old) < detachWait {
 		return
 	}
-	if why := p.whyNoFailover(old); why != "" {
-		p.setNotReplaced(old, notReplacedPrefix+why)
+	if why := p.whyNoFailover(old); why != nil {
+		p.setNotReplaced(old, cause.NotReplaced, why)
 	}
 }
 
-// The detail of ProblemNotReplaced begins with one of these prefixes. Both must contain "it is not replaced".
-// Up to SecondRelease a problem is stored only as text, and cluster.Apply recognizes this kind by those
-// words.
-const (
-	notReplacedPrefix    = "the primary is unavailable, but it is not replaced: "
-	notReplacedYetPrefix = "the primary is unavailable, but it is not replaced yet: "
-)
-
-// setNotReplaced records why a lost primary is not being replaced. Each change of the reason creates an
-// event.
-func (p *pass) setNotReplaced(old *cluster.Backend, why string) {
-	problem := cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Detail: why}
-	if p.state.Format >= cluster.SecondRelease && !slices.ContainsFunc(p.state.Problems, func(q cluster.Problem) bool { return q.Same(problem) && q.Detail == why }) {
-		p.proposeProblem(problem, false)
+// setNotReplaced records why a lost primary is not being replaced. The code is cause.NotReplaced or
+// cause.NotReplacedYet. Each change of the cause creates an event.
+func (p *pass) setNotReplaced(old *cluster.Backend, code cause.Code, why *cause.Cause) {
+	if p.state.Format >= cluster.SecondRelease {
+		p.proposeProblem(cluster.Problem{Kind: cluster.ProblemNotReplaced, Backend: old.Name, Cause: &cause.Cause{Code: code, Inner: why}}, false)
 	}
 }

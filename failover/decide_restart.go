@@ -24,7 +24,7 @@ func finishStandbyRestart(p *pass) {
 	p.propose(cluster.Command{Kind: cluster.KindRestartStandby, Backend: r.Standby, Off: true, Reason: failed})
 	// markBackendsDown has skipped the standby in this pass.
 	if b, l := p.state.Backend(r.Standby), p.views[r.Standby]; b != nil && b.Status == cluster.StatusWaiting && l != nil && l.down {
-		p.setStatus(b, cluster.StatusDown, "%s", l.whyDown())
+		p.setStatusFor(b, cluster.StatusDown, l.whyDown())
 	}
 }
 

@@ -1,14 +1,11 @@
 package failover
 
 import (
-	"fmt"
 	"slices"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
-
-// whyRestored is the reason why a primary that has lost WAL is unavailable.
-const whyRestored = "it has lost WAL, so it stays stopped"
 
 // quarantineRestoredPrimary takes the primary out of service if its agent has found a standby with more WAL. The
 // agent keeps the server stopped, so a failover follows by the ordinary rules.
@@ -19,7 +16,7 @@ func quarantineRestoredPrimary(p *pass) {
 	}
 	// The report may predate a pgproxy adopt, which has given up the standby's data.
 	if ahead := p.state.Backend(l.Comparison.Ahead); ahead != nil && !ahead.Rebuild {
-		p.propose(cluster.Command{Kind: cluster.KindRestored, Backend: l.Backend, Reason: fmt.Sprintf("it has lost WAL that %s received from it", l.Comparison.Ahead)})
+		p.propose(cluster.Command{Kind: cluster.KindRestored, Backend: l.Backend, Cause: &cause.Cause{Code: cause.LostSentWAL, Standby: ahead.Name}})
 	}
 }
 
@@ -36,23 +33,23 @@ func (p *pass) lostFlushedWAL(c candidate) bool {
 
 // withoutRestored removes the candidates that have lost WAL. If no standby can be promoted because of that, it
 // returns the reason instead.
-func (p *pass) withoutRestored(reported []candidate, old string) ([]candidate, string) {
+func (p *pass) withoutRestored(reported []candidate, old string) ([]candidate, *cause.Cause) {
 	i := slices.IndexFunc(reported, p.lostFlushedWAL)
 	if i < 0 {
-		return reported, ""
+		return reported, nil
 	}
 	top, rest := slices.MaxFunc(reported, compareCandidates), slices.DeleteFunc(slices.Clone(reported), p.lostFlushedWAL)
 	if p.unreported(rest, old) != nil || !slices.ContainsFunc(rest, func(c candidate) bool { return c.end >= top.end }) {
-		return nil, fmt.Sprintf("%s has lost WAL that it had flushed; start %s, or give up that WAL with pgproxy promote %s --accept-loss", reported[i].name, old, top.name)
+		return nil, &cause.Cause{Code: cause.LostFlushedWAL, Backend: reported[i].name, Primary: old, Standby: top.name}
 	}
-	return rest, ""
+	return rest, nil
 }
 
-// whyLossUnknown returns the reason why the primary may have lost data during the outage o, or "".
-func (p *pass) whyLossUnknown(o *cluster.Outage) string {
+// whyLossUnknown returns the reason why the primary may have lost data during the outage o, or nil.
+func (p *pass) whyLossUnknown(o *cluster.Outage) *cause.Cause {
 	b, seen, _ := p.recordedPrimary()
 	if l := p.agentReport(b); l != nil && l.Comparison.Blind && seen.PostmasterAt.After(o.Since) {
-		return b.Name + " restarted while no standby could confirm that its WAL was complete"
+		return &cause.Cause{Code: cause.RestartedUnchecked, Backend: b.Name}
 	}
-	return ""
+	return nil
 }

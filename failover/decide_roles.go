@@ -3,8 +3,8 @@ package failover
 import (
 	"fmt"
 	"slices"
-	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -17,7 +17,7 @@ func markBackendsDown(p *pass) {
 			if p.stoppedForSwitchover(b) {
 				p.propose(cluster.Command{Kind: cluster.KindSetStatus, Backend: b.Name, Status: cluster.StatusDown, Switchover: true})
 			} else {
-				p.setStatus(b, cluster.StatusDown, "%s", l.whyDown())
+				p.setStatusFor(b, cluster.StatusDown, l.whyDown())
 			}
 		}
 	}
@@ -40,17 +40,17 @@ func (p *pass) stoppedForSwitchover(b *cluster.Backend) bool {
 
 // whyDown returns the reason why the backend is down. If pgproxy manages failover, the reason names the
 // failure condition (docs/dev/safety.md, S4) and the evidence for it.
-func (l *backendView) whyDown() string {
+func (l *backendView) whyDown() *cause.Cause {
 	if l.finding.down() {
-		return l.finding.String()
+		return l.finding.cause
 	}
-	return fmt.Sprintf("not seen by %s: %v", strings.Join(l.failed, ", "), l.obs.Err)
+	return &cause.Cause{Code: cause.NotSeen, Members: l.failed, Error: fmt.Sprint(l.obs.Err)}
 }
 
 // failoverImminent reports whether a failover of the primary b is about to begin. The command that begins it
 // also marks b as down, so no separate command is needed.
 func (p *pass) failoverImminent(b *cluster.Backend) bool {
-	return b.Name == p.state.Primary && p.state.Operation == nil && p.whyNoFailover(b) == ""
+	return b.Name == p.state.Primary && p.state.Operation == nil && p.whyNoFailover(b) == nil
 }
 
 // clearDemotedPrimary records that the cluster has no primary if the primary has been restarted as a standby.
@@ -69,7 +69,7 @@ func clearDemotedPrimary(p *pass) {
 		// primary again now.
 		return
 	}
-	p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "it runs as a standby"})
+	p.clearPrimary(&cause.Cause{Code: cause.RunsAsStandby})
 }
 
 // clearPrimaryWithOtherData records that the cluster has no primary if the server at the primary's address
@@ -81,9 +81,9 @@ func clearPrimaryWithOtherData(p *pass) {
 	}
 	switch {
 	case !p.sameCluster(o):
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its system identifier changed"})
+		p.clearPrimary(&cause.Cause{Code: cause.OtherSystem})
 	case p.state.TimelineFor(o) < p.state.Timeline:
-		p.propose(cluster.Command{Kind: cluster.KindClearPrimary, Reason: "its timeline went back"})
+		p.clearPrimary(&cause.Cause{Code: cause.OlderTimeline})
 	default:
 		return
 	}
@@ -215,7 +215,7 @@ func quarantineFalsePrimaries(p *pass) {
 			continue
 		}
 		if o.NoPositions != "" && !p.isPrimaryAlias(o) { // followOnlyWriter still needs the earlier role
-			p.setStatus(b, cluster.StatusQuarantined, "it runs as a primary, but is not the recorded primary")
+			p.setStatusFor(b, cluster.StatusQuarantined, &cause.Cause{Code: cause.NotRecordedPrimary})
 			continue
 		}
 		p.setRole(b, cluster.RoleUnknown)

@@ -1,6 +1,9 @@
 package failover
 
-import "github.com/pgproxy/pgproxy/internal/cluster"
+import (
+	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
 
 // leftBehind reports whether a takeover has continued without the member on b's host, and that member has not
 // returned.
@@ -14,7 +17,7 @@ func hostOff(e *evidence) finding {
 	if !e.leftBehind || len(e.views) == 0 || len(e.failed()) < len(e.views) || e.answeredWithin(hostWait) {
 		return finding{}
 	}
-	return finding{verdictLost, "host lost", "a takeover has continued without member " + e.agent}
+	return finding{verdictLost, &cause.Cause{Code: cause.LeftBehind, Member: e.agent}}
 }
 
 // resumeStrict ends the suspension of strict replication when enough standbys confirm commits again, or when

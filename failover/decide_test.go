@@ -55,26 +55,30 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // confirmed commits as that backend).
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
-		s := &script{now: testStart}
-		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
-			switch d.Cmd {
-			case "state":
-				s.state, s.reports, s.now, s.known, s.last = parseState(t, d), nil, testStart, Known{}, cluster.State{}
-				s.since = testStart.Add(-time.Hour)
-				return show(&s.state)
-			case "operator":
-				return s.operator(t, d)
-			case "decide":
-				return s.decide(t, d)
-			}
-			t.Fatalf("%s: unknown command %s", d.Pos, d.Cmd)
-			return ""
-		})
+		s := &script{now: testStart, format: cluster.Format}
+		datadriven.RunTest(t, path, s.run)
 	})
+}
+
+// run executes one directive and returns its output.
+func (s *script) run(t *testing.T, d *datadriven.TestData) string {
+	switch d.Cmd {
+	case "state":
+		s.state, s.reports, s.now, s.known, s.last = parseState(t, d), nil, testStart, Known{}, cluster.State{}
+		s.state.Format, s.since = s.format, testStart.Add(-time.Hour)
+		return show(&s.state)
+	case "operator":
+		return s.operator(t, d)
+	case "decide":
+		return s.decide(t, d)
+	}
+	t.Fatalf("%s: unknown command %s", d.Pos, d.Cmd)
+	return ""
 }
 
 // script holds the state of one script file while it runs.
 type script struct {
+	format   int // highest format level of the members
 	state    cluster.State
 	now      time.Time
 	since    time.Time
@@ -127,6 +131,10 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	} else {
 		in.Voters = []string{"m1"}
 		in.Reports = reportOf(s.now, s.state.Epoch, slices.Collect(maps.Values(parseObservations(t, d))))
+	}
+	for member, r := range in.Reports {
+		r.Format = min(r.Format, s.format)
+		in.Reports[member] = r
 	}
 	s.known = s.known.Hear(&s.state, in.Reports, s.since, s.now)
 	in.Known = s.known

@@ -2,21 +2,13 @@ package failover
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-)
-
-// These name the two reasons to replace a primary that is running but unusable for clients (docs/dev/safety.md,
-// S4). repeatsFailure searches the stored reasons of past failovers for them, so the wording must not change.
-const (
-	rowCannotWrite = "cannot write"
-	rowUnreachable = "unreachable"
 )
 
 // repeatWindow prevents repeated failovers. After a primary was replaced because it could not write or was
@@ -24,29 +16,29 @@ const (
 // have followed the primary to its new host, like a workload that fills the disk.
 const repeatWindow = 10 * time.Minute
 
-// whyUnusable returns the reason why the recorded primary should be replaced although it is not down, or ""
+// whyUnusable returns the reason why the recorded primary should be replaced although it is not down, or nil
 // if there is none.
-func (p *pass) whyUnusable(old *cluster.Backend) string {
+func (p *pass) whyUnusable(old *cluster.Backend) *cause.Cause {
 	// A primary on a DRBD disk is exempt, because DRBD has its own timeouts and both hosts share the disk.
 	if old.Name != p.state.Primary || p.state.OnDisk(old.Name) {
-		return ""
+		return nil
 	}
-	if why := p.whyCannotWrite(old, p.in.DiskWait); why != "" && p.in.DiskWait > 0 {
-		return rowCannotWrite + ": " + why
+	if why := p.whyCannotWrite(old, p.in.DiskWait); why != nil && p.in.DiskWait > 0 {
+		return &cause.Cause{Code: cause.CannotWrite, Inner: why}
 	}
 	if p.awaitsStandbyWithoutAgent(old) {
-		return rowCannotWrite + ": its commits wait for a standby, and its agent is not available to choose another standby"
+		return &cause.Cause{Code: cause.CannotWrite, Inner: &cause.Cause{Code: cause.NoAgentForStandby}}
 	}
 	if cut := p.cutFromClients(old, p.evidence(old, nil).hungAfter); cut != nil {
-		return fmt.Sprintf("%s: it is running, but no member that can serve clients reaches it (%s)", rowUnreachable, strings.Join(cut, ", "))
+		return &cause.Cause{Code: cause.Unreachable, Members: cut}
 	}
-	return ""
+	return nil
 }
 
 // whyCannotWrite returns the reason why the primary has been unable to write its files for at least the
-// duration wait, or "" if there is no such failure. A member's write probes must have failed for that long,
+// duration wait, or nil if there is no such failure. A member's write probes must have failed for that long,
 // there must be evidence of a storage failure, and no member's probe may have committed in the meantime.
-func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why string) {
+func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why *cause.Cause) {
 	l := p.agentReport(old)
 	// Continue without an agent's report, because the server's own errors are evidence too.
 	if l == nil {
@@ -65,7 +57,7 @@ func (p *pass) whyCannotWrite(old *cluster.Backend, wait time.Duration) (why str
 		r := p.in.Reports[m]
 		return r.CommittedAfter(began) && !r.Outcome.Assumed
 	}) {
-		return ""
+		return nil
 	}
 	return why
 }
@@ -123,14 +115,14 @@ func (p *pass) clientsWrite() bool {
 	})
 }
 
-func storageCause(l *cluster.Local, f *cluster.Failure) string {
+func storageCause(l *cluster.Local, f *cluster.Failure) *cause.Cause {
 	if f.Hangs && !f.Storage && l.WriteHangs >= cluster.OutageAfter {
-		return "its disk does not respond"
+		return &cause.Cause{Code: cause.DiskSilent}
 	}
 	if f.Hangs && !f.Storage {
-		return "its WAL does not reach the disk"
+		return &cause.Cause{Code: cause.WALStalled}
 	}
-	return cmp.Or(l.Storage, "a write fails with SQLSTATE "+f.SQLState)
+	return cmp.Or(cause.Quote(l.Storage), &cause.Cause{Code: cause.WriteError, SQLState: f.SQLState})
 }
 
 // cutFromClients detects a primary that is running but that clients cannot reach through any member. It
@@ -197,7 +189,7 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates [
 	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached {
 		return ""
 	}
-	unusable := p.whyUnusable(old) != "" && !p.views[old.Name].down && !p.diskHangs(old)
+	unusable := p.whyUnusable(old) != nil && !p.views[old.Name].down && !p.diskHangs(old)
 	if c := p.state.LastChange(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") && p.repeatsFailure(c) {
 		command := "promote NODE"
 		// The primary is down, so suggest detach. The promote command starts a switchover, which needs a
@@ -224,7 +216,7 @@ func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	if o := p.state.Outage; o != nil {
 		began = o.Since
 	}
-	unusable := strings.Contains(last.Reason, rowCannotWrite+": ") || strings.HasPrefix(last.Reason, rowUnreachable+": ")
+	unusable := cause.Of(last.Cause, last.Reason).Is(cause.CannotWrite, cause.DownAndCannotWrite, cause.Unreachable)
 	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < repeatWindow
 }
 
@@ -250,19 +242,19 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	if p.state.FailoverOff || p.state.OnDisk(primary.Name) {
 		return false
 	}
-	if p.whyUnusable(primary) != "" {
-		return p.whyNoFailover(primary) == ""
+	if p.whyUnusable(primary) != nil {
+		return p.whyNoFailover(primary) == nil
 	}
 	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
 	if v := p.views[primary.Name]; v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
 		return true
 	}
-	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != ""
+	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != nil
 }
 
 // storageFails reports whether the old primary of a switchover cannot write its files, and so cannot be
 // expected to shut down cleanly.
 func (p *pass) storageFails(o *cluster.Operation) bool {
 	old := p.state.Backend(o.Old)
-	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != ""
+	return o.Forced || p.state.Format >= cluster.FourthRelease && !p.state.OnDisk(old.Name) && p.whyCannotWrite(old, 0) != nil
 }

@@ -276,7 +276,7 @@ func logLevel(c cluster.Command) slog.Level {
 			return slog.LevelWarn
 		}
 	case cluster.KindTrouble:
-		if !c.Off && c.Reason != "" {
+		if !c.Off && (c.Reason != "" || c.Cause != nil) {
 			return slog.LevelWarn
 		}
 	case cluster.KindUnknown, cluster.KindConfigure, cluster.KindSetRole, cluster.KindAdoptPrimary,

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -108,13 +109,17 @@ func checkName(field, value string) error {
 	return nil
 }
 
+// ordered returns the cause of the changes that the request makes.
+func (r *request) ordered() *cause.Cause { return &cause.Cause{Code: cause.Ordered, Operator: r.by} }
+
 // propose submits c to the Raft log. It first applies c to this member's cluster state, so an invalid command
 // is rejected with its reason without contacting the leader. changed is false if c would have no effect, in
 // which case nothing is submitted.
 func (s *Server) propose(ctx context.Context, r *request, c cluster.Command) (next cluster.State, changed bool, err error) {
 	c.At = time.Now()
-	c.Reason = "ordered by " + r.by
+	c.Cause = r.ordered()
 	state := s.deps.Cluster.State()
+	c = c.For(state)
 	tried, err := cluster.Apply(*state, c)
 	if err != nil {
 		if inner := errors.Unwrap(err); inner != nil {

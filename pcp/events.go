@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -51,12 +52,12 @@ func Brief(text string) string {
 func newEvent(e cluster.Event) Event {
 	v := Event{
 		At: e.At, Epoch: e.Epoch, Backend: e.Backend, Node: e.Backend, Text: Brief(e.Text()),
-		Kind: e.Kind.String(), Problem: e.Problem.String(), Reason: Brief(e.Reason),
+		Kind: e.Kind.String(), Problem: e.Problem.String(), Reason: Brief(e.Why()),
 	}
 	if e.Kind == cluster.EventTrouble {
 		v.Reason = v.Text
 	}
-	v.By = operatorOf(v.Reason)
+	v.By = operatorOf(e.Cause, e.Reason)
 	return v
 }
 
@@ -71,14 +72,12 @@ func (e Event) completed() Event {
 	return newEvent(known)
 }
 
-// operatorOf returns the operator's name from a reason of the form "ordered by NAME", or "" for any other
-// reason.
-func operatorOf(reason string) string {
-	by, _ := strings.CutPrefix(reason, "ordered by ")
-	if by == reason {
-		return ""
+// operatorOf returns the operator who ordered an entry of the cluster state, or "" if none did.
+func operatorOf(c *cause.Cause, reason string) string {
+	if c = cause.Of(c, reason); c.Is(cause.Ordered) {
+		return c.Operator
 	}
-	return by
+	return ""
 }
 
 func newEvents(events []cluster.Event) []Event {
@@ -108,6 +107,7 @@ type Change struct {
 	Timeline uint32    `json:"timeline"`
 	Kind     string    `json:"kind"` // "failover", "switchover", "outage", or "unknown" if no operation caused the change
 	Reason   string    `json:"reason"`
+	Summary  string    `json:"summary,omitempty"` // Reason without the errors of servers and drivers; empty if Reason has no code
 	By       string    `json:"by"`                // operator who requested the change, if any
 	NoWrites float64   `json:"no_writes_seconds"` // duration of the write outage in seconds
 	Lost     *Loss     `json:"lost"`              // data that To did not receive; null if that cannot be determined
@@ -123,8 +123,9 @@ func newChange(s *cluster.State, c cluster.Change) Change {
 		kind = KindOutage
 	}
 	return Change{
-		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: c.Reason,
-		By: operatorOf(c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
+		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: kind, Reason: c.Cause.Or(c.Reason),
+		Summary: c.Cause.WithoutErrors().String(),
+		By:      operatorOf(c.Cause, c.Reason), NoWrites: c.NoWrites.Seconds(), Lost: c.Lost, Unknown: unknownLoss(s, c),
 	}
 }
 
@@ -134,8 +135,8 @@ func unknownLoss(s *cluster.State, c cluster.Change) string {
 	switch {
 	case c.Lost != nil:
 		return ""
-	case c.Unknown != "":
-		return Brief(c.Unknown)
+	case c.Unknown != "" || c.UnknownCause != nil:
+		return Brief(c.UnknownCause.Or(c.Unknown))
 	case c.From == "":
 		return "there was no previous primary"
 	case b == nil:
@@ -143,7 +144,7 @@ func unknownLoss(s *cluster.State, c cluster.Change) string {
 	case b.Agent == "":
 		return c.From + " has no agent that could read its WAL"
 	case b.Status == cluster.StatusUp:
-		return c.From + " came back without its old WAL"
+		return (&cause.Cause{Code: cause.OldWALGone, Backend: c.From}).String()
 	}
 	return c.From + " is not back yet"
 }

@@ -97,7 +97,7 @@ func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observa
 	}
 	for _, e := range slices.Backward(s.Events) {
 		if e.Backend == b.Name && slices.Contains(reasonKinds[b.Status], e.Kind) {
-			n.Why, n.Reason = e.Text(), e.Reason
+			n.Why, n.Reason = e.Text(), e.Why()
 			return
 		}
 	}

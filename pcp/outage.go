@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -14,12 +15,15 @@ import (
 type Outage struct {
 	Since    time.Time `json:"since"`
 	Cause    string    `json:"cause"`              // empty if the cause is unknown
+	Code     string    `json:"code,omitempty"`     // stable name of the cause; members of earlier releases send none
 	SQLState string    `json:"sqlstate,omitempty"` // SQLSTATE of the last failed test write
-	Text     string    `json:"text"`               // the cause, or "cause unknown" and the SQLSTATE
+	Text     string    `json:"text"`               // the cause, or else the SQLSTATE and its meaning
 }
 
 // CommitsWait reports whether the cause is that commits wait for a synchronous standby.
-func (o *Outage) CommitsWait() bool { return o.Cause == cluster.CauseCommitsWait }
+func (o *Outage) CommitsWait() bool {
+	return cause.Code(o.Code) == cause.CommitsWait || cause.Of(nil, o.Cause).Is(cause.CommitsWait)
+}
 
 // withOutage makes an outage visible while the cluster state has an older format that cannot record one. Such
 // a format stays in use until all members have been upgraded. If this member's own writes are failing, it
@@ -147,8 +151,8 @@ func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now ti
 	all = append(all, reports.SettingsProblems(s)...)
 	all = append(all, reports.KeyProblems(now)...)
 	for _, a := range s.Addresses {
-		if since, why := reports.Unavailable(a, now); why != "" && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
-			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why, Since: since.Round(time.Second)})
+		if since, why := reports.Unavailable(a, now); why != nil && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
+			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why.String(), Since: since.Round(time.Second)})
 		}
 	}
 	if b := s.Backend(s.Primary); b != nil && s.Guarantee == nil && d.Synchronous != nil && d.Synchronous() {

@@ -375,7 +375,7 @@ func switchoverResult(s *cluster.State, id uint64, target string) (over bool, er
 		case cluster.EventSwitchoverEnded, cluster.EventFailoverEnded:
 			why = e.Text()
 		case cluster.EventNodeToRebuild:
-			why = e.Reason
+			why = e.Why()
 		case cluster.EventPrimary:
 			if e.Backend == target {
 				return true, nil

@@ -126,7 +126,7 @@ func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err er
 			case cluster.EventNodeDetached:
 				return true, conflict("%s was detached before the rebuild finished", node)
 			case cluster.EventRecoveryFailed:
-				return true, conflict("the rebuild of %s was aborted: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s was aborted: %s", node, e.Why())
 			case cluster.EventNodeRecovered:
 				return true, nil
 			default:
@@ -136,7 +136,7 @@ func recoveryResult(s *cluster.State, id uint64, node string) (over bool, err er
 	case b.Recovery.ID != id:
 		for _, e := range eventsAfter(s, id) {
 			if e.Kind == cluster.EventRecoveryFailed && e.Backend == node {
-				return true, conflict("the rebuild of %s failed and another one has started: %s", node, e.Reason)
+				return true, conflict("the rebuild of %s failed and another one has started: %s", node, e.Why())
 			}
 		}
 		return true, conflict("another rebuild of %s has started", node)

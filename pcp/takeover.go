@@ -63,7 +63,7 @@ func (s *Server) takeover(ctx context.Context, r *request) error {
 	if err := r.decode(&q); err != nil {
 		return err
 	}
-	if err := s.deps.Takeover(ctx, q.AcceptLoss, "ordered by "+r.by); err != nil {
+	if err := s.deps.Takeover(ctx, q.AcceptLoss, r.ordered().Sentence()); err != nil {
 		return conflict("%v", err)
 	}
 	const advice = "Start the other hosts one at a time, and wait until pgproxy watchdog shows each as a follower"

@@ -70,7 +70,7 @@ func newOperation(o *cluster.Operation) *Operation {
 	}
 	return &Operation{
 		Kind: o.Kind.String(), From: o.Old, To: cmp.Or(o.Candidate, o.Target), Step: o.Phase.String(),
-		Since: o.Began, Reason: Brief(o.Reason), By: operatorOf(o.Reason),
+		Since: o.Began, Reason: Brief(o.Cause.Or(o.Reason)), By: operatorOf(o.Cause, o.Reason),
 	}
 }
 
@@ -178,14 +178,14 @@ func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported
 		}
 	}
 	if o := s.Outage; o != nil {
-		w.Outage = &Outage{Since: o.Since, Cause: o.Cause, SQLState: o.SQLState, Text: o.Why()}
+		w.Outage = &Outage{Since: o.Since, Cause: o.Coded.Or(o.Cause), Code: string(o.Latest().Code), SQLState: o.SQLState, Text: o.Why()}
 	} else if i := slices.IndexFunc(s.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail }); i >= 0 {
 		// The cluster state has no outage record, but the primary's agent has reported failing writes. Show
 		// that as the outage.
 		w.Outage = &Outage{Since: s.Problems[i].Since, Cause: s.Problems[i].Detail, Text: s.Problems[i].Detail}
 	}
-	if s.Paused != nil {
-		w.Paused = &Pause{Since: s.Paused.Since, Reason: s.Paused.Reason, By: operatorOf(s.Paused.Reason)}
+	if p := s.Paused; p != nil {
+		w.Paused = &Pause{Since: p.Since, Reason: p.Cause.Or(p.Reason), By: operatorOf(p.Cause, p.Reason)}
 	}
 	for i, m := range status.Members {
 		r := reports[m.Name]

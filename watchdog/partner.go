@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/takeover"
 )
@@ -202,7 +203,7 @@ func (w *Watchdog) mayActAlone(n *node) bool {
 func (p *partnerWatch) act(ctx context.Context) bool {
 	w := p.w
 	if p.fence.confirmed() {
-		w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, p.name+" was switched off", func(takeover.Situation) error { return nil }))
+		w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, &cause.Cause{Code: cause.PartnerFenced, Member: p.name}, func(takeover.Situation) error { return nil }))
 		return true
 	}
 	if !p.rules.Failed() {
@@ -224,14 +225,14 @@ func (p *partnerWatch) act(ctx context.Context) bool {
 		p.fence.start(ctx, action)
 		return false
 	}
-	reason := p.name + " does not respond"
+	why := &cause.Cause{Code: cause.PartnerSilent, Member: p.name}
 	if p.last.Responds {
-		reason = p.name + " cannot vote"
+		why.Code = cause.PartnerCannotVote
 	}
 	if !p.last.Empty {
 		w.partner.dropped.Store(&p.boot)
 	}
-	w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, reason, func(s takeover.Situation) error {
+	w.requestRestart(ctx, w.takeoverChange(cluster.Takeover{}, why, func(s takeover.Situation) error {
 		if p.next(s) != takeover.Continue {
 			return fmt.Errorf("the cluster state has changed, and %s may not continue alone", s.Member)
 		}

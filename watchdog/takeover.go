@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/takeover"
 	"github.com/pgproxy/pgproxy/watchdog/lease"
@@ -69,12 +70,20 @@ func (w *Watchdog) Takeover(ctx context.Context, acceptLoss bool, reason string)
 		return err
 	}
 	t := cluster.Takeover{Manual: true, LossAccepted: acceptLoss}
-	return w.restartRaft(ctx, w.takeoverChange(t, reason, func(s takeover.Situation) error { return check(s.Loss()) }))
+	return w.restartRaft(ctx, w.takeoverChange(t, orderedBy(reason), func(s takeover.Situation) error { return check(s.Loss()) }))
+}
+
+// orderedBy returns the cause for the reason of an operator's takeover.
+func orderedBy(reason string) *cause.Cause {
+	if c := cause.Of(nil, reason); c.Is(cause.Ordered) {
+		return c
+	}
+	return cause.Quote(reason)
 }
 
 // takeoverChange returns the change of data_dir that records t, provided that check accepts the final situation.
 // The Raft log can grow until Raft has stopped, so an earlier check is not sufficient.
-func (w *Watchdog) takeoverChange(t cluster.Takeover, reason string, check func(takeover.Situation) error) func(*node) error {
+func (w *Watchdog) takeoverChange(t cluster.Takeover, why *cause.Cause, check func(takeover.Situation) error) func(*node) error {
 	return func(old *node) error {
 		// The other members may hold leases that this member's vote has confirmed until now.
 		time.Sleep(lease.Stretched(w.cfg.Lease))
@@ -93,14 +102,14 @@ func (w *Watchdog) takeoverChange(t cluster.Takeover, reason string, check func(
 		// Another leader may have granted longer leases than this member would.
 		time.Sleep(lease.Stretched(s.State.Marks.Lease - w.cfg.Lease))
 		t.From, t.To, t.Member, t.Off, t.Strict = files.clusterID(), newNonce(), w.deps.Name, old.others(), s.Strict()
-		next, err := cluster.Apply(*s.State, cluster.Command{Kind: cluster.KindTakeover, At: time.Now(), Takeover: &t, Reason: reason})
+		next, err := cluster.Apply(*s.State, cluster.Command{Kind: cluster.KindTakeover, At: time.Now(), Takeover: &t, Cause: why}.For(s.State))
 		if err != nil {
 			return err
 		}
 		if err := files.replaceLog(next); err != nil {
 			return fmt.Errorf("write data_dir: %w", err)
 		}
-		w.log.Warn("watchdog: this member has taken over and is the only voter", "without", t.Off, "reason", reason)
+		w.log.Warn("watchdog: this member has taken over and is the only voter", "without", t.Off, "reason", why.String())
 		w.peers.beginVoting()
 		return w.peers.setRivals(files.store, nil)
 	}

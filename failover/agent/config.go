@@ -12,6 +12,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
@@ -140,6 +141,8 @@ type Deps struct {
 	// Loss is called before a rewind or rebuild discards WAL that the current primary never received. It gets
 	// either a summary of that WAL, or the reason why no summary is available. Loss may be nil.
 	Loss func(lost *cluster.Loss, unknown string)
+	// LossUnknown is called instead of Loss if the reason has a code. It may be nil.
+	LossUnknown func(why *cause.Cause)
 	// Ended is called with the sessions that a promotion terminated because they blocked WAL replay. It may
 	// be nil.
 	Ended func(sessions string)

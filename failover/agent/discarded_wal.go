@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -27,7 +28,11 @@ func (a *Agent) reportLoss(ctx context.Context, t *task) {
 	}
 	// Files that end before the fork are not those that the server had as the primary.
 	if own, err := a.ownWALExtent(ctx); err == nil && (own.High < left || own.SystemID != a.deps.State().SystemID) {
-		a.deps.Loss(nil, a.deps.Backend+" came back without its old WAL")
+		if why := (&cause.Cause{Code: cause.OldWALGone, Backend: a.deps.Backend}); a.deps.LossUnknown != nil {
+			a.deps.LossUnknown(why)
+		} else {
+			a.deps.Loss(nil, why.String())
+		}
 		return
 	}
 	loss, err := a.readLoss(ctx, t.timeline, left)

@@ -91,7 +91,7 @@ var imports = map[string]struct {
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
-	"internal/atomicfile", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
+	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
 	"internal/inputlimit", "internal/invite", "internal/routing", "internal/run", "internal/suspend", "internal/version",
 }
 
@@ -105,12 +105,13 @@ const laboratory = "cmd/pgproxy-demo"
 
 // testImports lists the packages that any _test.go file may import, in addition to those allowed for its
 // directory.
-var testImports = append([]string{"internal/pgwire", "test/document"}, testOnly...)
+var testImports = append([]string{"internal/pgwire", "internal/public", "test/document"}, testOnly...)
 
 // pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
 // input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
 	"internal/cluster/*.go":       "Apply must give every member the same state",
+	"internal/cause/*.go":         "Apply stores causes and their sentences",
 	"internal/pgwire/*.go":        "framing is driven by sessions and by fuzzing",
 	"lb/*.go":                     "the same statement and snapshot must give the same verdict",
 	"proxy/session/*.go":          "the session core never blocks; its caller does the I/O",

@@ -166,13 +166,13 @@ func (e *edit) configure(c Command) error {
 	for i := range old {
 		if name := old[i].Name; !seen[name] {
 			if name == e.Primary {
-				e.clearPrimary("removed from the configuration")
+				e.clearPrimary(Command{Reason: "removed from the configuration"})
 			}
 			if name == e.Former {
 				e.Former = ""
 			}
 			e.dropProblems(func(p Problem) bool { return p.Backend == name })
-			e.addEvent(Event{Kind: EventNodeRemoved, Backend: name, Reason: c.Reason})
+			e.addEvent(Event{Kind: EventNodeRemoved, Backend: name, Reason: c.Reason, Cause: c.Cause})
 		}
 	}
 	next := make([]Backend, 0, len(c.Backends))
@@ -181,20 +181,20 @@ func (e *edit) configure(c Command) error {
 		i := slices.IndexFunc(old, func(b Backend) bool { return b.Name == s.Name })
 		switch {
 		case i < 0:
-			e.addEvent(Event{Kind: EventNodeAdded, Backend: s.Name, Reason: c.Reason})
+			e.addEvent(Event{Kind: EventNodeAdded, Backend: s.Name, Reason: c.Reason, Cause: c.Cause})
 		case old[i].Address != s.Address:
 			if s.Name == e.Primary {
-				e.clearPrimary("its address changed")
+				e.clearPrimary(Command{Reason: "its address changed"})
 			}
 			b = old[i]
 			if b.Status != StatusDetached && b.Status != StatusRecovering {
 				e.setStatusAndRole(&b, StatusWaiting, RoleUnknown)
 			}
-			e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: "address " + b.Address + " -> " + s.Address, Reason: c.Reason})
+			e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: "address " + b.Address + " -> " + s.Address, Reason: c.Reason, Cause: c.Cause})
 		default:
 			b = old[i]
 			if b.Spec() != s {
-				e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: describeChanges(b.Spec(), s), Reason: c.Reason})
+				e.addEvent(Event{Kind: EventNodeChanged, Backend: s.Name, Detail: describeChanges(b.Spec(), s), Reason: c.Reason, Cause: c.Cause})
 			}
 		}
 		b.Name, b.Address, b.Weight, b.Agent, b.MaxConnections, b.Storage = s.Name, s.Address, s.Weight, s.Agent, s.MaxConnections, s.Storage
@@ -202,7 +202,7 @@ func (e *edit) configure(c Command) error {
 		next = append(next, b)
 	}
 	if !e.changed && !slices.Equal(names(old), names(next)) {
-		e.addEvent(Event{Kind: EventNodesReordered, Reason: c.Reason})
+		e.addEvent(Event{Kind: EventNodesReordered, Reason: c.Reason, Cause: c.Cause})
 	}
 	e.Backends = next
 	e.configureDisk(old)
@@ -221,13 +221,13 @@ func (e *edit) configureAddresses(c Command) error {
 		if known := e.Address(text); known != nil {
 			a = *known
 		} else {
-			e.addEvent(Event{Kind: EventAddressAdded, Detail: text, Reason: c.Reason})
+			e.addEvent(Event{Kind: EventAddressAdded, Detail: text, Reason: c.Reason, Cause: c.Cause})
 		}
 		next = append(next, a)
 	}
 	for _, a := range e.Addresses {
 		if !slices.Contains(c.Addresses, a.Address) {
-			e.addEvent(Event{Kind: EventAddressRemoved, Detail: a.Address, Reason: c.Reason})
+			e.addEvent(Event{Kind: EventAddressRemoved, Detail: a.Address, Reason: c.Reason, Cause: c.Cause})
 		}
 	}
 	e.Addresses = next
@@ -282,7 +282,7 @@ func (e *edit) setStatus(b *Backend, c Command) error {
 		if c.Status == StatusDown && c.Switchover {
 			kind = EventNodeStopped
 		}
-		e.addEvent(Event{Kind: kind, Backend: b.Name, Reason: c.Reason})
+		e.addEvent(Event{Kind: kind, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	}
 	return nil
 }
@@ -318,13 +318,13 @@ func (e *edit) setBackendProblem(b *Backend, c Command) error {
 			e.withdrawAcceptedLoss()
 		}
 	default:
-		e.setProblem(Problem{Kind: c.Problem, Backend: b.Name, Detail: c.Reason})
+		e.setProblem(Problem{Kind: c.Problem, Backend: b.Name, Detail: c.Reason, Cause: c.Cause})
 	}
 	return nil
 }
 
 func (e *edit) sessionsEnded(b *Backend, c Command) error {
-	e.addEvent(Event{Kind: EventSessionsEnded, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventSessionsEnded, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -341,7 +341,7 @@ func (e *edit) setRole(b *Backend, c Command) error {
 	}
 	if b.Role != c.Role {
 		e.setStatusAndRole(b, b.Status, c.Role)
-		e.addEvent(Event{Kind: EventNodeRole, Backend: b.Name, Detail: c.Role.String(), Reason: c.Reason})
+		e.addEvent(Event{Kind: EventNodeRole, Backend: b.Name, Detail: c.Role.String(), Reason: c.Reason, Cause: c.Cause})
 	}
 	return nil
 }
@@ -388,7 +388,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if e.Primary == b.Name && e.Timeline == c.Timeline && b.Status == StatusUp {
 		if len(e.History) == 0 && len(c.History) > 0 {
 			e.History = slices.Clone(c.History)
-			e.addEvent(Event{Kind: EventTimelineKnown, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason})
+			e.addEvent(Event{Kind: EventTimelineKnown, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason, Cause: c.Cause})
 		}
 		return nil
 	}
@@ -411,7 +411,7 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 	if len(c.History) > 0 || e.History != nil && c.Timeline != e.historyTimeline() {
 		e.History = slices.Clone(c.History)
 	}
-	e.addEvent(Event{Kind: EventPrimary, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventPrimary, Backend: b.Name, Detail: fmt.Sprint(c.Timeline), Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -426,7 +426,7 @@ func (e *edit) replaceClusterData(b *Backend, c Command) error {
 	case old != nil && old != b && old.Status != StatusDown:
 		return fmt.Errorf("%s is the primary", old.Name)
 	}
-	e.clearPrimary(c.Reason)
+	e.clearPrimary(c)
 	e.Former, e.Replaced, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", e.SystemID, 0, 0, nil, nil
 	e.Sync, e.Logs = Sync{}, nil
 	e.StrictPending = e.Format >= FifthRelease && e.Guarantee != nil && e.Guarantee.Rule.Strict && e.StrictSuspended.IsZero()
@@ -504,26 +504,26 @@ func (e *edit) clearPrimaryCommand(c Command) error {
 		return fmt.Errorf("a %s is under way", o.Kind)
 	}
 	if c.Override {
-		e.forgetPrimary(c.Reason)
+		e.forgetPrimary(c)
 	} else {
-		e.clearPrimary(c.Reason)
+		e.clearPrimary(c)
 	}
 	return nil
 }
 
-func (e *edit) clearPrimary(reason string) {
+func (e *edit) clearPrimary(c Command) {
 	b := e.Backend(e.Primary)
 	if b == nil {
 		return
 	}
 	e.setStatusAndRole(b, b.Status, RoleUnknown)
 	e.Primary, e.Former = "", b.Name
-	e.addEvent(Event{Kind: EventPrimaryGone, Backend: b.Name, Reason: reason})
+	e.addEvent(Event{Kind: EventPrimaryGone, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 }
 
 func (e *edit) markRebuild(b *Backend, c Command) error {
 	if c.Off {
-		e.cancelRebuild(b, c.Reason)
+		e.cancelRebuild(b, c)
 		return nil
 	}
 	if b.Name == e.Primary {
@@ -535,12 +535,12 @@ func (e *edit) markRebuild(b *Backend, c Command) error {
 	if e.Operation != nil && e.Operation.Candidate == b.Name {
 		return fmt.Errorf("%s is being promoted", b.Name)
 	}
-	e.setRebuild(b, c.Reason)
+	e.setRebuild(b, c)
 	return nil
 }
 
 // cancelRebuild clears the mark that b needs a rebuild, and cancels a rebuild that is in progress.
-func (e *edit) cancelRebuild(b *Backend, reason string) {
+func (e *edit) cancelRebuild(b *Backend, c Command) {
 	if !b.Rebuild && b.Recovery == nil {
 		return
 	}
@@ -548,22 +548,22 @@ func (e *edit) cancelRebuild(b *Backend, reason string) {
 		e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
 	}
 	b.Rebuild, b.Recovery = false, nil
-	e.addEvent(Event{Kind: EventRebuildCanceled, Backend: b.Name, Reason: reason})
+	e.addEvent(Event{Kind: EventRebuildCanceled, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 }
 
-func (e *edit) setRebuild(b *Backend, reason string) {
+func (e *edit) setRebuild(b *Backend, c Command) {
 	b.Rebuild = true
 	if b.Status == StatusUp {
 		e.setStatusAndRole(b, StatusQuarantined, b.Role)
 	}
-	e.addEvent(Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: reason})
+	e.addEvent(Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 }
 
 func (e *edit) detach(b *Backend, c Command) error {
 	switch {
 	case b.Name == e.Primary && b.Status == StatusDown && e.Operation == nil && e.Format >= ThirdRelease:
 		// By detaching a primary that is down, the operator gives it up.
-		e.clearPrimary(c.Reason)
+		e.clearPrimary(c)
 	case b.Name == e.Primary:
 		return fmt.Errorf("%s is the primary", b.Name)
 	case b.Status == StatusRecovering && e.Format < SecondRelease:
@@ -583,7 +583,7 @@ func (e *edit) detach(b *Backend, c Command) error {
 	if e.Successor == b.Name || e.Guarantee != nil && e.Guarantee.Accepted == b.Name || e.Disk != nil && (e.Disk.Accepted == b.Name || e.Disk.Standby == b.Name) {
 		e.withdrawAcceptedLoss()
 	}
-	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventNodeDetached, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -592,6 +592,6 @@ func (e *edit) attach(b *Backend, c Command) error {
 		return fmt.Errorf("%s is %s, not detached", b.Name, b.Status)
 	}
 	e.setStatusAndRole(b, StatusWaiting, b.Role)
-	e.addEvent(Event{Kind: EventNodeAttached, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventNodeAttached, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // errMissingExpect rejects a command that must state its expected epoch in Command.Expect but does not. A
@@ -19,14 +21,14 @@ func (e *edit) begin(old *Backend, c Command) error {
 	if e.Operation != nil {
 		return fmt.Errorf("a %s is under way", e.Operation.Kind)
 	}
-	o := Operation{Kind: c.Operation, Old: old.Name, Target: c.Target, Began: e.at, Since: e.at, Reason: c.Reason}
+	o := Operation{Kind: c.Operation, Old: old.Name, Target: c.Target, Began: e.at, Since: e.at, Reason: c.Reason, Cause: c.Cause}
 	switch c.Operation {
 	case Failover:
 		if old.Name != e.LastPrimary() {
 			return fmt.Errorf("%s is not the primary", old.Name)
 		}
 		o.Phase = PhaseBarrier
-		e.clearPrimary(c.Reason)
+		e.clearPrimary(c)
 		if old.Status == StatusUp {
 			e.setStatusAndRole(old, StatusDown, RoleUnknown)
 		}
@@ -42,7 +44,7 @@ func (e *edit) begin(old *Backend, c Command) error {
 	default:
 		return fmt.Errorf("operation %d: %w", c.Operation, ErrUnknown)
 	}
-	e.addEvent(Event{Kind: operationEvents[c.Operation].begins, Backend: old.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: operationEvents[c.Operation].begins, Backend: old.Name, Reason: c.Reason, Cause: c.Cause})
 	o.ID = e.Epoch
 	e.Operation = &o
 	e.recordWALEnds(c)
@@ -132,16 +134,16 @@ func (e *edit) advance(c Command) error {
 		}
 	}
 	// The old primary is stopped now, and reads its files when it starts again.
-	if c.Phase == PhasePromote || c.Phase == PhaseRestart && o.InPlace() && c.Reason == "" {
+	if c.Phase == PhasePromote || c.Phase == PhaseRestart && o.InPlace() && c.Reason == "" && c.Cause == nil {
 		e.markRestarted(o.Old)
 	}
 	if o.Phase == PhaseDrain {
-		e.clearPrimary(o.Kind.String())
+		e.clearPrimary(Command{Reason: o.Kind.String()})
 	}
 	o.Phase, o.Since, o.Forced, o.CatchUp = c.Phase, e.at, o.Forced || c.Forced, nil
 	e.Operation = &o
 	e.recordWALEnds(c)
-	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason})
+	e.addEvent(Event{Kind: operationEvents[o.Kind].step, Backend: c.Backend, Detail: c.Phase.String(), Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -165,14 +167,18 @@ func (e *edit) abandon(b *Backend, c Command) error {
 	e.Operation = &o
 	// Do not mark a DRBD host to be rebuilt, because it shares its data with the other host.
 	if e.OnDisk(b.Name) {
-		e.addEvent(Event{Kind: EventFailoverStep, Backend: b.Name, Detail: o.Phase.String(), Reason: c.Reason})
+		e.addEvent(Event{Kind: EventFailoverStep, Backend: b.Name, Detail: o.Phase.String(), Reason: c.Reason, Cause: c.Cause})
 		return nil
 	}
 	b.Rebuild = true
 	if b.Status != StatusDown {
 		e.setStatusAndRole(b, StatusQuarantined, b.Role)
 	}
-	e.addEvent(Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: strings.TrimSuffix("its promotion was given up: "+c.Reason, ": ")})
+	event := Event{Kind: EventNodeToRebuild, Backend: b.Name, Reason: strings.TrimSuffix("its promotion was given up: "+c.Reason, ": ")}
+	if c.Cause != nil {
+		event.Reason, event.Cause = "", &cause.Cause{Code: cause.PromotionGivenUp, Inner: c.Cause}
+	}
+	e.addEvent(event)
 	return nil
 }
 
@@ -190,7 +196,7 @@ func (e *edit) end(c Command) error {
 		return fmt.Errorf("%s is being promoted", o.Candidate)
 	}
 	e.Operation = nil
-	e.addEvent(Event{Kind: operationEvents[o.Kind].ended, Backend: o.Old, Reason: c.Reason})
+	e.addEvent(Event{Kind: operationEvents[o.Kind].ended, Backend: o.Old, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -205,7 +211,7 @@ func (e *edit) assignAddress(c Command) error {
 	}
 	e.Addresses = slices.Clone(e.Addresses)
 	e.Addresses[i].Holder, e.Addresses[i].Since = c.Member, e.at
-	e.addEvent(Event{Kind: EventAddressHeld, Detail: c.Address + " held by " + cmp.Or(c.Member, "nobody"), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventAddressHeld, Detail: c.Address + " held by " + cmp.Or(c.Member, "nobody"), Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -227,7 +233,7 @@ func (e *edit) recordSync(c Command) error {
 	next := c.Sync
 	next.Standbys = slices.Clone(next.Standbys)
 	e.Sync = next
-	e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: next.String(), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: next.String(), Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -241,7 +247,7 @@ func (e *edit) setFailover(c Command) error {
 		kind = EventFailoverOff
 		e.withdrawAcceptedLoss()
 	}
-	e.addEvent(Event{Kind: kind, Reason: c.Reason})
+	e.addEvent(Event{Kind: kind, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -249,16 +255,16 @@ func (e *edit) setFailover(c Command) error {
 func (e *edit) pause(c Command) error {
 	switch {
 	case !c.Off && e.Paused != nil && !c.Until.IsZero():
-		e.Paused = &Pause{Since: e.Paused.Since, Until: c.Until, Reason: e.Paused.Reason}
-		e.addEvent(Event{Kind: EventPaused, Reason: c.Reason})
+		e.Paused = &Pause{Since: e.Paused.Since, Until: c.Until, Reason: e.Paused.Reason, Cause: e.Paused.Cause}
+		e.addEvent(Event{Kind: EventPaused, Reason: c.Reason, Cause: c.Cause})
 	case (e.Paused == nil) == c.Off:
 		return nil
 	case c.Off:
 		e.Paused = nil
-		e.addEvent(Event{Kind: EventResumed, Reason: c.Reason})
+		e.addEvent(Event{Kind: EventResumed, Reason: c.Reason, Cause: c.Cause})
 	default:
-		e.Paused = &Pause{Since: e.at, Until: c.Until, Reason: c.Reason}
-		e.addEvent(Event{Kind: EventPaused, Reason: c.Reason})
+		e.Paused = &Pause{Since: e.at, Until: c.Until, Reason: c.Reason, Cause: c.Cause}
+		e.addEvent(Event{Kind: EventPaused, Reason: c.Reason, Cause: c.Cause})
 	}
 	return nil
 }
@@ -276,7 +282,7 @@ func (e *edit) raiseFormat(c Command) error {
 		e.leaveLegacy()
 	}
 	e.Format = c.Format
-	e.addEvent(Event{Kind: EventFormat, Detail: fmt.Sprint(c.Format), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventFormat, Detail: fmt.Sprint(c.Format), Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -300,7 +306,7 @@ func (e *edit) recover(b *Backend, c Command) error {
 	}
 	b.Rebuild = b.Rebuild || c.InPlace || e.Format < SecondRelease || b.Role != RoleStandby && b.Status != StatusRecovering
 	e.setStatusAndRole(b, StatusRecovering, RoleUnknown)
-	e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventRecoveryBegins, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	b.Recovery = &Recovery{ID: e.Epoch, InPlace: c.InPlace}
 	return nil
 }
@@ -324,7 +330,7 @@ func (e *edit) recovered(b *Backend, c Command) error {
 	}
 	b.Rebuild, b.Recovery = false, nil
 	e.setStatusAndRole(b, StatusWaiting, RoleUnknown)
-	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventNodeRecovered, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	e.setFlushed(e.Marks.Flushed, b.Name)
 	e.suspendAfterRebuild(b)
 	return nil

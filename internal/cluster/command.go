@@ -9,6 +9,8 @@ import (
 	"io"
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // ErrEpoch is returned by Apply if Command.Expect is not the epoch of the State. The proposer based the
@@ -24,7 +26,7 @@ var ErrUnknown = errors.New("unknown kind or format")
 type Kind uint8
 
 // The kinds of commands. Each comment names the main fields of Command that the kind uses in addition to At,
-// Expect and Reason.
+// Expect, and Reason or Cause.
 const (
 	KindUnknown      Kind = iota
 	KindConfigure         // replaces the configured Backends and Addresses
@@ -217,6 +219,25 @@ type Command struct {
 	Claim    *Claim        `json:"claim,omitempty"`    // used by KindClaim
 	// The following fields require FifthRelease.
 	Marks *Marks `json:"marks,omitempty"` // used by KindMarks
+	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
+	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
+	Cause *cause.Cause `json:"cause,omitempty"`
+}
+
+// For returns the command in the form that s can store. Below FifthRelease, that replaces Cause with its sentence.
+func (c Command) For(s *State) Command {
+	if c.Cause != nil {
+		c.Reason, c.Cause = s.stored(c.Cause)
+	}
+	return c
+}
+
+// stored returns either the text or the code with which s stores a cause.
+func (s *State) stored(c *cause.Cause) (string, *cause.Cause) {
+	if s.Format < FifthRelease || c.Is(cause.Quoted) {
+		return c.Sentence(), nil
+	}
+	return "", c
 }
 
 // Known reports whether all members can decode the command, judging by the format level of s.
@@ -225,7 +246,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindMarks, c.Problem == ProblemKeysDiffer, c.Problem == ProblemStandbyCluster, c.Problem == ProblemNoWALPositions,
+	case c.Kind >= KindMarks, c.Cause != nil, c.Problem == ProblemKeysDiffer, c.Problem == ProblemStandbyCluster, c.Problem == ProblemNoWALPositions,
 		c.Kind == KindClearPrimary && c.Override:
 		return FifthRelease
 	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
@@ -342,12 +363,12 @@ func (c Command) String() string {
 		if c.Off {
 			return b.String() + ": " + c.Problem.resolvedText()
 		}
-		return b.String() + ": " + c.Problem.text(c.Reason)
+		return b.String() + ": " + c.Problem.text(c.Cause.Or(c.Reason))
 	case KindOutage:
 		if c.Off {
 			return b.String() + " ends"
 		}
-		o := Outage{Cause: c.Reason, SQLState: c.SQLState}
+		o := Outage{Cause: c.Reason, Coded: c.Cause, SQLState: c.SQLState}
 		return fmt.Sprintf("%s for %v: %s", b.String(), c.Silent.Round(100*time.Millisecond), o.Why())
 	case KindRenameStandbys:
 		if c.Token == "" {
@@ -374,8 +395,8 @@ func (c Command) String() string {
 			fmt.Fprintf(&b, " of %d transactions", c.Lost.Transactions)
 		}
 	}
-	if c.Reason != "" {
-		fmt.Fprintf(&b, ": %s", c.Reason)
+	if why := c.Cause.Or(c.Reason); why != "" {
+		fmt.Fprintf(&b, ": %s", why)
 	}
 	return b.String()
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
@@ -222,7 +223,7 @@ func (e *edit) acceptDiskLoss(b *Backend, c Command) (err error) {
 		next.Standby = b.Name
 	}
 	e.Disk = &next
-	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 
@@ -247,7 +248,7 @@ func (e *edit) markStandbysAhead(next *Backend) {
 	}
 	for i := range e.Backends {
 		if b := &e.Backends[i]; !e.OnDisk(b.Name) {
-			e.setRebuild(b, "it may have log that the disk of "+next.Name+" lacks")
+			e.setRebuild(b, Command{Reason: "it may have log that the disk of " + next.Name + " lacks"})
 			// Restart a rebuild that is in progress, because its base backup came from the other disk.
 			if b.Recovery != nil {
 				b.Recovery = &Recovery{ID: e.Epoch, InPlace: b.Recovery.InPlace}
@@ -267,7 +268,7 @@ func (e *edit) recordDiskChange(b *Backend, c Command) error {
 	}
 	var next diskowner.Disk
 	var err error
-	event := Event{Kind: EventDiskCurrent, Backend: peer, Reason: c.Reason}
+	event := Event{Kind: EventDiskCurrent, Backend: peer, Reason: c.Reason, Cause: c.Cause}
 	if c.Disk.On == "" {
 		next, err = e.Disk.Rejoin(b.Name, c.Disk.Term, peer, c.Disk.Seen)
 		if !slices.Contains(e.Disk.Current, b.Name) {
@@ -290,9 +291,6 @@ func (e *edit) recordDiskChange(b *Backend, c Command) error {
 const (
 	// CrashWindow is the time within which a second crash moves a server to the other DRBD host.
 	CrashWindow = time.Minute
-	// CrashedTwice appears in the reason of a failover that moves a server to the other DRBD host after two
-	// crashes. MovesAfterCrashes searches stored reasons for it, so the wording must not change.
-	CrashedTwice = "it has crashed twice within a minute"
 	// crashMoveInterval is the minimum time between two moves to the other DRBD host that are caused by
 	// crashes. If the crashes continue after a move, their cause has probably moved with the server.
 	crashMoveInterval = time.Hour
@@ -308,5 +306,5 @@ func (s *State) MovesAfterCrashes(now time.Time) bool {
 		return false
 	}
 	last := s.LastChange()
-	return last == nil || !strings.Contains(last.Reason, CrashedTwice) || now.Sub(last.At) >= crashMoveInterval
+	return last == nil || !cause.Of(last.Cause, last.Reason).Is(cause.CrashedTwice) || now.Sub(last.At) >= crashMoveInterval
 }

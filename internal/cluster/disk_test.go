@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
@@ -127,7 +128,7 @@ func TestStandbyBesideTheDisk(t *testing.T) {
 	if all := s.Standing(); len(all) != 1 || !all[0].Same(Problem{Kind: ProblemDiskAside, Backend: "h1"}) || !s.Passive("h1") || !s.Passive("h2") {
 		t.Errorf("the disk is %+v, and the problems are %+v", *s.Disk, all)
 	}
-	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.Unknown == "" {
+	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.UnknownCause == nil {
 		t.Errorf("the change is %+v, and nobody knows what h1 had", last)
 	}
 	refused(t, s, Command{Kind: KindAdoptPrimary, Backend: "h1", Timeline: 6, SystemID: 7}, "h1 must not run the server: a standby has replaced the server")
@@ -234,7 +235,7 @@ func TestAcceptedLossOfADisk(t *testing.T) {
 	if s.Primary != "h2" || !slices.Equal(s.Disk.Current, []string{"h2"}) {
 		t.Errorf("the primary is %q, the disk %+v", s.Primary, *s.Disk)
 	}
-	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.Unknown == "" {
+	if last := s.Changes[len(s.Changes)-1]; last.Lost != nil || last.UnknownCause == nil {
 		t.Errorf("the change is %+v, and nobody knows what h1 had", last)
 	}
 }
@@ -262,7 +263,7 @@ func TestWithdrawnLossOfADisk(t *testing.T) {
 		Command{Kind: KindBegin, Operation: Failover, Backend: "h1"},
 		Command{Kind: KindAdvance, Phase: PhaseDetach}, Command{Kind: KindAdvance, Phase: PhasePromote, Backend: "h2"},
 		Command{Kind: KindAdoptPrimary, Backend: "h2", Timeline: 4, SystemID: 7})
-	if last := s.Changes[len(s.Changes)-1]; last.Lost == nil || last.Unknown != "" {
+	if last := s.Changes[len(s.Changes)-1]; last.Lost == nil || last.UnknownCause != nil {
 		t.Errorf("the change is %+v, and h2 had everything", last)
 	}
 }
@@ -299,19 +300,25 @@ func TestDiskHostsAreRenamed(t *testing.T) {
 func TestMovesAfterCrashes(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	moved := func(ago time.Duration) func(*State) {
-		return func(s *State) { s.Changes = []Change{{At: now.Add(-ago), From: "h2", To: "h1", Reason: CrashedTwice}} }
+		return func(s *State) {
+			s.Changes = []Change{{At: now.Add(-ago), From: "h2", To: "h1", Cause: &cause.Cause{Code: cause.CrashedTwice}}}
+		}
+	}
+	movedByOlderLeader := func(s *State) {
+		s.Changes = []Change{{At: now, From: "h2", To: "h1", Reason: "it has crashed twice within a minute; no process"}}
 	}
 	for name, c := range map[string]struct {
 		change func(*State)
 		want   bool
 	}{
-		"both disks are current":     {func(*State) {}, true},
-		"the other disk is behind":   {func(s *State) { s.Disk.Current = []string{"h1"} }, false},
-		"the other host is out":      {func(s *State) { s.Backends[1].Status = StatusDetached }, false},
-		"failover is off":            {func(s *State) { s.FailoverOff = true }, false},
-		"an older member may lead":   {func(s *State) { s.Format = ThirdRelease }, false},
-		"crashes have just moved it": {moved(time.Minute), false},
-		"they did so long ago":       {moved(2 * time.Hour), true},
+		"both disks are current":       {func(*State) {}, true},
+		"the other disk is behind":     {func(s *State) { s.Disk.Current = []string{"h1"} }, false},
+		"the other host is out":        {func(s *State) { s.Backends[1].Status = StatusDetached }, false},
+		"failover is off":              {func(s *State) { s.FailoverOff = true }, false},
+		"an older member may lead":     {func(s *State) { s.Format = ThirdRelease }, false},
+		"crashes have just moved it":   {moved(time.Minute), false},
+		"an older leader has moved it": {movedByOlderLeader, false},
+		"they did so long ago":         {moved(2 * time.Hour), true},
 	} {
 		s := State{
 			Format: Format, Primary: "h1", Backends: []Backend{{Name: "h1"}, {Name: "h2"}},

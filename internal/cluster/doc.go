@@ -18,6 +18,8 @@
 //   - The format level is the version of the encoding of State and Command.
 //   - A "recorded" value, such as the recorded primary, is the value in the State, as opposed to what a
 //     server reports.
+//   - A cause is a code with typed fields (package cause). An entry that has one stores no text for it, so
+//     display the entry with cause.Cause.Or, and get its code with cause.Of.
 //   - An operation is a failover or a switchover.
 //   - A recovery is the rebuild of a server from a new base backup.
 //   - A Guarantee is the set of synchronous standbys that pgproxy manages when failover.synchronous is

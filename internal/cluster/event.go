@@ -3,6 +3,8 @@ package cluster
 import (
 	"regexp"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // MaxEvents is the maximum length of State.Events.
@@ -21,6 +23,8 @@ type Event struct {
 	// EventTrouble, Detail is the problem's detail.
 	Problem ProblemKind `json:"problem,omitempty"`
 	Reason  string      `json:"reason,omitempty"`
+	// Cause takes the place of Reason, or of Detail in an EventTrouble.
+	Cause *cause.Cause `json:"cause,omitempty"`
 }
 
 // EventKind identifies the type of an Event. Its name is stable, so scripts can rely on it.
@@ -171,12 +175,23 @@ func (k *EventKind) UnmarshalText(text []byte) error {
 
 // Text returns the description of the event for operators. It does not include the name of the backend.
 func (e Event) Text() string {
+	if e.Reason = e.Why(); e.Kind == EventTrouble {
+		e.Detail = e.Cause.Or(e.Detail)
+	}
 	for _, r := range storedTexts {
 		if r.kind == e.Kind {
 			e.Detail, e.Reason = r.stored.ReplaceAllString(e.Detail, r.shown), r.stored.ReplaceAllString(e.Reason, r.shown)
 		}
 	}
 	return currentWording.eventText(e)
+}
+
+// Why returns the reason of the event for operators, or "" if it has none.
+func (e Event) Why() string {
+	if e.Kind == EventTrouble {
+		return e.Reason
+	}
+	return e.Cause.Or(e.Reason)
 }
 
 // storedTexts rewords details and reasons that Apply writes into the State. Apply must store the same text as the released

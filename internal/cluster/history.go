@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // MaxChanges is the maximum length of State.Changes.
@@ -19,13 +21,15 @@ type Change struct {
 	Timeline uint32        `json:"timeline"`
 	Kind     OperationKind `json:"kind,omitempty"`   // OperationUnknown if no operation caused the change
 	Reason   string        `json:"reason,omitempty"` // why writes stopped
+	Cause    *cause.Cause  `json:"cause,omitempty"`  // takes the place of Reason
 	NoWrites time.Duration `json:"no_writes,omitempty"`
 	// Lost is the WAL of From that To does not have. It is nil while that is unknown, for example until From
 	// has rejoined. It is immutable.
 	Lost *Loss `json:"lost,omitempty"`
-	// Unknown is the reason why Lost could not be determined. It is empty if Lost is set or may still be
-	// determined.
-	Unknown string `json:"unknown,omitempty"`
+	// Unknown or UnknownCause is the reason why Lost could not be determined. Both are empty if Lost is set or may
+	// still be determined.
+	Unknown      string       `json:"unknown,omitempty"`
+	UnknownCause *cause.Cause `json:"unknown_cause,omitempty"`
 	// Outage is true if this entry also ends a period in which clients could not write. At is then the time
 	// of the first commit after that period.
 	Outage bool `json:"outage,omitempty"`
@@ -43,6 +47,7 @@ type Interruption struct {
 	Since  time.Time     `json:"since"`
 	Kind   OperationKind `json:"kind,omitempty"`
 	Reason string        `json:"reason,omitempty"`
+	Cause  *cause.Cause  `json:"cause,omitempty"`
 }
 
 // acceptsWrites reports whether there is a primary for new transactions. It ignores a pause.
@@ -57,9 +62,9 @@ func (e *edit) recordChange(before *State, c Command) {
 		return
 	}
 	if was, is := before.acceptsWrites(), e.acceptsWrites(); was && !is {
-		i := Interruption{Since: e.at.Add(-c.Silent), Reason: c.Reason}
+		i := Interruption{Since: e.at.Add(-c.Silent), Reason: c.Reason, Cause: c.Cause}
 		if o := e.Operation; o != nil {
-			i.Kind, i.Reason = o.Kind, o.Reason
+			i.Kind, i.Reason, i.Cause = o.Kind, o.Reason, o.Cause
 		} else if old := before.Backend(before.Primary); old.Status == StatusDown && old.Since.Before(i.Since) && e.Format >= FourthRelease {
 			// Writes stopped when the primary went down, and not when it returned as a standby.
 			i.Since = old.Since
@@ -73,7 +78,7 @@ func (e *edit) recordChange(before *State, c Command) {
 	}
 	change := Change{At: e.at, From: before.LastPrimary(), To: e.Primary, Timeline: e.Timeline}
 	if i := e.Interruption; i != nil {
-		change.Kind, change.Reason, change.NoWrites = i.Kind, i.Reason, max(e.at.Sub(i.Since), 0)
+		change.Kind, change.Reason, change.Cause, change.NoWrites = i.Kind, i.Reason, i.Cause, max(e.at.Sub(i.Since), 0)
 	} else if old := before.Backend(before.Primary); old != nil && old.Status == StatusDown && e.Format >= ThirdRelease {
 		// Another tool has promoted the new primary, so no Interruption was recorded. Count from the time
 		// when the old primary went down.
@@ -81,9 +86,9 @@ func (e *edit) recordChange(before *State, c Command) {
 	}
 	replaced := c.Override && (before.SystemID != e.SystemID || before.Timeline > e.Timeline) || c.Renew && e.Format >= FifthRelease
 	if replaced && change.From != "" {
-		change.Unknown = "the cluster has the data of " + change.To + " now"
+		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DataReplaced, Backend: change.To})
 	} else if before.Restored {
-		change.Unknown = change.From + " came back without its old WAL"
+		change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.OldWALGone, Backend: change.From})
 	} else if o := before.Operation; change.From == change.To || o != nil && o.Kind == Switchover {
 		// Nothing is lost if the same server continues, or if a switchover has sent all WAL to the new
 		// primary.
@@ -93,7 +98,8 @@ func (e *edit) recordChange(before *State, c Command) {
 		// has accepted a loss. In that case, or if a standby took over, the loss is unknown, because the old
 		// disk is not mounted and its WAL cannot be compared.
 		if change.Lost = new(Loss); !before.OnDisk(change.To) || before.lossAccepted(change.To) {
-			change.Lost, change.Unknown = nil, "an operator did without what only the disk of "+change.From+" had"
+			change.Lost = nil
+			change.Unknown, change.UnknownCause = e.stored(&cause.Cause{Code: cause.DiskGivenUp, Backend: change.From})
 		}
 	}
 	e.Interruption = nil
@@ -122,7 +128,7 @@ func (e *edit) addChange(change Change) {
 
 // recordLoss records how much WAL the former primary b had that its successor does not have.
 func (e *edit) recordLoss(b *Backend, c Command) error {
-	if c.Lost == nil && c.Reason == "" {
+	if c.Lost == nil && c.Reason == "" && c.Cause == nil {
 		return errors.New("the command has neither a loss nor a reason")
 	}
 	for i, change := range slices.Backward(e.Changes) {
@@ -131,14 +137,14 @@ func (e *edit) recordLoss(b *Backend, c Command) error {
 		}
 		switch {
 		case change.Lost != nil:
-		case c.Lost == nil && change.Unknown == "":
+		case c.Lost == nil && change.Unknown == "" && change.UnknownCause == nil:
 			e.Changes = slices.Clone(e.Changes)
-			e.Changes[i].Unknown = c.Reason
-			e.addEvent(Event{Kind: EventDiscarded, Backend: b.Name, Detail: "it is not known what is", Reason: c.Reason})
+			e.Changes[i].Unknown, e.Changes[i].UnknownCause = c.Reason, c.Cause
+			e.addEvent(Event{Kind: EventDiscarded, Backend: b.Name, Detail: "it is not known what is", Reason: c.Reason, Cause: c.Cause})
 		case c.Lost != nil:
 			lost := *c.Lost
 			e.Changes = slices.Clone(e.Changes)
-			e.Changes[i].Lost, e.Changes[i].Unknown = &lost, ""
+			e.Changes[i].Lost, e.Changes[i].Unknown, e.Changes[i].UnknownCause = &lost, "", nil
 			event := Event{Kind: EventDiscarded, Backend: b.Name, Detail: "nothing is", Reason: change.To + " has all that it had"}
 			if lost != (Loss{}) {
 				what := "transactions"

@@ -41,7 +41,7 @@ func TestLossIsUnknown(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(s.Changes) != 1 || s.Changes[0].Lost != nil || s.Changes[0].Unknown == "" {
+		if len(s.Changes) != 1 || s.Changes[0].Lost != nil || s.Changes[0].UnknownCause.Or(s.Changes[0].Unknown) == "" {
 			t.Errorf("%s: the history is %+v, want one entry with an unknown loss", name, s.Changes)
 		}
 	}

@@ -70,7 +70,7 @@ func (e *edit) setHost(c Command) error {
 	if h.Removed {
 		kind = EventHostRemoved
 	}
-	e.addEvent(Event{Kind: kind, Backend: h.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: kind, Backend: h.Name, Reason: c.Reason, Cause: c.Cause})
 	e.Hosts, e.HostsEpoch = slices.Insert(others, 0, h), e.Epoch
 	return nil
 }

@@ -1,6 +1,10 @@
 package cluster
 
-import "time"
+import (
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
+)
 
 // OperationKind distinguishes a failover from a switchover.
 type OperationKind uint8
@@ -73,6 +77,7 @@ type Operation struct {
 	Began     time.Time     `json:"began"`
 	Since     time.Time     `json:"since"` // when Phase began
 	Reason    string        `json:"reason,omitempty"`
+	Cause     *cause.Cause  `json:"cause,omitempty"`
 	// Chosen holds the synchronous standbys that Candidate has from its first commit as the primary. It is
 	// nil if the operator manages synchronous_standby_names.
 	Chosen *Chosen `json:"chosen,omitempty"`

@@ -5,33 +5,38 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // Outage is a period in which clients cannot write, for any reason. The leader derives it from the results of
 // the members' write probes (Report.Outcome) and from the availability of the virtual IPs. It is immutable.
 type Outage struct {
-	Since    time.Time `json:"since"`           // last time at which writes are known to have worked
-	Cause    string    `json:"cause,omitempty"` // empty if unknown; never contains an error message
-	SQLState string    `json:"sqlstate,omitempty"`
-	First    string    `json:"first,omitempty"` // first known cause, which is recorded in State.Changes
-	Stated   time.Time `json:"stated"`          // when Cause or SQLState last changed
+	Since time.Time `json:"since"` // last time at which writes are known to have worked
+	// Coded or Cause is the latest cause, and FirstCoded or First is the first known one. All are empty if no cause is
+	// known. None contains an error message.
+	Cause      string       `json:"cause,omitempty"`
+	Coded      *cause.Cause `json:"coded,omitempty"`
+	SQLState   string       `json:"sqlstate,omitempty"`
+	First      string       `json:"first,omitempty"`
+	FirstCoded *cause.Cause `json:"first_coded,omitempty"`
+	Stated     time.Time    `json:"stated"` // when the cause or SQLState last changed
 }
 
-// CauseCommitsWait is the Cause of an outage in which the primary flushes commits but no standby confirms
-// them.
-const CauseCommitsWait = "commits wait for a synchronous standby"
-
-// Why returns the cause in readable form. Apply stores the result in the State, so the wording must not
-// change.
-func (o *Outage) Why() string {
-	switch {
-	case o.Cause != "":
-		return o.Cause
-	case o.SQLState != "":
-		return "cause unknown, last SQLSTATE " + o.SQLState
+// Latest returns the latest cause. Without one, it returns a cause that stands for the SQLSTATE or is cause.Unknown.
+func (o *Outage) Latest() *cause.Cause {
+	unexplained := &cause.Cause{Code: cause.Unknown}
+	if o.SQLState != "" {
+		unexplained = &cause.Cause{Code: cause.LastSQLState, SQLState: o.SQLState}
 	}
-	return "cause unknown"
+	return cmp.Or(o.Coded, cause.Quote(o.Cause), unexplained)
 }
+
+// first returns the cause that State.Changes records for the outage.
+func (o *Outage) first() *cause.Cause { return cmp.Or(o.FirstCoded, cause.Quote(o.First), o.Latest()) }
+
+// Why returns the text of the latest cause for operators.
+func (o *Outage) Why() string { return o.Latest().String() }
 
 // setOutage records the start of an outage, a change of its cause, or its end.
 func (e *edit) setOutage(c Command) error {
@@ -43,48 +48,52 @@ func (e *edit) setOutage(c Command) error {
 		return nil
 	case c.Off:
 		e.Outage = nil
-		e.recordOutage(was, c.Reason)
+		e.recordOutage(was, cmp.Or(c.Cause, cause.Quote(c.Reason)))
 		e.addEvent(Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary()}.event(true))
 		return nil
 	}
-	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, SQLState: c.SQLState, First: c.Reason, Stated: e.at}
+	next := Outage{Since: e.at.Add(-c.Silent), Cause: c.Reason, Coded: c.Cause, SQLState: c.SQLState, First: c.Reason, FirstCoded: c.Cause, Stated: e.at}
 	if n := len(e.Changes); n > 0 && e.Changes[n-1].Outage && e.Changes[n-1].At.After(next.Since) && !e.Changes[n-1].At.After(e.at) {
 		// Start no earlier than the end of the previous outage, so that no time is counted twice.
 		next.Since = e.Changes[n-1].At
 	}
 	if was != nil {
-		next.Since, next.First = was.Since, cmp.Or(was.First, c.Reason)
-		if next.Why() == was.Why() {
+		if next.Since = was.Since; was.First != "" || was.FirstCoded != nil {
+			next.First, next.FirstCoded = was.First, was.FirstCoded
+		}
+		if next.Latest().Equal(was.Latest()) {
 			return nil
 		}
 	}
 	e.Outage = &next
-	e.addEvent(Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary(), Detail: next.Why()}.event(false))
+	p := Problem{Kind: ProblemWritesFail, Backend: e.LastPrimary()}
+	p.Detail, p.Cause = e.stored(next.Latest())
+	e.addEvent(p.event(false))
 	return nil
 }
 
 // recordOutage adds an outage that has just ended to State.Changes. If the primary changed during the outage,
 // those changes already have entries. It then extends their durations to cover the outage instead, so that no
-// time is counted twice. unknown is the reason why the primary may have lost data, or "".
-func (e *edit) recordOutage(o *Outage, unknown string) {
-	why := cmp.Or(o.First, o.Why())
+// time is counted twice. unknown is the reason why the primary may have lost data, or nil.
+func (e *edit) recordOutage(o *Outage, unknown *cause.Cause) {
 	first := len(e.Changes)
 	for first > 0 && e.Changes[first-1].At.After(o.Since) && !e.Changes[first-1].Outage {
 		first--
 	}
 	if first == len(e.Changes) {
 		primary := e.LastPrimary()
-		e.addChange(Change{At: e.at, From: primary, To: primary, Timeline: e.Timeline, Reason: why, Lost: &Loss{}})
+		e.addChange(Change{At: e.at, From: primary, To: primary, Timeline: e.Timeline, Lost: &Loss{}})
 		first = len(e.Changes) - 1
 	}
 	e.Changes = slices.Clone(e.Changes)
 	last := &e.Changes[len(e.Changes)-1]
 	last.At, last.Outage = e.at, true
 	if last.From == last.To && last.Kind == OperationUnknown {
-		last.Reason = why
+		last.Reason, last.Cause = e.stored(o.first())
 	}
-	if last.From == last.To && last.Lost != nil && unknown != "" && e.Format >= FifthRelease {
-		last.Lost, last.Unknown = nil, unknown
+	if last.From == last.To && last.Lost != nil && unknown != nil && e.Format >= FifthRelease {
+		last.Lost = nil
+		last.Unknown, last.UnknownCause = e.stored(unknown)
 	}
 	since := o.Since
 	for i := first; i < len(e.Changes); i++ {

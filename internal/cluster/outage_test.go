@@ -24,7 +24,7 @@ func TestOutageInHistory(t *testing.T) {
 		steps []step
 		want  []string
 	}{
-		"unknown cause":     {[]step{begin, end}, []string{"h1>h1 30s cause unknown, last SQLSTATE 53100"}},
+		"only a SQLSTATE":   {[]step{begin, end}, []string{"h1>h1 30s a disk of the primary is full, last SQLSTATE 53100"}},
 		"first known one":   {[]step{begin, cause, {30, Command{Kind: KindOutage, Reason: "later"}}, end}, []string{"h1>h1 30s full"}},
 		"overlapping":       {[]step{begin, cause, end, {44, Command{Kind: KindOutage, Silent: 9 * time.Second, Reason: "again"}}, {55, end.Command}}, []string{"h1>h1 30s full", "h1>h1 15s again"}},
 		"a change":          {[]step{begin, lost(20), adopt(21, "h2", 2), end}, []string{"h1>h2 30s lost"}},
@@ -44,7 +44,7 @@ func TestOutageInHistory(t *testing.T) {
 		}
 		var got []string
 		for _, change := range s.Changes {
-			got = append(got, fmt.Sprintf("%s>%s %v %s", change.From, change.To, change.NoWrites, change.Reason))
+			got = append(got, fmt.Sprintf("%s>%s %v %s", change.From, change.To, change.NoWrites, change.Cause.Or(change.Reason)))
 		}
 		if !slices.Equal(got, c.want) || s.Outage != nil {
 			t.Errorf("%s: history %q, want %q; outage %+v", name, got, c.want, s.Outage)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // MaxNotices is the maximum length of Outbox.Notices.
@@ -44,15 +46,16 @@ const (
 // Notice is an event for the hooks. Unlike an Event, it is kept until it has been delivered, and it describes
 // a result instead of a step.
 type Notice struct {
-	Number  uint64     `json:"number,omitempty"`
-	Kind    NoticeKind `json:"kind,omitempty"`
-	At      time.Time  `json:"at,omitzero"`
-	Since   time.Time  `json:"since,omitzero"`    // start of the outage, the problem or the interruption of writes
-	Backend string     `json:"backend,omitempty"` // affected backend, or the new primary
-	Member  string     `json:"member,omitempty"`
-	Problem string     `json:"problem,omitempty"` // kind of the problem, as pgproxy status names it
-	Reason  string     `json:"reason,omitempty"`
-	From    string     `json:"from,omitempty"` // previous primary
+	Number  uint64       `json:"number,omitempty"`
+	Kind    NoticeKind   `json:"kind,omitempty"`
+	At      time.Time    `json:"at,omitzero"`
+	Since   time.Time    `json:"since,omitzero"`    // start of the outage, the problem or the interruption of writes
+	Backend string       `json:"backend,omitempty"` // affected backend, or the new primary
+	Member  string       `json:"member,omitempty"`
+	Problem string       `json:"problem,omitempty"` // kind of the problem, as pgproxy status names it
+	Reason  string       `json:"reason,omitempty"`
+	Cause   *cause.Cause `json:"cause,omitempty"` // takes the place of Reason
+	From    string       `json:"from,omitempty"`  // previous primary
 	// Timeline is the timeline of the new primary. SystemID is set only if that timeline is new, in which case
 	// the two identify the change for every observer of the servers.
 	Timeline uint32 `json:"timeline,omitempty"`
@@ -183,11 +186,16 @@ func (e *edit) recordNotices(before *State) {
 	if from != "" && e.Primary != "" && e.Primary != from {
 		add(e.primaryNotice(before, from))
 	}
+	outage := func(o *Outage, why *cause.Cause) Notice {
+		n := Notice{Backend: e.LastPrimary(), Since: o.Since}
+		n.Reason, n.Cause = e.stored(why)
+		return n
+	}
 	switch was, is := before.Outage, e.Outage; {
 	case was == nil && is != nil:
-		add(NoticeOutage, Notice{Backend: e.LastPrimary(), Since: is.Since, Reason: is.Why()})
+		add(NoticeOutage, outage(is, is.Latest()))
 	case was != nil && is == nil:
-		add(NoticeOutageOver, Notice{Backend: e.LastPrimary(), Since: was.Since, Reason: cmp.Or(was.First, was.Why())})
+		add(NoticeOutageOver, outage(was, was.first()))
 	}
 }
 
@@ -199,7 +207,7 @@ func (e *edit) primaryNotice(before *State, from string) (NoticeKind, Notice) {
 		n.SystemID = e.SystemID
 	}
 	if c := e.LastChange(); c != nil && c.To == e.Primary {
-		if n.Reason = c.Reason; c.NoWrites > 0 {
+		if n.Reason, n.Cause = c.Reason, c.Cause; c.NoWrites > 0 {
 			n.Since = e.at.Add(-c.NoWrites)
 		}
 	}

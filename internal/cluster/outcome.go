@@ -3,10 +3,11 @@ package cluster
 import (
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // OutageAfter is how long writes or a virtual IP must fail before pgproxy reports that or acts on it. A
@@ -153,32 +154,32 @@ func (r Reported) CommittedAfter(t time.Time) bool {
 	return o != nil && o.Failing() == nil && o.Committed > 0 && r.At.Add(-o.Committed).After(t)
 }
 
-// Unavailable returns since when and why clients cannot connect to a virtual IP. The reason is empty if they
+// Unavailable returns since when and why clients cannot connect to a virtual IP. The cause is nil if they
 // can connect.
-func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why string) {
+func (all Reports) Unavailable(a Address, now time.Time) (since time.Time, why *cause.Cause) {
 	r, ok := all[a.Holder]
 	switch {
 	case a.Holder == "":
-		return a.Since, "no member is able to hold the virtual IP"
+		return a.Since, &cause.Cause{Code: cause.NoHolder}
 	case !ok:
-		return now, "" // the holder has not reported to a new leader yet
+		return now, nil // the holder has not reported to a new leader yet
 	case now.Sub(r.At) >= staleReport:
-		return r.At, a.Holder + " is unreachable"
+		return r.At, &cause.Cause{Code: cause.HolderUnreachable, Member: a.Holder}
 	}
 	if l := r.Link(a.Address); l != nil && l.Missing > 0 {
-		why = a.Holder + " cannot add the virtual IP to its interface"
+		why = &cause.Cause{Code: cause.AddressNotAdded, Member: a.Holder}
 		if l.Foreign != "" {
-			why = "a host outside the cluster uses the virtual IP"
+			why = &cause.Cause{Code: cause.AddressInUse}
 		}
 		return r.At.Add(-l.Missing), why
 	}
 	return all.Unreached(a, now)
 }
 
-// Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The reason
-// is empty if there is no such failure. The time is never earlier than the holder's last response to a
+// Unreached returns since when and why a majority of the members cannot connect to a virtual IP. The cause
+// is nil if there is no such failure. The time is never earlier than the holder's last response to a
 // client, because clients may get through even if the other members do not.
-func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why string) {
+func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why *cause.Cause) {
 	var names []string
 	for name, r := range all {
 		i := slices.IndexFunc(r.Unreached, func(u Unreached) bool { return u.Address == a.Address && u.Holder == a.Holder })
@@ -188,16 +189,16 @@ func (all Reports) Unreached(a Address, now time.Time) (since time.Time, why str
 		}
 	}
 	if len(names) < max(2, len(all)/2+1) {
-		return now, ""
+		return now, nil
 	}
 	if holder := all[a.Holder]; holder.Outcome != nil && holder.Outcome.Served > 0 {
 		if holder.Outcome.Served < time.Second {
-			return now, ""
+			return now, nil
 		}
 		since = slices.MaxFunc([]time.Time{since, holder.At.Add(-holder.Outcome.Served)}, time.Time.Compare)
 	}
 	slices.Sort(names)
-	return since, strings.Join(names, " and ") + " cannot connect to it on " + a.Holder
+	return since, &cause.Cause{Code: cause.AddressUnreached, Members: names, Member: a.Holder}
 }
 
 // Unreached describes a virtual IP to which a member can no longer connect, although it could earlier with

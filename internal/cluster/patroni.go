@@ -96,11 +96,11 @@ func (all Reports) aloneWithoutPatroni(member string, now time.Time) bool {
 
 // forgetPrimary makes a cluster that has no primary like one that has never had one. Its servers may then follow
 // any timeline, and the lack of a primary is no outage.
-func (e *edit) forgetPrimary(reason string) {
+func (e *edit) forgetPrimary(c Command) {
 	if e.Former == "" {
 		return
 	}
-	e.addEvent(Event{Kind: EventPrimaryGone, Backend: e.Former, Reason: reason})
+	e.addEvent(Event{Kind: EventPrimaryGone, Backend: e.Former, Reason: c.Reason, Cause: c.Cause})
 	e.Former, e.SystemID, e.Timeline, e.History, e.PrimaryTerms = "", 0, 0, nil, nil
 	e.Sync, e.Guarantee, e.Interruption = Sync{}, nil, nil
 }

@@ -50,7 +50,7 @@ func (e *edit) setCatchUp(c Command) error {
 		return nil
 	}
 	o := *e.Operation
-	event := Event{Kind: EventFailoverStep, Detail: "catch up", Reason: c.Reason}
+	event := Event{Kind: EventFailoverStep, Detail: "catch up", Reason: c.Reason, Cause: c.Cause}
 	if c.CatchUp != nil {
 		event.Backend = c.CatchUp.Backend
 	} else {

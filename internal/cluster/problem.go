@@ -5,17 +5,20 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // Problem is a lasting condition that an operator should know about. A backend or member has at most one
 // problem of each kind.
 type Problem struct {
-	Kind    ProblemKind `json:"kind"`
-	Backend string      `json:"backend,omitempty"` // affected backend; empty for a problem of a member or of the cluster
-	Member  string      `json:"member,omitempty"`
-	Detail  string      `json:"detail,omitempty"`
-	Since   time.Time   `json:"since"`
-	Until   time.Time   `json:"-"` // for a pause or detach, when the operator expects to undo it
+	Kind    ProblemKind  `json:"kind"`
+	Backend string       `json:"backend,omitempty"` // affected backend; empty for a problem of a member or of the cluster
+	Member  string       `json:"member,omitempty"`
+	Detail  string       `json:"detail,omitempty"`
+	Cause   *cause.Cause `json:"cause,omitempty"` // takes the place of Detail
+	Since   time.Time    `json:"since"`
+	Until   time.Time    `json:"-"` // for a pause or detach, when the operator expects to undo it
 }
 
 // ProblemKind identifies the type of a Problem. Its name is stable, so scripts can rely on it.
@@ -194,15 +197,19 @@ func (p Problem) Note(now time.Time) bool {
 }
 
 // Standing returns all current problems, oldest first. In addition to State.Problems, it includes those that
-// follow from other fields, such as an outage or a pause.
+// follow from other fields, such as an outage or a pause. It fills in the Detail of each problem that has a Cause.
 func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
+	for i := range all {
+		all[i].Detail = all[i].Cause.Or(all[i].Detail)
+	}
 	if o := s.Outage; o != nil {
-		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Since: o.Since}
+		p := Problem{Kind: ProblemWritesFail, Backend: s.LastPrimary(), Detail: o.Why(), Cause: o.Latest(), Since: o.Since}
 		// If the agent has also reported that writes fail, and its cause is a different one, show both
 		// causes.
 		if i := slices.IndexFunc(all, p.Same); i >= 0 && !strings.Contains(p.Detail, all[i].Detail) {
-			p.Detail += "; " + all[i].Detail
+			p.Cause = &cause.Cause{Code: cause.Both, Inner: p.Cause, Next: cause.Quote(all[i].Detail)}
+			p.Detail = p.Cause.String()
 		}
 		all = append(slices.DeleteFunc(all, p.Same), p)
 	}
@@ -247,8 +254,9 @@ func (k ProblemKind) text(detail string) string { return currentWording.problemT
 // LocalProblem is a problem that an agent reports for its server. Kind is a string so that the leader can
 // skip kinds that its version does not know.
 type LocalProblem struct {
-	Kind   string `json:"kind"`
-	Detail string `json:"detail,omitempty"`
+	Kind   string       `json:"kind"`
+	Detail string       `json:"detail,omitempty"`
+	Cause  *cause.Cause `json:"cause,omitempty"` // takes the place of Detail
 }
 
 // Known returns the agent's problems, except those whose kind this version does not know.
@@ -329,7 +337,7 @@ func (k ProblemKind) resolvedText() string {
 
 // Text returns the description of the problem for operators. It does not include the name of the backend or
 // member.
-func (p Problem) Text() string { return p.Kind.text(p.Detail) }
+func (p Problem) Text() string { return p.Kind.text(p.Cause.Or(p.Detail)) }
 
 // Key returns a copy of p with only the fields that identify the problem.
 func (p Problem) Key() Problem { return Problem{Kind: p.Kind, Backend: p.Backend, Member: p.Member} }
@@ -372,7 +380,7 @@ func (p Problem) event(over bool) Event {
 	case over:
 		return Event{Kind: EventTroubleOver, Backend: cmp.Or(p.Backend, p.Member), Problem: p.Kind}
 	}
-	return Event{Kind: EventTrouble, Backend: cmp.Or(p.Backend, p.Member), Problem: p.Kind, Detail: p.Detail}
+	return Event{Kind: EventTrouble, Backend: cmp.Or(p.Backend, p.Member), Problem: p.Kind, Detail: p.Detail, Cause: p.Cause}
 }
 
 // setProblem adds a problem or updates its detail, and records an event. It does nothing if the problem
@@ -383,7 +391,7 @@ func (e *edit) setProblem(p Problem) {
 	switch {
 	case i < 0:
 		e.Problems = append(slices.Clip(e.Problems), p)
-	case e.Problems[i].Detail == p.Detail:
+	case e.Problems[i].Detail == p.Detail && e.Problems[i].Cause.Equal(p.Cause):
 		return
 	default:
 		p.Since = e.Problems[i].Since

@@ -41,10 +41,10 @@ func (e *edit) planRestart(c Command) error {
 	case e.Restart != nil && e.Restart.Standby != "":
 		return fmt.Errorf("%s is being restarted", e.Restart.Standby)
 	case !c.Off:
-		e.addEvent(Event{Kind: EventRestartBegins, Reason: c.Reason})
+		e.addEvent(Event{Kind: EventRestartBegins, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = &Restart{ID: e.Epoch, Since: e.at, Due: slices.Clone(c.Due)}
 	case e.Restart != nil:
-		e.addEvent(Event{Kind: EventRestartEnded, Reason: c.Reason})
+		e.addEvent(Event{Kind: EventRestartEnded, Reason: c.Reason, Cause: c.Cause})
 		e.Restart = nil
 	}
 	return nil
@@ -76,7 +76,7 @@ func (e *edit) restartStandby(c Command) error {
 		return fmt.Errorf("%s must be a standby with an agent, and it and the primary must be up", c.Backend)
 	default:
 		e.setStatusAndRole(b, StatusWaiting, RoleStandby)
-		e.addEvent(Event{Kind: EventNodeRestarting, Backend: b.Name, Reason: c.Reason})
+		e.addEvent(Event{Kind: EventNodeRestarting, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 		r.Standby, r.Request, r.Failed = b.Name, e.Epoch, ""
 		e.Restart = &r
 	}

@@ -40,9 +40,9 @@ func (e *edit) quarantineRestored(b *Backend, c Command) error {
 	case e.RestoredPrimary() != nil:
 		return nil
 	}
-	e.clearPrimary(c.Reason)
+	e.clearPrimary(c)
 	e.setStatusAndRole(b, StatusQuarantined, RoleUnknown)
 	e.Restored, b.Rebuild = true, true
-	e.addEvent(Event{Kind: EventNodeQuarantined, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventNodeQuarantined, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }

@@ -70,11 +70,11 @@ func TestApply(t *testing.T) {
 func showChanges(s *State) string {
 	var b strings.Builder
 	for _, c := range s.Changes {
-		fmt.Fprintf(&b, "%v %q to %s on timeline %d: %s: %s; no writes for %v", c.At.Sub(testStart), c.From, c.To, c.Timeline, c.Kind, c.Reason, c.NoWrites)
+		fmt.Fprintf(&b, "%v %q to %s on timeline %d: %s: %s; no writes for %v", c.At.Sub(testStart), c.From, c.To, c.Timeline, c.Kind, c.Cause.Or(c.Reason), c.NoWrites)
 		if c.Lost != nil {
 			fmt.Fprintf(&b, "; lost %d, %d bytes", c.Lost.Transactions, c.Lost.Bytes)
-		} else if c.Unknown != "" {
-			fmt.Fprintf(&b, "; loss unknown: %s", c.Unknown)
+		} else if why := c.UnknownCause.Or(c.Unknown); why != "" {
+			fmt.Fprintf(&b, "; loss unknown: %s", why)
 		}
 		b.WriteString("\n")
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 )
 
@@ -47,7 +48,7 @@ const (
 	// FourthRelease adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
 	// lists.
 	FourthRelease = 8
-	// FifthRelease is the level of the release after commit 3513649a.
+	// FifthRelease is the level of the release after commit 3513649a. It stores causes as codes instead of texts.
 	FifthRelease = 9
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
@@ -154,12 +155,13 @@ func LeftAt(history []Fork, timeline uint32) (LSN, bool) {
 	return slices.MinFunc(history[i:], func(a, b Fork) int { return cmp.Compare(a.End, b.End) }).End, true
 }
 
-// Pause describes an operator's command to start no new statements on the primary. Reason says which operator
-// gave it.
+// Pause describes an operator's command to start no new statements on the primary. Reason or Cause says which
+// operator gave it.
 type Pause struct {
-	Since  time.Time `json:"since"`
-	Until  time.Time `json:"until,omitzero"` // when the operator expects to resume; the pause does not end by itself
-	Reason string    `json:"reason,omitempty"`
+	Since  time.Time    `json:"since"`
+	Until  time.Time    `json:"until,omitzero"` // when the operator expects to resume; the pause does not end by itself
+	Reason string       `json:"reason,omitempty"`
+	Cause  *cause.Cause `json:"cause,omitempty"`
 }
 
 // PrimaryBlock specifies which uses of an existing primary the members hold back.

@@ -185,7 +185,7 @@ func (e *edit) chooseSyncStandbys(c Command) error {
 		return nil
 	case c.Chosen == nil:
 		e.Guarantee = nil
-		e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: "synchronous_standby_names is its operator's", Reason: c.Reason})
+		e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: "synchronous_standby_names is its operator's", Reason: c.Reason, Cause: c.Cause})
 		return nil
 	case e.Primary == "":
 		return errors.New("there is no primary")
@@ -209,7 +209,7 @@ func (e *edit) chooseSyncStandbys(c Command) error {
 	if len(next.Standbys) == 0 {
 		kind = EventUnprotected
 	}
-	e.addEvent(Event{Kind: kind, Backend: e.Primary, Detail: "commits are to wait for " + c.Chosen.String(), Reason: c.Reason})
+	e.addEvent(Event{Kind: kind, Backend: e.Primary, Detail: "commits are to wait for " + c.Chosen.String(), Reason: c.Reason, Cause: c.Cause})
 	if next.ID == 0 {
 		next.ID = e.Epoch
 	}
@@ -251,7 +251,7 @@ func (e *edit) confirmSyncStandbys(c Command) error {
 		}
 	}
 	e.Guarantee, e.Sync = &next, next.syncRecord()
-	e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: e.Sync.String(), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventSynchronous, Backend: e.Primary, Detail: e.Sync.String(), Reason: c.Reason, Cause: c.Cause})
 	if !g.Suspended.IsZero() {
 		e.addEvent(Event{Kind: EventProtected, Backend: e.Primary, Detail: e.at.Sub(g.Suspended).Round(100 * time.Millisecond).String()})
 	}
@@ -311,7 +311,7 @@ func (e *edit) acceptLoss(b *Backend, c Command) error {
 		next.Accepted = b.Name
 		e.Guarantee = &next
 	}
-	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 

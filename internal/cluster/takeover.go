@@ -46,7 +46,7 @@ func (e *edit) takeOver(c Command) error {
 	t := *c.Takeover
 	t.At = e.at
 	e.Takeovers = append(slices.Clip(e.Takeovers), t)
-	e.addEvent(Event{Kind: EventTakeover, Backend: t.Member, Detail: strings.Join(t.Off, ", "), Reason: c.Reason})
+	e.addEvent(Event{Kind: EventTakeover, Backend: t.Member, Detail: strings.Join(t.Off, ", "), Reason: c.Reason, Cause: c.Cause})
 	for i := range e.Backends {
 		if b := &e.Backends[i]; slices.Contains(t.Off, b.Agent) && b.Status == StatusUp {
 			e.setStatusAndRole(b, StatusDown, b.Role)
@@ -74,7 +74,7 @@ func (e *edit) prepareSuccessor(b *Backend, lossAccepted bool, c Command) error 
 			return err
 		}
 	}
-	if err := e.setFailover(Command{Reason: c.Reason}); err != nil || !lossAccepted || e.UpPrimary() != nil {
+	if err := e.setFailover(Command{Reason: c.Reason, Cause: c.Cause}); err != nil || !lossAccepted || e.UpPrimary() != nil {
 		return err // a primary without an agent may still be up, and its later failover must not inherit the loss
 	}
 	if e.OnDisk(e.LastPrimary()) || e.OnDisk(b.Name) {
@@ -84,7 +84,7 @@ func (e *edit) prepareSuccessor(b *Backend, lossAccepted bool, c Command) error 
 		return e.acceptDiskLoss(b, c)
 	}
 	e.Successor = b.Name
-	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason})
+	e.addEvent(Event{Kind: EventLossAccepted, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }
 

@@ -94,7 +94,7 @@ func (s *sender) attempt(ctx context.Context, c *Config, name string, n cluster.
 	if s.failing != n.Number {
 		s.failing, s.failures, s.pause = n.Number, 0, 0
 	}
-	n.Reason = d.deps.Brief(n.Reason)
+	n.Reason = d.deps.Brief(n.Cause.Or(n.Reason))
 	event := newEvent(d.deps.Name, n)
 	var data bytes.Buffer
 	encoder := json.NewEncoder(&data)

@@ -4,10 +4,12 @@ import (
 	"regexp"
 	"strings"
 	"sync"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
 )
 
 // Hidden replaces text that only operators may read.
-const Hidden = "(see pgproxy status)"
+const Hidden = cause.Hidden
 
 // slots lists the placeholders that phrases may contain, each followed by the regular expression that it
 // stands for.
@@ -31,6 +33,9 @@ var slots = []string{
 
 // phrases lists, one per line, the parts of reasons that pgproxy composes itself. A phrase may have a slot
 // only where pgproxy inserts a configured value or a number.
+//
+// The list is frozen. It serves the texts that have no code, which include all that earlier releases have stored.
+// A new or reworded reason needs a code in package cause instead.
 const phrases = evidencePhrases + operationPhrases + statusPhrases + outagePhrases + configurationPhrases + earlierPhrases
 
 // evidencePhrases are the row names of the table in docs/failover.md, S4, and the evidence for each row.
@@ -57,7 +62,6 @@ member NAME does not report
 a takeover has continued without member NAME
 NAME has taken over
 NAME was switched off
-NAME cannot vote
 its postmaster has been suspended by a signal for DURATION
 it is running, but cannot be reached by NAMES
 it has not responded to any member for DURATION
@@ -73,12 +77,6 @@ it is a standby now`
 
 // operationPhrases describe the progress of a failover or switchover, or what prevents it.
 const operationPhrases = `
-it has lost WAL that NAME received from it
-NAME came back without its old WAL
-NAME restarted while no standby could confirm that its WAL was complete
-NAME has lost WAL that it had flushed
-start NAME, or give up that WAL with pgproxy promote NAME --accept-loss
-it has lost WAL, so it stays stopped
 ordered by OPERATOR
 chosen by an operator
 failover
@@ -174,10 +172,6 @@ Patroni's leader, with another system identifier
 Patroni's leader, although the timeline was already NUMBER
 Patroni's leader, although NAME was the primary of this timeline
 Patroni does not confirm it as the leader
-Patroni runs a standby cluster
-it runs as a primary, but is not the recorded primary
-NAME is a primary on timeline NUMBER, and NAME accepts no sessions
-several servers are primaries, and their WAL positions are unavailable
 it runs as a primary, but Patroni does not confirm it as the only leader
 pgproxy does not manage the servers
 it leads to the same server as NAME

@@ -4,7 +4,7 @@ package public
 const earlierDiffersByFault = "the file has a fault, the old configuration is in force: "
 
 // earlierPhrases are the phrases that only earlier releases compose. They occur in stored events, and in the commands and reports
-// of older members during an upgrade. When you reword a phrase, move its old form here.
+// of older members during an upgrade.
 const earlierPhrases = `
 its postmaster only waits for the archive, or for somebody who receives its log
 its agent sees that it does not run

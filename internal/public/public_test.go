@@ -1,12 +1,11 @@
 package public
 
 import (
-	"os"
-	"path/filepath"
-	"regexp"
-	"strings"
+	"crypto/sha256"
+	"fmt"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -81,36 +80,29 @@ func TestProblemDetails(t *testing.T) {
 	}
 }
 
-// TestDecisionsArePublic checks that phrases covers every reason that the leader produces in the scripts of
-// package failover. A missing reason would be truncated on the status page.
-func TestDecisionsArePublic(t *testing.T) {
-	// command matches the output of a script for a command, and captures its reason.
-	command := regexp.MustCompile(`^[a-z][^:=]*: (.*)`)
-	// noReason matches lines that are not commands, and problems whose text is fixed by their kind.
-	noReason := regexp.MustCompile(`^(ask|waiting):|^trouble \S+ (the primary gets|the standby does not stream|the server refuses|the rebuild|the split|split brain|the agent cannot|the server runs as a primary|no longer waits|.* again$)`)
-	// foreign matches the error messages that the scripts invent for agents and servers.
-	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
-	scripts, _ := filepath.Glob("../../failover/testdata/*")
-	checked := 0
-	for _, script := range scripts {
-		data, err := os.ReadFile(script)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, section := range strings.Split(string(data), "\n----\n")[1:] {
-			output, _, _ := strings.Cut(section, "\n\n")
-			for line := range strings.Lines(output) {
-				m := command.FindStringSubmatch(line)
-				if line = strings.TrimSpace(line); m == nil || noReason.MatchString(line) || foreign.MatchString(line) {
-					continue
-				}
-				if checked++; strings.HasSuffix(Text(m[1]), Hidden) {
-					t.Errorf("%s: %s is shown as %q", filepath.Base(script), line, Text(m[1]))
-				}
-			}
-		}
+// TestPhrasesAreFrozen checks that the phrases are those of commit 3513649a. If it fails, restore them, and give the
+// new reason a code in package cause.
+func TestPhrasesAreFrozen(t *testing.T) {
+	const want = "acbea9807ed9a228c7e8c7e6766c1c6a9e619a0694d379698d6d0cca5492e1fc"
+	if got := fmt.Sprintf("%x", sha256.Sum256([]byte(phrases))); got != want {
+		t.Errorf("the phrases have the checksum %s, want %s", got, want)
 	}
-	if checked < 100 {
-		t.Errorf("the scripts have only %d reasons: has their format changed?", checked)
+}
+
+// TestCause checks that no free text of a cause is public, however deeply it is wrapped.
+func TestCause(t *testing.T) {
+	members := []string{"h2", "h3"}
+	refused := &cause.Cause{Code: cause.Refused, Members: members, Errors: []string{"alice"}}
+	for want, c := range map[string]*cause.Cause{
+		"refused: it refuses connections from h2, h3":                                       refused,
+		"not seen by h2, h3 " + Hidden:                                                      {Code: cause.NotSeen, Members: members, Error: "alice is lost"},
+		"cannot write " + Hidden:                                                            {Code: cause.CannotWrite, Inner: cause.Quote("alice")},
+		"cause unknown, last SQLSTATE " + Hidden:                                            {Code: cause.LastSQLState, SQLState: "alice"},
+		"h2 cannot vote; refused: it refuses connections from h2, h3":                       {Code: cause.Both, Inner: &cause.Cause{Code: cause.PartnerCannotVote, Member: "h2"}, Next: refused},
+		"refused: it refuses connections from h2, h3; cannot write: the disk of /a is full": {Code: cause.DownAndCannotWrite, Inner: refused, Quote: "the disk of /a is full"},
+	} {
+		if got := Cause(c).String(); got != want {
+			t.Errorf("Cause(%q) = %q, want %q", c, got, want)
+		}
 	}
 }

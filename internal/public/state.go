@@ -4,6 +4,7 @@ import (
 	"errors"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -23,16 +24,28 @@ func State(s *cluster.State) *cluster.State {
 	if o := s.Operation; o != nil {
 		p.Operation = &cluster.Operation{
 			ID: o.ID, Kind: o.Kind, Phase: o.Phase, Old: o.Old, Target: o.Target, Candidate: o.Candidate,
-			Began: o.Began, Since: o.Since, Reason: Text(o.Reason),
+			Began: o.Began, Since: o.Since, Reason: Text(o.Reason), Cause: Cause(o.Cause),
 		}
 	}
 	if o := s.Paused; o != nil {
-		p.Paused = &cluster.Pause{Since: o.Since, Until: o.Until, Reason: Text(o.Reason)}
+		p.Paused = &cluster.Pause{Since: o.Since, Until: o.Until, Reason: Text(o.Reason), Cause: Cause(o.Cause)}
 	}
 	if o := s.Outage; o != nil {
-		p.Outage = &cluster.Outage{Since: o.Since, Cause: Text(o.Cause), SQLState: sqlState.apply(o.SQLState)}
+		p.Outage = &cluster.Outage{Since: o.Since, Cause: Text(o.Cause), Coded: Cause(o.Coded), SQLState: sqlState.apply(o.SQLState)}
 	}
 	return p
+}
+
+// Cause returns the public part of a cause, or nil if c is nil.
+func Cause(c *cause.Cause) *cause.Cause {
+	if c == nil {
+		return nil
+	}
+	return &cause.Cause{
+		Code: c.Code, Backend: c.Backend, Primary: c.Primary, Standby: c.Standby, Member: c.Member, Members: c.Members, Address: c.Address,
+		Operation: c.Operation, Operator: c.Operator, Duration: c.Duration, Timeline: c.Timeline, SQLState: sqlState.apply(c.SQLState),
+		Error: rule(nil).apply(c.Error), Quote: Text(c.Quote), Inner: Cause(c.Inner), Next: Cause(c.Next),
+	}
 }
 
 var sqlState = oneOf("CODE")
@@ -58,6 +71,7 @@ func address(a cluster.Address) cluster.Address {
 func problem(p cluster.Problem) cluster.Problem {
 	return cluster.Problem{
 		Kind: p.Kind, Backend: p.Backend, Member: p.Member, Since: p.Since, Until: p.Until, Detail: problemDetails[p.Kind].apply(p.Detail),
+		Cause: Cause(p.Cause),
 	}
 }
 
@@ -68,14 +82,14 @@ func event(e cluster.Event) cluster.Event {
 	}
 	return cluster.Event{
 		At: e.At, Epoch: e.Epoch, Kind: e.Kind, Backend: e.Backend, Problem: e.Problem,
-		Detail: rules.detail.apply(e.Detail), Reason: rules.reason.apply(e.Reason),
+		Detail: rules.detail.apply(e.Detail), Reason: rules.reason.apply(e.Reason), Cause: Cause(e.Cause),
 	}
 }
 
 func change(c cluster.Change) cluster.Change {
 	return cluster.Change{
 		At: c.At, From: c.From, To: c.To, Timeline: c.Timeline, Kind: c.Kind, NoWrites: c.NoWrites, Lost: c.Lost, Outage: c.Outage,
-		Reason: Text(c.Reason), Unknown: Text(c.Unknown),
+		Reason: Text(c.Reason), Cause: Cause(c.Cause), Unknown: Text(c.Unknown), UnknownCause: Cause(c.UnknownCause),
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -476,10 +477,13 @@ func capitalize(s string) string {
 // table in docs/failover.md) and its evidence. The history command shows the full reason.
 func withoutErrors(c pcp.Change) pcp.Change {
 	separator := " ("
-	switch {
-	case strings.HasPrefix(c.Reason, "not seen by "):
+	switch stored := cause.Of(nil, c.Reason); {
+	case c.Summary != "":
+		c.Reason = c.Summary
+		return c
+	case stored.Is(cause.NotSeen):
 		separator = ": "
-	case strings.HasPrefix(c.Reason, "unreachable: "): // the parentheses in this reason list members, not errors
+	case stored.Is(cause.Unreachable): // the parentheses in this reason list members, not errors
 		return c
 	}
 	c.Reason, _, _ = strings.Cut(c.Reason, separator)

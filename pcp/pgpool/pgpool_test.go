@@ -147,7 +147,7 @@ func TestOperatorOrders(t *testing.T) {
 		}
 	}
 	events := log.State().Events
-	if reason := events[len(events)-1].Reason; reason != "ordered by alice" {
+	if reason := events[len(events)-1].Why(); reason != "ordered by alice" {
 		t.Errorf("reason of the last event: %q", reason)
 	}
 }

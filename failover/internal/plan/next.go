@@ -387,7 +387,7 @@ func nextStoppedPrimary(v View, b *cluster.Backend) Step {
 	case v.State.FailoverOff:
 		start.Why = "the server has crashed, and failover is off"
 	case v.awaitsMove():
-		return wait("%s; the other host takes over", cluster.CrashedTwice)
+		return wait("it has crashed twice within a minute; the other host takes over")
 	case !v.replaceable():
 		start.Why = "the server has crashed, and no standby can be promoted"
 	case v.Now.Sub(v.DownSince) >= v.RestartWait:

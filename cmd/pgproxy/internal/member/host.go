@@ -11,6 +11,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy"
 	"github.com/pgproxy/pgproxy/watchdog"
@@ -78,7 +79,9 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Backend: backend, DataDir: m.cfg.DataDir, Password: m.secrets.replication,
 		State: m.caughtUpState, Changed: m.main.watchdog.Changed, QuorumUntil: m.main.watchdog.QuorumUntil,
 		Confirm: func(ctx context.Context, _ string) error { return m.confirm(ctx, backend) },
-		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Loss: m.reportLoss, Ended: m.reportEndedSessions,
+		Nudge:   m.main.watchdog.Nudge, Observations: m.main.monitor.Observations, Ended: m.reportEndedSessions,
+		Loss:               func(lost *cluster.Loss, unknown string) { m.reportLoss(lost, cause.Quote(unknown)) },
+		LossUnknown:        func(why *cause.Cause) { m.reportLoss(nil, why) },
 		Reports:            m.main.watchdog.AllReports,
 		ReplicationAddress: m.replicationAddress,
 		Managed:            m.cfg.Failover.Mode == failover.ModeManaged,
@@ -203,8 +206,8 @@ func (m *member) confirm(ctx context.Context, backend string) error {
 
 // reportLoss records in the cluster state which WAL this host's server is discarding, or why that is unknown.
 // It does nothing while a member may run a release that does not know that command.
-func (m *member) reportLoss(lost *cluster.Loss, unknown string) {
-	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Reason: unknown}
+func (m *member) reportLoss(lost *cluster.Loss, unknown *cause.Cause) {
+	c := cluster.Command{Kind: cluster.KindLoss, Backend: m.ownBackend(), Lost: lost, Cause: unknown}.For(m.main.watchdog.State())
 	if !c.Known(m.main.watchdog.State()) {
 		return
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -129,7 +130,7 @@ func (m *member) moveServer(ctx context.Context, self string) error {
 // shutdownSwitchover returns the command that moves the primary to another host, or an error if no host can or may
 // take over.
 func (m *member) shutdownSwitchover(ctx context.Context, s *cluster.State, members watchdog.Status) (c cluster.Command, err error) {
-	c = cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: m.ownBackend(), Operation: cluster.Switchover, Reason: "its host is shutting down"}
+	c = cluster.Command{Kind: cluster.KindBegin, At: time.Now(), Backend: m.ownBackend(), Operation: cluster.Switchover, Cause: &cause.Cause{Code: cause.HostShutdown}}.For(s)
 	switch {
 	case s.FailoverOff:
 		err = errors.New("failover is off")

@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -99,6 +100,11 @@ func markedDeps(text string, problems []cluster.Problem, events []cluster.Event,
 	for _, v := range []any{&state, &report, &observation} {
 		plant(reflect.ValueOf(v), text)
 	}
+	coded := &cause.Cause{Code: cause.Both, Inner: &cause.Cause{Code: cause.NotSeen, Error: text}, Next: &cause.Cause{
+		Code: cause.DownAndCannotWrite, Inner: &cause.Cause{Code: cause.Refused, Errors: []string{text}}, Quote: text,
+	}}
+	state.Changes = append(state.Changes, cluster.Change{From: "h2", To: "h1", Kind: cluster.Failover, Cause: coded, UnknownCause: coded})
+	state.Problems = append(state.Problems, cluster.Problem{Kind: cluster.ProblemSlow, Backend: "h3", Cause: coded})
 	report.Local.Task = "" // status hides Trouble while the agent has a task
 	deps := pcp.Deps{
 		Member: "h1", Managed: true, Cluster: clustertest.NewLog(state), Token: strings.TrimSpace(clusterSecret), Logger: slog.New(slog.DiscardHandler),

@@ -1,0 +1,123 @@
+package failover
+
+import (
+	"maps"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/cockroachdb/datadriven"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/public"
+)
+
+// runScripts runs all scripts of TestDecide at a format level. It calls step with the position of each directive
+// and the resulting State.
+func runScripts(t *testing.T, format int, step func(pos string, s *cluster.State)) {
+	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
+		if format < cluster.FifthRelease && path == "testdata/restored" {
+			return // its commands need that level
+		}
+		s := &script{now: testStart, format: format}
+		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
+			s.run(t, d)
+			step(d.Pos, &s.state)
+			return d.Expected
+		})
+	})
+}
+
+// reword gives the text "reworded" to each code that which selects, until the test ends.
+func reword(t *testing.T, which func(cause.Code) bool) {
+	source, err := os.ReadFile("../internal/cause/codes.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	original := maps.Clone(cause.Wording)
+	t.Cleanup(func() { cause.Wording = original })
+	for _, m := range regexp.MustCompile(`Code = "(\w+)"`).FindAllSubmatch(source, -1) {
+		if code := cause.Code(m[1]); which(code) {
+			cause.Wording[code] = "reworded"
+		}
+	}
+}
+
+// checkSameStates runs the scripts before and after a rewording, and checks that they lead to the same stored
+// states. It calls check with each state of the second run.
+func checkSameStates(t *testing.T, format int, which func(cause.Code) bool, check func(pos string, s *cluster.State, stored string)) {
+	encode := func(s *cluster.State) string {
+		data, err := cluster.EncodeState(*s)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(data)
+	}
+	want := make(map[string]string)
+	runScripts(t, format, func(pos string, s *cluster.State) { want[pos] = encode(s) })
+	reword(t, which)
+	runScripts(t, format, func(pos string, s *cluster.State) {
+		got := encode(s)
+		if got != want[pos] {
+			t.Errorf("%s: the state is %s, want %s", pos, got, want[pos])
+		}
+		check(pos, s, got)
+	})
+}
+
+// TestRewordingChangesNoDecision gives all causes the same text, by changing only cause.Wording. No decision and no
+// stored state may change, and both the operator and the public must see the new text.
+func TestRewordingChangesNoDecision(t *testing.T) {
+	failovers := 0
+	all := func(code cause.Code) bool { return code != cause.Quoted }
+	checkSameStates(t, cluster.FifthRelease, all, func(pos string, s *cluster.State, _ string) {
+		for _, e := range append(public.State(s).Events, s.Events...) {
+			if e.Kind != cluster.EventFailoverBegins {
+				continue
+			}
+			if failovers++; e.Why() != "reworded" {
+				t.Errorf("%s: the reason of the failover is %q, want the new text", pos, e.Why())
+			}
+		}
+	})
+	if failovers == 0 {
+		t.Error("no script has a failover")
+	}
+}
+
+// TestOlderMembersGetSentences checks that below FifthRelease the State has no codes, and that a rewording does not
+// change the sentences that it has instead.
+func TestOlderMembersGetSentences(t *testing.T) {
+	repeated := false // a script has recognized the stored sentence of the last failover
+	released := func(code cause.Code) bool { return cause.Wording[code] == "" }
+	checkSameStates(t, cluster.FourthRelease, released, func(pos string, _ *cluster.State, stored string) {
+		if strings.Contains(stored, `"code"`) {
+			t.Errorf("%s: the state is %s, want one without a code", pos, stored)
+		}
+		repeated = repeated || strings.Contains(stored, "which failed in the same way")
+	})
+	if !repeated {
+		t.Error("no script has refused to repeat a failover, want at least one")
+	}
+}
+
+// TestDecisionsArePublic checks that the status page shows the reasons of all events in the scripts. A reason needs
+// a code for that, unless the frozen phrases of package public cover it.
+func TestDecisionsArePublic(t *testing.T) {
+	// foreign matches the error messages that the scripts invent for agents and servers.
+	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
+	checked := 0
+	runScripts(t, cluster.Format, func(pos string, s *cluster.State) {
+		for i, e := range public.State(s).Events {
+			full, shown := s.Events[i].Text(), e.Cause.Or(e.Reason)
+			if checked++; strings.Contains(shown, public.Hidden) && !foreign.MatchString(full) {
+				t.Errorf("%s: %q is shown as %q, want all of it", pos, full, e.Text())
+			}
+		}
+	})
+	if checked < 100 {
+		t.Errorf("the scripts have %d events, want at least 100", checked)
+	}
+}

@@ -1,0 +1,46 @@
+package cause
+
+import "github.com/jackc/pgerrcode"
+
+// Wording has the text of each code that is not in sentences, or that has been reworded. A name in braces stands
+// for a field of the Cause (see Cause.field). To reword a cause, add or change its line here. Only tests modify
+// the map.
+var Wording = map[Code]string{
+	Quoted:       "{quote}",
+	Both:         "{inner}; {next}",
+	LastSQLState: "{condition}, last SQLSTATE {sqlstate}",
+
+	Superseded:         "{backend} is a primary on timeline {timeline}, and {primary} accepts no sessions",
+	SeveralPrimaries:   "several servers are primaries, and their WAL positions are unavailable",
+	NotRecordedPrimary: "it runs as a primary, but is not the recorded primary",
+	StandbyCluster:     "Patroni runs a standby cluster",
+	LostSentWAL:        "it has lost WAL that {standby} received from it",
+	Restored:           "it has lost WAL, so it stays stopped",
+	LostFlushedWAL:     "{backend} has lost WAL that it had flushed; start {primary}, or give up that WAL with pgproxy promote {standby} --accept-loss",
+	OldWALGone:         "{backend} came back without its old WAL",
+	RestartedUnchecked: "{backend} restarted while no standby could confirm that its WAL was complete",
+	PartnerCannotVote:  "{member} cannot vote",
+	AfterOperation:     "writes have not resumed since the {operation}",
+}
+
+// conditions explains the SQLSTATEs with which PostgreSQL can refuse a write probe. An entry of two characters
+// stands for the other codes of its class.
+var conditions = map[string]string{
+	pgerrcode.TooManyConnections:     "the primary has too many connections",
+	pgerrcode.DiskFull:               "a disk of the primary is full",
+	pgerrcode.OutOfMemory:            "the primary is out of memory",
+	"53":                             "the primary lacks a resource",
+	pgerrcode.ProgramLimitExceeded:   "the primary has reached a limit, such as that for transaction IDs",
+	pgerrcode.LockNotAvailable:       "the write probe cannot get a lock",
+	pgerrcode.ReadOnlySQLTransaction: "the primary is read-only",
+	pgerrcode.CannotConnectNow:       "the primary is starting, stopping or recovering from a crash",
+	pgerrcode.AdminShutdown:          "the primary terminates sessions",
+	pgerrcode.CrashShutdown:          "a process of the primary has crashed",
+	pgerrcode.QueryCanceled:          "the primary cancels the write probe",
+	pgerrcode.InvalidCatalogName:     "the database of the write probe does not exist",
+	pgerrcode.InsufficientPrivilege:  "the write probe lacks a privilege, or the primary cannot write a file",
+	"08":                             "connections to the primary fail",
+	"28":                             "the primary refuses the monitor role",
+	"58":                             "the primary has a system error, such as an I/O error",
+	"XX":                             "the primary has an internal error or corrupt data",
+}
