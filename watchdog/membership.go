@@ -464,7 +464,7 @@ func (l *leadership) add(ctx context.Context, m Member) error {
 	defer cancel()
 	var h memberInfo
 	if err := l.w.caller.call(asking, serverAddress(m.Name, m.Address), "hello", struct{}{}, &h); err != nil {
-		return fmt.Errorf("add %s: %w", m.Name, err)
+		return fmt.Errorf("add %s: %w; start pgproxy there, and give an address that the leader %s can reach", m.Name, err, l.w.deps.Name)
 	}
 	switch {
 	case l.n.server(h.ID) != nil && l.n.server(h.ID).Suffrage == raft.Voter:

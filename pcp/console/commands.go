@@ -147,7 +147,8 @@ func (c *console) watchdogCommand() *cobra.Command {
 		Use:   "add NAME ADDRESS",
 		Short: "Add a member to the cluster",
 		Long: `Add a voting member to the cluster. NAME and ADDRESS (host:port) must match name and
-watchdog.listen in the new member's configuration file.
+watchdog.listen in the new member's configuration file. If the host has several addresses, give
+one that every member can reach, including a witness.
 
 The new member must be running with an empty data_dir. It gets its vote when it has caught up,
 and the other members learn its backend from it. Their files need no change.`,

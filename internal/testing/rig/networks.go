@@ -44,8 +44,11 @@ func (h *Host) MemberAddress() string {
 	if h.hasNetworks() {
 		return fmt.Sprint(h.IPOn(HeartbeatSubnet), ":", watchdogPort)
 	}
-	return fmt.Sprint(h.IP, ":", watchdogPort)
+	return h.CommonAddress()
 }
+
+// CommonAddress returns the member's address on the clients' network, which a witness can reach too.
+func (h *Host) CommonAddress() string { return fmt.Sprint(h.IP, ":", watchdogPort) }
 
 // memberAddresses returns the address keys of the host's entry in watchdog.members.
 func (h *Host) memberAddresses() string {

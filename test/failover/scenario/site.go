@@ -62,7 +62,7 @@ func (c *Chaos) prepareSite(ctx context.Context, cluster *rig.Cluster) error {
 		return nil
 	}
 	for _, h := range cluster.Hosts[1:] {
-		if err := addMember(ctx, cluster.Hosts[0], h); err != nil {
+		if err := addMember(ctx, cluster.Hosts, cluster.Hosts[0], h); err != nil {
 			return err
 		}
 	}
@@ -70,11 +70,14 @@ func (c *Chaos) prepareSite(ctx context.Context, cluster *rig.Cluster) error {
 }
 
 // addMember starts the member of h, which has no state, and adds it to the cluster of via.
-func addMember(ctx context.Context, via, h *rig.Host) error {
+func addMember(ctx context.Context, all []*rig.Host, via, h *rig.Host) error {
 	if err := h.StartMember(); err != nil {
 		return err
 	}
 	args := []string{"watchdog", "add", h.Name, h.MemberAddress()}
+	if slices.ContainsFunc(all, func(o *rig.Host) bool { return !o.HasServer }) {
+		args[3] = h.CommonAddress()
+	}
 	if !h.HasServer {
 		args = append(args, "--witness")
 	}

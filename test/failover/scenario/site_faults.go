@@ -211,7 +211,7 @@ func removeAndAdd(t target) injection {
 			if err != nil {
 				return err
 			}
-			return addMember(ctx, t.Primary, h) // status then asks for the rebuild
+			return addMember(ctx, t.Hosts, t.Primary, h) // status then asks for the rebuild
 		},
 	}
 }
