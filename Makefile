@@ -225,7 +225,7 @@ chaos: build ## inject faults into drawn installations and check the safety rule
 	$(if $(CHAOS),,$(RUNCHAOS) -singles 30 -pairs 12 -for 10m)
 
 docs: ## regenerate the reference pages of the manual
-	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/...
+	$(COMPILE) PGPROXY_UPDATE_DOCS=1 go test -vet=off -count=1 -run 'ReferencePage$$' ./cmd/pgproxy ./configs/... ./internal/diagnosis
 
 fuzz: ## run every fuzz target in turn
 	scripts/fuzz.sh $(FUZZTIME)

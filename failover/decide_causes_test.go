@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/public"
 )
 
@@ -73,7 +74,7 @@ func TestRewordingChangesNoDecision(t *testing.T) {
 	failovers := 0
 	all := func(code cause.Code) bool { return code != cause.Quoted }
 	checkSameStates(t, cluster.FifthRelease, all, func(pos string, s *cluster.State, _ string) {
-		for _, e := range append(public.State(s).Events, s.Events...) {
+		for _, e := range append(diagnosis.PublicState(s).Events, s.Events...) {
 			if e.Kind != cluster.EventFailoverBegins {
 				continue
 			}
@@ -110,7 +111,7 @@ func TestDecisionsArePublic(t *testing.T) {
 	foreign := regexp.MustCompile(`it did not work|its disk is full|its data_dir takes|too little space|connection refused$`)
 	checked := 0
 	runScripts(t, cluster.Format, func(pos string, s *cluster.State) {
-		for i, e := range public.State(s).Events {
+		for i, e := range diagnosis.PublicState(s).Events {
 			full, shown := s.Events[i].Text(), e.Cause.Or(e.Reason)
 			if checked++; strings.Contains(shown, public.Hidden) && !foreign.MatchString(full) {
 				t.Errorf("%s: %q is shown as %q, want all of it", pos, full, e.Text())

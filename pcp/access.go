@@ -3,15 +3,11 @@ package pcp
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"crypto/subtle"
 	"crypto/tls"
 	"net"
 	"net/http"
-	"net/netip"
 	"os"
 	"strconv"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/halfopen"
 	"github.com/pgproxy/pgproxy/internal/identity"
@@ -109,33 +105,14 @@ func (s *Server) authenticateTLS(r *http.Request, state tls.ConnectionState) (st
 }
 
 // HasToken reports whether an operator token is configured.
-func (s *Server) HasToken() bool { return s.token.Load() != "" }
+func (s *Server) HasToken() bool { return s.token.IsSet() }
 
-// ShowsToken reports whether a request carries the operator token. The caller must ensure that the request
-// arrived over TLS. The result is delayed for an address that keeps sending wrong tokens. The correct token
-// is never delayed: it is too long to guess, and a delay would let other users of that address lock the
-// operator out.
-func (s *Server) ShowsToken(r *http.Request) bool {
-	token, ok := strings.CutPrefix(r.Header.Get("Authorization"), "Bearer ")
-	if !ok || sameToken(token, s.token.Load().(string)) {
-		return ok
-	}
-	from, _ := netip.ParseAddrPort(r.RemoteAddr) // peers without an IP address share one rate limit
-	// Count the wrong token, and delay the response if this address keeps guessing. The request is refused
-	// either way.
-	_, _ = s.guesses.Try(r.Context(), from.Addr(), func() bool { return false })
-	return false
-}
+// ShowsToken reports whether a request carries the operator token. See Token.ShownBy.
+func (s *Server) ShowsToken(r *http.Request) bool { return s.token.ShownBy(r) }
 
 // CountRefusedLogin adds a failed login on another listener, such as the pgpool-II port, to the request
 // metric.
 func (s *Server) CountRefusedLogin() { s.metrics.count("login", http.StatusUnauthorized) }
-
-// sameToken compares two tokens in constant time. It returns false if want is empty.
-func sameToken(got, want string) bool {
-	g, w := sha256.Sum256([]byte(got)), sha256.Sum256([]byte(want))
-	return want != "" && subtle.ConstantTimeCompare(g[:], w[:]) == 1
-}
 
 func userName(uid int) string {
 	return cmp.Or(osuser.Name(uint32(uid)), "uid "+strconv.Itoa(uid))

@@ -387,8 +387,8 @@ func (s *Server) drainAddress(ctx context.Context, a cluster.Address) {
 	defer cancel()
 	if a.Holder == s.deps.Member {
 		s.deps.DrainAddress(ctx, a.Address)
-	} else if why, known := s.otherMembers(ctx)[a.Holder]; known && why == nil {
-		_ = s.callMember(ctx, a.Holder, "drain", a.Address, new(any))
+	} else if why, known := s.deps.otherMembers(ctx)[a.Holder]; known && why == nil {
+		_ = s.deps.callMember(ctx, a.Holder, "drain", a.Address, new(any))
 	}
 }
 
@@ -410,7 +410,7 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 	if !hasMember(s.members(), o.Member) {
 		return "", unknownMember(s.members(), o.Member)
 	}
-	reports, err := s.reports(ctx)
+	reports, err := s.deps.reports(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -438,10 +438,10 @@ func (s *Server) checkMove(ctx context.Context, o addressRequest) (string, error
 }
 
 // reports fetches the members' reports from the leader and drops those older than staleAfter.
-func (s *Server) reports(ctx context.Context) (map[string]cluster.Reported, error) {
+func (d *Deps) reports(ctx context.Context) (map[string]cluster.Reported, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	reports, err := s.deps.Reports(ctx)
+	reports, err := d.Reports(ctx)
 	if err != nil {
 		return nil, httpErrorf(http.StatusServiceUnavailable, "fetch the members' reports from the leader: %v", err)
 	}

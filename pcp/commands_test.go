@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // commandFunc runs one command through a client.
@@ -52,8 +53,8 @@ func remove(name string) commandFunc {
 
 // expected reports whether the only pause or detach becomes a problem after the given time, and not before.
 func expected(s *cluster.State, after time.Duration) bool {
-	all := s.Standing()
-	return len(all) == 1 && all[0].Note(time.Now().Add(after-time.Minute)) && !all[0].Note(time.Now().Add(after))
+	early, late := diagnosis.Recorded(s, time.Now().Add(after-time.Minute)), diagnosis.Recorded(s, time.Now().Add(after))
+	return len(early) == 1 && early[0].Note && !late[0].Note
 }
 
 func TestOrders(t *testing.T) {

@@ -101,11 +101,13 @@ func parseCutOff(h http.Header) *CutOff {
 	return c
 }
 
-// nodes returns the backends as this member sees them. If the member has lost its majority (cut is not nil),
-// all roles are reported as unknown, and so is the status of every server that the member cannot reach.
-func (d *Deps) nodes(cut *CutOff) []Node {
-	observed := d.Observations()
-	rows := Nodes(d.Cluster.State(), observed)
+// nodes returns the backends as this member sees them now.
+func (d *Deps) nodes(cut *CutOff) []Node { return shownNodes(d.Cluster.State(), d.Observations(), cut) }
+
+// shownNodes is like Nodes. However, if the member has lost its majority (cut is not nil), all roles are
+// reported as unknown, and so is the status of every server that the member cannot reach.
+func shownNodes(s *cluster.State, observed map[string]cluster.Observation, cut *CutOff) []Node {
+	rows := Nodes(s, observed)
 	if cut == nil {
 		return rows
 	}

@@ -88,11 +88,14 @@ func newEvents(events []cluster.Event) []Event {
 	return all
 }
 
+// Events returns the most recent events, oldest first.
+func (d *Deps) Events() []Event { return newEvents(d.Cluster.State().Events) }
+
 func (s *Server) events(ctx context.Context, r *request) error {
 	if r.flag("follow") {
 		return s.followEvents(ctx, r)
 	}
-	return r.out.value(newEvents(s.deps.Cluster.State().Events))
+	return r.out.value(s.deps.Events())
 }
 
 // Loss describes the transactions and WAL of a former primary that the new primary did not receive.
@@ -151,12 +154,15 @@ func unknownLoss(s *cluster.State, c cluster.Change) string {
 
 // history responds with the changes of primary and the outages, oldest first.
 func (s *Server) history(_ context.Context, r *request) error {
+	return r.out.value(history(s.deps.Cluster.State()))
+}
+
+func history(s *cluster.State) []Change {
 	all := []Change{}
-	state := s.deps.Cluster.State()
-	for _, c := range state.Changes {
-		all = append(all, newChange(state, c))
+	for _, c := range s.Changes {
+		all = append(all, newChange(s, c))
 	}
-	return r.out.value(all)
+	return all
 }
 
 // Events returns the most recent events, oldest first.

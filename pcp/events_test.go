@@ -39,24 +39,6 @@ func TestManualEvents(t *testing.T) {
 	}
 }
 
-// TestManualProblems checks that the manual explains every kind of problem.
-func TestManualProblems(t *testing.T) {
-	manual, err := os.ReadFile("../docs/monitoring.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, ok := strings.Cut(string(manual), "\n## Problems\n")
-	section, _, _ = strings.Cut(section, "\n## Events\n")
-	if !ok {
-		t.Fatal("the manual has no list of problems")
-	}
-	for kind := cluster.ProblemUnknown + 1; kind.String() != ""; kind++ {
-		if !strings.Contains(section, "`"+kind.String()+"`") {
-			t.Errorf("the manual does not explain %s", kind)
-		}
-	}
-}
-
 // TestEventFields checks that the structured fields of an event are filled in even if a member of the first
 // release sent only its text.
 func TestEventFields(t *testing.T) {

@@ -53,13 +53,13 @@ var errOldRelease = errors.New("the member runs an earlier release")
 
 // otherMembers returns the other members that serve clients, by name. The map value is nil if the member can
 // be queried, and otherwise the reason why it cannot.
-func (s *Server) otherMembers(ctx context.Context) map[string]error {
-	reports, reportsErr := s.reports(ctx)
+func (d *Deps) otherMembers(ctx context.Context) map[string]error {
+	reports, reportsErr := d.reports(ctx)
 	all := make(map[string]error)
-	for _, m := range s.deps.Watchdog().Members {
+	for _, m := range d.Watchdog().Members {
 		r, reported := reports[m.Name]
 		switch {
-		case m.Name == s.deps.Member || m.Witness || r.Witness || m.State == stateNotMember:
+		case m.Name == d.Member || m.Witness || r.Witness || m.State == stateNotMember:
 		case reportsErr != nil:
 			all[m.Name] = errors.New("the leader does not respond")
 		case !reported:
@@ -75,17 +75,17 @@ func (s *Server) otherMembers(ctx context.Context) map[string]error {
 
 // gather sends the query named verb to all other members that serve clients, concurrently. found has the
 // results by member, and absent has the reason for each member that could not be queried.
-func gather[T any](ctx context.Context, s *Server, verb string) (found map[string][]T, absent map[string]string) {
+func gather[T any](ctx context.Context, d *Deps, verb string) (found map[string][]T, absent map[string]string) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
 	found, absent = make(map[string][]T), make(map[string]string)
 	var mu sync.Mutex
 	var asked sync.WaitGroup
-	for member, why := range s.otherMembers(ctx) {
+	for member, why := range d.otherMembers(ctx) {
 		asked.Go(func() {
 			var theirs []T
 			if why == nil {
-				why = s.callMember(ctx, member, verb, nil, &theirs)
+				why = d.callMember(ctx, member, verb, nil, &theirs)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -99,12 +99,12 @@ func gather[T any](ctx context.Context, s *Server, verb string) (found map[strin
 }
 
 // callMember forwards a request to another member and decodes the response into result.
-func (s *Server) callMember(ctx context.Context, member, verb string, payload, result any) error {
+func (d *Deps) callMember(ctx context.Context, member, verb string, payload, result any) error {
 	data, err := json.Marshal(payload)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
-	if data, err = s.deps.Operate(ctx, member, verb, data); err != nil {
+	if data, err = d.Operate(ctx, member, verb, data); err != nil {
 		return err
 	}
 	if err := json.Unmarshal(data, result); err != nil {

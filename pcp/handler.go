@@ -74,6 +74,7 @@ type verb func(ctx context.Context, r *request) error
 
 func (s *Server) verbs() map[string]verb {
 	return map[string]verb{
+		"GET status":   s.status,
 		"GET nodes":    s.nodes,
 		"GET watchdog": s.watchdog,
 		"GET health":   s.health,

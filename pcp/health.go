@@ -1,7 +1,6 @@
 package pcp
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -66,13 +65,7 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 	if o.Address == n.Address && !o.At.IsZero() {
 		h.Alive, h.Ready, h.Failures, h.Warning = o.Alive, o.Ready, o.Failures, o.Incompatible
 		at, took := o.At.UTC(), o.ProbeDuration.Seconds()
-		h.At, h.Took = &at, &took
-		switch {
-		case o.Err != nil:
-			h.Error = o.Err.Error()
-		case o.LoginRefused != "":
-			h.Error = "the server refuses the monitor role: " + o.LoginRefused
-		}
+		h.At, h.Took, h.Error = &at, &took, o.Failure()
 		if o.Ready {
 			h.Role = o.Role.String()
 			h.Timeline = timelineOrNil(o.Timeline)
@@ -81,13 +74,9 @@ func healthOf(n Node, o cluster.Observation, checks Checks, local *cluster.Local
 		}
 	}
 	if local != nil {
-		trouble := local.Trouble
-		if local.Disk != nil {
-			trouble = cmp.Or(trouble, local.Disk.Trouble)
-		}
 		h.Agent = &Agent{
 			Member: member, Server: local.Server.String(), Timeline: timelineOrNil(local.Timeline), Task: local.Task,
-			Detail: local.Detail, Trouble: trouble, DiskSlow: local.DiskSlow,
+			Detail: local.Detail, Trouble: local.AnyTrouble(), DiskSlow: local.DiskSlow,
 		}
 		if local.Task != "" {
 			h.Agent.Progress = &local.Progress

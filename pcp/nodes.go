@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // Node describes one backend for operators. It combines the cluster state with this member's latest probe.
@@ -41,8 +42,7 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 	nodes := make([]Node, len(s.Backends))
 	for i := range s.Backends {
 		b := &s.Backends[i]
-		o, seen := observed[b.Name]
-		seen = seen && o.Address == b.Address && !o.At.IsZero()
+		o, seen := diagnosis.Observed(observed, b)
 		n := Node{
 			Name: b.Name, Address: b.Address, Status: b.Status.String(), Role: b.Role.String(),
 			Weight: b.Weight, Since: b.Since,
@@ -53,10 +53,10 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 		if b.Preference.Async {
 			n.Synchronous = new(false)
 		}
-		if !seen {
-			o = cluster.Observation{}
+		why := diagnosis.Explain(s, b, o)
+		if n.Why, n.Reason = why.Text, why.Reason; why.Problem != nil {
+			n.Problem = why.Problem.Kind.String()
 		}
-		n.setReason(s, b, o)
 		if seen && !o.Alive && b.Status == cluster.StatusUp {
 			n.Status = cluster.StatusQuarantined.String()
 		}
@@ -66,41 +66,6 @@ func Nodes(s *cluster.State, observed map[string]cluster.Observation) []Node {
 		nodes[i] = n
 	}
 	return nodes
-}
-
-// reasonKinds maps each backend status to the kinds of events that can explain it.
-var reasonKinds = map[cluster.Status][]cluster.EventKind{
-	cluster.StatusWaiting:     {cluster.EventNodeWaiting, cluster.EventNodeAdded, cluster.EventNodeChanged, cluster.EventNodeAttached, cluster.EventNodeRecovered, cluster.EventNodeRestarting, cluster.EventNodeRestartFailed},
-	cluster.StatusDown:        {cluster.EventNodeDown, cluster.EventNodeStopped, cluster.EventFailoverBegins},
-	cluster.StatusDetached:    {cluster.EventNodeDetached},
-	cluster.StatusQuarantined: {cluster.EventNodeQuarantined, cluster.EventNodeToRebuild},
-	cluster.StatusRecovering:  {cluster.EventRecoveryBegins, cluster.EventRecoveryFailed},
-}
-
-// setReason sets Why, Reason and Problem. They stay empty if the backend is healthy or the event that
-// explains its status is no longer stored. o is the latest observation of the backend.
-func (n *Node) setReason(s *cluster.State, b *cluster.Backend, o cluster.Observation) {
-	// Show the backend's recorded problem if the backend is up, or if it is a lost primary. For a lost
-	// primary, the problem explains why there is no failover.
-	if p := s.Problem(b.Name); b.Status == cluster.StatusUp || p != nil && b.Name == s.LastPrimary() {
-		if p != nil {
-			n.Why, n.Reason, n.Problem = p.Text(), p.Text(), p.Kind.String()
-		}
-		return
-	}
-	if b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild {
-		// The standby responds but is still marked down, so it cannot be streaming. Otherwise its status
-		// would be up.
-		n.Why = "the server is running again, but does not stream from " + s.Primary
-		n.Reason = n.Why
-		return
-	}
-	for _, e := range slices.Backward(s.Events) {
-		if e.Backend == b.Name && slices.Contains(reasonKinds[b.Status], e.Kind) {
-			n.Why, n.Reason = e.Text(), e.Why()
-			return
-		}
-	}
 }
 
 // OnlySlow reports whether the backend's problem is only that it responds slowly, which resolves without an

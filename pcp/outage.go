@@ -3,12 +3,12 @@ package pcp
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // Outage describes since when and why clients cannot write.
@@ -52,10 +52,7 @@ func (d *Deps) failure() *cluster.Failure {
 
 // WritesAvailable reports whether clients can write, as far as this member knows.
 func (d *Deps) WritesAvailable() bool {
-	s := d.Cluster.State()
-	b := s.Backend(s.Primary)
-	fail := slices.ContainsFunc(s.Standing(), func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail })
-	return b != nil && b.Status == cluster.StatusUp && !fail && s.Paused == nil && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
+	return diagnosis.WritesAvailable(d.Cluster.State()) && d.failure() == nil && time.Since(d.LeaseEnd()) < CutOffAfter
 }
 
 // ServesOnlyReads reports whether the cluster is meant to have no primary, and has a standby that is up.
@@ -65,23 +62,6 @@ func (d *Deps) ServesOnlyReads() bool {
 	}
 	s := d.Cluster.State()
 	return s.Primary == "" && slices.ContainsFunc(s.Backends, func(b cluster.Backend) bool { return b.Status == cluster.StatusUp })
-}
-
-// limitedServiceNotes returns a note for a standby cluster, and one for each server without WAL positions.
-func (d *Deps) limitedServiceNotes(s *cluster.State, now time.Time) (all []cluster.Problem) {
-	if d.ServesOnlyReads() {
-		all = append(all, cluster.Problem{Kind: cluster.ProblemStandbyCluster, Since: now})
-	}
-	if d.Observations == nil {
-		return all
-	}
-	observed := d.Observations()
-	for _, b := range s.Backends {
-		if why := observed[b.Name].NoPositions; why != "" {
-			all = append(all, cluster.Problem{Kind: cluster.ProblemNoWALPositions, Backend: b.Name, Detail: why, Since: b.Since})
-		}
-	}
-	return all
 }
 
 // OwnFault returns an error if this member cannot serve clients for a reason that may not affect the other
@@ -121,51 +101,4 @@ func (d *Deps) fault() string {
 		return ""
 	}
 	return d.Fault()
-}
-
-// stallReportedFor is how long an event loop stall remains listed as a problem, so that a Prometheus scrape
-// can see it.
-const stallReportedFor = time.Minute
-
-// derivedProblems returns the problems that follow from the members' reports and from this member's
-// configuration. They are not stored in the cluster state, so they are visible even if the Raft log cannot
-// record them.
-func (d *Deps) derivedProblems(s *cluster.State, reports cluster.Reports, now time.Time) (all []cluster.Problem) {
-	for _, member := range slices.Sorted(maps.Keys(reports)) {
-		if why := reports.CannotServe(member, now); why != "" {
-			p := cluster.Problem{Kind: cluster.ProblemCannotServe, Member: member, Detail: why, Since: now}
-			if f := reports[member].Outcome.Failing(); f != nil {
-				p.Since = reports[member].At.Add(-f.Began).Round(time.Second)
-			}
-			all = append(all, p)
-		}
-		if r := reports[member]; r.TwoHostsFault != "" && now.Sub(r.At) < staleAfter {
-			all = append(all, cluster.Problem{Kind: cluster.ProblemTwoHosts, Member: member, Detail: r.TwoHostsFault, Since: now})
-		}
-		if r := reports[member]; r.LoopStall > 0 && now.Sub(r.At)+r.LoopStall < stallReportedFor {
-			all = append(all, cluster.Problem{Kind: cluster.ProblemLoopStalled, Member: member, Since: r.At.Add(-r.LoopStall).Round(time.Second)})
-		}
-	}
-	all = append(all, reports.PatroniProblems(now)...)
-	all = append(all, d.limitedServiceNotes(s, now)...)
-	all = append(all, reports.SettingsProblems(s)...)
-	all = append(all, reports.KeyProblems(now)...)
-	for _, a := range s.Addresses {
-		if since, why := reports.Unavailable(a, now); why != nil && now.Sub(since) >= cluster.OutageAfter && s.LastPrimary() != "" {
-			all = append(all, cluster.Problem{Kind: cluster.ProblemAddressUnavailable, Detail: a.Address + ": " + why.String(), Since: since.Round(time.Second)})
-		}
-	}
-	if b := s.Backend(s.Primary); b != nil && s.Guarantee == nil && d.Synchronous != nil && d.Synchronous() {
-		p := cluster.Problem{Kind: cluster.ProblemSyncNotInEffect, Backend: b.Name, Since: b.Since}
-		switch {
-		case s.Format < cluster.ThirdRelease:
-			p.Detail = "a member has never reported to the leader, or runs an earlier release"
-		case reports[b.Agent].Local == nil:
-			p.Detail = "the agent of the primary does not report"
-		default:
-			p.Detail = "the members' configuration files differ, or the agent cannot query the primary"
-		}
-		all = append(all, p)
-	}
-	return all
 }

@@ -81,9 +81,9 @@ type pauseProgress struct {
 // sendRunning streams the list of sessions that still have a transaction or statement running on the primary.
 func (s *Server) sendRunning(ctx context.Context, r *request) error {
 	primary := s.deps.Cluster.State().Primary
-	all, _ := s.allSessions(ctx)
+	all, _ := s.deps.allSessions(ctx)
 	all = slices.DeleteFunc(all, func(c Session) bool { return c.OnPrimary(primary) == 0 })
-	s.addActivity(ctx, all)
+	s.deps.addActivity(ctx, all)
 	return r.out.item(pauseProgress{all})
 }
 
@@ -184,7 +184,7 @@ func (s *Server) awaitPause(ctx context.Context, r *request, epoch uint64, wait 
 // members that have not confirmed the pause yet. Members that have lost contact with the leader are skipped:
 // they have no lease, so they cannot use the primary.
 func (s *Server) otherMembersPause(ctx context.Context, epoch uint64) (running stillRunning, late []string) {
-	reports, err := s.reports(ctx)
+	reports, err := s.deps.reports(ctx)
 	if err != nil {
 		return nil, []string{"the leader"}
 	}

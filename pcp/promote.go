@@ -116,7 +116,7 @@ func (s *Server) diskProblem(ctx context.Context, state *cluster.State, node str
 	if !state.OnDisk(node) {
 		return ""
 	}
-	reports, _ := s.reports(ctx)
+	reports, _ := s.deps.reports(ctx)
 	if d := diskReport(reports, state.Backend(node)); d != nil {
 		return d.Trouble
 	}
@@ -193,7 +193,7 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 		return nil
 	} else if b.Agent == s.deps.Member {
 		names = s.deps.Blockers(ctx)
-	} else if s.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
+	} else if s.deps.callMember(ctx, b.Agent, "blockers", nil, &names) != nil {
 		// Skip the notice if the request fails, as it does on members that run an earlier release.
 		return nil
 	}
@@ -211,7 +211,7 @@ func (s *Server) sendBlockers(ctx context.Context, r *request, node string) erro
 // omits lost members, which have no lease and thus no transaction on the primary.
 func (s *Server) longTransactions(ctx context.Context) (long, silent []string) {
 	primary := s.deps.Cluster.State().Primary
-	all, absent := s.allSessions(ctx)
+	all, absent := s.deps.allSessions(ctx)
 	for _, m := range s.deps.Watchdog().Members {
 		if why, ok := absent[m.Name]; ok && (m.State == stateLeader || m.State == stateFollower) {
 			silent = append(silent, fmt.Sprintf("%s (%s)", m.Name, why))
@@ -307,7 +307,7 @@ func (s *Server) checkPromote(ctx context.Context, node string) error {
 // requireStreaming rejects a switchover target that is not receiving WAL. Otherwise the primary would be
 // stopped, the target would never get its remaining WAL, and writes would be blocked for nothing.
 func (s *Server) requireStreaming(ctx context.Context, node string) error {
-	reports, err := s.reports(ctx)
+	reports, err := s.deps.reports(ctx)
 	if err != nil {
 		return err
 	}
@@ -337,7 +337,7 @@ func (s *Server) awaitAgents(ctx context.Context, backends ...*cluster.Backend) 
 	again := time.NewTicker(reportWait / 20)
 	defer again.Stop()
 	for {
-		reports, err := s.reports(ctx)
+		reports, err := s.deps.reports(ctx)
 		if err != nil {
 			return err
 		}

@@ -6,15 +6,17 @@ import (
 	"sync/atomic"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/public"
 )
 
 // Public returns a restricted copy of d for unauthenticated readers. It exposes no error texts and no client
 // names, so nothing computed from it can contain them. The functions for sessions, pools and commands are
-// left out. Fields are copied one by one, so a new field of Deps is private by default.
+// left out. Fields are copied one by one, so a new field of Deps is private by default. Its Status finds the
+// same problems as that of d, and shows their public texts.
 func (d *Deps) Public() Deps {
 	p := Deps{
-		Member: d.Member, Managed: d.Managed, Patroni: d.Patroni, Cluster: &publicCluster{full: d.Cluster}, Ready: d.Ready,
+		Member: d.Member, Managed: d.Managed, Patroni: d.Patroni, Cluster: &publicCluster{full: d}, Ready: d.Ready,
 		Name: d.Name, NoBackends: d.NoBackends, StandbyCluster: d.StandbyCluster, Retired: d.Retired,
 		Watchdog: d.Watchdog, LeaseEnd: d.LeaseEnd, Synchronous: d.Synchronous, Checks: d.Checks,
 		Fault:        func() string { return public.Text(d.fault()) },
@@ -37,24 +39,27 @@ func (d *Deps) Public() Deps {
 // publicCluster is a read-only Cluster that exposes only the public part of the cluster state. It caches that
 // part until the state changes.
 type publicCluster struct {
-	full Cluster
+	full *Deps
 	last atomic.Pointer[publicState]
 }
 
 type publicState struct{ full, public *cluster.State }
 
 // State implements Cluster.
-func (c *publicCluster) State() *cluster.State {
-	full, last := c.full.State(), c.last.Load()
+func (c *publicCluster) State() *cluster.State { return c.of(c.full.Cluster.State()) }
+
+// of returns the public part of full.
+func (c *publicCluster) of(full *cluster.State) *cluster.State {
+	last := c.last.Load()
 	if last == nil || last.full != full {
-		last = &publicState{full, public.State(full)}
+		last = &publicState{full, diagnosis.PublicState(full)}
 		c.last.Store(last)
 	}
 	return last.public
 }
 
 // Changed implements Cluster.
-func (c *publicCluster) Changed() <-chan struct{} { return c.full.Changed() }
+func (c *publicCluster) Changed() <-chan struct{} { return c.full.Cluster.Changed() }
 
 // Propose implements Cluster. It refuses every command.
 func (*publicCluster) Propose(context.Context, cluster.Command) (cluster.State, error) {

@@ -22,7 +22,16 @@ func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 	if state.Disk == nil || cut != nil {
 		return rows
 	}
-	reports, _ := s.reports(ctx) // without reports, the disk state is omitted
+	reports, _ := s.deps.reports(ctx) // without reports, the disk state is omitted
+	addDiskStates(rows, state, reports)
+	return rows
+}
+
+// addDiskStates sets ReplicationState for each host that keeps the passive copy of a DRBD disk.
+func addDiskStates(rows []Node, state *cluster.State, reports map[string]cluster.Reported) {
+	if state.Disk == nil {
+		return
+	}
 	holder := diskReport(reports, state.Backend(state.Disk.Holder))
 	for i := range rows {
 		if !state.Passive(rows[i].Name) {
@@ -34,7 +43,6 @@ func (s *Server) currentNodes(ctx context.Context, cut *CutOff) []Node {
 			rows[i].ReplicationState = holder.String()
 		}
 	}
-	return rows
 }
 
 // diskReport returns the DRBD disk state that the agent of b reports, or nil if there is none.
@@ -51,16 +59,11 @@ func diskReport(reports map[string]cluster.Reported, b *cluster.Backend) *cluste
 // watchdog responds with the members and problems. If the leader does not respond, the information from the
 // members' reports is omitted.
 func (s *Server) watchdog(ctx context.Context, r *request) error {
-	reports, _ := s.reports(ctx)
-	w := s.deps.newWatchdog(s.deps.Cluster.State(), reports)
-	if s.deps.Hints != nil {
-		w.Hints = s.deps.Hints()
-	}
-	return r.out.value(w)
+	return r.out.value(s.deps.Status(ctx).Watchdog)
 }
 
 func (s *Server) health(ctx context.Context, r *request) error {
-	reports, _ := s.reports(ctx) // without reports, the agents' details are omitted
+	reports, _ := s.deps.reports(ctx) // without reports, the agents' details are omitted
 	observed := s.deps.Observations()
 	state := s.deps.Cluster.State()
 	all := make([]Health, 0, len(state.Backends))

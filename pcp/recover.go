@@ -49,7 +49,7 @@ func (s *Server) recover(ctx context.Context, r *request) error {
 		case over && done.IsZero():
 			done = time.Now()
 		}
-		reports, err := s.reports(ctx)
+		reports, err := s.deps.reports(ctx)
 		switch {
 		case over && (err == nil && streamsAgain(reports, o.Node) || time.Since(done) > followWait):
 			return true, r.out.end("%s was rebuilt", o.Node)

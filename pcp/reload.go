@@ -83,7 +83,7 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 // describePendingBackends describes a change of the backends that is not in effect yet, and names the members
 // whose files do not contain it.
 func (s *Server) describePendingBackends(ctx context.Context, done Reloaded) string {
-	reports, err := s.reports(ctx)
+	reports, err := s.deps.reports(ctx)
 	var other []string
 	for _, member := range slices.Sorted(maps.Keys(reports)) {
 		if member != s.deps.Member && reports[member].Config != done.Config {

@@ -257,7 +257,7 @@ func (run *restartRun) checkServers(ctx context.Context, state *cluster.State) (
 	if p := state.UpPrimary(); p == nil || !takesPart(p) {
 		return nil, conflict("no primary with an agent is up")
 	}
-	reports, err := run.s.reports(ctx)
+	reports, err := run.s.deps.reports(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -292,7 +292,7 @@ func (run *restartRun) checkServer(ctx context.Context, b *cluster.Backend) (che
 	if b.Agent == run.s.deps.Member {
 		check, err = run.s.deps.CheckRestart(ctx)
 	} else {
-		err = run.s.callMember(ctx, b.Agent, checkRestartVerb, nil, &check)
+		err = run.s.deps.callMember(ctx, b.Agent, checkRestartVerb, nil, &check)
 	}
 	if err != nil {
 		return check, conflict("cannot restart %s: %v", b.Name, err)

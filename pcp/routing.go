@@ -24,7 +24,7 @@ func (d *Deps) routing() []Routing {
 func (s *Server) routing(ctx context.Context, r *request) error {
 	all := s.deps.routing()
 	if r.flag("all") {
-		theirs, absent := gather[Routing](ctx, s, "routing")
+		theirs, absent := gather[Routing](ctx, &s.deps, "routing")
 		for _, member := range slices.Sorted(maps.Keys(theirs)) {
 			all = append(all, theirs[member]...)
 		}
@@ -41,7 +41,7 @@ func (s *Server) explainOldMembers(ctx context.Context, absent map[string]string
 	if len(absent) == 0 {
 		return
 	}
-	reports, _ := s.reports(ctx) // without reports, the errors stay as they are
+	reports, _ := s.deps.reports(ctx) // without reports, the errors stay as they are
 	for member := range absent {
 		if r, ok := reports[member]; ok && r.Format < cluster.FifthRelease {
 			absent[member] = errOldRelease.Error()

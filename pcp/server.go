@@ -170,11 +170,10 @@ type Server struct {
 	deps      Deps
 	log       *slog.Logger
 	metrics   *metrics
-	endpoints map[string]verb            // by method and name, such as "GET nodes"
-	token     atomic.Value               // the operator token, as a string
+	endpoints map[string]verb // by method and name, such as "GET nodes"
+	token     Token
 	tls       atomic.Pointer[tls.Config] // nil if there is neither secret nor token, which disables TCP
 	refused   logthrottle.Throttle
-	guesses   halfopen.Guesses
 
 	mu struct {
 		sync.Mutex
@@ -192,7 +191,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 	if s.metrics, err = newMetrics(deps.Registerer); err != nil {
 		return nil, err
 	}
-	s.token.Store(deps.Token)
+	s.token.Set(deps.Token)
 	if deps.TLS == nil && deps.Token == "" {
 		return s, nil
 	}
@@ -207,7 +206,7 @@ func New(cfg Config, deps Deps) (*Server, error) {
 func (s *Server) PrepareToken(token string) (use func(), err error) {
 	config, err := serverTLS(s.deps.TLS, token, s.deps.Member)
 	return func() {
-		s.token.Store(token)
+		s.token.Set(token)
 		s.tls.Store(config)
 	}, err
 }

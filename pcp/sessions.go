@@ -79,21 +79,27 @@ func (s *Server) sessions(ctx context.Context, r *request) error {
 	if !r.flag("all") {
 		return r.out.value(append([]Session{}, s.deps.Sessions()...))
 	}
-	all, absent := s.allSessions(ctx)
-	s.addActivity(ctx, all)
+	all, absent := s.deps.ClusterSessions(ctx)
 	if err := r.out.setAbsentHeader(absent); err != nil {
 		return err
 	}
 	return r.out.value(all)
 }
 
-// allSessions returns the sessions of all members, and the reason for each member whose sessions are missing.
-func (s *Server) allSessions(ctx context.Context) (all []Session, absent map[string]string) {
-	all = append([]Session{}, s.deps.Sessions()...)
+// ClusterSessions returns the sessions of all members, and the reason for each member whose sessions are missing.
+func (d *Deps) ClusterSessions(ctx context.Context) (all []Session, absent map[string]string) {
+	all, absent = d.allSessions(ctx)
+	d.addActivity(ctx, all)
+	return all, absent
+}
+
+// allSessions is like ClusterSessions, but does not ask the servers what the sessions are doing.
+func (d *Deps) allSessions(ctx context.Context) (all []Session, absent map[string]string) {
+	all = append([]Session{}, d.Sessions()...)
 	for i := range all {
-		all[i].Member = s.deps.Member
+		all[i].Member = d.Member
 	}
-	theirs, absent := gather[Session](ctx, s, "sessions")
+	theirs, absent := gather[Session](ctx, d, "sessions")
 	for member, clients := range theirs {
 		for _, c := range clients {
 			c.Member = member
@@ -145,7 +151,7 @@ func longestFirst(a, b Session) int {
 
 // addActivity fills in WaitsFor and Statement of the busy sessions from pg_stat_activity. The fields stay
 // empty if a server does not respond.
-func (s *Server) addActivity(ctx context.Context, all []Session) {
+func (d *Deps) addActivity(ctx context.Context, all []Session) {
 	processes := make(map[string][]uint32)
 	each := func(do func(c *Session, server string, pid uint32)) {
 		for i := range all {
@@ -165,9 +171,9 @@ func (s *Server) addActivity(ctx context.Context, all []Session) {
 	var asked sync.WaitGroup
 	for server, pids := range processes {
 		asked.Go(func() {
-			answer, err := s.deps.Activity(ctx, server, pids)
+			answer, err := d.Activity(ctx, server, pids)
 			if err != nil {
-				s.log.Debug("cannot query pg_stat_activity for the session list", "error", err)
+				d.Logger.Debug("cannot query pg_stat_activity for the session list", "part", "pcp", "error", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
@@ -184,24 +190,30 @@ func (s *Server) addActivity(ctx context.Context, all []Session) {
 
 // pools responds with this member's pools, or with those of all members if ?all=1 is set.
 func (s *Server) pools(ctx context.Context, r *request) error {
-	all := append([]Pool{}, s.deps.Pools()...)
 	if !r.flag("all") {
-		return r.out.value(all)
+		return r.out.value(append([]Pool{}, s.deps.Pools()...))
 	}
+	all, absent := s.deps.ClusterPools(ctx)
+	if err := r.out.setAbsentHeader(absent); err != nil {
+		return err
+	}
+	return r.out.value(all)
+}
+
+// ClusterPools returns the pools of all members, and the reason for each member whose pools are missing.
+func (d *Deps) ClusterPools(ctx context.Context) (all []Pool, absent map[string]string) {
+	all = append([]Pool{}, d.Pools()...)
 	for i := range all {
-		all[i].Member = s.deps.Member
+		all[i].Member = d.Member
 	}
-	theirs, absent := gather[Pool](ctx, s, "pools")
+	theirs, absent := gather[Pool](ctx, d, "pools")
 	for _, member := range slices.Sorted(maps.Keys(theirs)) {
 		for _, p := range theirs[member] {
 			p.Member = member
 			all = append(all, p)
 		}
 	}
-	if err := r.out.setAbsentHeader(absent); err != nil {
-		return err
-	}
-	return r.out.value(all)
+	return all, absent
 }
 
 // killRequest is the body of the kill command.
@@ -231,7 +243,7 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 		}
 		return r.out.end("%s was terminated", who)
 	}
-	others := s.otherMembers(ctx)
+	others := s.deps.otherMembers(ctx)
 	why, known := others[o.Member]
 	switch {
 	case !known:
@@ -240,7 +252,7 @@ func (s *Server) kill(ctx context.Context, r *request) error {
 		return conflict("cannot forward the command to %s: %v", o.Member, why)
 	}
 	var who string
-	if err := s.callMember(ctx, o.Member, "kill", killRequest{Session: o.Session, By: r.by}, &who); err != nil {
+	if err := s.deps.callMember(ctx, o.Member, "kill", killRequest{Session: o.Session, By: r.by}, &who); err != nil {
 		return conflict("%v", err)
 	}
 	return r.out.end("%s was terminated", who)
@@ -252,7 +264,7 @@ func (s *Server) findSessionMember(ctx context.Context, id uint64) string {
 	if has(s.deps.Sessions()) {
 		return s.deps.Member
 	}
-	others, _ := gather[Session](ctx, s, "sessions")
+	others, _ := gather[Session](ctx, &s.deps, "sessions")
 	for member, theirs := range others {
 		if has(theirs) {
 			return member

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // Watchdog describes the members and the overall condition of the cluster for operators.
@@ -114,6 +115,7 @@ func newLinks(reported []cluster.MemberLink, at time.Time) (all []Link) {
 const (
 	stateLeader    = "leader"
 	stateFollower  = "follower"
+	stateLost      = "lost"
 	stateUnknown   = "unknown"
 	stateNotMember = "not a member" // listed in a configuration file, but not part of the Raft cluster
 )
@@ -128,8 +130,10 @@ type WatchdogStatus struct {
 	// Links and Interfaces describe the network of this member. They are known even without a leader.
 	Links      []cluster.MemberLink
 	Interfaces []cluster.InterfaceFault
-	// Notes describe the limits of a cluster of two members. Unauthenticated readers see them too.
-	Notes []Problem
+	// The remaining fields describe the limits of a cluster of two members. Unauthenticated readers see them too.
+	Indispensable []string  // members whose loss would stop writes
+	SlowDevices   []string  // a warning for each fence device that may need too long
+	Started       time.Time // when this member started
 }
 
 // present reports whether a member is the leader or is in contact with it.
@@ -161,21 +165,20 @@ type MemberStatus struct {
 	State   string // same values as Member.State
 }
 
-// newWatchdog builds a Watchdog from the membership, the cluster state and the members' reports.
-func (d *Deps) newWatchdog(s *cluster.State, reports map[string]cluster.Reported) Watchdog {
-	status, now := d.Watchdog(), time.Now()
-	s = d.withOutage(s, now)
-	network := status.networkReports(reports, d.Member, now)
+// derivedByOlderClients lists the kinds that Watchdog.Problems omits. The status command of earlier releases derives
+// them from other responses, and would show them twice. A new kind does not belong here.
+var derivedByOlderClients = []string{"no_primary", "operation_late", "node_down", "node_quarantined", "agent", "member_lost", "configuration"}
+
+// newWatchdog builds a Watchdog from a snapshot, the membership and the problems.
+func (d *Deps) newWatchdog(snapshot diagnosis.Snapshot, status WatchdogStatus, problems []Problem) Watchdog {
+	s, reports, network := snapshot.State, snapshot.Reports, snapshot.Network
 	w := Watchdog{
 		Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, NoBackends: d.HasNoBackends(),
 		Failover: !s.FailoverOff, External: !s.FailsOver(d.Managed), Patroni: d.Patroni, Members: make([]Member, len(status.Members)), Operation: newOperation(s.Operation),
-		Problems: problems(slices.Concat(s.Standing(), d.derivedProblems(s, reports, now), network.NetworkProblems()), now),
+		Problems: slices.DeleteFunc(slices.Clone(problems), func(p Problem) bool { return slices.Contains(derivedByOlderClients, p.Kind) }),
 	}
-	w.Problems = append(w.Problems, status.Notes...)
-	if d.FenceError != nil {
-		if why := d.FenceError(); why != "" {
-			w.Problems = append(w.Problems, Problem{Kind: cluster.ProblemTwoHosts.String(), Member: d.Member, Since: now, Text: "fencing has failed: " + why})
-		}
+	if d.Hints != nil {
+		w.Hints = d.Hints()
 	}
 	if o := s.Outage; o != nil {
 		w.Outage = &Outage{Since: o.Since, Cause: o.Coded.Or(o.Cause), Code: string(o.Latest().Code), SQLState: o.SQLState, Text: o.Why()}

@@ -21,9 +21,10 @@ func TestLeaseOfEarlierLeader(t *testing.T) {
 				t.Fatalf("h1 has not renewed the lease from %s in time", leader.name)
 			}
 		}
-		found := cluster.Reports(leader.Reports()).KeyProblems(time.Now())
-		if want := "watchdog.lease is 3s on h1, but 1s on h2, h3"; len(found) != 1 || found[0].Member != "h1" || found[0].Detail != want {
-			t.Errorf("KeyProblems() = %+v, want %q", found, want)
+		for name, want := range map[string]string{"h1": "3s", "h2": "1s", "h3": "1s"} {
+			if got := leader.Reports()[name].Keys["watchdog.lease"]; got != want {
+				t.Errorf("%s reports the lease %q, want %q", name, got, want)
+			}
 		}
 		if leader != long {
 			n := leader.node.Load()

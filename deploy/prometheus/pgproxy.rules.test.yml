@@ -71,9 +71,9 @@ tests:
           - exp_labels: {job: pg, backend: h2, severity: info}
             exp_annotations:
               summary: h2 is missing a prerequisite for failover
-              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+              runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
 
-  - name: each kind has an alert
+  - name: the alerts keep their names and labels
     interval: 1m
     input_series:
       - {series: 'pgproxy_problem{job="pg", instance="h1", kind="not_replaced", backend="h2"}', values: 1x90}
@@ -195,6 +195,31 @@ tests:
             exp_annotations:
               summary: 10.77.0.100 is not held by exactly one member
               runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#metrics
+
+  - name: one member stops, and then the last target vanishes; other programs are ignored
+    interval: 1m
+    input_series:
+      - {series: 'up{job="pg", instance="h1"}', values: 1x4 0x20}
+      - {series: 'pgproxy_watchdog_quorum{job="pg", instance="h1"}', values: 1x4 stale}
+      - {series: 'up{job="pg", instance="h2"}', values: 1x14 stale}
+      - {series: 'pgproxy_watchdog_quorum{job="pg", instance="h2"}', values: 1x14 stale}
+      - {series: 'up{job="pg", instance="other"}', values: 0x25}
+      - {series: 'up{job="node", instance="h1"}', values: 0x25}
+    promql_expr_test:
+      - {eval_time: 4m, expr: 'count(ALERTS)', exp_samples: []}
+      - eval_time: 11m
+        expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PgproxyMemberDown", job="pg", instance="h1"}', value: 1}]
+      - eval_time: 17m
+        expr: count by (alertname, job, instance) (ALERTS{alertstate="firing"})
+        exp_samples: [{labels: '{alertname="PgproxyDown", job="pg"}', value: 1}]
+
+  - name: a pgproxy that has never started is recognized by the name of its job
+    interval: 1m
+    input_series:
+      - {series: 'up{job="pgproxy", instance="h1"}', values: 0x5}
+    promql_expr_test:
+      - {eval_time: 2m, expr: 'count by (alertname) (ALERTS{alertstate="firing"})', exp_samples: [{labels: '{alertname="PgproxyDown"}', value: 1}]}
 
   - name: a healthy cluster
     interval: 1m

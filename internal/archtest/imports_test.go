@@ -31,6 +31,7 @@ var imports = map[string]struct {
 	"internal/pgwire":              {nil, "message framing is the lowest layer"},
 	"internal":                     {nil, "shared packages must not depend on their users"},
 	"internal/cluster/clustertest": {[]string{"internal/cluster"}, "it only builds cluster commands for tests"},
+	"internal/diagnosis":           {[]string{"internal/cluster", "internal/public"}, "findings follow from a snapshot alone, and every output displays them"},
 	"internal/hook":                {[]string{"internal/cluster"}, "it only reads the cluster state and proposes changes of the outbox"},
 	"internal/outcome":             {[]string{"internal/cluster"}, "it reaches servers only through functions that the caller supplies"},
 	"internal/patroni":             {[]string{"internal/cluster"}, "it only asks Patroni, and reports to the components that decide"},
@@ -75,14 +76,14 @@ var imports = map[string]struct {
 	"failover/agent":               {[]string{"internal/cluster", "internal/pgwire", "failover/drbd", "failover/internal/plan"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
 	"failover/internal/plan":       {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},
 	"failover/drbd":                {nil, "it manages one DRBD disk according to the ownership record that its caller passes in"},
-	"pcp":                          {[]string{"internal/cluster", "internal/identity", "internal/public"}, "the operator API reaches other components only through its own interfaces"},
+	"pcp":                          {[]string{"internal/cluster", "internal/diagnosis", "internal/identity", "internal/public"}, "the operator API reaches other components only through its own interfaces"},
 	"pcp/console":                  {[]string{"pcp"}, "the command line is an ordinary client of the operator API"},
 	"pcp/page":                     {[]string{"internal/cluster", "pcp", "pcp/console"}, "the status page shows the same information as the status command"},
 	"pcp/pgpool":                   {[]string{"internal/cluster", "pcp"}, "it only translates pgpool-II's PCP protocol into calls to package pcp"},
 	"cmd/pgproxy-pcp":              {[]string{"pcp/console"}, "the command line is an ordinary client of the operator API"},
 	"configs":                      {[]string{"internal/cluster", "internal/hook", "internal/patroni", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "proxy", "proxy/admission", "proxy/auth", "proxy/backend", "proxy/pool"}, "the configuration is composed of the components' own Config types"},
 	"configs/importer":             {[]string{"configs", "proxy/auth"}, "it only has to produce files that configs and auth accept"},
-	"cmd/pgproxy":                  {[]string{"cmd/pgproxy/internal/...", "configs/...", "internal/cluster", "internal/hook", "internal/outcome", "internal/patroni", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
+	"cmd/pgproxy":                  {[]string{"cmd/pgproxy/internal/...", "configs/...", "internal/cluster", "internal/diagnosis", "internal/hook", "internal/outcome", "internal/patroni", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
 	"cmd/pgproxy-demo":             {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
 	"bench":                        {[]string{"internal/testing/pgtest", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
 	"test":                         {[]string{"..."}, "end-to-end tests may import any package"},
@@ -105,13 +106,14 @@ const laboratory = "cmd/pgproxy-demo"
 
 // testImports lists the packages that any _test.go file may import, in addition to those allowed for its
 // directory.
-var testImports = append([]string{"internal/pgwire", "internal/public", "test/document"}, testOnly...)
+var testImports = append([]string{"internal/diagnosis", "internal/pgwire", "internal/public", "test/document"}, testOnly...)
 
 // pure lists the files that must not do I/O, read the clock or start goroutines, with the reason. All their
 // input is passed in, so scripts and fuzzers can drive them.
 var pure = map[string]string{
 	"internal/cluster/*.go":       "Apply must give every member the same state",
 	"internal/cause/*.go":         "Apply stores causes and their sentences",
+	"internal/diagnosis/*.go":     "the same snapshot must give the same findings in every output",
 	"internal/pgwire/*.go":        "framing is driven by sessions and by fuzzing",
 	"lb/*.go":                     "the same statement and snapshot must give the same verdict",
 	"proxy/session/*.go":          "the session core never blocks; its caller does the I/O",

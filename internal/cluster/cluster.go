@@ -141,6 +141,17 @@ type Observation struct {
 	ProbeDuration time.Duration
 }
 
+// Failure returns the error of the probe or the server's reason for refusing the monitor role, or "".
+func (o *Observation) Failure() string {
+	switch {
+	case o.Err != nil:
+		return o.Err.Error()
+	case o.LoginRefused != "":
+		return "the server refuses the monitor role: " + o.LoginRefused
+	}
+	return ""
+}
+
 // Supersedes reports whether o is a primary of the same cluster as other, but on a newer timeline.
 func (o *Observation) Supersedes(other Observation) bool {
 	return o.Role == RolePrimary && o.SystemID == other.SystemID && o.Timeline > other.Timeline

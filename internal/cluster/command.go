@@ -246,8 +246,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindMarks, c.Cause != nil, c.Problem == ProblemKeysDiffer, c.Problem == ProblemStandbyCluster, c.Problem == ProblemNoWALPositions,
-		c.Kind == KindClearPrimary && c.Override:
+	case c.Kind >= KindMarks, c.Cause != nil, c.Kind == KindClearPrimary && c.Override:
 		return FifthRelease
 	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):

@@ -103,6 +103,9 @@ const (
 	staleReport = 3 * time.Second
 )
 
+// Stale reports whether the report is outdated.
+func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= staleReport }
+
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
 // member's own Report.Fault, a lasting rejection of its monitor role, or a lasting failure of its write
 // probes or its requests to Patroni while another member can write.

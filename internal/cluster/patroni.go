@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"maps"
 	"slices"
 	"time"
 )
@@ -40,27 +39,6 @@ func PatroniMemberOf(all []PatroniMember, b Spec) int {
 		return i
 	}
 	return slices.IndexFunc(all, func(m PatroniMember) bool { return m.Name == b.Name })
-}
-
-// PatroniProblems returns the members' troubles with Patroni, and a note if Patroni is paused.
-func (all Reports) PatroniProblems(now time.Time) (problems []Problem) {
-	var pausedSince time.Time
-	for _, member := range slices.Sorted(maps.Keys(all)) {
-		r := all[member]
-		if r.Patroni == nil || now.Sub(r.At) >= staleReport {
-			continue
-		}
-		if r.Patroni.Trouble != "" {
-			problems = append(problems, Problem{Kind: ProblemPatroni, Member: member, Detail: r.Patroni.Trouble, Since: r.At.Add(-r.Patroni.TroubleFor).Round(time.Second)})
-		}
-		if r.Patroni.Paused && pausedSince.IsZero() {
-			pausedSince = r.At.Add(-r.Patroni.PausedFor).Round(time.Second)
-		}
-	}
-	if !pausedSince.IsZero() {
-		problems = append(problems, Problem{Kind: ProblemPatroniPaused, Since: pausedSince})
-	}
-	return problems
 }
 
 // PatroniAbstains reports whether Patroni is paused and has no leader, so that an operator manages the servers.

@@ -24,43 +24,31 @@ type Problem struct {
 // ProblemKind identifies the type of a Problem. Its name is stable, so scripts can rely on it.
 type ProblemKind uint8
 
-// The kinds of problems, most severe first. A member stops if it finds an unknown kind in the Raft log. A new
-// kind therefore needs a new format level before it may be recorded in the State (see
-// Command.requiredFormat).
+// The kinds of problems in the State, most severe first. A member stops if it finds an unknown kind in the Raft
+// log. A new kind therefore needs a new format level before it may be recorded (see Command.requiredFormat).
+// Package diagnosis has a row for each of these kinds, and for those that are never recorded.
 const (
-	ProblemUnknown            ProblemKind = iota
-	ProblemNotReplaced                    // the primary is lost and no server is promoted; Detail is the reason
-	ProblemNotAdopted                     // a primary gets no writes until an operator adopts it; Detail is its name
-	ProblemWritesFail                     // writes on the primary fail; Detail is the reason
-	ProblemCommitsWait                    // too few synchronous standbys are connected; Detail is synchronous_standby_names
-	ProblemAddressUnavailable             // clients cannot connect to a virtual IP; Detail has the address and the reason
-	ProblemCannotServe                    // a local error keeps a member from serving clients; Detail is the reason
-	ProblemPatroni                        // a member cannot follow Patroni; Detail is the reason
-	ProblemSplitBrain                     // both DRBD hosts have written independently; Detail has the remedy
-	ProblemDiskBehind                     // the disk of a DRBD host lacks commits
-	ProblemDiskAside                      // a standby has replaced the DRBD server, and this host's disk is kept unchanged
-	ProblemImpostor                       // an unknown client streams with the slot or name of a standby; Detail describes it
+	ProblemUnknown     ProblemKind = iota
+	ProblemNotReplaced             // the primary is lost and no server is promoted; Detail is the reason
+	ProblemNotAdopted              // a primary gets no writes until an operator adopts it; Detail is its name
+	ProblemWritesFail              // writes on the primary fail; Detail is the reason
+	ProblemCommitsWait             // too few synchronous standbys are connected; Detail is synchronous_standby_names
+	ProblemSplitBrain              // both DRBD hosts have written independently; Detail has the remedy
+	ProblemDiskBehind              // the disk of a DRBD host lacks commits
+	ProblemDiskAside               // a standby has replaced the DRBD server, and this host's disk is kept unchanged
+	ProblemImpostor                // an unknown client streams with the slot or name of a standby; Detail describes it
 	// ProblemGuaranteeVoid means that a server-wide synchronous_commit setting lets commits succeed before a
 	// standby has flushed them, although failover.synchronous is on. Detail has the remedy.
 	ProblemGuaranteeVoid
 	ProblemUnprotected     // commits may be on the primary alone although failover.synchronous is on
 	ProblemStrictSuspended // a takeover allows commits without a standby although failover.synchronous is strict
-	ProblemTwoHosts        // watchdog.two_hosts would not work on a member; Detail is the reason
-	ProblemKeysDiffer      // a member runs with other values of Report.Keys; Detail has the keys and values
-	// ProblemSyncNotInEffect means that failover.synchronous is configured, but pgproxy is not managing the
-	// synchronous standbys. Detail is the reason.
-	ProblemSyncNotInEffect
-	ProblemNoCarrier          // network interfaces of a member have no carrier; Detail names them
-	ProblemGatewayUnreachable // the hosts in vip.check do not respond to a member; Detail names them
-	ProblemLinkDown           // a member does not reach some addresses of other members; Detail names them
-	ProblemLoopStalled        // an event loop of a member has just spent a second of CPU time in one iteration
-	ProblemRecoveryWaits      // the rebuild of a backend is not making progress; Detail is the reason
-	ProblemFileFaulty         // a member's configuration file has an error; Detail is the error
-	ProblemLoginRefused       // a backend rejects the monitor role; Detail has the affected members and the error
-	ProblemNoAuthQuery        // a member cannot run the auth query and has no user file; Detail is the server's error
-	ProblemAgentLockedOut     // a backend is running, but its agent cannot query it; Detail is the reason
-	ProblemNotStreaming       // a standby receives no WAL; Detail is the name of the primary
-	ProblemNotReplaying       // a standby receives WAL but does not replay it; Detail is the reason
+	ProblemRecoveryWaits   // the rebuild of a backend is not making progress; Detail is the reason
+	ProblemFileFaulty      // a member's configuration file has an error; Detail is the error
+	ProblemLoginRefused    // a backend rejects the monitor role; Detail has the affected members and the error
+	ProblemNoAuthQuery     // a member cannot run the auth query and has no user file; Detail is the server's error
+	ProblemAgentLockedOut  // a backend is running, but its agent cannot query it; Detail is the reason
+	ProblemNotStreaming    // a standby receives no WAL; Detail is the name of the primary
+	ProblemNotReplaying    // a standby receives WAL but does not replay it; Detail is the reason
 	// ProblemReceiverLost means that WAL receivers outside the cluster have not followed a change of the
 	// primary. Detail lists them.
 	ProblemReceiverLost
@@ -69,21 +57,17 @@ const (
 	// ProblemArchiveBacklog means that WAL from before the last change of the primary, which the agent has
 	// kept, is not archived yet. Detail has the reason.
 	ProblemArchiveBacklog
-	ProblemArchiveFails   // archive_command fails; Detail is the first file that is waiting
-	ProblemArchiveLate    // archive_command does not fail, but WAL has waited for longer than Detail
-	ProblemCertificate    // a member's certificate is about to expire; Detail has the file and the expiry time
-	ProblemUnprepared     // a prerequisite for failover is missing; Detail names it
-	ProblemDurability     // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
-	ProblemCommandLine    // options on a server's command line override its configuration files; Detail names them
-	ProblemRestart        // a member must be restarted to apply the configuration keys in Detail
-	ProblemServerRestart  // a server must be restarted to apply the settings in Detail
-	ProblemSettingsDiffer // a standby runs with other settings than the primary; Detail has the values
-	ProblemNoReaders      // the primary gets all reads; Detail has the reason for each standby
-	ProblemSyncChanged    // synchronous_standby_names was changed outside of pgproxy; Detail is the value
-	ProblemPatroniPaused  // Patroni is in maintenance mode
-	ProblemStandbyCluster // Patroni runs a standby cluster
-	ProblemNoWALPositions // a server refuses the WAL functions; Detail is its error
-	ProblemSlow           // a backend responds slowly; Detail is the evidence
+	ProblemArchiveFails  // archive_command fails; Detail is the first file that is waiting
+	ProblemArchiveLate   // archive_command does not fail, but WAL has waited for longer than Detail
+	ProblemCertificate   // a member's certificate is about to expire; Detail has the file and the expiry time
+	ProblemUnprepared    // a prerequisite for failover is missing; Detail names it
+	ProblemDurability    // settings allow the loss of acknowledged commits despite synchronous replication; Detail has the remedies
+	ProblemCommandLine   // options on a server's command line override its configuration files; Detail names them
+	ProblemRestart       // a member must be restarted to apply the configuration keys in Detail
+	ProblemServerRestart // a server must be restarted to apply the settings in Detail
+	ProblemNoReaders     // the primary gets all reads; Detail has the reason for each standby
+	ProblemSyncChanged   // synchronous_standby_names was changed outside of pgproxy; Detail is the value
+	ProblemSlow          // a backend responds slowly; Detail is the evidence
 
 	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
 	// derives them from other fields, so they are never stored in State.Problems.
@@ -92,74 +76,51 @@ const (
 	ProblemDetached
 )
 
-// problemForms holds the name and the text of each kind of problem. In a text, %s stands for the detail. If
-// note is true, the problem is only informational.
-var problemForms = []struct {
-	name, text string
-	note       bool
-}{
-	ProblemUnknown:            {"", "%s", false},
-	ProblemNotReplaced:        {"not_replaced", "%s", false},
-	ProblemNotAdopted:         {"not_adopted", "the server runs as a primary, but pgproxy cannot tell that it has the current data; if it has, run pgproxy adopt %s", false},
-	ProblemWritesFail:         {"writes_fail", "no client can write: %s", false},
-	ProblemCommitsWait:        {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back", false},
-	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s", false},
-	ProblemCannotServe:        {"cannot_serve", "the member cannot serve clients: %s", false},
-	ProblemPatroni:            {"patroni", "%s", false},
-	ProblemPatroniPaused:      {"patroni_paused", "Patroni is paused, so a lost primary is not replaced: patronictl resume", true},
-	ProblemStandbyCluster:     {"standby_cluster", "Patroni runs a standby cluster, which serves only reads", true},
-	ProblemNoWALPositions:     {"no_wal_positions", "reads are not balanced, because the server provides no WAL positions: %s", true},
-	ProblemSplitBrain:         {"split_brain", "split brain: %s", false},
-	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link", false},
-	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back", false},
-	ProblemImpostor:           {"impostor", "%s", false},
-	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s", false},
-	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming", false},
-	ProblemStrictSuspended:    {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back", false},
-	ProblemTwoHosts:           {"two_hosts_unready", "watchdog.two_hosts would not work if the other host failed: %s", false},
-	ProblemKeysDiffer:         {"keys_differ", "%s; make the configuration files equal, and restart pgproxy where you change one", false},
-	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s", false},
-	ProblemNoCarrier:          {"no_carrier", "there is no carrier on %s; check the cable and the switch port", false},
-	ProblemGatewayUnreachable: {"gateway_unreachable", "there is no response from the gateway %s; check that network", false},
-	ProblemLinkDown:           {"link_down", "it cannot reach %s; check that network", false},
-	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy", false},
-	ProblemRecoveryWaits:      {"recovery_waits", "the rebuild of the server is not making progress: %s", false},
-	ProblemFileFaulty:         {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s", false},
-	ProblemLoginRefused:       {"login_refused", "the server refuses the login of the monitor role from %s", false},
-	ProblemNoAuthQuery:        {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file", false},
-	ProblemAgentLockedOut:     {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s", false},
-	ProblemNotStreaming:       {"not_streaming", "the standby does not stream from %s; check its server log", false},
-	ProblemNotReplaying:       {"not_replaying", "the standby is not replaying WAL: %s", false},
-	ProblemReceiverLost:       {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s", false},
-	ProblemDiskFilling:        {"disk_filling", "the disk of %s is nearly full", false},
-	ProblemArchiveHole:        {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s", false},
-	ProblemArchiveBacklog:     {"archive_backlog", "WAL from before the last change of the primary is not archived: %s", false},
-	ProblemArchiveFails:       {"archive_fails", "WAL archiving fails for %s; check the server log", false},
-	ProblemArchiveLate:        {"archive_late", "WAL has been waiting to be archived for more than %s; check archive_command", false},
-	ProblemCertificate:        {"certificate_expires", "its certificate is about to expire: %s", false},
-	ProblemUnprepared:         {"unprepared", "a prerequisite for failover is missing: %s", true},
-	ProblemDurability:         {"durability", "some acknowledged commits are not protected by synchronous replication: %s", true},
-	ProblemCommandLine:        {"command_line", "the server's command line overrides its configuration files: %s", true},
-	ProblemRestart:            {"needs_restart", "pgproxy has to be restarted to apply %s", true},
-	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted to apply %s", true},
-	ProblemSettingsDiffer:     {"settings_differ", "its settings differ from those of the primary: %s", true},
-	ProblemNoReaders:          {"no_readers", "the primary gets all reads: %s", true},
-	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value", true},
-	ProblemSlow:               {"slow", "%s", true},
-	ProblemPaused:             {"paused", "no client can write, because the primary is paused: pgproxy resume", false},
-	ProblemFailoverOff:        {"failover_off", "automatic failover is off, so a lost primary is not replaced: pgproxy failover on", false},
-	ProblemDetached:           {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s", false},
+// problemForms holds the name and the text of each kind of problem. In a text, %s stands for the detail.
+var problemForms = []struct{ name, text string }{
+	ProblemUnknown:         {"", "%s"},
+	ProblemNotReplaced:     {"not_replaced", "%s"},
+	ProblemNotAdopted:      {"not_adopted", "the server runs as a primary, but pgproxy cannot tell that it has the current data; if it has, run pgproxy adopt %s"},
+	ProblemWritesFail:      {"writes_fail", "no client can write: %s"},
+	ProblemCommitsWait:     {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back"},
+	ProblemSplitBrain:      {"split_brain", "split brain: %s"},
+	ProblemDiskBehind:      {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link"},
+	ProblemDiskAside:       {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back"},
+	ProblemImpostor:        {"impostor", "%s"},
+	ProblemGuaranteeVoid:   {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s"},
+	ProblemUnprotected:     {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming"},
+	ProblemStrictSuspended: {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back"},
+	ProblemRecoveryWaits:   {"recovery_waits", "the rebuild of the server is not making progress: %s"},
+	ProblemFileFaulty:      {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s"},
+	ProblemLoginRefused:    {"login_refused", "the server refuses the login of the monitor role from %s"},
+	ProblemNoAuthQuery:     {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file"},
+	ProblemAgentLockedOut:  {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s"},
+	ProblemNotStreaming:    {"not_streaming", "the standby does not stream from %s; check its server log"},
+	ProblemNotReplaying:    {"not_replaying", "the standby is not replaying WAL: %s"},
+	ProblemReceiverLost:    {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s"},
+	ProblemDiskFilling:     {"disk_filling", "the disk of %s is nearly full"},
+	ProblemArchiveHole:     {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s"},
+	ProblemArchiveBacklog:  {"archive_backlog", "WAL from before the last change of the primary is not archived: %s"},
+	ProblemArchiveFails:    {"archive_fails", "WAL archiving fails for %s; check the server log"},
+	ProblemArchiveLate:     {"archive_late", "WAL has been waiting to be archived for more than %s; check archive_command"},
+	ProblemCertificate:     {"certificate_expires", "its certificate is about to expire: %s"},
+	ProblemUnprepared:      {"unprepared", "a prerequisite for failover is missing: %s"},
+	ProblemDurability:      {"durability", "some acknowledged commits are not protected by synchronous replication: %s"},
+	ProblemCommandLine:     {"command_line", "the server's command line overrides its configuration files: %s"},
+	ProblemRestart:         {"needs_restart", "pgproxy has to be restarted to apply %s"},
+	ProblemServerRestart:   {"server_needs_restart", "PostgreSQL has to be restarted to apply %s"},
+	ProblemNoReaders:       {"no_readers", "the primary gets all reads: %s"},
+	ProblemSyncChanged:     {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value"},
+	ProblemSlow:            {"slow", "%s"},
+	ProblemPaused:          {"paused", "no client can write, because the primary is paused: pgproxy resume"},
+	ProblemFailoverOff:     {"failover_off", "automatic failover is off, so a lost primary is not replaced: pgproxy failover on"},
+	ProblemDetached:        {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s"},
 }
 
 // fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
 var fourthReleaseProblems = []ProblemKind{
-	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemImpostor, ProblemGuaranteeVoid,
-	ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine, ProblemPatroni, ProblemPatroniPaused, ProblemNotAdopted,
-	ProblemTwoHosts,
-	ProblemStrictSuspended,
-	ProblemSettingsDiffer,
-	ProblemNoAuthQuery,
-	ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown,
+	ProblemImpostor, ProblemGuaranteeVoid, ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
+	ProblemNotAdopted, ProblemStrictSuspended, ProblemNoAuthQuery,
 }
 
 var problemNames = func() (words []string) {
@@ -180,24 +141,9 @@ func (k *ProblemKind) UnmarshalText(text []byte) error {
 	return parseEnum(k, problemNames, text, "kind of problem")
 }
 
-// defaultCommandDuration is how long a pause, a detach or "failover off" is expected to last if the operator
-// gave no duration. After that time the operator may have forgotten to undo it.
-const defaultCommandDuration = time.Hour
-
-// Note reports whether the problem is only informational and needs no action yet. A pause, a detach or
-// "failover off" is informational until it has lasted longer than expected.
-func (p Problem) Note(now time.Time) bool {
-	if p.Kind < ProblemPaused {
-		return problemForms[p.Kind].note
-	}
-	if p.Until.IsZero() {
-		return now.Sub(p.Since) < defaultCommandDuration
-	}
-	return now.Before(p.Until)
-}
-
-// Standing returns all current problems, oldest first. In addition to State.Problems, it includes those that
+// Standing returns the problems in the State, oldest first. In addition to State.Problems, it includes those that
 // follow from other fields, such as an outage or a pause. It fills in the Detail of each problem that has a Cause.
+// For all current problems, use package diagnosis.
 func (s *State) Standing() []Problem {
 	all := slices.Clone(s.Problems)
 	for i := range all {
@@ -257,6 +203,17 @@ type LocalProblem struct {
 	Kind   string       `json:"kind"`
 	Detail string       `json:"detail,omitempty"`
 	Cause  *cause.Cause `json:"cause,omitempty"` // takes the place of Detail
+}
+
+// AnyTrouble returns the error of the agent, or else that of its DRBD disk. It returns "" if there is none or l is nil.
+func (l *Local) AnyTrouble() string {
+	switch {
+	case l == nil:
+		return ""
+	case l.Disk != nil:
+		return cmp.Or(l.Trouble, l.Disk.Trouble)
+	}
+	return l.Trouble
 }
 
 // Known returns the agent's problems, except those whose kind this version does not know.
@@ -328,9 +285,7 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemUnprepared:
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
-		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemPatroni, ProblemPatroniPaused,
-		ProblemTwoHosts, ProblemSettingsDiffer, ProblemKeysDiffer, ProblemStandbyCluster, ProblemNoWALPositions,
-		ProblemNoCarrier, ProblemGatewayUnreachable, ProblemLinkDown, ProblemUnknown:
+		ProblemDiskAside, ProblemUnknown:
 	}
 	return "responds in time again"
 }

@@ -8,8 +8,8 @@
 //   - State, Reports and Observations copy only the fields that they list. A new field is absent from the
 //     copy.
 //   - Cause copies the names and numbers of a cause that has a code, but not its errors.
-//   - problemDetails and eventTexts have a rule for each kind. A kind without a rule shows no detail and no
-//     reason.
+//   - eventTexts has a rule for each kind of event, and package diagnosis for each kind of problem. A kind without
+//     a rule shows no detail and no reason.
 //   - phrases lists the sentences without a code that pgproxy composes itself. A text is truncated before its
 //     first unlisted part. This list is frozen.
 //

@@ -43,61 +43,6 @@ func oneOf(forms ...string) rule { return matching(pattern(strings.Join(forms, "
 // listOf returns a rule that keeps a comma-separated list if every item matches the regular expression.
 func listOf(expr string) rule { return matching(expr + `(?:, ` + expr + `)*`) }
 
-// problemDetails has the rule for the detail of each kind of problem.
-var problemDetails = map[cluster.ProblemKind]rule{
-	cluster.ProblemUnknown:            Text,
-	cluster.ProblemNotReplaced:        Text,
-	cluster.ProblemNotAdopted:         oneOf("NAME"),
-	cluster.ProblemWritesFail:         Text,
-	cluster.ProblemCommitsWait:        always("synchronous_standby_names"), // the detail lists application names
-	cluster.ProblemAddressUnavailable: nil,                                 // never in the State; pcp derives it from the Reports
-	cluster.ProblemCannotServe:        nil,                                 // never in the State
-	cluster.ProblemSyncNotInEffect:    nil,                                 // never in the State
-	cluster.ProblemLoopStalled:        nil,                                 // never in the State
-	cluster.ProblemPatroni:            nil,                                 // never in the State
-	cluster.ProblemPatroniPaused:      nil,                                 // never in the State
-	cluster.ProblemStandbyCluster:     nil,                                 // never in the State
-	cluster.ProblemNoWALPositions:     nil,                                 // never in the State
-	cluster.ProblemNoCarrier:          nil,                                 // never in the State
-	cluster.ProblemGatewayUnreachable: nil,                                 // never in the State
-	cluster.ProblemLinkDown:           nil,                                 // never in the State
-	cluster.ProblemSplitBrain:         Text,
-	cluster.ProblemDiskBehind:         nil,
-	cluster.ProblemDiskAside:          nil,
-	cluster.ProblemImpostor:           always("an unknown server streams with the slot or the name of a standby " + Hidden),
-	cluster.ProblemGuaranteeVoid:      nil,
-	cluster.ProblemArchiveHole:        nil,
-	cluster.ProblemArchiveBacklog:     nil, // contains the output of archive_command
-	cluster.ProblemDurability:         nil, // contains names of roles, databases and subscriptions
-	cluster.ProblemCommandLine:        nil, // contains values of settings
-	cluster.ProblemSettingsDiffer:     nil, // contains values of settings; never in the State
-	cluster.ProblemUnprotected:        nil,
-	cluster.ProblemTwoHosts:           nil, // never in the State
-	cluster.ProblemKeysDiffer:         nil, // never in the State
-	cluster.ProblemStrictSuspended:    nil,
-	cluster.ProblemRecoveryWaits:      Text,
-	cluster.ProblemFileFaulty:         errorLocation,
-	cluster.ProblemLoginRefused:       refusedMembers,
-	cluster.ProblemNoAuthQuery:        nil, // contains the server's error
-	cluster.ProblemAgentLockedOut:     nil, // contains the driver's error
-	cluster.ProblemNotStreaming:       oneOf("NAME"),
-	cluster.ProblemNotReplaying:       Text,
-	cluster.ProblemReceiverLost:       nil, // contains names and addresses of replication clients
-	cluster.ProblemDiskFilling:        oneOf("PATH"),
-	cluster.ProblemArchiveFails:       matching(`[0-9A-F]{8,24}(?:\.[0-9A-F]{8})?(?:\.history|\.partial|\.backup)?`),
-	cluster.ProblemArchiveLate:        oneOf("NUMBER minutes"),
-	cluster.ProblemCertificate:        oneOf("PATH until TIME"),
-	cluster.ProblemUnprepared:         nil, // contains role names and server errors
-	cluster.ProblemRestart:            listOf(`[a-z_]+(?:\.[a-z_]+|\[\d+\])*`),
-	cluster.ProblemServerRestart:      listOf(`[a-z_][a-z0-9_.]*`),
-	cluster.ProblemNoReaders:          Text,
-	cluster.ProblemSyncChanged:        always("another value"),
-	cluster.ProblemSlow:               Text,
-	cluster.ProblemPaused:             nil,
-	cluster.ProblemFailoverOff:        nil,
-	cluster.ProblemDetached:           oneOf("NAME"),
-}
-
 // eventRules holds the rules for the detail and the reason of an event.
 type eventRules struct{ detail, reason rule }
 
@@ -109,14 +54,14 @@ var (
 		"commits are to wait for nobody", "commits are to wait for first NUMBER of LIST", "commits are to wait for any NUMBER of LIST")
 )
 
-// eventTexts has the rules for each kind of event. The detail of EventTrouble follows problemDetails.
+// eventTexts has the rules for each kind of event. The detail of EventTrouble follows the rule of its problem.
 var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventUnknown:          {},
 	cluster.EventNodeAdded:        {reason: Text},
 	cluster.EventNodeRemoved:      {reason: Text},
 	cluster.EventNodeChanged:      {listOf(pattern("address ADDRESS -> ADDRESS\nSETTING VALUE -> VALUE")), Text},
 	cluster.EventNodesReordered:   {reason: Text},
-	cluster.EventFileFaulty:       {reason: errorLocation},
+	cluster.EventFileFaulty:       {reason: ErrorLocation},
 	cluster.EventFileMended:       {},
 	cluster.EventNodeUp:           {reason: Text},
 	cluster.EventNodeWaiting:      {reason: Text},
@@ -180,9 +125,9 @@ const (
 // pgproxy.yaml, in a file that pgproxy.yaml refers to, or in both.
 var errorPosition = regexp.MustCompile(`^(` + fileName + `:\d+:\d+(?:: ` + ruleFile + `)?|` + ruleFile + `): `)
 
-// errorLocation reduces a configuration error to its file and line. It shows no configuration key except the
+// ErrorLocation reduces a configuration error to its file and line. It shows no configuration key except the
 // three in ruleFile, because an unknown key is arbitrary user input.
-func errorLocation(fault string) string {
+func ErrorLocation(fault string) string {
 	if m := errorPosition.FindStringSubmatch(fault); m != nil {
 		return m[1] + " " + Hidden
 	}
@@ -191,9 +136,9 @@ func errorLocation(fault string) string {
 
 var names = oneOf("NAMES")
 
-// refusedMembers reduces the detail of ProblemLoginRefused to the member names that precede the server's
+// RefusedMembers reduces the detail of ProblemLoginRefused to the member names that precede the server's
 // error.
-func refusedMembers(detail string) string {
+func RefusedMembers(detail string) string {
 	if members, _, found := strings.Cut(detail, ": "); found && names(members) != Hidden {
 		return members + " " + Hidden
 	}

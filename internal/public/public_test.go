@@ -9,13 +9,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// TestEveryKindHasARule fails for a new kind of problem or event until its author has decided which of its texts are public.
+// TestEveryKindHasARule fails for a new kind of event until its author has decided which of its texts are public.
 func TestEveryKindHasARule(t *testing.T) {
-	for kind := cluster.ProblemUnknown + 1; kind.String() != cluster.ProblemUnknown.String(); kind++ {
-		if _, ok := problemDetails[kind]; !ok {
-			t.Errorf("problemDetails lacks %s", kind)
-		}
-	}
 	for kind := cluster.EventUnknown + 1; kind.String() != cluster.EventUnknown.String(); kind++ {
 		if _, ok := eventTexts[kind]; !ok {
 			t.Errorf("eventTexts lacks %s", kind)
@@ -45,37 +40,8 @@ func TestText(t *testing.T) {
 // TestDiffers checks that the position of a configuration error is shown for members of this release and of earlier ones.
 func TestDiffers(t *testing.T) {
 	for _, prefix := range []string{cluster.DiffersByFault, "the file has a fault, the old configuration is in force: "} {
-		if got, want := differs(prefix+"p.yaml:3:1: alice: unknown key"), prefix+"p.yaml:3:1 "+Hidden; got != want {
+		if got, want := Differs(prefix+"p.yaml:3:1: alice: unknown key"), prefix+"p.yaml:3:1 "+Hidden; got != want {
 			t.Errorf("got %q, want %q", got, want)
-		}
-	}
-}
-
-func TestProblemDetails(t *testing.T) {
-	for _, tt := range []struct {
-		kind         cluster.ProblemKind
-		detail, want string // want is empty if the detail stays
-	}{
-		{cluster.ProblemFileFaulty, "/etc/p.yaml:3:8: auth.hba_file: /etc/hba:2: alice", "/etc/p.yaml:3:8: auth.hba_file: /etc/hba:2 " + Hidden},
-		{cluster.ProblemFileFaulty, "load auth.hba_file: /etc/my rules:2: alice:3: x", "load auth.hba_file: /etc/my rules:2 " + Hidden},
-		{cluster.ProblemFileFaulty, "p.yaml:3:1: alice: unknown key", "p.yaml:3:1 " + Hidden},
-		{cluster.ProblemFileFaulty, "read monitor.password_file: open /etc/alice: no such file", Hidden},
-		{cluster.ProblemLoginRefused, "h1, h2: FATAL: alice", "h1, h2 " + Hidden},
-		{cluster.ProblemNotReplaying, "it waits for 4711 alice@shop", Hidden},
-		{cluster.ProblemArchiveFails, "000000010000000000000003", ""},
-		{cluster.ProblemArchiveLate, "10 minutes", ""},
-		{cluster.ProblemCertificate, "/etc/pgproxy/server.crt until 2027-01-02 03:04:05 UTC", ""},
-		{cluster.ProblemDiskFilling, "/var/lib/postgresql/15/main", ""},
-		{cluster.ProblemRestart, "pool.mode, vip[0].address", ""},
-		{cluster.ProblemServerRestart, "max_connections, pg_stat_statements.max", ""},
-		{cluster.ProblemNoReaders, "h2 is detached, h3 is further behind than balance.max_lag", ""},
-		{200, "it answers", Hidden},
-	} {
-		if tt.want == "" {
-			tt.want = tt.detail
-		}
-		if got := problem(cluster.Problem{Kind: tt.kind, Detail: tt.detail}).Detail; got != tt.want {
-			t.Errorf("%s with %q shows %q, want %q", tt.kind, tt.detail, got, tt.want)
 		}
 	}
 }

@@ -8,14 +8,17 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
+// A DetailRule returns the public form of the detail of a problem.
+type DetailRule func(kind cluster.ProblemKind, detail string) string
+
 // State returns the public part of a State. The copy is for display only: it lacks fields that decisions need.
-func State(s *cluster.State) *cluster.State {
+func State(s *cluster.State, details DetailRule) *cluster.State {
 	p := &cluster.State{
 		Epoch: s.Epoch, Format: s.Format, Primary: s.Primary, Former: s.Former, Timeline: s.Timeline, FailoverOff: s.FailoverOff,
 		StrictSuspended: s.StrictSuspended,
 		Disk:            s.Disk, // it contains no text except backend names
 		Backends:        mapSlice(s.Backends, backend), Addresses: mapSlice(s.Addresses, address),
-		Problems: mapSlice(s.Problems, problem), Events: mapSlice(s.Events, event), Changes: mapSlice(s.Changes, change),
+		Problems: mapSlice(s.Problems, details.problem), Events: mapSlice(s.Events, details.event), Changes: mapSlice(s.Changes, change),
 	}
 	if s.Guarantee != nil {
 		g := *s.Guarantee
@@ -68,17 +71,17 @@ func address(a cluster.Address) cluster.Address {
 	return cluster.Address{Address: a.Address, Holder: a.Holder, Since: a.Since}
 }
 
-func problem(p cluster.Problem) cluster.Problem {
+func (details DetailRule) problem(p cluster.Problem) cluster.Problem {
 	return cluster.Problem{
-		Kind: p.Kind, Backend: p.Backend, Member: p.Member, Since: p.Since, Until: p.Until, Detail: problemDetails[p.Kind].apply(p.Detail),
+		Kind: p.Kind, Backend: p.Backend, Member: p.Member, Since: p.Since, Until: p.Until, Detail: details(p.Kind, p.Detail),
 		Cause: Cause(p.Cause),
 	}
 }
 
-func event(e cluster.Event) cluster.Event {
+func (details DetailRule) event(e cluster.Event) cluster.Event {
 	rules := eventTexts[e.Kind]
 	if e.Kind == cluster.EventTrouble {
-		rules.detail = problemDetails[e.Problem]
+		rules.detail = func(detail string) string { return details(e.Problem, detail) }
 	}
 	return cluster.Event{
 		At: e.At, Epoch: e.Epoch, Kind: e.Kind, Backend: e.Backend, Problem: e.Problem,
@@ -98,7 +101,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 	all := make(cluster.Reports, len(reports))
 	for member, r := range reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
-			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
+			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: Differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
 			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys,
 			Up: r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),
@@ -118,10 +121,11 @@ func patroni(r *cluster.PatroniReport) *cluster.PatroniReport {
 	}
 }
 
-func differs(text string) string {
+// Differs returns the public form of Report.Differs.
+func Differs(text string) string {
 	for _, prefix := range []string{cluster.DiffersByFault, earlierDiffersByFault} {
 		if fault, found := strings.CutPrefix(text, prefix); found {
-			return prefix + errorLocation(fault)
+			return prefix + ErrorLocation(fault)
 		}
 	}
 	return Text(text)
@@ -183,23 +187,28 @@ var (
 func Observations(observed map[string]cluster.Observation) map[string]cluster.Observation {
 	all := make(map[string]cluster.Observation, len(observed))
 	for name, o := range observed {
-		p := cluster.Observation{
-			Backend: o.Backend, Address: o.Address, At: o.At, Alive: o.Alive, Ready: o.Ready, Role: o.Role, Timeline: o.Timeline,
-			LagBytes: o.LagBytes, LagSeconds: o.LagSeconds, ReplicaState: o.ReplicaState, SyncState: o.SyncState,
-		}
-		switch {
-		case o.Refused:
-			p.Err = errRefused
-		case o.Err != nil || o.LoginRefused != "":
-			p.Err = errHidden
-		}
-		if o.NoPositions != "" {
-			p.NoPositions = Hidden
-		}
-		if o.LoginRefused != "" {
-			p.LoginRefused = Hidden
-		}
-		all[name] = p
+		all[name] = Observation(o)
 	}
 	return all
+}
+
+// Observation returns the public part of one health check.
+func Observation(o cluster.Observation) cluster.Observation {
+	p := cluster.Observation{
+		Backend: o.Backend, Address: o.Address, At: o.At, Alive: o.Alive, Ready: o.Ready, Role: o.Role, Timeline: o.Timeline,
+		LagBytes: o.LagBytes, LagSeconds: o.LagSeconds, ReplicaState: o.ReplicaState, SyncState: o.SyncState,
+	}
+	switch {
+	case o.Refused:
+		p.Err = errRefused
+	case o.Err != nil || o.LoginRefused != "":
+		p.Err = errHidden
+	}
+	if o.NoPositions != "" {
+		p.NoPositions = Hidden
+	}
+	if o.LoginRefused != "" {
+		p.LoginRefused = Hidden
+	}
+	return p
 }

@@ -110,13 +110,13 @@ func readOverview(ctx context.Context, client *pcp.Client, names []string) (o ov
 	o.Clusters = make([]namedStatus, len(names))
 	for i, name := range names {
 		o.Clusters[i].Cluster = name
-		if o.Clusters[i].clusterStatus, err = readStatus(ctx, client.Cluster(name)); err != nil {
+		if o.Clusters[i].clusterStatus, err = ReadStatus(ctx, client.Cluster(name)); err != nil {
 			return o, fmt.Errorf("cluster %s: %w", name, err)
 		}
 		o.Clusters[i].completeCommands(name)
 	}
 	if !slices.Contains(names, pcp.MainCluster) {
-		members, err := readStatus(ctx, client.Cluster(pcp.MainCluster))
+		members, err := ReadStatus(ctx, client.Cluster(pcp.MainCluster))
 		o.Members = &members
 		return o, err
 	}

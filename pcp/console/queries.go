@@ -175,9 +175,9 @@ func (c *console) nodesOrStatus(ctx context.Context, nodes []pcp.Node, v view) s
 		return nodesTable(nodes, v)
 	}
 	defer client.Close()
-	s, err := statusFor(ctx, client, nodes)
+	s, err := readStatus(ctx, client, nodes)
 	switch {
-	case err != nil: // for example, the member has lost its majority
+	case err != nil, s.CutOff != nil:
 		return nodesTable(nodes, v)
 	case v.width > 0:
 		return statusText(s, v)

@@ -38,16 +38,14 @@ type clusterStatus struct {
 
 // statusProblem is one problem or note in the status output.
 type statusProblem struct {
-	// Kind is no_primary, operation_late, node_down, node_quarantined, node_slow, node_trouble, agent,
-	// member_lost, configuration, or the Kind of a pcp.Problem.
+	// Kind is the Kind of a pcp.Problem, or its name in earlier releases; see legacyKind.
 	Kind   string `json:"kind"`
 	Node   string `json:"node,omitempty"`
 	Member string `json:"member,omitempty"`
 	Reason string `json:"reason"`
 
-	// problem is the kind label for the pgproxy_problem metric, or empty to use Kind. The two can differ
-	// because Kind keeps the values of earlier releases.
-	problem string
+	problem string    // Kind of the pcp.Problem
+	since   time.Time // zero if unknown
 }
 
 func (t statusProblem) String() string {
@@ -125,7 +123,7 @@ func (c *console) readReport(ctx context.Context) (report, error) {
 	if len(names) > 0 {
 		return readOverview(ctx, client, names)
 	}
-	s, err := readStatus(ctx, client)
+	s, err := ReadStatus(ctx, client)
 	s.completeCommands(c.cluster)
 	return s, err
 }
@@ -159,62 +157,61 @@ type unknownStatusError struct{ error }
 
 func (e unknownStatusError) Unwrap() error { return e.error }
 
-// readStatus queries the member for everything that the status command shows.
-func readStatus(ctx context.Context, client *pcp.Client) (s clusterStatus, err error) {
-	nodes, err := client.Nodes(ctx)
-	if cut, ok := errors.AsType[*pcp.CutOff](err); ok {
-		s = clusterStatus{Nodes: nodes, Tasks: map[string]string{}, Trouble: []statusProblem{}, Notes: []statusProblem{}, CutOff: cut}
-		s.Watchdog, _ = client.Watchdog(ctx) // use the member's last known membership, even though it may be stale
-		// The member knows the state of its own interfaces and of its fence agent, which may be the cause.
-		for _, p := range s.Watchdog.Problems {
-			if p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready" {
-				s.Trouble = append(s.Trouble, statusProblem{Kind: p.Kind, Member: p.Member, Reason: p.Text})
-			}
-		}
-		return s, nil
-	}
-	if err != nil {
-		return s, err
-	}
-	return statusFor(ctx, client, nodes)
+// ReadStatus queries a member for everything that the status command shows.
+func ReadStatus(ctx context.Context, client *pcp.Client) (Status, error) {
+	return readStatus(ctx, client, nil)
 }
 
-// statusFor builds the status for nodes by querying the members, the health checks and the history.
-func statusFor(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (s clusterStatus, err error) {
-	s.Nodes, s.Tasks = nodes, make(map[string]string)
-	if s.Watchdog, err = client.Watchdog(ctx); err != nil {
-		return s, err
+// readStatus is like ReadStatus. It does not ask a member of an earlier release for nodes again, unless they are nil.
+func readStatus(ctx context.Context, client *pcp.Client, nodes []pcp.Node) (clusterStatus, error) {
+	status, err := client.Status(ctx)
+	if errors.Is(err, pcp.ErrNoStatus) {
+		status, err = earlierStatus(ctx, client, nodes)
 	}
-	health, err := client.Health(ctx)
 	if err != nil {
-		return s, err
+		return clusterStatus{}, err
+	}
+	return NewStatus(status), nil
+}
+
+// NewStatus arranges a member's diagnosis as the status command shows it.
+func NewStatus(status pcp.Status) Status {
+	s := clusterStatus{
+		Watchdog: status.Watchdog, Nodes: status.Nodes, Tasks: status.Tasks, CutOff: status.CutOff,
+		Trouble: []statusProblem{}, Notes: []statusProblem{},
 	}
 	for i := range s.Nodes {
 		if s.Nodes[i].Role == "primary" {
 			s.Primary, s.Since = s.Nodes[i].Name, &s.Nodes[i].Since
 		}
 	}
-	since := make(map[string]time.Time)
-	for _, n := range s.Nodes {
-		since[n.Name] = n.Since
-	}
-	for _, h := range health {
-		if task := taskOf(h, since[h.Name]); task != "" {
-			s.Tasks[h.Name] = task
-		}
-	}
-	changes, _ := client.History(ctx) // members of an earlier release have no history
-	changes = slices.DeleteFunc(changes, func(c pcp.Change) bool { return c.Kind == pcp.KindOutage })
+	changes := slices.DeleteFunc(slices.Clone(status.History), func(c pcp.Change) bool { return c.Kind == pcp.KindOutage })
 	if n := len(changes); n > 0 && changes[n-1].To == s.Primary {
 		s.Change = &changes[n-1]
 	}
-	s.Trouble, s.Notes = findProblems(s, health)
-	return s, nil
+	for _, p := range status.Problems {
+		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind, since: p.Since}); {
+		case !s.hasLineFor(p):
+		case p.Note:
+			s.Notes = append(s.Notes, t)
+		default:
+			s.Trouble = append(s.Trouble, t)
+		}
+	}
+	return s
 }
 
-// startingGrace is how long after it was marked down a server that is running again is shown as "starting"
-// instead of as a problem.
-const startingGrace = 30 * time.Second
+// hasLineFor reports whether p gets a line of its own.
+func (s clusterStatus) hasLineFor(p pcp.Problem) bool {
+	switch {
+	case s.CutOff != nil: // only the member's own interfaces and fence agent are known, and they may be the cause
+		return p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready"
+	case p.Kind == "recovery_waits": // the table shows the task while the agent is retrying the rebuild
+		return s.Tasks[p.Node] == ""
+	}
+	// The text of these two is in the line for the server that is down, or for the member's configuration.
+	return p.Kind != "not_replaced" && p.Kind != "file_faulty"
+}
 
 // taskAndProgress returns the agent's task, followed by a percentage if the task reports progress. Most tasks
 // do not.
@@ -224,30 +221,6 @@ func taskAndProgress(a *pcp.Agent) string {
 	}
 	return a.Task + " " + percent(*a.Progress)
 }
-
-// taskOf returns the automatic activity on a server, such as an agent task or "starting", or "" if there is
-// none. since is the time of the server's last status change.
-func taskOf(h pcp.Health, since time.Time) string {
-	a := h.Agent
-	switch {
-	case a == nil:
-		return ""
-	case a.Task != "":
-		return taskAndProgress(a)
-	case h.Status != "down":
-		return ""
-	case a.Server == "starting", (a.Server == "standby" || a.Server == "primary") && time.Since(since) < startingGrace:
-		return "starting"
-	}
-	return ""
-}
-
-// operationGrace is how long a failover or switchover may take before status reports it as a problem.
-const operationGrace = time.Minute
-
-// reportedElsewhere lists the problem kinds that findProblems skips because the same information appears as a
-// server's reason for being down or as a member's configuration difference.
-var reportedElsewhere = []string{"not_replaced", "file_faulty"}
 
 // legacyKind returns the kind that status reports for p. Three kinds map to the names that earlier releases
 // used.
@@ -259,82 +232,6 @@ func legacyKind(p pcp.Problem) string {
 		return "node_trouble"
 	}
 	return p.Kind
-}
-
-// findProblems returns the problems that need an operator, and the notes that do not.
-func findProblems(s clusterStatus, health []pcp.Health) (all, notes []statusProblem) {
-	all, notes = []statusProblem{}, []statusProblem{}
-	explained := make(map[string]bool) // servers whose status or agent error is already covered by a listed problem
-	for _, p := range s.Watchdog.Problems {
-		t := statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind}
-		if p.Kind == "recovery_waits" || p.Kind == "agent_locked_out" || p.Kind == "not_adopted" {
-			explained[p.Node] = true
-		}
-		switch {
-		case p.Kind == "recovery_waits" && s.Tasks[p.Node] != "": // the agent is retrying the rebuild
-		case slices.Contains(reportedElsewhere, p.Kind):
-		case p.Note:
-			notes = append(notes, t)
-		default:
-			all = append(all, t)
-		}
-	}
-	operation := s.Watchdog.Operation
-	switch {
-	case operation != nil && time.Since(operation.Since) > operationGrace:
-		all = append(all, statusProblem{Kind: "operation_late", Reason: "the " + operation.Kind + " is taking longer than expected; see pgproxy events"})
-	case operation == nil && s.Primary == "" && !s.Watchdog.NoBackends && !s.standbyCluster():
-		all = append(all, statusProblem{Kind: "no_primary", Reason: "there is no primary"})
-	}
-	lost := make(map[string]bool)
-	for _, m := range s.Watchdog.Members {
-		lost[m.Name] = m.State == "lost"
-	}
-	why, slow := make(map[string]string), make(map[string]bool)
-	for _, n := range s.Nodes {
-		why[n.Name] = cmp.Or(n.Reason, n.Why) // members of an earlier release send only Why
-		slow[n.Name] = n.OnlySlow()
-	}
-	for _, h := range health {
-		if s.Tasks[h.Name] != "" || operation != nil && operation.From == h.Name {
-			continue // an agent task or the current operation is handling this server
-		}
-		if operation != nil && operation.To == h.Name && h.Status == "waiting" && time.Since(operation.Since) <= operationGrace {
-			continue // this host is taking over the DRBD disk
-		}
-		t := statusProblem{Node: h.Name, Reason: why[h.Name]}
-		switch a := h.Agent; {
-		case explained[h.Name]:
-			continue
-		case a != nil && a.Trouble != "":
-			t.Kind, t.Reason = "agent", pcp.Brief(a.Trouble)
-		case h.Status == "quarantine" && !h.Alive:
-			t.Kind, t.Reason = "node_quarantined", strings.TrimSuffix("this member cannot reach the server: "+pcp.Brief(h.Error), ": ")
-		case h.Status == "quarantine":
-			t.Kind, t.Reason = "node_quarantined", "the server is quarantined and an operator must inspect it; see pgproxy events"
-		case h.Status == "down" && h.Ready && t.Reason != "":
-			t.Kind = "node_down"
-		case h.Status == "down":
-			t.Kind, t.Reason = "node_down", strings.TrimSuffix("the server is down: "+cmp.Or(t.Reason, pcp.Brief(h.Error)), ": ")
-		case h.Status == "up" && t.Reason != "" && s.Watchdog.Problems == nil:
-			// Members of an earlier release send no list of problems.
-			if t.Kind = "node_trouble"; slow[h.Name] {
-				t.Kind = "node_slow"
-			}
-		default:
-			continue
-		}
-		all = append(all, t)
-	}
-	for _, m := range s.Watchdog.Members {
-		switch {
-		case lost[m.Name]:
-			all = append(all, statusProblem{Kind: "member_lost", Member: m.Name, Reason: "the leader has no contact with this member"})
-		case m.Differs != "":
-			all = append(all, statusProblem{Kind: "configuration", Member: m.Name, Reason: m.Differs})
-		}
-	}
-	return all, notes
 }
 
 // firstLineWidth is the number of columns that the first line of status should fit in.

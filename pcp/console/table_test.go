@@ -117,21 +117,19 @@ func TestUnits(t *testing.T) {
 // statusOf returns the status output for the golden responses of package pcp.
 func statusOf(t *testing.T) string {
 	t.Helper()
-	nodes := read[[]pcp.Node](t, "nodes.json")
-	s := clusterStatus{Primary: nodes[0].Name, Since: &nodes[0].Since, Nodes: nodes, Watchdog: read[pcp.Watchdog](t, "watchdog.json")}
-	s.Trouble, s.Notes = findProblems(s, read[[]pcp.Health](t, "health.json"))
-	return statusText(s, testView)
+	s := pcp.Status{Nodes: read[[]pcp.Node](t, "nodes.json"), Watchdog: read[pcp.Watchdog](t, "watchdog.json")}
+	s.Problems = findProblems(s, read[[]pcp.Health](t, "health.json"))
+	return statusText(NewStatus(s), testView)
 }
 
 // TestStatusProblems checks that conditions that need an operator are listed as problems, and the others as
 // notes.
 func TestStatusProblems(t *testing.T) {
-	s := clusterStatus{Primary: "h1", Since: &testView.now, Watchdog: pcp.Watchdog{Quorum: true, Failover: true, Problems: []pcp.Problem{
+	s := NewStatus(pcp.Status{Problems: []pcp.Problem{
 		{Kind: "writes_fail", Node: "h1", Text: "no client can write: its disk is full"},
 		{Kind: "not_replaced", Node: "h1", Text: "told by its status"},
 		{Kind: "paused", Text: "nobody can write", Note: true},
-	}}}
-	s.Trouble, s.Notes = findProblems(s, nil)
+	}})
 	_, text, _ := strings.Cut(statusText(s, testView), "\n\n")
 	if !strings.HasSuffix(text, "\nh1: no client can write: its disk is full\nnote: nobody can write\n") || len(s.Trouble) != 1 || len(s.Notes) != 1 {
 		t.Errorf("%+v, %+v\n%s", s.Trouble, s.Notes, text)
@@ -211,10 +209,10 @@ func TestStatusNamesWhatATakeoverWaitsFor(t *testing.T) {
 		since  time.Duration
 		want   bool
 	}{{"waiting", time.Second, false}, {"waiting", 2 * operationGrace, true}, {"up", time.Second, true}} {
-		s := clusterStatus{Watchdog: pcp.Watchdog{Operation: &pcp.Operation{Kind: "failover", From: "h1", To: "h2", Since: time.Now().Add(-c.since)}}}
+		s := pcp.Status{Watchdog: pcp.Watchdog{Operation: &pcp.Operation{Kind: "failover", From: "h1", To: "h2", Since: time.Now().Add(-c.since)}}}
 		health := []pcp.Health{{Name: "h2", Status: c.status, Agent: &pcp.Agent{Trouble: "to use its disk run here: drbdadm"}}}
-		all, _ := findProblems(s, health)
-		if got := slices.ContainsFunc(all, func(p statusProblem) bool { return p.Node == "h2" }); got != c.want {
+		all := findProblems(s, health)
+		if got := slices.ContainsFunc(all, func(p pcp.Problem) bool { return p.Node == "h2" }); got != c.want {
 			t.Errorf("%s after %v: named %t, want %t: %+v", c.status, c.since, got, c.want, all)
 		}
 	}

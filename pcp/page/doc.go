@@ -1,7 +1,7 @@
 // Package page serves the status page, a live view of the cluster for browsers.
 //
-// The page runs the same queries as `pgproxy status`, so both show the same information. It is read-only.
-// Every route except /clients reads the cluster through pcp.Deps.Public, and therefore exposes no error texts
+// The page and the metrics display pcp.Status, as `pgproxy status` does, so all show the same problems.
+// The page is read-only. Every route except /clients reads the cluster through pcp.Deps.Public, and therefore exposes no error texts
 // and no client names.
 //
 //	GET /         the page; without JavaScript it shows the output of `pgproxy status`

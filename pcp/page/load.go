@@ -12,6 +12,8 @@ import (
 	"time"
 
 	dto "github.com/prometheus/client_model/go"
+
+	"github.com/pgproxy/pgproxy/pcp"
 )
 
 const (
@@ -137,7 +139,7 @@ func (p *Page) measure(ctx context.Context) {
 			p.mu.Unlock()
 			if took := now.Sub(last); took >= pointInterval-refreshInterval/2 {
 				if base != nil {
-					p.addPoint(ctx, newPoint(now, took, total, base, loads))
+					p.addPoint(newPoint(now, took, total, base, loads))
 				}
 				base, last = loads, now
 			}
@@ -258,10 +260,10 @@ func round(all ...*float64) {
 }
 
 // addPoint adds the standbys' lag to pt and stores it, dropping the oldest point if the buffer is full.
-func (p *Page) addPoint(ctx context.Context, pt point) {
-	nodes, _ := p.publicClient.Nodes(ctx) // a member without a majority reports no lag
-	for _, n := range nodes {
-		if n.Role == "standby" && n.LagSeconds != nil {
+func (p *Page) addPoint(pt point) {
+	current := time.Since(p.public.LeaseEnd()) < pcp.CutOffAfter // a member without a majority does not know the lag
+	for _, n := range pcp.Nodes(p.deps.Operator.Cluster.State(), p.deps.Operator.Observations()) {
+		if current && n.Role == "standby" && n.LagSeconds != nil {
 			lag := *n.LagSeconds
 			round(&lag)
 			pt.Lag[n.Name] = lag

@@ -2,15 +2,9 @@ package page
 
 import (
 	"context"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-
-	"github.com/pgproxy/pgproxy/pcp/console"
 )
-
-// scrapeTimeout limits how long a Prometheus scrape waits for the leader.
-const scrapeTimeout = 2 * time.Second
 
 var (
 	problemMetric = prometheus.NewDesc("pgproxy_problem",
@@ -40,17 +34,10 @@ func (c statusCollector) Collect(all chan<- prometheus.Metric) {
 	}
 
 	type series struct{ kind, backend, member string }
-	problems, now := make(map[series]bool), time.Now()
+	problems := make(map[series]bool) // several problems can share a series
 	// A member without a majority still exports its last known problems.
-	for _, p := range operator.Cluster.State().Standing() {
-		problems[series{p.Kind.String(), p.Backend, p.Member}] = !p.Note(now)
-	}
-	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
-	defer cancel()
-	if status, err := console.ReadStatus(ctx, c.page.publicClient); err == nil {
-		for _, p := range status.Kinds() {
-			problems[series{p.Kind, p.Node, p.Member}] = !p.Note
-		}
+	for _, p := range operator.Status(context.Background()).Problems {
+		problems[series{p.Kind, p.Node, p.Member}] = !p.Note
 	}
 	for s, problem := range problems {
 		all <- prometheus.MustNewConstMetric(problemMetric, prometheus.GaugeValue, gauge(problem), s.kind, s.backend, s.member)

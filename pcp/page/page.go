@@ -52,13 +52,11 @@ type Deps struct {
 
 // Page is the status page of one cluster on one member.
 type Page struct {
-	deps           Deps
-	log            *slog.Logger
-	server         *pcp.Server // checks the operator token
-	operatorClient *pcp.Client // client with full access; only for requests with the operator token
-	public         pcp.Deps
-	publicClient   *pcp.Client // client that sees only public data
-	refused        logthrottle.Throttle
+	deps    Deps
+	log     *slog.Logger
+	token   *pcp.Token // shared by the pages of all clusters
+	public  pcp.Deps   // data for requests without the token
+	refused logthrottle.Throttle
 
 	viewers     atomic.Int64    // number of requests that need a current snapshot
 	viewerAdded notify.Notifier // notified when viewers increases
@@ -100,21 +98,11 @@ type pageState struct {
 // New returns a status page. It does not open a listener; see Handle.
 func New(deps Deps) (*Page, error) {
 	p := &Page{deps: deps, log: deps.Operator.Logger.With("part", "page"), streams: make(chan struct{}, maxStreams)}
-	deps.Operator.Reports = withShortTimeout(deps.Operator.Reports)
-	deps.Operator.Registerer = prometheus.NewRegistry() // keep the page's queries out of the operator API metrics
-	var err error
-	if p.server, err = pcp.New(pcp.Config{}, deps.Operator); err != nil {
-		return nil, err
-	}
-	p.public = deps.Operator.Public()
-	p.public.Registerer = prometheus.NewRegistry()
-	open, err := pcp.New(pcp.Config{}, p.public)
-	if err != nil {
-		return nil, err
-	}
-	p.operatorClient, p.publicClient = p.server.Local("the status page"), open.Local("the status page")
+	p.deps.Operator.Reports = withShortTimeout(deps.Operator.Reports)
+	p.public, p.token = p.deps.Operator.Public(), new(pcp.Token)
+	p.token.Set(deps.Operator.Token)
 	if deps.Main != nil {
-		p.server, p.streams = deps.Main.server, deps.Main.streams
+		p.token, p.streams = deps.Main.token, deps.Main.streams
 	}
 	return p, nil
 }
@@ -122,7 +110,7 @@ func New(deps Deps) (*Page, error) {
 // PrepareToken prepares a new operator token and returns a function that activates it. That function cannot
 // fail.
 func (p *Page) PrepareToken(token string) (use func(), err error) {
-	return p.server.PrepareToken(token)
+	return func() { p.token.Set(token) }, nil
 }
 
 // withShortTimeout limits each call of ask to reportsTimeout, because the leader may just have been lost.
@@ -168,16 +156,10 @@ func (p *Page) watch(ctx context.Context) {
 	}
 }
 
-// read queries the status, events and history. client determines whether the result has full or only public
-// texts.
-func (p *Page) read(ctx context.Context, client *pcp.Client) (pageState, error) {
-	status, err := console.ReadStatus(ctx, client)
-	if err != nil {
-		return pageState{}, err
-	}
-	// Ignore the errors: a member without a majority returns its data together with an error.
-	events, _ := client.Events(ctx)
-	changes, _ := client.History(ctx)
+// read returns the status, events and history. from determines whether the result has full or only public texts.
+func (p *Page) read(ctx context.Context, from *pcp.Deps) pageState {
+	diagnosed := from.Status(ctx)
+	status, events, changes := console.NewStatus(diagnosed), from.Events(), diagnosed.History
 	events = events[max(0, len(events)-shownEvents):]
 	slices.Reverse(events)
 	slices.Reverse(changes)
@@ -185,19 +167,16 @@ func (p *Page) read(ctx context.Context, client *pcp.Client) (pageState, error) 
 		changes[i].Reason = pcp.Brief(changes[i].Reason)
 	}
 	s := pageState{
-		Member: p.deps.Operator.Member, Status: status, Events: events, Changes: changes, Token: p.server.HasToken(),
+		Member: p.deps.Operator.Member, Status: status, Events: events, Changes: changes, Token: p.token.IsSet(),
 	}
 	s.Problems, s.Notes = status.Problems()
-	return s, nil
+	return s
 }
 
 // refresh updates the public snapshot.
 func (p *Page) refresh(ctx context.Context) error {
 	at := time.Now()
-	s, err := p.read(ctx, p.publicClient)
-	if err != nil {
-		return err
-	}
+	s := p.read(ctx, &p.public)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.Load = p.mu.load
@@ -317,7 +296,7 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "sessions and pools are shown over TLS only", http.StatusForbidden)
 		return
 	}
-	if !p.server.ShowsToken(r) {
+	if !p.token.ShownBy(r) {
 		if p.refused.Count("") > 0 {
 			p.log.Warn("operator connection rejected", "peer", r.RemoteAddr, "error", "the token is missing or wrong")
 		}
@@ -328,15 +307,17 @@ func (p *Page) clients(w http.ResponseWriter, r *http.Request) {
 		Sessions []pcp.Session `json:"sessions"`
 		Pools    []pcp.Pool    `json:"pools"`
 		Missing  string        `json:"missing"` // which members did not respond and why; empty if all did
-		Details  *pageState    `json:"details,omitempty"`
+		Details  pageState     `json:"details"`
 	}
-	var err error
-	if answer.Sessions, err = p.operatorClient.Sessions(r.Context()); err != nil {
-		answer.Missing = err.Error()
-	}
-	answer.Pools, _ = p.operatorClient.Pools(r.Context()) // Missing already lists the members that did not respond
-	if details, err := p.read(r.Context(), p.operatorClient); err == nil {
-		answer.Details = &details
+	operator := &p.deps.Operator
+	var absent map[string]string
+	answer.Sessions, absent = operator.ClusterSessions(r.Context())
+	answer.Pools, _ = operator.ClusterPools(r.Context()) // absent already lists the members that did not respond
+	answer.Details = p.read(r.Context(), operator)
+	if cut := answer.Details.Status.CutOff; cut != nil {
+		answer.Missing = cut.Error()
+	} else if len(absent) > 0 {
+		answer.Missing = (&pcp.Partial{Absent: absent}).Error()
 	}
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(answer) // a write error only means that the browser has disconnected

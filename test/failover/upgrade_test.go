@@ -2,8 +2,10 @@ package failover
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -16,7 +18,7 @@ import (
 )
 
 // TestUpgrade performs a rolling upgrade from each released version while a client writes. It kills the
-// primary between the upgrades of the members.
+// primary between the upgrades of the members. For the newest release, a problem stands during each upgrade.
 func TestUpgrade(t *testing.T) {
 	pgtest.Long(t)
 	for i, commit := range installation.Released {
@@ -44,11 +46,10 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 	}
 	w := startWriter(ctx, t, in.Cluster)
 	for i, h := range in.Hosts {
-		if err := h.StopMember(ctx); err != nil {
-			t.Fatal(err)
-		}
-		if err := h.StartMember(); err != nil {
-			t.Fatal(err)
+		if commit == installation.Released[0] {
+			replaceWithProblem(ctx, t, in, h, old, next)
+		} else {
+			replace(ctx, t, h, func() {})
 		}
 		if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
 			late.Fatal(t, fmt.Errorf("%s is replaced: %w", h.Name, err))
@@ -86,6 +87,64 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 	}
 	w.await(t)
 	w.check(ctx, t)
+}
+
+// replace restarts the member on h with the installed program, and calls meanwhile while the member is stopped.
+func replace(ctx context.Context, t *testing.T, h *rig.Host, meanwhile func()) {
+	t.Helper()
+	if err := h.StopMember(ctx); err != nil {
+		t.Fatal(err)
+	}
+	meanwhile()
+	if err := h.StartMember(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// replaceWithProblem replaces the member on h while a standby is detached for too long. Each of the programs must list
+// that problem, and the stopped member, exactly once on every running member.
+func replaceWithProblem(ctx context.Context, t *testing.T, in *installation.Installation, h *rig.Host, programs ...string) {
+	t.Helper()
+	primaries := in.Primaries(ctx)
+	standby := in.Hosts[slices.IndexFunc(in.Hosts, func(h *rig.Host) bool { return !slices.Contains(primaries, h) })].Name
+	others := slices.DeleteFunc(slices.Clone(in.Hosts), func(other *rig.Host) bool { return other == h })
+	await := func(hosts []*rig.Host, want ...string) {
+		t.Helper()
+		for _, asked := range hosts {
+			for _, program := range programs {
+				until(t, fmt.Sprintf("%s lists %q on %s", program, want, asked.Name), func() bool {
+					return slices.Equal(listedProblems(ctx, asked, program, "detached", "member_lost"), want)
+				})
+			}
+		}
+	}
+	if _, err := h.PCP(ctx, "detach", standby, "--for", "1s"); err != nil {
+		t.Fatal(err)
+	}
+	replace(ctx, t, h, func() { await(others, "detached "+standby, "member_lost "+h.Name) })
+	await(in.Hosts, "detached "+standby)
+	if _, err := h.PCP(ctx, "attach", standby); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// listedProblems runs the status command of a program on h, and returns the kind and the subject of each problem of the
+// given kinds. It returns nil unless the command exits with 1.
+func listedProblems(ctx context.Context, h *rig.Host, program string, kinds ...string) (all []string) {
+	cmd := h.Net.Command(ctx, program, "--socket", h.PCPSocket(), "status", "-o", "json")
+	out, _ := cmd.Output() // the exit status is checked below
+	var status struct {
+		Trouble []struct{ Kind, Node, Member string }
+	}
+	if cmd.ProcessState.ExitCode() != 1 || json.Unmarshal(out, &status) != nil {
+		return nil
+	}
+	for _, p := range status.Trouble {
+		if slices.Contains(kinds, p.Kind) {
+			all = append(all, p.Kind+" "+p.Node+p.Member)
+		}
+	}
+	return all
 }
 
 // writer inserts numbers through the virtual IP and records which ones were acknowledged.

@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // linkSeeds is the first seed of the runs in which the members have a second network. They end at
@@ -202,7 +203,8 @@ func (l *links) assertUndisturbed(term uint64, until time.Duration) {
 
 // assertReported checks that the leader's reports show a problem (N3).
 func (l *links) assertReported() {
-	if m := l.sim.leader(); m != nil && len(cluster.Reports(m.lease.reports).NetworkProblems()) == 0 {
+	m := l.sim.leader()
+	if m != nil && len(diagnosis.Find(diagnosis.Snapshot{State: new(cluster.State), NoBackends: true, Network: m.lease.reports})) == 0 {
 		l.sim.fail("N3: a link has been dead for %v, and there is no problem", cableOut)
 	}
 }

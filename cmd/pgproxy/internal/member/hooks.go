@@ -5,30 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
-	"time"
-
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/hook"
 	"github.com/pgproxy/pgproxy/pcp"
-	"github.com/pgproxy/pgproxy/pcp/console"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // newHooks returns the component that implements on_event.
 func (s *stack) newHooks() (*hook.Dispatcher, error) {
 	deps := s.operatorDeps()
-	deps.Registerer = prometheus.NewRegistry() // keep these queries out of the operator API metrics
-	api, err := pcp.New(pcp.Config{}, deps)
-	if err != nil {
-		return nil, err
-	}
-	client := api.Local("on_event")
 	return hook.New(s.cfg.OnEvent, hook.Deps{
 		Name: s.name, Member: s.cfg.Name, Cluster: s.watchdog, Members: s.runningMembers,
-		Problems: func(ctx context.Context) ([]cluster.Notice, error) { return s.currentProblems(ctx, client) },
+		Problems: func(ctx context.Context) ([]cluster.Notice, error) { return currentProblems(ctx, &deps) },
 		Brief:    pcp.Brief, Logger: s.log, Registerer: s.registry,
 	})
 }
@@ -47,25 +37,14 @@ func (s *stack) runningMembers(ctx context.Context) hook.Members {
 }
 
 // currentProblems returns the problems for which the metric pgproxy_problem is 1.
-func (s *stack) currentProblems(ctx context.Context, client *pcp.Client) (all []cluster.Notice, err error) {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	status, err := console.ReadStatus(ctx, client)
-	if err != nil {
-		return nil, err
-	}
+func currentProblems(ctx context.Context, deps *pcp.Deps) (all []cluster.Notice, err error) {
+	status := deps.Status(ctx)
 	if status.CutOff != nil {
 		return nil, errors.New("this member has no majority")
 	}
-	for _, p := range status.Kinds() {
+	for _, p := range status.Problems {
 		if !p.Note {
 			all = append(all, cluster.Notice{Problem: p.Kind, Backend: p.Node, Member: p.Member, Reason: p.Text})
-		}
-	}
-	// Status includes some kinds in the text of another problem. The outbox ignores the others as duplicates.
-	for _, p := range s.watchdog.State().Standing() {
-		if !p.Note(time.Now()) {
-			all = append(all, cluster.Notice{Problem: p.Kind.String(), Backend: p.Backend, Member: p.Member, Reason: p.Text()})
 		}
 	}
 	return all, nil

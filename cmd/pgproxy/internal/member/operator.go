@@ -11,7 +11,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover"
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -89,7 +88,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Name: s.name, NoBackends: func() bool { return !s.running.Load().HasMain() }, Retired: s.retired,
 		StandbyCluster: func() bool { return s.patroni != nil && s.patroni.StandbyCluster() },
 		Cluster:        shownCluster{s.watchdog, s.leaseEnd}, Ready: s.watchdog.Ready(), Reports: s.watchdog.AllReports, CreateCluster: s.watchdog.Create,
-		Watchdog: s.watchdogStatus, LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
+		Watchdog: func() pcp.WatchdogStatus { return s.watchdogStatus(context.Background()) },
+		LeaseEnd: s.leaseEnd, AddMember: s.watchdog.Add, RemoveMember: s.removeMember,
 		PlanTakeover: s.planTakeover, Takeover: s.watchdog.Takeover, Rejoin: s.watchdog.Rejoin, NewJoinToken: s.watchdog.NewToken,
 		Outcome: s.outcome, Fault: s.fault, FenceError: s.watchdog.FenceError, Synchronous: func() bool { return s.running.Load().Failover.Rule() != nil },
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
@@ -211,11 +211,12 @@ func (s *stack) fault() string {
 	return cmp.Or(s.watchdog.DiskFault(), s.watchdog.Split())
 }
 
-func (s *stack) watchdogStatus() pcp.WatchdogStatus {
-	status := s.watchdog.Status(context.Background())
+func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
+	status := s.watchdog.Status(ctx)
 	out := pcp.WatchdogStatus{Leader: status.Leader, Term: status.Term, Quorum: status.Quorum, Links: s.watchdog.Links(), Awaited: status.Awaited}
 	if s.cfg.Watchdog != nil {
-		out.Interfaces, out.Notes = s.member.interfaces.current(), s.twoHostsNotes()
+		out.Interfaces, out.Started = s.member.interfaces.current(), s.member.began
+		out.Indispensable, out.SlowDevices = s.watchdog.Indispensable(), s.watchdog.SlowDevices()
 	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
@@ -223,20 +224,6 @@ func (s *stack) watchdogStatus() pcp.WatchdogStatus {
 		})
 	}
 	return out
-}
-
-// problems returns the lines that /readyz prints for problems that need an operator.
-func (s *stack) problems() []string { return problemLines(s.public.Cluster.State()) }
-
-// problemLines returns a line for each problem that needs an operator.
-func problemLines(s *cluster.State) []string {
-	var all []string
-	for _, p := range s.Standing() {
-		if !p.Note(time.Now()) {
-			all = append(all, cmp.Or(p.Backend, p.Member, "cluster")+": "+pcp.Brief(p.Text()))
-		}
-	}
-	return all
 }
 
 func (s *stack) checks(backend string) pcp.Checks {

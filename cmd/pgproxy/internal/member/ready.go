@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,28 +23,28 @@ var errUnknownCluster = errors.New("unknown cluster")
 func (m *member) readiness(name string) (problems []string, err error) {
 	all := m.namedStacks()
 	if i := slices.IndexFunc(all, func(s *stack) bool { return s.name == name }); i >= 0 {
-		return all[i].problems(), all[i].checkReady()
+		return all[i].readiness()
 	}
 	switch {
 	case len(all) == 0 && (name == "" || name == configs.MainCluster):
-		return m.main.problems(), m.main.checkReady()
+		return m.main.readiness()
 	case name != "":
 		return nil, errUnknownCluster
 	}
 	ready := false
 	for _, s := range all {
-		if err := s.checkReady(); err != nil {
+		if lines, err := s.readiness(); err != nil {
 			problems = append(problems, s.name+": "+err.Error())
 		} else {
 			ready = true
-			problems = append(problems, prefixed(s.name, s.problems())...)
+			problems = append(problems, prefixed(s.name, lines)...)
 		}
 	}
 	if !ready {
 		return nil, errors.New(strings.Join(problems, "\n"))
 	}
 	if !m.running().HasMain() {
-		problems = append(problems, m.main.problems()...)
+		problems = append(problems, problemLines(m.main.publicStatus())...)
 	}
 	return problems, nil
 }
@@ -57,19 +58,62 @@ func prefixed(name string, lines []string) (all []string) {
 }
 
 // summary returns the line for systemctl status.
-func (m *member) summary(now time.Time) string {
+func (m *member) summary() string {
 	all := m.namedStacks()
 	if len(all) == 0 {
-		return m.main.public.Summary(now)
+		return m.main.publicStatus().Summary
 	}
 	var troubled []string
 	for _, s := range all {
-		if !s.public.WritesAvailable() && !s.public.ServesOnlyReads() || len(s.problems()) > 0 {
-			troubled = append(troubled, s.name+": "+s.public.Summary(now))
+		if status := s.publicStatus(); !s.public.WritesAvailable() && !s.public.ServesOnlyReads() || len(problemLines(status)) > 0 {
+			troubled = append(troubled, s.name+": "+status.Summary)
 		}
 	}
 	healthy := fmt.Sprintf("%d of %d clusters are healthy", len(all)-len(troubled), len(all))
 	return strings.Join(append([]string{healthy}, troubled[:min(len(troubled), 3)]...), "; ")
+}
+
+// leaderPatience is how long /readyz waits for the leader's part of the list of problems. It is short, because a load
+// balancer would take a late response for a failure.
+const leaderPatience = 250 * time.Millisecond
+
+// publicDeps returns the data for /readyz and systemctl status.
+func (s *stack) publicDeps() pcp.Deps {
+	full := s.operatorDeps()
+	full.Watchdog = func() pcp.WatchdogStatus {
+		ctx, cancel := context.WithTimeout(context.Background(), leaderPatience)
+		defer cancel()
+		return s.watchdogStatus(ctx)
+	}
+	return full.Public()
+}
+
+func (s *stack) publicStatus() pcp.Status {
+	ctx, cancel := context.WithTimeout(context.Background(), leaderPatience)
+	defer cancel()
+	return s.public.Status(ctx)
+}
+
+// readiness returns the result of /readyz for one cluster.
+func (s *stack) readiness() (problems []string, err error) {
+	if err := s.checkReady(); err != nil {
+		return nil, err
+	}
+	return problemLines(s.publicStatus()), nil
+}
+
+// problemLines returns a line for each problem that needs an operator.
+func problemLines(status pcp.Status) (all []string) {
+	for _, p := range status.Problems {
+		if !p.Note {
+			all = append(all, problemLine(p.Node, p.Member, p.Text))
+		}
+	}
+	return all
+}
+
+func problemLine(backend, member, text string) string {
+	return cmp.Or(backend, member, "cluster") + ": " + text
 }
 
 // checkReady returns an error if this member cannot serve clients of the cluster. /readyz shows the error without

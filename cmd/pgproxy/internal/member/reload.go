@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/proxy"
@@ -429,7 +430,13 @@ func (m *member) runningConfig() pcp.Running {
 
 // notices returns the cluster's problems, and the missing setup that its sessions have revealed.
 func (s *stack) notices() []string {
-	all := append(problemLines(s.watchdog.State()), s.patroniNotices()...)
+	var all []string
+	for _, f := range diagnosis.Recorded(s.watchdog.State(), time.Now()) {
+		if !f.Note {
+			all = append(all, problemLine(f.Backend, f.Member, pcp.Brief(f.Text)))
+		}
+	}
+	all = append(all, s.patroniNotices()...)
 	if failure := s.failure.Load(); failure != nil {
 		all = append(all, *failure)
 	}

@@ -128,8 +128,7 @@ func newStack(m *member, cfg *activeConfig, deps stackDeps) (s *stack, err error
 	if s.hooks, err = s.newHooks(); err != nil {
 		return nil, err
 	}
-	full := s.operatorDeps()
-	s.public = full.Public()
+	s.public = s.publicDeps()
 	return s, nil
 }
 

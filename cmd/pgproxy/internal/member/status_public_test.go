@@ -147,7 +147,7 @@ func statusOutputs(t *testing.T, deps pcp.Deps) map[string]string {
 	server := httptest.NewTLSServer(newStatusServer("", metrics, m.readiness, p.Handle, nil).http.Handler)
 	defer server.Close()
 
-	outputs := map[string]string{"systemd": m.summary(time.Now())}
+	outputs := map[string]string{"systemd": m.summary()}
 	for _, path := range []string{"/events", "/", "/readyz", "/healthz", "/metrics", "/clients"} {
 		req, err := http.NewRequestWithContext(ctx, http.MethodGet, server.URL+path, nil)
 		if err != nil {

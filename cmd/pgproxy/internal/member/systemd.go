@@ -27,7 +27,7 @@ func (m *member) updateSystemdStatus(ctx context.Context) error {
 	look := time.NewTicker(time.Second)
 	defer look.Stop()
 	for said := ""; ; {
-		if now := m.summary(time.Now()); now != said {
+		if now := m.summary(); now != said {
 			said = now
 			NotifySystemd("STATUS=" + now)
 		}

@@ -2,35 +2,18 @@ package member
 
 import (
 	"context"
-	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
-
-// lossText describes the hosts whose loss would stop writes.
-func lossText(hosts ...string) string {
-	return "an unplanned loss of " + strings.Join(hosts, " or ") + " would stop writes until it returns or an operator acts; see docs/two-hosts.md"
-}
 
 // lossNotes returns the note about those of two hosts whose loss would stop writes, if there are any.
 func (s *stack) lossNotes() []string {
 	if hosts := s.watchdog.Indispensable(); len(hosts) > 0 {
-		return []string{lossText(hosts...)}
+		return []string{diagnosis.HostNeeded(hosts...)}
 	}
 	return nil
-}
-
-// twoHostsNotes returns the notes of pgproxy status about a cluster of two members.
-func (s *stack) twoHostsNotes() (all []pcp.Problem) {
-	for _, text := range s.lossNotes() {
-		all = append(all, pcp.Problem{Kind: "host_needed", Text: text, Since: s.member.began, Note: true})
-	}
-	for _, text := range s.watchdog.SlowDevices() {
-		all = append(all, pcp.Problem{Kind: "fence_slow", Text: text, Since: s.member.began, Note: true})
-	}
-	return all
 }
 
 // CheckTwoHosts returns the warnings and the notes about watchdog.two_hosts that follow from the file alone. Loading
@@ -39,9 +22,9 @@ func CheckTwoHosts(cfg *configs.Config) (warnings, notes []string) {
 	switch w := cfg.Watchdog; {
 	case w == nil || w.TwoHosts == watchdog.TwoHostsWait:
 	case cfg.Failover.Synchronous == "strict":
-		notes = []string{lossText("either host")}
+		notes = []string{diagnosis.HostNeeded("either host")}
 	case w.TwoHosts == watchdog.TwoHostsPrimaryContinues:
-		notes = []string{lossText("the primary's host")}
+		notes = []string{diagnosis.HostNeeded("the primary's host")}
 	}
 	for _, d := range fenceDevices(cfg) {
 		if text := cfg.Watchdog.Fence.SlowDevice(d.Member, 0); text != "" {

@@ -1,0 +1,194 @@
+package member
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"html"
+	"log/slog"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/pcp/console"
+)
+
+// situation is what the member h1 knows about a cluster with the primary h1 and the standby h2.
+type situation struct {
+	deps       pcp.Deps
+	state      cluster.State
+	h1, h2     cluster.Report
+	probe      cluster.Observation // probe of h2
+	membership pcp.WatchdogStatus
+}
+
+// provoke has a change of a healthy situation for each kind that needs more than an entry in State.Problems. Texts
+// that must stay private contain mark.
+var provoke = map[string]func(*situation){
+	"not_replaced": func(s *situation) {
+		s.state.Backends[0].Status = cluster.StatusDown
+		s.state.Problems = []cluster.Problem{{Kind: cluster.ProblemNotReplaced, Backend: "h1", Detail: mark}}
+	},
+	"file_faulty": func(s *situation) {
+		s.h2.Differs = cluster.DiffersByFault + mark
+		s.state.Problems = []cluster.Problem{{Kind: cluster.ProblemFileFaulty, Member: "h2", Detail: mark}}
+	},
+	"address_unavailable": func(s *situation) { s.state.Addresses = []cluster.Address{{Address: "10.0.0.9/24"}} },
+	"cannot_serve":        func(s *situation) { s.h2.Fault = mark },
+	"patroni":             func(s *situation) { s.h2.Patroni = &cluster.PatroniReport{Trouble: mark} },
+	"patroni_paused":      func(s *situation) { s.h2.Patroni = &cluster.PatroniReport{Paused: true} },
+	"no_primary":          func(s *situation) { s.state.Primary, s.state.Backends[0].Role = "", cluster.RoleStandby },
+	"standby_cluster": func(s *situation) {
+		s.state.Primary, s.state.Backends[0].Role = "", cluster.RoleStandby
+		s.deps.StandbyCluster = func() bool { return true }
+	},
+	"operation_late":    func(s *situation) { s.state.Operation = &cluster.Operation{Kind: cluster.Switchover, Old: "h1"} },
+	"two_hosts_unready": func(s *situation) { s.deps.FenceError = func() string { return mark } },
+	"keys_differ": func(s *situation) {
+		s.h1.Keys, s.h2.Keys = map[string]string{"watchdog.lease": "1s"}, map[string]string{"watchdog.lease": "3s"}
+	},
+	"synchronous_not_in_effect": func(s *situation) { s.deps.Synchronous = func() bool { return true } },
+	"member_lost":               func(s *situation) { s.membership.Members[1].State = "lost" },
+	"agent":                     func(s *situation) { s.h2.Local.Trouble = mark },
+	"node_down": func(s *situation) {
+		s.state.Backends[1].Status, s.probe = cluster.StatusDown, cluster.Observation{}
+		s.state.Events = []cluster.Event{{Kind: cluster.EventNodeDown, Backend: "h2", Reason: mark}}
+	},
+	"node_quarantined": func(s *situation) { s.probe = cluster.Observation{At: time.Now(), Err: errors.New(mark)} },
+	"no_carrier":       func(s *situation) { s.h2.Interfaces = []cluster.InterfaceFault{{Interface: "eth0", For: time.Hour}} },
+	"gateway_unreachable": func(s *situation) {
+		s.h2.Interfaces = []cluster.InterfaceFault{{Interface: "eth0", Gateways: "10.0.0.1", For: time.Hour}}
+	},
+	"link_down": func(s *situation) {
+		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkDown, For: time.Hour}}
+	},
+	"loop_stalled":     func(s *situation) { s.h2.LoopStall = time.Second },
+	"configuration":    func(s *situation) { s.h2.Differs = mark },
+	"host_needed":      func(s *situation) { s.membership.Indispensable = []string{"h1"} },
+	"fence_slow":       func(s *situation) { s.membership.SlowDevices = []string{"the fence device of h2 may need 9s"} },
+	"settings_differ":  func(s *situation) { s.h2.Local.Settings["work_mem"] = mark },
+	"no_wal_positions": func(s *situation) { s.probe.NoPositions = mark },
+}
+
+// provokedDeps returns a member whose cluster has a finding of the given kind. A Reminder is overdue.
+func provokedDeps(t *testing.T, kind string) pcp.Deps {
+	report := func(name string) cluster.Report {
+		return cluster.Report{Member: name, Up: time.Hour, Local: &cluster.Local{Backend: name, Settings: map[string]string{}}}
+	}
+	s := situation{
+		state: cluster.State{Epoch: 1, Format: cluster.Format, Primary: "h1", Backends: []cluster.Backend{
+			{Name: "h1", Agent: "h1", Status: cluster.StatusUp, Role: cluster.RolePrimary},
+			{Name: "h2", Agent: "h2", Status: cluster.StatusUp, Role: cluster.RoleStandby},
+		}},
+		h1: report("h1"), h2: report("h2"), probe: cluster.Observation{At: time.Now(), Alive: true, Ready: true},
+		membership: pcp.WatchdogStatus{Leader: "h1", Quorum: true, Members: []pcp.MemberStatus{{Name: "h1", State: "leader"}, {Name: "h2", State: "follower"}}},
+	}
+	s.deps = pcp.Deps{
+		Member: "h1", Logger: slog.New(slog.DiscardHandler), Registerer: prometheus.NewRegistry(),
+		Reports: func(context.Context) (map[string]cluster.Reported, error) {
+			at := time.Now().Add(time.Minute) // no report becomes stale on a slow machine
+			return map[string]cluster.Reported{"h1": {Report: s.h1, At: at}, "h2": {Report: s.h2, At: at}}, nil
+		},
+		Watchdog:     func() pcp.WatchdogStatus { return s.membership },
+		LeaseEnd:     func() time.Time { return time.Now().Add(time.Hour) },
+		Observations: func() map[string]cluster.Observation { return map[string]cluster.Observation{"h2": s.probe} },
+		Operate: func(context.Context, string, string, json.RawMessage) (json.RawMessage, error) {
+			return nil, errors.New("no route")
+		},
+	}
+	var recorded cluster.ProblemKind
+	if change := provoke[kind]; change != nil {
+		change(&s)
+	} else if recorded.UnmarshalText([]byte(kind)) == nil {
+		s.state.Problems = []cluster.Problem{{Kind: recorded, Backend: "h2", Detail: "role " + mark}} // mark alone is a valid name
+	} else {
+		t.Fatalf("provoke has no entry for %s", kind)
+	}
+	s.deps.Cluster = clustertest.NewLog(s.state)
+	return s.deps
+}
+
+// TestEveryKindInEveryOutput provokes each kind. A problem must be in all outputs, and a note only in status, on the
+// page and in the metrics. No private text may appear without authentication.
+func TestEveryKindInEveryOutput(t *testing.T) {
+	// These kinds have no line of their own in status and on the page. The line of another kind has their detail.
+	shownAs := map[string]string{"not_replaced": "node_down", "file_faulty": "configuration"}
+	for _, k := range diagnosis.Kinds {
+		t.Run(k.Name, func(t *testing.T) {
+			deps, isProblem := provokedDeps(t, k.Name), k.Severity != diagnosis.Note
+			find := func(d pcp.Deps, kind string) pcp.Problem {
+				all := d.Status(t.Context()).Problems
+				i := slices.IndexFunc(all, func(p pcp.Problem) bool { return p.Kind == kind })
+				if i < 0 || all[i].Note == isProblem {
+					t.Fatalf("found %+v, want %s with Note %t", all, kind, !isProblem)
+				}
+				return all[i]
+			}
+			p, line := find(deps.Public(), k.Name), cmp.Or(shownAs[k.Name], k.Name)
+
+			outputs := statusOutputs(t, deps)
+			for name, output := range outputs {
+				if at := strings.Index(output, mark); at >= 0 {
+					t.Errorf("%s shows ...%s", name, output[max(0, at-150):at+len(mark)])
+				}
+			}
+			outputs["status"] = statusCommandOutput(t, deps)
+			notices, err := currentProblems(t.Context(), &deps)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, n := range notices {
+				outputs["on_event"] += fmt.Sprintf("%s: %s\n", n.Problem, n.Reason)
+			}
+
+			value, inStatus, onPage, inSummary := 0, find(deps, line).Text, find(deps.Public(), line).Text, p.Text
+			if isProblem {
+				value = 1
+			}
+			switch k.Name { // these outputs have a wording of their own
+			case "no_primary":
+				inSummary = "no primary"
+			case "member_lost":
+				inStatus, onPage = "member h2 is lost", "member h2 is lost"
+			}
+			for _, want := range []struct {
+				output, text string
+				present      bool
+			}{
+				{"status", inStatus + "\n", true},
+				{"/", html.EscapeString(onPage), true},
+				{"/metrics", fmt.Sprintf("pgproxy_problem{backend=%q,kind=%q,member=%q} %d\n", p.Node, k.Name, p.Member, value), true},
+				{"/readyz", ": " + p.Text + "\n", isProblem},
+				{"systemd", inSummary, isProblem},
+				{"on_event", k.Name + ": " + find(deps, k.Name).Text + "\n", isProblem},
+			} {
+				if got := strings.Contains(outputs[want.output], want.text); got != want.present {
+					t.Errorf("%s contains %q: %t, want %t:\n%.1000s", want.output, want.text, got, want.present, outputs[want.output])
+				}
+			}
+		})
+	}
+}
+
+// statusCommandOutput returns the output of pgproxy status, as read from the operator API.
+func statusCommandOutput(t *testing.T, deps pcp.Deps) string {
+	t.Helper()
+	server, err := pcp.New(pcp.Config{}, deps)
+	if err != nil {
+		t.Fatal(err)
+	}
+	status, err := console.ReadStatus(t.Context(), server.Local("anna"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return status.Text(time.Now())
+}

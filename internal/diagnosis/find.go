@@ -1,0 +1,120 @@
+package diagnosis
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Snapshot is what one member knows about a cluster at one time. Only State and Now are required.
+type Snapshot struct {
+	Now    time.Time
+	Member string // name of the member that took the snapshot
+	// CutOff is true if the member has no majority, so that State may be outdated.
+	CutOff bool
+
+	State        *cluster.State
+	Observations map[string]cluster.Observation // the member's own probes, by backend
+	Reports      cluster.Reports                // recent reports; nil if the leader does not respond
+	// Network has the reports of the members that are in contact with the leader, and always the current links
+	// and interfaces of Member.
+	Network cluster.Reports
+	Members []Member
+
+	NoBackends  bool // the cluster only manages the members and the virtual IPs
+	OnlyReads   bool // the cluster is a standby cluster, and a standby is up
+	Synchronous bool // the member's configuration enables failover.synchronous
+
+	// The remaining fields apply to a cluster of two members.
+	Started       time.Time // when the member started
+	Indispensable []string  // members whose loss would stop writes
+	SlowDevices   []string  // a warning for each fence device that may need too long
+	FenceError    string    // why the member fails to fence its partner
+}
+
+// Member is a member of the cluster as the leader sees it.
+type Member struct {
+	Name string
+	Lost bool
+}
+
+// Finding is a problem or a note. Several findings can have the same kind, backend and member.
+type Finding struct {
+	Kind            string    // name of a Kind
+	Backend, Member string    // affected backend or member; both are empty for the whole cluster
+	Since           time.Time // zero if unknown
+	Note            bool      // true if no action is needed yet
+	Text            string    // description for operators, without the name of the backend or member
+	Public          string    // Text for unauthenticated readers
+}
+
+// rules lists the rules in the order in which status shows their findings.
+var rules = []func(*Snapshot) []Finding{
+	recorded, memberFaults, patroni, limitedService, settingsDiffer, keysDiffer, addresses, synchronous, network, twoHosts,
+	primary, servers, members,
+}
+
+// Find returns the current problems and notes.
+func Find(s Snapshot) (all []Finding) {
+	for _, rule := range rules {
+		all = append(all, rule(&s)...)
+	}
+	return all
+}
+
+// Recorded returns the findings that follow from the cluster state alone.
+func Recorded(s *cluster.State, now time.Time) []Finding {
+	return recorded(&Snapshot{State: s, Now: now})
+}
+
+// found completes f, which names a kind and its subject, from the row of that kind.
+func found(f Finding, detail string) Finding {
+	k := kindOf(f.Kind)
+	f.Note = k.Severity == Note
+	f.Text = strings.Replace(k.Text, "%s", detail, 1)
+	f.Public = strings.Replace(k.Text, "%s", k.publicDetail(detail), 1)
+	return f
+}
+
+// recorded finds the problems that are in the cluster state.
+func recorded(s *Snapshot) (all []Finding) {
+	standing := s.State.Standing()
+	if len(standing) == 0 {
+		return nil
+	}
+	shown := publicProblems(s.State)
+	for _, p := range standing {
+		k := kindOf(p.Kind.String())
+		redacted := cluster.Problem{Kind: p.Kind, Detail: k.publicDetail(p.Detail)}
+		if i := slices.IndexFunc(shown, p.Same); i >= 0 {
+			redacted = shown[i]
+		}
+		all = append(all, Finding{
+			Kind: k.Name, Backend: p.Backend, Member: p.Member, Since: p.Since, Text: p.Text(), Public: redacted.Text(),
+			Note: k.Severity == Note || k.Severity == Reminder && s.Now.Before(expectedEnd(p)),
+		})
+	}
+	return all
+}
+
+// publicProblems returns the problems in the public part of s. Package public redacts the fields from which their
+// details are composed, which hides less than redacting a whole detail.
+func publicProblems(s *cluster.State) []cluster.Problem {
+	short := *s
+	short.Events, short.Changes = nil, nil // no detail depends on them, and they are slow to redact
+	return PublicState(&short).Standing()
+}
+
+// defaultCommandDuration is how long a pause, a detach or "failover off" is expected to last if the operator
+// gave no duration. After that time the operator may have forgotten to undo it.
+const defaultCommandDuration = time.Hour
+
+// expectedEnd returns when a Reminder becomes a problem.
+func expectedEnd(p cluster.Problem) time.Time {
+	if p.Until.IsZero() {
+		return p.Since.Add(defaultCommandDuration)
+	}
+	return p.Until
+}

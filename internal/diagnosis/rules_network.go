@@ -1,0 +1,60 @@
+package diagnosis
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// addresses finds the virtual IPs to which clients cannot connect.
+func addresses(s *Snapshot) (all []Finding) {
+	for _, a := range s.State.Addresses {
+		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= cluster.OutageAfter && s.State.LastPrimary() != "" {
+			all = append(all, found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String()))
+		}
+	}
+	return all
+}
+
+// networkProblemAfter is how long a fault of a link or an interface must last to be a problem.
+const networkProblemAfter = 3 * time.Second
+
+// network finds the faults of the members' links and interfaces, with one finding for each member and kind. It
+// ignores the links to a member without a report, because the loss of a whole member is a problem of its own.
+func network(s *Snapshot) (all []Finding) {
+	for _, member := range slices.Sorted(maps.Keys(s.Network)) {
+		r := s.Network[member]
+		var own []Finding
+		details := make(map[string][]string)
+		add := func(kind, detail string, lasted time.Duration) {
+			if lasted < networkProblemAfter {
+				return
+			}
+			if details[kind] == nil {
+				own = append(own, Finding{Kind: kind, Member: member, Since: before(r, lasted)})
+			}
+			details[kind] = append(details[kind], detail)
+		}
+		for _, f := range r.Interfaces {
+			if f.Gateways == "" {
+				add("no_carrier", f.Interface, f.For)
+			} else {
+				add("gateway_unreachable", f.Gateways+" on "+f.Interface, f.For)
+			}
+		}
+		for _, l := range r.MemberLinks {
+			// A member that has just started may not have been checked again yet.
+			if l.State == cluster.LinkDown && s.Network[l.To].Up >= networkProblemAfter {
+				add("link_down", fmt.Sprintf("%s at %s (%s)", l.To, l.Address, l.Why), l.For)
+			}
+		}
+		for _, f := range own {
+			all = append(all, found(f, strings.Join(details[f.Kind], ", ")))
+		}
+	}
+	return all
+}

@@ -1,0 +1,148 @@
+package diagnosis
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/public"
+)
+
+// operationGrace is how long a failover or switchover may take before it is a problem.
+const operationGrace = time.Minute
+
+// primary finds a failover or switchover that takes too long, or the lack of a primary without one.
+func primary(s *Snapshot) []Finding {
+	hasPrimary := slices.ContainsFunc(s.State.Backends, func(b cluster.Backend) bool { return b.Role == cluster.RolePrimary })
+	switch o := s.State.Operation; {
+	case s.CutOff:
+	case o != nil && s.Now.Sub(o.Began) > operationGrace:
+		return []Finding{found(Finding{Kind: "operation_late"}, o.Kind.String())}
+	case o == nil && !hasPrimary && !s.NoBackends && !s.OnlyReads:
+		return []Finding{found(Finding{Kind: "no_primary"}, "")}
+	}
+	return nil
+}
+
+// servers finds the servers that are not in use or whose agent has failed, unless pgproxy is dealing with them.
+func servers(s *Snapshot) (all []Finding) {
+	if s.CutOff {
+		return nil
+	}
+	for i := range s.State.Backends {
+		if b := &s.State.Backends[i]; !s.handled(b) {
+			if f, ok := s.serverProblem(b); ok {
+				all = append(all, f)
+			}
+		}
+	}
+	return all
+}
+
+// handled reports whether an agent or an operation is working on b, or a recorded problem explains its state.
+func (s *Snapshot) handled(b *cluster.Backend) bool {
+	if o := s.State.Operation; o != nil {
+		takesDisk := cmp.Or(o.Candidate, o.Target) == b.Name && b.Status == cluster.StatusWaiting && s.Now.Sub(o.Began) <= operationGrace
+		if o.Old == b.Name || takesDisk {
+			return true
+		}
+	}
+	return s.Task(b) != "" || slices.ContainsFunc(s.State.Problems, func(p cluster.Problem) bool {
+		return p.Backend == b.Name &&
+			(p.Kind == cluster.ProblemRecoveryWaits || p.Kind == cluster.ProblemAgentLockedOut || p.Kind == cluster.ProblemNotAdopted)
+	})
+}
+
+// serverProblem returns the problem of b. ok is false if it has none.
+func (s *Snapshot) serverProblem(b *cluster.Backend) (f Finding, ok bool) {
+	if f.Backend = b.Name; b.Status != cluster.StatusUp {
+		f.Since = b.Since
+	}
+	if trouble := s.agent(b).AnyTrouble(); trouble != "" {
+		f.Kind = "agent"
+		return found(f, trouble), true
+	}
+	o, seen := Observed(s.Observations, b)
+	shown := public.Observation(o)
+	failure, shownFailure := o.Failure(), shown.Failure()
+	join := func(text, cause string) string { return strings.TrimSuffix(text+": "+cause, ": ") }
+	switch {
+	case !o.Alive && (b.Status == cluster.StatusQuarantined || b.Status == cluster.StatusUp && seen):
+		const text = "this member cannot reach the server"
+		f.Kind, f.Text, f.Public = "node_quarantined", join(text, failure), join(text, shownFailure)
+	case b.Status == cluster.StatusQuarantined:
+		const text = "the server is quarantined and an operator must inspect it; see pgproxy events"
+		f.Kind, f.Text, f.Public = "node_quarantined", text, text
+	case b.Status == cluster.StatusDown:
+		const text = "the server is down"
+		e := Explain(s.State, b, o)
+		f.Kind, f.Text, f.Public = "node_down", e.Reason, e.publicReason()
+		if !o.Ready || e.Reason == "" {
+			f.Text, f.Public = join(text, cmp.Or(f.Text, failure)), join(text, cmp.Or(f.Public, shownFailure))
+		}
+	}
+	return f, f.Kind != ""
+}
+
+// limitedService notes a standby cluster, and each server without WAL positions.
+func limitedService(s *Snapshot) (all []Finding) {
+	if s.OnlyReads {
+		all = append(all, found(Finding{Kind: "standby_cluster", Since: s.Now}, ""))
+	}
+	for _, b := range s.State.Backends {
+		if why := s.Observations[b.Name].NoPositions; why != "" {
+			all = append(all, found(Finding{Kind: "no_wal_positions", Backend: b.Name, Since: b.Since}, why))
+		}
+	}
+	return all
+}
+
+// settingsDiffer notes each standby that runs with other settings than the primary.
+func settingsDiffer(s *Snapshot) (all []Finding) {
+	settings := func(b *cluster.Backend) map[string]string {
+		if b == nil || b.Status != cluster.StatusUp || s.agent(b) == nil {
+			return nil
+		}
+		return s.agent(b).Settings
+	}
+	reference := settings(s.State.UpPrimary())
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		own := settings(b)
+		if own == nil || reference == nil || maps.Equal(own, reference) {
+			continue
+		}
+		both := maps.Clone(own)
+		maps.Copy(both, reference)
+		var differ []string
+		for _, name := range slices.Sorted(maps.Keys(both)) {
+			if own[name] != reference[name] {
+				differ = append(differ, fmt.Sprintf("%s is %s, but %s on %s",
+					name, cmp.Or(own[name], "the default"), cmp.Or(reference[name], "the default"), s.State.Primary))
+			}
+		}
+		all = append(all, found(Finding{Kind: "settings_differ", Backend: b.Name, Since: b.Since}, strings.Join(differ, "; ")))
+	}
+	return all
+}
+
+// synchronous finds that failover.synchronous is configured, but that pgproxy does not manage the synchronous
+// standbys.
+func synchronous(s *Snapshot) []Finding {
+	b := s.State.Backend(s.State.Primary)
+	if b == nil || s.State.Guarantee != nil || !s.Synchronous {
+		return nil
+	}
+	why := "the members' configuration files differ, or the agent cannot query the primary"
+	switch {
+	case s.State.Format < cluster.ThirdRelease:
+		why = "a member has never reported to the leader, or runs an earlier release"
+	case s.Reports[b.Agent].Local == nil:
+		why = "the agent of the primary does not report"
+	}
+	return []Finding{found(Finding{Kind: "synchronous_not_in_effect", Backend: b.Name, Since: b.Since}, why)}
+}

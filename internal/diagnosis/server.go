@@ -1,0 +1,95 @@
+package diagnosis
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Observed returns the latest probe of b. If b has not been probed at its current address, it returns the zero
+// value and false.
+func Observed(all map[string]cluster.Observation, b *cluster.Backend) (o cluster.Observation, seen bool) {
+	if o = all[b.Name]; o.Address != b.Address || o.At.IsZero() {
+		return cluster.Observation{}, false
+	}
+	return o, true
+}
+
+// agent returns the report of the agent of b, or nil if there is none.
+func (s *Snapshot) agent(b *cluster.Backend) *cluster.Local {
+	if l := s.Reports[b.Agent].Local; l != nil && l.Backend == b.Name {
+		return l
+	}
+	return nil
+}
+
+// startingGrace is how long after it was marked down a server that is running again counts as "starting"
+// instead of as a problem.
+const startingGrace = 30 * time.Second
+
+// Task returns the automatic activity on b, such as "rewind 60%" or "starting", or "" if there is none.
+func (s *Snapshot) Task(b *cluster.Backend) string {
+	switch l := s.agent(b); {
+	case l == nil:
+	case l.Task != "" && l.Progress != 0:
+		return fmt.Sprintf("%s %.0f%%", l.Task, 100*l.Progress)
+	case l.Task != "":
+		return l.Task
+	case b.Status != cluster.StatusDown:
+	case l.Server == cluster.ServerStarting,
+		(l.Server == cluster.ServerStandby || l.Server == cluster.ServerPrimary) && s.Now.Sub(b.Since) < startingGrace:
+		return "starting"
+	}
+	return ""
+}
+
+// Explanation says why a backend is not up, or which problem it has.
+type Explanation struct {
+	Text    string
+	Reason  string           // same as Text, without the part that repeats the backend's status
+	Problem *cluster.Problem // recorded problem that Text describes, or nil
+	event   *cluster.Event   // event that Text describes, or nil
+}
+
+// reasonKinds maps each backend status to the kinds of events that can explain it.
+var reasonKinds = map[cluster.Status][]cluster.EventKind{
+	cluster.StatusWaiting:     {cluster.EventNodeWaiting, cluster.EventNodeAdded, cluster.EventNodeChanged, cluster.EventNodeAttached, cluster.EventNodeRecovered, cluster.EventNodeRestarting, cluster.EventNodeRestartFailed},
+	cluster.StatusDown:        {cluster.EventNodeDown, cluster.EventNodeStopped, cluster.EventFailoverBegins},
+	cluster.StatusDetached:    {cluster.EventNodeDetached},
+	cluster.StatusQuarantined: {cluster.EventNodeQuarantined, cluster.EventNodeToRebuild},
+	cluster.StatusRecovering:  {cluster.EventRecoveryBegins, cluster.EventRecoveryFailed},
+}
+
+// Explain explains the status of b, whose latest probe is o. The result is empty if b is healthy or the event that
+// explains its status is no longer stored.
+func Explain(s *cluster.State, b *cluster.Backend, o cluster.Observation) Explanation {
+	switch p := s.Problem(b.Name); {
+	case p != nil && (b.Status == cluster.StatusUp || b.Name == s.LastPrimary()):
+		// For a lost primary, the problem explains why there is no failover.
+		return Explanation{Text: p.Text(), Reason: p.Text(), Problem: p}
+	case b.Status == cluster.StatusDown && o.Ready && o.Role == cluster.RoleStandby && s.Primary != "" && !b.Rebuild:
+		// The standby responds but is still marked down, so it cannot be streaming. Otherwise its status
+		// would be up.
+		text := "the server is running again, but does not stream from " + s.Primary
+		return Explanation{Text: text, Reason: text}
+	}
+	for _, e := range slices.Backward(s.Events) {
+		if e.Backend == b.Name && slices.Contains(reasonKinds[b.Status], e.Kind) {
+			return Explanation{Text: e.Text(), Reason: e.Why(), event: &e}
+		}
+	}
+	return Explanation{}
+}
+
+// publicReason returns Reason for unauthenticated readers.
+func (e Explanation) publicReason() string {
+	switch {
+	case e.Problem != nil:
+		return PublicState(&cluster.State{Problems: []cluster.Problem{*e.Problem}}).Problems[0].Text()
+	case e.event != nil:
+		return PublicState(&cluster.State{Events: []cluster.Event{*e.event}}).Events[0].Why()
+	}
+	return e.Reason
+}

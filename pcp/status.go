@@ -1,0 +1,129 @@
+package pcp
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
+	"github.com/pgproxy/pgproxy/internal/public"
+)
+
+// Status describes a cluster at one time. pgproxy status, the status page, the metrics, /readyz, systemd and
+// on_event all display it.
+type Status struct {
+	// Summary has the primary, a running operation, and the most severe problem in one line. If the member has no
+	// majority, it describes that instead.
+	Summary string `json:"summary"`
+	// Problems lists all problems and notes. Watchdog.Problems lacks some kinds.
+	Problems []Problem `json:"problems"`
+	Watchdog Watchdog  `json:"watchdog"`
+	Nodes    []Node    `json:"nodes"`
+	// Tasks maps a server to the task that its agent is running, such as "rewind 60%".
+	Tasks   map[string]string `json:"tasks"`
+	History []Change          `json:"history"` // oldest first
+	CutOff  *CutOff           `json:"cut_off"` // null unless the member has lost its majority
+}
+
+// Problem is a lasting condition of the cluster. It needs an operator's attention unless Note is true.
+type Problem struct {
+	Kind   string    `json:"kind"`             // one of the kinds in docs/monitoring.md
+	Node   string    `json:"node,omitempty"`   // affected server, if any
+	Member string    `json:"member,omitempty"` // affected member, if any
+	Since  time.Time `json:"since"`            // zero if unknown
+	Text   string    `json:"text"`
+	Note   bool      `json:"note,omitempty"` // true if no operator action is needed yet
+}
+
+// Status diagnoses the cluster. If the leader does not respond before ctx ends, the problems that follow from the
+// members' reports are missing.
+func (d *Deps) Status(ctx context.Context) Status { return d.status(ctx, time.Now) }
+
+// Summary returns Status.Summary for the given time.
+//
+// Deprecated: Use Status.
+func (d *Deps) Summary(now time.Time) string {
+	return d.status(context.Background(), func() time.Time { return now }).Summary
+}
+
+func (d *Deps) status(ctx context.Context, clock func() time.Time) Status {
+	source := d
+	restricted, isPublic := d.Cluster.(*publicCluster)
+	if isPublic { // find the problems in the complete data, and redact afterward
+		source = restricted.full
+	}
+	s, membership := source.snapshot(ctx, clock)
+	cut := d.cutOff()
+	s.CutOff = cut != nil
+	findings := diagnosis.Find(s)
+	if isPublic {
+		s.State, s.Observations = restricted.of(s.State), public.Observations(s.Observations)
+		s.Reports, s.Network = public.Reports(s.Reports), public.Reports(s.Network)
+		for i := range findings {
+			findings[i].Text = findings[i].Public
+		}
+	}
+	status := Status{
+		Summary: oneLine(Brief(diagnosis.Summary(s, findings))), Problems: []Problem{}, Tasks: make(map[string]string),
+		Nodes: shownNodes(s.State, s.Observations, cut), History: history(s.State), CutOff: cut,
+	}
+	for _, f := range findings {
+		status.Problems = append(status.Problems, Problem{Kind: f.Kind, Node: f.Backend, Member: f.Member, Since: f.Since, Text: Brief(f.Text), Note: f.Note})
+	}
+	status.Watchdog = d.newWatchdog(s, membership, status.Problems)
+	if cut != nil {
+		status.Summary = cut.Error()
+		return status
+	}
+	addDiskStates(status.Nodes, s.State, s.Reports)
+	for i := range s.State.Backends {
+		if task := s.Task(&s.State.Backends[i]); task != "" {
+			status.Tasks[s.State.Backends[i].Name] = task
+		}
+	}
+	return status
+}
+
+// snapshot collects the input of a diagnosis. It reads the local data last, because the leader may be slow.
+func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.Snapshot, WatchdogStatus) {
+	var reports cluster.Reports
+	var asking sync.WaitGroup
+	asking.Go(func() { reports, _ = d.reports(ctx) })
+	w := d.Watchdog()
+	asking.Wait()
+	now := clock()
+	s := diagnosis.Snapshot{
+		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), now), Observations: d.Observations(),
+		Reports: reports, Network: w.networkReports(reports, d.Member, now),
+		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
+		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices,
+	}
+	if d.FenceError != nil {
+		s.FenceError = d.FenceError()
+	}
+	for _, m := range w.Members {
+		s.Members = append(s.Members, diagnosis.Member{Name: m.Name, Lost: m.State == stateLost})
+	}
+	return s, w
+}
+
+func (s *Server) status(ctx context.Context, r *request) error {
+	return r.out.value(s.deps.Status(ctx))
+}
+
+// ErrNoStatus is the error of Client.Status if the member runs a release that does not diagnose the cluster itself.
+var ErrNoStatus = errors.New("this member runs an earlier release that has no status endpoint")
+
+// Status returns the member's diagnosis of the cluster. The loss of the majority is not an error; see Status.CutOff.
+func (c *Client) Status(ctx context.Context) (s Status, err error) {
+	err = c.get(ctx, "status", &s)
+	if isUnknownRequest(err) {
+		return s, ErrNoStatus
+	}
+	if _, cut := errors.AsType[*CutOff](err); cut {
+		return s, nil
+	}
+	return s, err
+}

@@ -1,0 +1,52 @@
+package pcp
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestSummary checks that the summary has the most severe problem and omits notes.
+func TestSummary(t *testing.T) {
+	f := newFixture(t)
+	const lost = "h3: the leader has no contact with this member"
+	for _, step := range []struct {
+		command cluster.Command
+		want    string
+	}{
+		{cluster.Command{Kind: cluster.KindTrouble, Backend: "h2", Problem: cluster.ProblemSlow, Reason: "slow"}, "primary h1; " + lost},
+		{cluster.Command{Kind: cluster.KindTrouble, Backend: "h2", Problem: cluster.ProblemDiskFilling, Reason: "/data"}, "primary h1; " + lost},
+		{
+			cluster.Command{Kind: cluster.KindTrouble, Backend: "h1", Problem: cluster.ProblemWritesFail, Reason: "the disk of /data is full"},
+			"primary h1; h1: no client can write: the disk of /data is full",
+		},
+		{cluster.Command{Kind: cluster.KindClearPrimary}, "no primary; h1: no client can write: the disk of /data is full"},
+	} {
+		f.apply(step.command)
+		if got := f.deps.Status(t.Context()).Summary; got != step.want {
+			t.Errorf("%q, want %q", got, step.want)
+		}
+	}
+	f.cutOff.Store(int64(time.Minute))
+	if got, want := f.deps.Status(t.Context()), f.deps.cutOff(); got.Summary != got.CutOff.Error() || got.CutOff.Member != want.Member {
+		t.Errorf("%q, want %q", got.Summary, want)
+	}
+}
+
+// TestWatchdogOmitsDerivedKinds checks that the status command of an earlier release is not sent a problem that it also
+// derives itself.
+func TestWatchdogOmitsDerivedKinds(t *testing.T) {
+	s := newFixture(t).deps.Status(t.Context())
+	var got []string
+	for _, p := range s.Problems {
+		got = append(got, p.Kind)
+	}
+	if want := []string{"node_quarantined", "member_lost"}; !slices.Equal(got, want) {
+		t.Errorf("Problems has the kinds %q, want %q", got, want)
+	}
+	if got := s.Watchdog.Problems; got == nil || len(got) > 0 { // null would identify a member of the first releases
+		t.Errorf("Watchdog.Problems = %#v, want an empty list", got)
+	}
+}
