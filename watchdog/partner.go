@@ -18,6 +18,9 @@ import (
 // covers a restart of that member's process.
 const minSilence = 2 * time.Second
 
+// maxLateness is how long after its timeout a failed contact may end, and still count as evidence against the partner.
+const maxLateness = 300 * time.Millisecond
+
 // probation is how long a partner must request leases without a gap before it gets its vote back, if this member has
 // continued without it and it has not restarted. A link that loses packets would otherwise stop writes repeatedly.
 const probation = 15 * time.Second
@@ -185,6 +188,7 @@ func (p *partnerWatch) observe(ctx context.Context, other *Member) {
 		w.partner.mode.Store(new(cmp.Or(h.TwoHosts, takeover.Wait)))
 	}
 	c.Ended, c.Responds, c.Listens, c.Empty, c.Health = time.Now(), responded, listens.Load(), h.Empty && !n.votes(h.ID), h.Health
+	c.Late = w.cfg.twoHosts() == takeover.Fence && c.Ended.Sub(c.Began) > discoverTimeout+maxLateness
 	p.last = c
 	p.rules.Observe(c, c.Ended.Before(w.LeaseEnd()))
 	// watchIdentities handles a partner in another cluster.

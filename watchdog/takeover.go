@@ -129,6 +129,7 @@ func (w *Watchdog) situation(n *node) (takeover.Situation, error) {
 	return takeover.Situation{
 		Member: w.deps.Name, State: &state, Voters: w.Voters(), Paired: w.paired.Load(), Mode: w.cfg.twoHosts(),
 		DiskFailed: w.DiskFault() != "", Local: report.Local,
+		NoCarrier:   len(forClients) > 0 && !slices.ContainsFunc(forClients, func(l cluster.Link) bool { return l.Carrier }),
 		Unreachable: len(forClients) > 0 && !slices.ContainsFunc(forClients, func(l cluster.Link) bool { return l.Carrier && l.Gateway }),
 	}, nil
 }

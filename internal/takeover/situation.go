@@ -18,8 +18,9 @@ type Situation struct {
 	// Raft log is no proof, because an entry that withdraws one of two votes is committed by the other voter.
 	Paired bool
 	Mode   Mode
-	// Unreachable is true if clients cannot reach the member, because it can hold none of their virtual IPs.
+	// Unreachable is true if each virtual IP for clients lacks a carrier or a response from its gateway.
 	Unreachable bool
+	NoCarrier   bool           // no interface of those virtual IPs has a carrier
 	DiskFailed  bool           // the member cannot write to its data_dir
 	Local       *cluster.Local // report of the member's agent, or nil
 }

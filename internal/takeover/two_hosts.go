@@ -17,7 +17,7 @@ const (
 )
 
 // fencingOrder returns the member's place in the order in which the two members fence, starting at 0. The
-// primary's member comes first, unless only the other one can serve clients. The two never share a place.
+// primary's member comes first, unless only the other one reaches its gateway. The two never share a place.
 func (s Situation) fencingOrder() (place int) {
 	if !s.hasPrimary() {
 		place++
@@ -28,11 +28,12 @@ func (s Situation) fencingOrder() (place int) {
 	return place
 }
 
-// couldServe reports whether the member's server could be the primary once the other host is off.
+// couldServe reports whether the member could serve writes once the other host is off. A silent gateway does not
+// rule that out, because the only member holds the virtual IPs anyway.
 func (s Situation) couldServe() bool {
 	l := s.Local
 	switch {
-	case !s.hasPrimary() && !s.promotable():
+	case s.NoCarrier, !s.hasPrimary() && !s.promotable():
 		return false
 	case l == nil:
 		return true

@@ -95,6 +95,27 @@ func TestFencingOrder(t *testing.T) {
 	}
 }
 
+// TestDelayBeginsAgain lets a switch return when the standby's delay, counted from the failure, is long over.
+func TestDelayBeginsAgain(t *testing.T) {
+	for _, noCarrier := range []bool{false, true} {
+		const returns = 12 * time.Second
+		s, w, got := pairOf("h2", Fence), Watch{Wait: wait, Delay: delay}, time.Duration(0)
+		for ; got < time.Minute; got += time.Second {
+			now, down := time.Unix(1e9, 0).Add(got), got > wait && got < returns
+			s.Unreachable, s.NoCarrier = down, down && noCarrier
+			w.Observe(Contact{Began: now, Ended: now}, false)
+			if action := w.Next(s); action == ReachDevice {
+				w.Reached(now)
+			} else if action == FenceFirst {
+				break
+			}
+		}
+		if want := returns + delay; got != want {
+			t.Errorf("no carrier %t: the standby fences after %v, want %v", noCarrier, got, want)
+		}
+	}
+}
+
 func TestUnusableStandbyDoesNotFence(t *testing.T) {
 	for _, status := range []cluster.Status{cluster.StatusDown, cluster.StatusDetached, cluster.StatusQuarantined, cluster.StatusRecovering} {
 		state := &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1", Agent: "h1"}, {Name: "h2", Agent: "h2", Status: status}}}

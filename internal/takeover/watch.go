@@ -15,7 +15,9 @@ type Contact struct {
 	Responds     bool
 	// Listens is true if the partner's host has accepted a connection for a process that does not respond.
 	Listens bool
-	Empty   bool // the partner has lost its data_dir, and with it its vote
+	// Late is true if the attempt has outlasted its timeout, so that this process may have missed a response.
+	Late  bool
+	Empty bool // the partner has lost its data_dir, and with it its vote
 	Health
 }
 
@@ -47,6 +49,7 @@ type Watch struct {
 	silentSince time.Time // zero while the partner responds
 	failedSince time.Time // zero unless the partner has failed in a way that overload does not explain
 	reachedAt   time.Time // when the fence device has responded during this failure, or zero
+	place       int       // the member's place in the fencing order when it began to reach the device
 	// unleased grows with the time without a lease, and shrinks at a quarter of that rate with a lease. It thus
 	// also detects a link that works only now and then.
 	unleased time.Duration
@@ -54,6 +57,9 @@ type Watch struct {
 
 // Observe records a contact, and whether this member had a lease at its end.
 func (w *Watch) Observe(c Contact, leased bool) {
+	if c.Late && !c.Responds && !c.Listens {
+		return
+	}
 	switch passed := min(c.Ended.Sub(w.last.Ended), w.Wait); {
 	case w.last.Ended.IsZero():
 	case leased:
@@ -97,7 +103,8 @@ func (w *Watch) Reached(at time.Time) { w.reachedAt = at }
 // FenceFailed records a failed attempt to fence. The next attempt begins with ReachDevice again.
 func (w *Watch) FenceFailed() { w.reachedAt = time.Time{} }
 
-// Next returns the action that is due after the last contact.
+// Next returns the action that is due after the last contact. The delay begins again if the member could not serve
+// or its place has changed. Otherwise both delays could be over at the moment when a switch returns.
 func (w *Watch) Next(s Situation) Action {
 	if w.Idle() || !s.Paired || s.DiskFailed || len(s.Voters) != 2 || !slices.Contains(s.Voters, s.Member) {
 		return None
@@ -111,9 +118,11 @@ func (w *Watch) Next(s Situation) Action {
 	case w.last.Empty && starved && s.State.Operation == nil && s.MayIgnoreEmpty():
 		return Continue
 	case !failed || !s.couldServe():
-	case w.reachedAt.IsZero():
+		w.reachedAt = time.Time{}
+	case w.reachedAt.IsZero() || w.place != s.fencingOrder():
+		w.reachedAt, w.place = time.Time{}, s.fencingOrder()
 		return ReachDevice
-	case w.last.Began.Sub(w.reachedAt) >= time.Duration(s.fencingOrder())*w.Delay:
+	case w.last.Began.Sub(w.reachedAt) >= time.Duration(w.place)*w.Delay:
 		return FenceFirst
 	}
 	return None

@@ -21,26 +21,28 @@ const (
 type mistake string
 
 const (
-	noMistake           mistake = ""
-	voteWithoutAsking   mistake = "a starting member votes without asking"
-	ignoreSplit         mistake = "two clusters that meet keep writing"
-	alwaysRejoin        mistake = "a member of an older cluster always rejoins"
-	neverRejoin         mistake = "a lost host never rejoins"
-	compareClocks       mistake = "the time of a takeover is read on the wrong clock"
-	trustOwnLog         mistake = "a member trusts its own log about its vote"
-	ignoreContinuation  mistake = "takeover forgets that the primary may have continued"
-	ignoreMajority      mistake = "takeover forgets that the other two were a majority"
-	appliedEntriesOnly  mistake = "a takeover omits the entries that are not known to be committed"
-	primaryHandsBack    mistake = "the primary's member hands back its vote"
-	standbyContinues    mistake = "the standby continues too"
-	continueAfterStart  mistake = "the primary continues without having met its partner"
-	fenceAfterStart     mistake = "a host fences without having met its partner"
-	fenceWithoutDelay   mistake = "the standby fences as early as the primary"
-	continueUnconfirmed mistake = "a host takes over although fencing failed"
-	delayBeforeDevice   mistake = "the delay begins before the device is reached"
-	brokenHostFences    mistake = "a host with a broken disk fences"
-	fenceOverloaded     mistake = "an overloaded partner counts as lost"
-	fenceWorkingPrimary mistake = "the standby fences a working primary"
+	noMistake            mistake = ""
+	voteWithoutAsking    mistake = "a starting member votes without asking"
+	ignoreSplit          mistake = "two clusters that meet keep writing"
+	alwaysRejoin         mistake = "a member of an older cluster always rejoins"
+	neverRejoin          mistake = "a lost host never rejoins"
+	compareClocks        mistake = "the time of a takeover is read on the wrong clock"
+	trustOwnLog          mistake = "a member trusts its own log about its vote"
+	ignoreContinuation   mistake = "takeover forgets that the primary may have continued"
+	ignoreMajority       mistake = "takeover forgets that the other two were a majority"
+	appliedEntriesOnly   mistake = "a takeover omits the entries that are not known to be committed"
+	primaryHandsBack     mistake = "the primary's member hands back its vote"
+	standbyContinues     mistake = "the standby continues too"
+	continueAfterStart   mistake = "the primary continues without having met its partner"
+	fenceAfterStart      mistake = "a host fences without having met its partner"
+	fenceWithoutDelay    mistake = "the standby fences as early as the primary"
+	continueUnconfirmed  mistake = "a host takes over although fencing failed"
+	delayBeforeDevice    mistake = "the delay begins before the device is reached"
+	brokenHostFences     mistake = "a host with a broken disk fences"
+	fenceOverloaded      mistake = "an overloaded partner counts as lost"
+	fenceWorkingPrimary  mistake = "the standby fences a working primary"
+	overloadedHostFences mistake = "an overloaded host takes its own slowness for its partner's"
+	unpluggedHostFences  mistake = "a host without a carrier fences"
 )
 
 // site is one run of the takeover model: two servers with synchronous replication, and possibly a witness.
@@ -172,6 +174,7 @@ func (s *site) disturb(h *siteHost) {
 
 func (s *site) situation(h *siteHost) takeover.Situation {
 	v := takeover.Situation{Member: h.name, State: h.state, Voters: h.voters, Paired: h.paired, Mode: s.mode, DiskFailed: h.ailment.diskFailed()}
+	v.NoCarrier, v.Unreachable = h.ailment == unplugged, h.ailment == unplugged
 	if s.mistake == appliedEntriesOnly {
 		v.State = h.applied
 	}

@@ -16,6 +16,7 @@ const (
 	brokenDisk    ailment = "broken disk"     // neither the member nor its server can write
 	brokenDataDir ailment = "broken data_dir" // the server still works
 	overloaded    ailment = "overload"        // the member responds only every ten seconds
+	unplugged     ailment = "no carrier"      // the host reaches only the fence devices
 	losesPackets  ailment = "packet loss"     // the member responds every other second
 )
 
@@ -26,6 +27,8 @@ func (s *site) contact(h, partner *siteHost) takeover.Contact {
 	c := takeover.Contact{Began: s.clock(h), Ended: s.clock(h)}
 	switch {
 	case len(s.reached(h)) == 0:
+	case h.ailment == overloaded && s.now%(10*time.Second) != 0:
+		c.Late = s.mode == takeover.Fence && s.mistake != overloadedHostFences
 	case (h.ailment == losesPackets || partner.ailment == losesPackets) && s.now%(2*time.Second) != 0:
 	case partner.ailment == overloaded && s.now%(10*time.Second) != 0:
 		c.Listens = s.mistake != fenceOverloaded
@@ -77,6 +80,8 @@ func (s *site) nextAction(h, partner *siteHost) takeover.Action {
 		v.Member = v.State.Primary
 	case brokenHostFences:
 		v.DiskFailed = false
+	case unpluggedHostFences:
+		v.NoCarrier = false
 	default:
 	}
 	h.watch.Observe(s.contact(h, partner), s.majority(h) != nil || slices.Contains(s.majority(partner), h))
@@ -90,7 +95,7 @@ func (s *site) orderOff(h, partner *siteHost) {
 	}
 	h.fencing = s.deviceTime
 	switch connected := len(s.reached(h)) > 0 && h.ailment != losesPackets && partner.ailment != losesPackets; {
-	case h.ailment.diskFailed():
+	case h.ailment.diskFailed(), h.ailment == unplugged:
 		s.fail("%s fences although it cannot serve", h.name)
 	case connected && !partner.ailment.diskFailed() && s.singleFault:
 		s.fail("%s fences a partner that is only slow", h.name)
@@ -136,7 +141,7 @@ func (s *site) runSingleFault() error {
 	victim := s.hosts[s.rng.IntN(2)]
 	primary, fences := victim == s.hosts[0], s.mode == takeover.Fence
 	resumes := fences || !primary
-	switch s.rng.IntN(8) {
+	switch s.rng.IntN(9) {
 	case 0:
 		victim.up = false
 	case 1:
@@ -153,6 +158,11 @@ func (s *site) runSingleFault() error {
 		victim.ailment, resumes = overloaded, !fences
 	case 6:
 		victim.ailment, resumes = losesPackets, !fences
+	case 7: // A switch restarts. Its ports have a carrier again before they forward packets.
+		s.cut[victim.name], resumes = true, true
+		s.hosts[0].ailment, s.hosts[1].ailment = unplugged, unplugged
+		s.advance(time.Duration(s.rng.IntN(40)) * time.Second)
+		s.hosts[0].ailment, s.hosts[1].ailment = healthy, healthy
 	default:
 		victim.siteLog, victim.paired = siteLog{state: &cluster.State{}}, false
 	}

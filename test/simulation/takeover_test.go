@@ -37,7 +37,7 @@ func TestTakeoverMistakes(t *testing.T) {
 	for _, m := range []mistake{
 		voteWithoutAsking, ignoreSplit, alwaysRejoin, neverRejoin, compareClocks, trustOwnLog, ignoreContinuation, ignoreMajority, appliedEntriesOnly,
 		primaryHandsBack, standbyContinues, continueAfterStart, fenceAfterStart, fenceWithoutDelay, continueUnconfirmed,
-		delayBeforeDevice, brokenHostFences, fenceOverloaded, fenceWorkingPrimary,
+		delayBeforeDevice, brokenHostFences, fenceOverloaded, fenceWorkingPrimary, overloadedHostFences, unpluggedHostFences,
 	} {
 		t.Run(string(m), func(t *testing.T) {
 			for seed := range uint64(5000) {
