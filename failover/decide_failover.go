@@ -31,7 +31,7 @@ func beginFailover(p *pass) {
 		o, ok := p.readyObservation(old)
 		demoted = ok && o.Role == cluster.RoleStandby
 	}
-	if !p.views[old.Name].down && !demoted && !p.diskHangs(old) && p.whyUnusable(old) == nil {
+	if !p.views[old.Name].down && !demoted && !p.restored(old) && !p.diskHangs(old) && p.whyUnusable(old) == nil {
 		return
 	}
 	if why := p.whyNoFailover(old); why != nil {

@@ -7,16 +7,24 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// quarantineRestoredPrimary takes the primary out of service if its agent has found a standby with more WAL. The
-// agent keeps the server stopped, so a failover follows by the ordinary rules.
+// quarantineRestoredPrimary takes the primary out of service if its agent or a probe has shown that a standby has
+// more WAL. The agent keeps the server stopped, and a failover follows by the ordinary rules.
 func quarantineRestoredPrimary(p *pass) {
-	l := p.agentReport(p.state.Backend(p.state.LastPrimary()))
-	if l == nil || !p.managed() || p.state.Operation != nil || p.state.Format < cluster.FifthRelease {
+	b := p.state.Backend(p.state.LastPrimary())
+	if b == nil || !p.managed() || p.state.Operation != nil || p.state.Format < cluster.FifthRelease {
 		return
 	}
+	o, _ := p.readyObservation(b)
+	ahead := p.state.AheadAtStart(o)
+	overwritten := ahead != "" && o.LSN >= p.state.Marks.Replicated
 	// The report may predate a pgproxy adopt, which has given up the standby's data.
-	if ahead := p.state.Backend(l.Comparison.Ahead); ahead != nil && !ahead.Rebuild {
-		p.propose(cluster.Command{Kind: cluster.KindRestored, Backend: l.Backend, Cause: &cause.Cause{Code: cause.LostSentWAL, Standby: ahead.Name}})
+	if l := p.agentReport(b); l != nil && ahead == "" {
+		if standby := p.state.Backend(l.Comparison.Ahead); standby != nil && !standby.Rebuild {
+			ahead = standby.Name
+		}
+	}
+	if ahead != "" {
+		p.propose(cluster.Command{Kind: cluster.KindRestored, Backend: b.Name, Forced: overwritten, Cause: &cause.Cause{Code: cause.LostSentWAL, Standby: ahead}})
 	}
 }
 
@@ -34,6 +42,9 @@ func (p *pass) lostFlushedWAL(c candidate) bool {
 // withoutRestored removes the candidates that have lost WAL. If no standby can be promoted because of that, it
 // returns the reason instead.
 func (p *pass) withoutRestored(reported []candidate, old string) ([]candidate, *cause.Cause) {
+	if p.state.Overwritten && p.state.RestoredPrimary() != nil {
+		return nil, &cause.Cause{Code: cause.StandbysDamaged, Backend: old}
+	}
 	i := slices.IndexFunc(reported, p.lostFlushedWAL)
 	if i < 0 {
 		return reported, nil

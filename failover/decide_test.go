@@ -175,6 +175,9 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 					c.Backends = append(c.Backends, b.Spec())
 				}
 			}
+		case "marks": // a standby has replayed and flushed a position
+			end := cluster.LSN(atoi(t, w[2]))
+			c.Kind, c.Expect, c.Marks = cluster.KindMarks, s.state.Epoch, &cluster.Marks{Replicated: end, Flushed: map[string]cluster.LSN{w[1]: end}}
 		case "failover":
 			c.Kind, c.Off = cluster.KindSetFailover, w[1] == "off"
 		case "address":

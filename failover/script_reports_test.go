@@ -271,6 +271,8 @@ func parseProbe(t *testing.T, d *datadriven.TestData, w []string) cluster.ProbeR
 			v.LSN = cluster.LSN(atoi(t, value))
 		case "lag":
 			v.LagBytes = uint64(atoi(t, value))
+		case "origin": // a new postmaster has started with this much WAL
+			v.PostmasterAt, v.Run.Origin = testStart, cluster.LSN(atoi(t, value))
 		case "behind":
 			v.Sync = &cluster.SyncView{}
 		default:

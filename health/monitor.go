@@ -237,7 +237,7 @@ func (m *Monitor) ProbeResults() []cluster.ProbeResult {
 			Seen: s.seen, Alive: o.Alive, Ready: o.Ready, Refused: o.Refused, Failures: o.Failures,
 			Role: o.Role, SystemID: o.SystemID, Timeline: o.Timeline, LSN: o.LSN, LagBytes: o.LagBytes,
 			PostmasterAt: o.PostmasterAt, Streaming: o.Streaming || o.ReplicaState == "streaming",
-			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions,
+			StartsOrStops: o.StartsOrStops, NoPositions: o.NoPositions, Run: o.Run,
 			SyncState: o.SyncState, SyncNames: o.SyncNames, CommitWaits: o.CommitWaits, LoginRefused: o.LoginRefused, Evidence: probers[o.Backend].evidence(now, s.info),
 		}
 		if o.Err != nil {

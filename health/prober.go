@@ -261,7 +261,7 @@ func (p *prober) observation(a outcome) cluster.Observation {
 		o.SyncNames, o.Streaming, o.CommitWaits, o.KeepsLog = f.syncNames, f.streaming, f.commitStillWaiting, f.replicationSlots
 		o.Slots, o.FreeSlots = f.connectionSlots, f.connectionSlots-f.clients
 		if f.role == cluster.RolePrimary {
-			o.LSN, o.ReplayLSN = f.insert, f.insert
+			o.LSN, o.ReplayLSN, o.Run = f.insert, f.insert, f.run()
 		} else {
 			o.LSN, o.ReplayLSN = max(f.received, f.replayed), f.replayed
 		}

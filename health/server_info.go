@@ -29,6 +29,8 @@ type serverInfo struct {
 	// reconnected to its primary.
 	received cluster.LSN
 	replayed cluster.LSN
+	// checkpoint is the latest checkpoint of a primary that has started without recovery, and otherwise 0.
+	checkpoint cluster.LSN
 	// xactAge is the age of the last replayed commit in seconds, or -1 if there is none. It depends on the
 	// clocks of both the primary and the standby.
 	xactAge            float64
@@ -66,7 +68,7 @@ type replica struct {
 	appName, slot    string
 	addr             netip.Addr
 	state, syncState string
-	flush            cluster.LSN
+	flush, replay    cluster.LSN
 	// receiver is true for a client that receives WAL but cannot be promoted, such as pg_receivewal, the WAL
 	// stream of a base backup, or a logical subscriber.
 	receiver bool
@@ -103,7 +105,7 @@ const executeInfoSQL = "EXECUTE facts; EXECUTE replicas"
 // same catalog, so they pick the same collations.
 var prepareInfoSQL = prepareFactsSQL(func(column string) string { return column }) + `;
 PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.sync_state, s.slot_name, r.flush_lsn,
-		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false)
+		r.flush_lsn IS NOT NULL AND r.replay_lsn IS NULL OR coalesce(s.slot_type = 'logical', false), r.replay_lsn
 	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
 `
 
@@ -143,7 +145,8 @@ func prepareFactsSQL(wal func(column string) string) string {
 		FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary AND restart_lsn IS NOT NULL)`) + `,
 	current_setting('default_transaction_isolation'),
 	CASE WHEN pg_is_in_recovery() THEN
-		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END`
+		(SELECT string_agg(pid::text, ' ') FROM pg_stat_activity WHERE wait_event_type = 'Lock' HAVING bool_or(backend_type = 'startup')) END,
+	` + wal(`CASE WHEN pg_last_wal_replay_lsn() IS NULL THEN (SELECT checkpoint_lsn FROM pg_control_checkpoint()) END`)
 }
 
 // startedSQL is an SQL expression for the server's start time in microseconds since 1970.
@@ -237,6 +240,7 @@ func parseServerInfo(r *row) *serverInfo {
 	for pid := range strings.FieldsSeq(r.text()) {
 		f.lockWaiters = append(f.lockWaiters, uint32(r.parseUint(pid, 32)))
 	}
+	f.checkpoint = r.lsn()
 	switch {
 	case len(r.values) > 0: // only prepareWithoutWALSQL has another column
 		if f.noPositions = "a WAL function is unavailable"; r.text() == "f" {
@@ -260,8 +264,25 @@ func parseReplica(values [][]byte) replica {
 	rep.addr = rep.addr.Unmap()
 	rep.state, rep.syncState, rep.slot = r.text(), r.text(), r.text()
 	rep.flush = r.lsn()
-	rep.receiver = r.text() == "t"
+	rep.receiver, rep.replay = r.text() == "t", r.lsn()
 	return rep
+}
+
+// maxCheckpointRecord exceeds the size of a checkpoint record and a page header.
+const maxCheckpointRecord = 256
+
+// run describes the WAL of a primary. Recovery has ended at the last complete record. A server that has needed no
+// recovery had a checkpoint as its last record.
+func (f *serverInfo) run() (r cluster.Run) {
+	if end := max(f.replayed, f.checkpoint); end > 0 {
+		r.Origin = end + maxCheckpointRecord
+	}
+	for _, rep := range f.replicas {
+		if rep.state == "streaming" && !rep.receiver && rep.replay <= f.insert {
+			r.Replicated = max(r.Replicated, rep.replay)
+		}
+	}
+	return r
 }
 
 // These are the sizes of WAL page headers: SizeOfXLogShortPHD and SizeOfXLogLongPHD in xlog_internal.h. The

@@ -287,11 +287,14 @@ func (l *leadership) lease(ctx context.Context, member string, q leaseRequest) (
 	return leaseResponse{Grant: g, InDoubt: doubt, Lease: l.w.cfg.Lease, Hardware: l.mu.hardware, Primary: l.latestPrimaryProbe(l.w.State()), WritesFail: l.writesFail(), Voter: l.n.votes(q.ID)}, nil
 }
 
-// primaryReportWait is how long a new leader waits for the first report of the primary's agent.
-const primaryReportWait = 300 * time.Millisecond
+// A new leader waits this long for the first report of the primary's agent, and for the first probe of the primary.
+const (
+	primaryReportWait = 300 * time.Millisecond
+	primaryProbeWait  = 2 * time.Second
+)
 
-// primaryInDoubt reports whether the sender of q must not use the primary, because the primary has lost WAL or its
-// agent is still checking that. The check alone ends no lease on a working primary. The caller holds l.mu.
+// primaryInDoubt reports whether the sender of q must not use the primary, because the primary has lost WAL or that
+// is still being checked. The check alone ends no lease on a working primary. The caller holds l.mu.
 func (l *leadership) primaryInDoubt(q leaseRequest) bool {
 	s := l.w.State()
 	b := s.Backend(s.Primary)
@@ -299,6 +302,10 @@ func (l *leadership) primaryInDoubt(q leaseRequest) bool {
 		return false
 	}
 	unused := q.Lapsed || b.Status == cluster.StatusDown
+	probe := l.probeOfPrimary(s)
+	if s.AheadAtStart(probe) != "" || unused && !probe.Ready && s.Marks.Replicated > 0 && time.Since(l.since) < primaryProbeWait {
+		return true
+	}
 	h := l.mu.members[b.Agent]
 	if h == nil {
 		return unused && time.Since(l.since) < primaryReportWait

@@ -20,12 +20,16 @@ func (l *leadership) runMarks(ctx context.Context) {
 		changed := l.w.changed.Next()
 		s := l.w.State()
 		marks := s.Marks
+		if due && s.Operation == nil {
+			l.mu.Lock()
+			primary := l.probeOfPrimary(s)
+			l.mu.Unlock()
+			marks = s.MarksAfter(primary)
+			marks.Flushed = cluster.Reports(l.reports()).Flushed(s, marks.Flushed)
+		}
 		l.mu.Lock()
 		marks.Lease = l.mu.grantor.Longest(time.Now())
 		l.mu.Unlock()
-		if due && s.Operation == nil {
-			marks.Flushed = cluster.Reports(l.reports()).Flushed(s, marks.Flushed)
-		}
 		if c := (cluster.Command{Kind: cluster.KindMarks, At: time.Now(), Expect: s.Epoch, Marks: &marks}); c.Known(s) && !marks.Equal(s.Marks) {
 			if _, err := l.w.ProposeLeading(ctx, c); err != nil {
 				l.w.log.Debug("watchdog: cannot record the lease length and the WAL positions; retrying", "err", err)
@@ -39,4 +43,19 @@ func (l *leadership) runMarks(ctx context.Context) {
 			due = true
 		}
 	}
+}
+
+// probeOfPrimary returns the newest successful probe of the primary by a connected member, or the zero value. The
+// caller holds l.mu.
+func (l *leadership) probeOfPrimary(s *cluster.State) (o cluster.Observation) {
+	connected := make(cluster.Reports, len(l.mu.members))
+	for name, h := range l.mu.members {
+		if time.Since(h.report.At) < l.w.cfg.Lease {
+			connected[name] = h.report
+		}
+	}
+	if b := s.Backend(s.Primary); b != nil {
+		o, _ = connected.LastReady(b)
+	}
+	return o
 }

@@ -231,7 +231,7 @@ func withoutCounters(r cluster.Report) cluster.Report {
 	r.Probes = slices.Clone(r.Probes)
 	for i := range r.Probes {
 		s := &r.Probes[i]
-		s.Age, s.Took, s.LSN, s.LagBytes, s.Evidence = 0, 0, 0, 0, nil
+		s.Age, s.Took, s.LSN, s.LagBytes, s.Evidence, s.Run = 0, 0, 0, 0, nil, cluster.Run{}
 		s.PostmasterAt = s.PostmasterAt.UTC().Round(0)
 	}
 	if r.Local != nil {

@@ -48,7 +48,7 @@ func (c *walComparer) current() cluster.Comparison {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if ahead := c.mu.result.Ahead; ahead != "" {
-		if s := c.a.deps.State(); s.LastPrimary() != c.a.deps.Backend || s.Timeline != c.mu.timeline || !plan.Comparable(s, ahead) {
+		if s := c.a.deps.State(); s.LastPrimary() != c.a.deps.Backend || s.Timeline != c.mu.timeline || !s.Comparable(ahead) {
 			c.mu.result.Ahead = ""
 		}
 	}

@@ -72,6 +72,7 @@ const (
 	PrimaryCanRestart Code = "primary_can_restart"
 	PromotionGivenUp  Code = "promotion_given_up"
 	LostFlushedWAL    Code = "lost_flushed_wal"
+	StandbysDamaged   Code = "standbys_damaged"
 )
 
 // The reasons why the loss of data in a change of the primary is unknown.

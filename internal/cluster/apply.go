@@ -397,11 +397,11 @@ func (e *edit) adoptPrimary(b *Backend, c Command) error {
 		e.setStatusAndRole(old, old.Status, RoleUnknown)
 	}
 	e.setStatusAndRole(b, StatusUp, RolePrimary)
-	e.Primary, e.Former, e.Restored = b.Name, "", false
+	e.Primary, e.Former, e.Restored, e.Overwritten = b.Name, "", false, false
 	if e.Timeline != c.Timeline {
 		// The synchronous standbys in the State belong to the previous timeline. No standby is known to have
 		// the new primary's commits until its own synchronous standbys are recorded.
-		e.Sync.Standbys, e.Marks.Flushed = nil, nil
+		e.Sync.Standbys, e.Marks = nil, Marks{Lease: e.Marks.Lease}
 		e.resetGuarantee(recorded == b.Name)
 	}
 	e.withdrawAcceptedLoss()

@@ -107,6 +107,7 @@ type Observation struct {
 	Timeline  uint32
 	LSN       LSN // insert position of a primary; for a standby, the greater of the received and replayed positions
 	ReplayLSN LSN // replay position of a standby; equal to LSN for a primary
+	Run       Run // set only for a primary
 	// LagBytes is how far a standby is behind the last observation of the primary. It is 0 if their timelines
 	// differ. In that case the field Incompatible says so.
 	LagBytes uint64

@@ -98,7 +98,7 @@ const (
 	KindOutbox
 	KindClaim    // binds a join token to a host
 	KindMarks    // replaces State.Marks with Marks and keeps the epoch; requires Expect
-	KindRestored // quarantines the last primary, Backend, because it has lost WAL
+	KindRestored // quarantines the last primary, Backend, because it has lost WAL; Forced sets State.Overwritten
 )
 
 var kindNames = []string{

@@ -14,10 +14,29 @@ type Marks struct {
 	Lease time.Duration `json:"lease,omitempty"`
 	// Flushed is the WAL position on the cluster's timeline that each standby has reported as flushed.
 	Flushed map[string]LSN `json:"flushed,omitempty"`
+	// Replicated is the Run.Replicated of the primary's postmaster that has started at Postmaster, in microseconds
+	// since 1970. Every later postmaster must start with at least that much WAL.
+	Replicated LSN   `json:"replicated,omitempty"`
+	Postmaster int64 `json:"postmaster,omitempty"`
 }
 
 // Equal reports whether m and o hold the same marks.
-func (m Marks) Equal(o Marks) bool { return m.Lease == o.Lease && maps.Equal(m.Flushed, o.Flushed) }
+func (m Marks) Equal(o Marks) bool {
+	return m.Lease == o.Lease && m.Replicated == o.Replicated && m.Postmaster == o.Postmaster && maps.Equal(m.Flushed, o.Flushed)
+}
+
+// MarksAfter returns the marks of s, updated with a probe of the primary. A probe that shows a loss changes nothing.
+func (s *State) MarksAfter(primary Observation) Marks {
+	m := s.Marks
+	if !s.describesRun(primary) || s.AheadAtStart(primary) != "" {
+		return m
+	}
+	if started := primary.PostmasterAt.UnixMicro(); started != m.Postmaster {
+		m.Postmaster, m.Replicated = started, min(m.Replicated, primary.Run.Origin)
+	}
+	m.Replicated = max(m.Replicated, primary.Run.Replicated)
+	return m
+}
 
 // Flushed returns the positions in before, raised to those that the standbys report now. It omits the servers
 // whose data is about to be replaced.
@@ -44,7 +63,7 @@ func (e *edit) setMarks(c Command) error {
 	case c.Marks == nil:
 		return errors.New("the command has no marks")
 	}
-	e.Marks.Lease = c.Marks.Lease
+	e.Marks = *c.Marks
 	e.setFlushed(c.Marks.Flushed, "")
 	return nil
 }

@@ -114,6 +114,7 @@ type ProbeResult struct {
 
 	StartsOrStops bool   `json:"starts_or_stops,omitempty"`
 	NoPositions   string `json:"no_positions,omitempty"`
+	Run           Run    `json:"run,omitzero"`
 }
 
 // Observation converts the result of a probe that ended at the given time.
@@ -122,7 +123,7 @@ func (r *ProbeResult) Observation(at time.Time) Observation {
 		Backend: r.Backend, Address: r.Address, At: at, ProbeDuration: r.Took,
 		Alive: r.Alive, Ready: r.Ready, Refused: r.Refused, Failures: r.Failures,
 		Role: r.Role, SystemID: r.SystemID, Timeline: r.Timeline, LSN: r.LSN, LagBytes: r.LagBytes,
-		PostmasterAt: r.PostmasterAt, Streaming: r.Streaming, StartsOrStops: r.StartsOrStops, NoPositions: r.NoPositions,
+		PostmasterAt: r.PostmasterAt, Streaming: r.Streaming, StartsOrStops: r.StartsOrStops, NoPositions: r.NoPositions, Run: r.Run,
 	}
 	if r.Error != "" {
 		o.Err = errors.New(r.Error)

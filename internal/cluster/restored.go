@@ -19,6 +19,42 @@ type Comparison struct {
 	Blind   bool   `json:"blind,omitempty"`   // there are standbys, but the position of none was known
 }
 
+// Run describes the WAL of a primary's running postmaster.
+type Run struct {
+	// Origin is an upper bound for the end of the WAL when the postmaster started. It is 0 if that is unknown.
+	Origin LSN `json:"origin,omitempty"`
+	// Replicated is the furthest position that a standby has replayed from this postmaster. It is the end of a
+	// complete, flushed record, so crash recovery always reaches it.
+	Replicated LSN `json:"replicated,omitempty"`
+}
+
+// Comparable reports whether the WAL of a backend counts as evidence against the last primary.
+func (s *State) Comparable(backend string) bool {
+	b := s.Backend(backend)
+	return b != nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
+		b.Status != StatusDetached && b.Status != StatusQuarantined
+}
+
+// describesRun reports whether o is a probe of the last primary on the cluster's timeline, with a known Run. An
+// operator can give up WAL on a DRBD disk without a change of the timeline, so such a primary does not count.
+func (s *State) describesRun(o Observation) bool {
+	return o.Run.Origin > 0 && o.Backend == s.LastPrimary() && o.SystemID == s.SystemID && o.Timeline == s.Timeline && !s.OnDisk(o.Backend)
+}
+
+// AheadAtStart returns a standby that had more WAL than the probed primary when that started, or "". It detects the
+// loss even if the primary has written more WAL since.
+func (s *State) AheadAtStart(primary Observation) string {
+	if !s.describesRun(primary) || primary.PostmasterAt.UnixMicro() <= s.Marks.Postmaster || primary.Run.Origin >= s.Marks.Replicated {
+		return ""
+	}
+	for i := range s.Backends {
+		if name := s.Backends[i].Name; s.Comparable(name) && s.Marks.Flushed[name] > primary.Run.Origin {
+			return name
+		}
+	}
+	return ""
+}
+
 // RestoredPrimary returns the former primary if it was quarantined because it has lost WAL, and nil otherwise.
 func (s *State) RestoredPrimary() *Backend {
 	if b := s.Backend(s.Former); b != nil && b.Rebuild && s.Restored {
@@ -42,7 +78,7 @@ func (e *edit) quarantineRestored(b *Backend, c Command) error {
 	}
 	e.clearPrimary(c)
 	e.setStatusAndRole(b, StatusQuarantined, RoleUnknown)
-	e.Restored, b.Rebuild = true, true
+	e.Restored, e.Overwritten, b.Rebuild = true, c.Forced, true
 	e.addEvent(Event{Kind: EventNodeQuarantined, Backend: b.Name, Reason: c.Reason, Cause: c.Cause})
 	return nil
 }

@@ -114,6 +114,9 @@ type State struct {
 	Marks  Marks   `json:"marks,omitzero"`
 	// Restored is true if Former has lost WAL that it had written, for example with a restored disk.
 	Restored bool `json:"restored,omitempty"`
+	// Overwritten is true if that server has then written at least as much new WAL. A standby that has streamed it
+	// has lost its own copy of the old WAL, and would not survive a promotion.
+	Overwritten bool `json:"overwritten,omitempty"`
 	// StrictPending is true from pgproxy adopt until the new primary's commits wait for a standby, if
 	// failover.synchronous is strict.
 	StrictPending bool `json:"strict_pending,omitempty"`

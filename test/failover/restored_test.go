@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -103,6 +104,15 @@ func (r restoreTest) snapshot(h *rig.Host) (restore func()) {
 	}
 }
 
+// awaitRecorded waits until the Raft log has the end of h1's WAL in the given format. No command shows those positions.
+func (r restoreTest) awaitRecorded(format string) {
+	until(r.T, "the WAL position is recorded", func() bool {
+		end, _ := r.h1.Query(r.Context(), "SELECT (pg_current_wal_flush_lsn() - '0/0')::text")
+		log, _ := os.ReadFile(filepath.Join(r.w1.MemberDir, "raft.db"))
+		return end != "" && strings.Contains(string(log), fmt.Sprintf(format, end))
+	})
+}
+
 // TestRestoredPrimary checks that the standby replaces a restored primary, whichever program starts that.
 func TestRestoredPrimary(t *testing.T) {
 	pgtest.Long(t)
@@ -119,6 +129,27 @@ func TestRestoredPrimary(t *testing.T) {
 			r.shows("history", "h1 came back without its old WAL")
 		})
 	}
+}
+
+// TestRestoredPrimaryThatHasRun lets the host start a restored primary, which writes more WAL than it has lost before
+// any member runs.
+func TestRestoredPrimaryThatHasRun(t *testing.T) {
+	pgtest.Long(t)
+	r := newRestoreTest(t)
+	restore := r.snapshot(r.h1)
+	r.awaitRecorded(`"replicated":%s`)
+	restore()
+	r.must(r.h1.StartServer(t.Context()))
+	_, err := r.h1.Query(t.Context(), "SELECT pg_logical_emit_message(false, '', repeat('x', 10000000))::text")
+	r.must(err)
+	r.boot(r.c.Hosts...)
+	r.shows("status", "the new WAL of h1 may have damaged the standbys")
+	until(t, "h2 has the missing rows", func() bool {
+		n, _ := r.h2.QueryApp(t.Context(), "SELECT count(*)::text FROM pg_class WHERE relname = 'later'")
+		return n == "1"
+	})
+	r.run("adopt", "h1")
+	r.must(r.write("CREATE TABLE later ()"))
 }
 
 // TestAdoptRestoredPrimary keeps the restored data on purpose.
@@ -142,13 +173,7 @@ func TestRestoredStandby(t *testing.T) {
 	pgtest.Long(t)
 	r := newRestoreTest(t)
 	restore := r.snapshot(r.h2)
-	// No command shows the recorded positions, so look for them in the Raft log.
-	const sql = "SELECT (pg_current_wal_flush_lsn() - '0/0')::text"
-	until(t, "the position of h2 is recorded", func() bool {
-		end, _ := r.h1.Query(t.Context(), sql)
-		log, _ := os.ReadFile(filepath.Join(r.w1.MemberDir, "raft.db"))
-		return strings.Contains(string(log), `{"h2":`+end+"}")
-	})
+	r.awaitRecorded(`{"h2":%s}`)
 	restore()
 	r.boot(r.h2, r.w1)
 	r.shows("status", "h2 has lost WAL that it had flushed")

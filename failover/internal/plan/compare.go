@@ -14,7 +14,7 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 	standbys, known := 0, 0
 	for i := range s.Backends {
 		b := &s.Backends[i]
-		if !Comparable(s, b.Name) {
+		if !s.Comparable(b.Name) {
 			continue
 		}
 		standbys++
@@ -41,13 +41,6 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 	}
 	c.Blind = standbys > 0 && known == 0
 	return c
-}
-
-// Comparable reports whether the WAL of a backend counts as evidence against the last primary.
-func Comparable(s *cluster.State, backend string) bool {
-	b := s.Backend(backend)
-	return b != nil && backend != s.LastPrimary() && !b.Rebuild && !s.OnDisk(backend) &&
-		b.Status != cluster.StatusDetached && b.Status != cluster.StatusQuarantined
 }
 
 // nextRestored returns the step for a primary that has lost WAL. The server must not run, because the standbys
