@@ -48,15 +48,27 @@ func (w *Watchdog) usePermission(n *node) error {
 	return nil
 }
 
-// mayFoundAlone returns an error if this member's file lists no other member, although its server has been part of
-// a larger cluster. That cluster may still run, with another primary.
-func (w *Watchdog) mayFoundAlone() error {
-	if len(w.config().Members) > 1 || w.deps.ForeignSlots == nil {
+// callerWait is how long a member listens for the members of an existing cluster before it founds one alone. They
+// call it at least every identityInterval plus discoverTimeout.
+const callerWait = identityInterval + discoverTimeout + discoverInterval
+
+// mayFoundAlone returns an error if this member has an agent and its file lists no other member, although its host may
+// have been part of a larger cluster. That cluster may still run, with another primary. callers are the members that
+// have contacted this one during the time waited.
+func (w *Watchdog) mayFoundAlone(callers map[string]memberInfo, waited time.Duration) error {
+	if len(w.config().Members) > 1 || w.deps.CheckFounder == nil {
 		return nil
 	}
-	if slots := w.deps.ForeignSlots(); len(slots) > 0 {
-		return fmt.Errorf("this host's server has replication slots for other members (%s); if their cluster no longer exists, run pgproxy watchdog create",
-			strings.Join(slots, ", "))
+	if err := w.deps.CheckFounder(); err != nil {
+		return fmt.Errorf("%w; if no cluster exists, run pgproxy watchdog create on the primary's host", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(callers)) {
+		if !callers[name].Empty {
+			return fmt.Errorf("%s belongs to a cluster that has no leader", name)
+		}
+	}
+	if waited < callerWait {
+		return errors.New("an existing cluster may still contact this member")
 	}
 	return nil
 }

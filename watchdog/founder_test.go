@@ -1,6 +1,8 @@
 package watchdog
 
 import (
+	"errors"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -26,7 +28,7 @@ func TestCreate(t *testing.T) {
 				g := newGroup(t, all...)
 				named := map[string]string{}
 				for _, m := range g.members {
-					m.deps.ForeignSlots = func() []string { return []string{"pgproxy_h9"} }
+					m.deps.CheckFounder = func() error { return errors.New("the server is a standby") }
 					m.tune = func(c *Config) {
 						if c.Bootstrap = tt.bootstrap; tt.ownHostOnly {
 							c.Members = []Member{*c.member(m.name)}
@@ -71,6 +73,36 @@ func TestCreateRefuses(t *testing.T) {
 		if got := h1.Voters(); len(got) > 0 {
 			t.Errorf("voters after the refusals = %v, want none", got)
 		}
+	})
+}
+
+// TestReinstalledHostFoundsNoCluster restarts a member without its state, and with a server that shows no sign of the
+// other members. With two members, the one that contacts it has no leader.
+func TestReinstalledHostFoundsNoCluster(t *testing.T) {
+	for _, names := range [][]string{{"h1", "h2"}, {"h1", "h2", "h3"}} {
+		synctest.Test(t, func(t *testing.T) {
+			g := withServers(t, func(*group) {}, names...)
+			h2 := g.members["h2"]
+			if err := errors.Join(h2.stop(), os.RemoveAll(h2.dir)); err != nil {
+				t.Fatal(err)
+			}
+			h2.tune, h2.deps.CheckFounder = func(c *Config) { c.Members = []Member{*c.member("h2")} }, func() error { return nil }
+			h2.start()
+			<-time.After(10 * time.Second)
+			if got := h2.Voters(); len(got) == 1 || len(names) == 3 && len(got) != 3 {
+				t.Errorf("with %v, the voters of h2 are %v, want all or, without a leader, none", names, got)
+			}
+		})
+	}
+}
+
+func TestFirstHostFoundsCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGroup(t, "h1")
+		h1 := g.members["h1"]
+		h1.deps.CheckFounder = func() error { return nil }
+		g.start("h1")
+		g.until("h1 has a cluster", func() bool { return isReady(h1) })
 	})
 }
 

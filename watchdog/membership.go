@@ -122,7 +122,7 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 	if w.cfg.standalone() {
 		return
 	}
-	n := w.node.Load()
+	n, began := w.node.Load(), time.Now()
 	var lastText string
 	var since, loggedAt time.Time // when lastText first appeared, and when it was last logged
 	t := time.NewTimer(0)
@@ -140,7 +140,7 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 		waiting := len(n.servers()) == 0
 		var text string
 		if waiting {
-			text = w.joinCluster(ctx, n)
+			text = w.joinCluster(ctx, n, time.Since(began))
 		} else {
 			text = w.compareMembers(ctx, n)
 		}
@@ -164,7 +164,7 @@ func (w *Watchdog) watchMembers(ctx context.Context) {
 // member knows a leader, it sends that leader a join request. If all configured members respond, list the
 // same members and have never been in a cluster, the one whose name sorts first creates a new cluster. The
 // result is the reason why this member is still waiting, or "" if there is nothing to report.
-func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
+func (w *Watchdog) joinCluster(ctx context.Context, n *node, waited time.Duration) string {
 	others := w.discoverMembers(ctx, helloRequest{})
 	var absent []string // members that did not respond; nil if a cluster exists
 	defer func() { w.absentMembers.Store(&absent) }()
@@ -184,7 +184,7 @@ func (w *Watchdog) joinCluster(ctx context.Context, n *node) string {
 	if !cfg.Bootstrap {
 		return "waiting to join: watchdog.bootstrap is false, so this member waits until the leader contacts it; a new host needs pgproxy join or pgproxy watchdog add, and a restored cluster needs pgproxy watchdog create"
 	}
-	if err := w.mayFoundAlone(); err != nil {
+	if err := w.mayFoundAlone(others, waited); err != nil {
 		return "waiting to join: " + err.Error()
 	}
 	for _, m := range cfg.Members {
@@ -562,7 +562,8 @@ func (l *leadership) remove(ctx context.Context, name string) error {
 	return nil
 }
 
-// majorityWithout reports whether a majority of the voters other than the named member responds.
+// majorityWithout reports whether a majority of the voters other than the named member responds, and can store
+// the Raft log.
 func (l *leadership) majorityWithout(ctx context.Context, name string) bool {
 	contacts := l.w.contacts()
 	delete(contacts, name)
@@ -573,7 +574,7 @@ func (l *leadership) majorityWithout(ctx context.Context, name string) bool {
 			continue
 		}
 		voters++
-		if id := string(s.ID); id == l.n.id || running[nameOf(id)].ID == id {
+		if id, h := string(s.ID), running[nameOf(s.ID)]; id == l.n.id || h.ID == id && !h.Health.DiskFailed {
 			responding++
 		}
 	}

@@ -32,7 +32,7 @@ func TestNewClusterNeedsAllMembers(t *testing.T) {
 				t.Errorf("%s is in a cluster, and h3 was never asked", m.name)
 			}
 			g.until(m.name+" says that it waits for h3", func() bool {
-				return strings.Contains(m.joinCluster(t.Context(), m.node.Load()), "waiting for h3:")
+				return strings.Contains(m.joinCluster(t.Context(), m.node.Load(), 0), "waiting for h3:")
 			})
 			for _, other := range m.Status(t.Context()).Members {
 				if lost := other.State == StateLost; lost != (other.Name == "h3") {
@@ -57,7 +57,7 @@ func TestFilesThatDifferBeginNoCluster(t *testing.T) {
 		h1 := g.members["h1"]
 		g.until("h1 knows why", func() bool {
 			n := h1.node.Load()
-			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n), "lists different members")
+			return n != nil && strings.Contains(h1.joinCluster(t.Context(), n, 0), "lists different members")
 		})
 		if !h1.node.Load().empty() {
 			t.Error("a cluster began")
@@ -107,12 +107,12 @@ func TestWipedMemberWaits(t *testing.T) {
 		wiped.start()
 		g.until("it finds nobody", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), "a new cluster is created only when")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n, 0), "a new cluster is created only when")
 		})
 		leader.start()
 		g.until("it knows what it waits for", func() bool {
 			n := wiped.node.Load()
-			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
+			return n != nil && strings.Contains(wiped.joinCluster(t.Context(), n, 0), leader.name+" belongs to a cluster that has no leader")
 		})
 		for _, other := range wiped.Status(t.Context()).Members {
 			if other.State == StateLost {
@@ -187,7 +187,7 @@ func TestWipedMajorityWaits(t *testing.T) {
 		for _, m := range wiped {
 			g.until(m.name+" waits", func() bool {
 				n := m.node.Load()
-				return n != nil && strings.Contains(m.joinCluster(t.Context(), n), leader.name+" belongs to a cluster that has no leader")
+				return n != nil && strings.Contains(m.joinCluster(t.Context(), n, 0), leader.name+" belongs to a cluster that has no leader")
 			})
 			if n := m.node.Load(); !n.empty() {
 				t.Errorf("%s is in a cluster", m.name)
@@ -218,7 +218,7 @@ func TestAddAndRemove(t *testing.T) {
 		h4.start()
 		g.until("h4 is told that it is not known", func() bool {
 			n := h4.node.Load()
-			return n != nil && strings.Contains(h4.joinCluster(t.Context(), n), "watchdog add")
+			return n != nil && strings.Contains(h4.joinCluster(t.Context(), n, 0), "watchdog add")
 		})
 		if err := follower.Add(t.Context(), "h5", address, false); err == nil {
 			t.Error("a member is added under another's name")

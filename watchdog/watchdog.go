@@ -49,9 +49,9 @@ type Deps struct {
 	// Offer adds the configuration files, and what follows from them, to the offer for a host that has a join
 	// token. For a preview, the watchdog sends only o.Preview. Offer may be nil.
 	Offer func(ctx context.Context, h invite.Host, o *invite.Offer) error
-	// ForeignSlots returns the replication slots that the local server keeps for backends outside the file. It may
-	// be nil.
-	ForeignSlots func() []string
+	// CheckFounder returns an error if the local server may belong to a cluster with members that the file does not
+	// list. It is nil without an agent.
+	CheckFounder func() error
 
 	Logger     *slog.Logger
 	Registerer prometheus.Registerer

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,14 +20,23 @@ func SavedConfiguration(dataDir string) string {
 // SlotName returns the name of the replication slot that the other servers keep for a backend.
 func SlotName(backend string) string { return plan.SlotName(backend) }
 
-// ForeignSlots returns pgproxy's replication slots in a data directory that belong to none of the given backends.
-// The server need not run.
-func ForeignSlots(dataDirectory string, backends []string) (slots []string) {
-	entries, _ := os.ReadDir(filepath.Join(dataDirectory, "pg_replslot")) // PostgreSQL cannot start without it
+// CheckFounder returns an error if a data directory may belong to a cluster with other members. listed names the
+// backends that have no member of their own, and the directory's backend. The server need not run.
+func CheckFounder(dataDirectory string, listed []string) error {
+	entries, err := os.ReadDir(filepath.Join(dataDirectory, "pg_replslot")) // PostgreSQL cannot start without it
 	for _, e := range entries {
-		if !plan.IsExternalSlot(e.Name()) && !slices.ContainsFunc(backends, func(b string) bool { return SlotName(b) == e.Name() }) {
-			slots = append(slots, e.Name())
+		if !plan.IsExternalSlot(e.Name()) && !slices.ContainsFunc(listed, func(b string) bool { return SlotName(b) == e.Name() }) {
+			return fmt.Errorf("this host's server has the replication slot %s for another member", e.Name())
 		}
 	}
-	return slots
+	if len(listed) > 1 { // another listed server may be the primary
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("this host has no server: %w", err)
+	}
+	if _, err := os.Stat(filepath.Join(dataDirectory, "standby.signal")); err == nil {
+		return errors.New("this host's server is a standby")
+	}
+	return nil
 }

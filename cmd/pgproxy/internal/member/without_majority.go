@@ -24,14 +24,16 @@ func (c shownCluster) State() *cluster.State {
 	return c.Watchdog.State()
 }
 
-// foreignSlots returns the replication slots that this host's server keeps for backends outside the file.
-func (s *stack) foreignSlots() []string {
+// founderCheck returns the value of watchdog.Deps.CheckFounder.
+func (s *stack) founderCheck() func() error {
 	if s.cfg.Agent == nil {
 		return nil
 	}
 	var listed []string
 	for _, b := range s.cfg.Backends {
-		listed = append(listed, b.Name)
+		if b.Agent == "" || b.Agent == s.cfg.Name {
+			listed = append(listed, b.Name)
+		}
 	}
-	return agent.ForeignSlots(s.cfg.Agent.DataDirectory, listed)
+	return func() error { return agent.CheckFounder(s.cfg.Agent.DataDirectory, listed) }
 }
