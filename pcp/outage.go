@@ -25,13 +25,12 @@ func (o *Outage) CommitsWait() bool {
 	return cause.Code(o.Code) == cause.CommitsWait || cause.Of(nil, o.Cause).Is(cause.CommitsWait)
 }
 
-// withOutage makes an outage visible while the cluster state has an older format that cannot record one. Such
-// a format stays in use until all members have been upgraded. If this member's own writes are failing, it
-// returns a copy of s in which Outage describes that failure. Otherwise, or if the format is new enough, it
-// returns s itself.
-func (d *Deps) withOutage(s *cluster.State, now time.Time) *cluster.State {
+// withOutage makes an outage visible while the cluster state cannot record one, because it is stuck or has an older
+// format. Such a format stays in use until all members have been upgraded. If this member's own writes are failing,
+// it returns a copy of s in which Outage describes that failure. Otherwise it returns s itself.
+func (d *Deps) withOutage(s *cluster.State, stuck bool, now time.Time) *cluster.State {
 	f := d.failure()
-	if s.Format >= cluster.FourthRelease || f == nil {
+	if s.Format >= cluster.FourthRelease && !stuck || s.Outage != nil || f == nil {
 		return s
 	}
 	own := *s

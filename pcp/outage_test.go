@@ -2,6 +2,7 @@ package pcp
 
 import (
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -18,6 +19,17 @@ func TestOwnFaultOfRefusedMonitor(t *testing.T) {
 			if err := d.OwnFault(t.Context()); (err == nil) != second.Ready {
 				t.Errorf("%s, h2 is ready: %v: got %v", name, second.Ready, err)
 			}
+		}
+	}
+}
+
+func TestOutageOfStuckCluster(t *testing.T) {
+	d := Deps{Outcome: func() *cluster.Outcome {
+		return &cluster.Outcome{Failure: &cluster.Failure{Began: time.Minute, Worked: time.Minute}}
+	}}
+	for _, stuck := range []bool{false, true} {
+		if got := d.withOutage(&cluster.State{Format: cluster.Format}, stuck, time.Now()).Outage; (got != nil) != stuck {
+			t.Errorf("stuck %t: the outage is %+v, want one only if the cluster is stuck", stuck, got)
 		}
 	}
 }

@@ -95,10 +95,10 @@ func (d *Deps) snapshot(ctx context.Context, clock func() time.Time) (diagnosis.
 	asking.Wait()
 	now := clock()
 	s := diagnosis.Snapshot{
-		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), now), Observations: d.Observations(),
+		Now: now, Member: d.Member, State: d.withOutage(d.Cluster.State(), w.Broken != "", now), Observations: d.Observations(),
 		Reports: reports, Network: w.networkReports(reports, d.Member, now),
 		NoBackends: d.HasNoBackends(), OnlyReads: d.ServesOnlyReads(), Synchronous: d.Synchronous != nil && d.Synchronous(),
-		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices,
+		Started: w.Started, Indispensable: w.Indispensable, SlowDevices: w.SlowDevices, Broken: w.Broken, Healthy: w.Healthy,
 	}
 	if d.FenceError != nil {
 		s.FenceError = d.FenceError()

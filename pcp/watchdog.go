@@ -134,6 +134,9 @@ type WatchdogStatus struct {
 	Indispensable []string  // members whose loss would stop writes
 	SlowDevices   []string  // a warning for each fence device that may need too long
 	Started       time.Time // when this member started
+	// Broken names the member that keeps the cluster from recording changes, because its data_dir takes no writes.
+	// Healthy then names the other one.
+	Broken, Healthy string
 }
 
 // present reports whether a member is the leader or is in contact with it.

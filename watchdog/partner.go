@@ -35,6 +35,7 @@ type partner struct {
 	dropped    atomic.Pointer[string]
 	device     atomic.Pointer[deviceCheck] // last check of the partner's fence device
 	fenceError atomic.Pointer[string]      // why fencing has failed during the current failure of the partner
+	diskFailed atomic.Bool                 // the partner has reported in its last response that it cannot store the Raft log
 	leaving    atomic.Bool                 // this member is stopping and must not act anymore
 }
 
@@ -64,6 +65,20 @@ func (w *Watchdog) twoHostsFault() string {
 
 // FenceError returns the reason why this member is failing to switch off its partner's host, or "".
 func (w *Watchdog) FenceError() string { return valueOf(&w.partner.fenceError) }
+
+// Stuck returns the one of two voters that cannot store the Raft log and the other one, or empty names. The cluster
+// can then record no change, although it may still have a leader and leases.
+func (w *Watchdog) Stuck() (broken, healthy string) {
+	other := w.config().partnerOf(w.deps.Name)
+	switch {
+	case other == nil || len(w.Voters()) != 2:
+	case w.DiskFault() != "":
+		return w.deps.Name, other.Name
+	case w.partner.diskFailed.Load():
+		return other.Name, w.deps.Name
+	}
+	return "", ""
+}
 
 // Indispensable returns the sorted names of the members whose unplanned loss would stop writes. It returns nil
 // unless the cluster has two members and no witness.

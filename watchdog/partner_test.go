@@ -78,6 +78,22 @@ func TestPrimaryContinuesAfterThePartnersDiskFails(t *testing.T) {
 	}
 }
 
+func TestStuckPair(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newFencedPair(t, TwoHostsWait, nil)
+		p.h1.lead()
+		for _, want := range []string{"h2h1", ""} {
+			p.disks["h2"].full.Store(want != "")
+			time.Sleep(15 * time.Second)
+			for _, m := range []*member{p.h1, p.h2} {
+				if broken, healthy := m.Stuck(); broken+healthy != want {
+					t.Errorf("%s: Stuck() = %q, %q; want %q", m.name, broken, healthy, want)
+				}
+			}
+		}
+	})
+}
+
 func TestUnsteadyPartnerGetsNoVote(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := withServers(t, func(g *group) { g.cfg.TwoHosts = TwoHostsPrimaryContinues }, "h1", "h2")

@@ -196,6 +196,8 @@ func (w *Watchdog) watchIdentities(ctx context.Context) {
 			}
 		}
 		w.noteRivals(n, others, answers)
+		other := w.config().partnerOf(w.deps.Name)
+		w.partner.diskFailed.Store(other != nil && others[other.Name].Health.DiskFailed)
 		wait := identityInterval
 		if !w.peers.mayVote() && ctx.Err() == nil {
 			wait = discoverInterval

@@ -32,6 +32,9 @@ type Snapshot struct {
 	Indispensable []string  // members whose loss would stop writes
 	SlowDevices   []string  // a warning for each fence device that may need too long
 	FenceError    string    // why the member fails to fence its partner
+	// Broken names the member that keeps the cluster from recording changes, because its data_dir takes no writes.
+	// Healthy then names the other one.
+	Broken, Healthy string
 }
 
 // Member is a member of the cluster as the leader sees it.

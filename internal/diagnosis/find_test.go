@@ -121,6 +121,10 @@ func TestRules(t *testing.T) {
 			"agent h2", "alice", "its agent reports an error" + hidden,
 		}},
 		"fencing fails": {func(s *Snapshot) { s.FenceError = "alice" }, []string{"two_hosts_unready h1", "fencing has failed: alice", "fencing has failed" + hidden}},
+		"a disk of two hosts has failed": {func(s *Snapshot) { s.Broken, s.Healthy = "h2", "h1" }, []string{
+			"two_hosts_unready h2",
+			"the cluster cannot record any change, because this member's data_dir takes no writes; repair it, or switch h2 off and run pgproxy takeover on h1",
+		}},
 		"another lease": {func(s *Snapshot) {
 			for member, lease := range map[string]string{"h1": "3s", "h2": "1s", "h3": "1s"} {
 				s.Reports[member] = cluster.Reported{At: now, Report: cluster.Report{Keys: map[string]string{"watchdog.lease": lease}}}

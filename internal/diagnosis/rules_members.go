@@ -109,13 +109,18 @@ func keysDiffer(s *Snapshot) (all []Finding) {
 	return all
 }
 
-// twoHosts finds the limits of a cluster of two members, and a fence agent that is failing.
+// twoHosts finds the limits of a cluster of two members, a failed disk, and a fence agent that is failing.
 func twoHosts(s *Snapshot) (all []Finding) {
 	if len(s.Indispensable) > 0 {
 		all = append(all, found(Finding{Kind: "host_needed", Since: s.Started}, strings.Join(s.Indispensable, " or ")))
 	}
 	for _, warning := range s.SlowDevices {
 		all = append(all, found(Finding{Kind: "fence_slow", Since: s.Started}, warning))
+	}
+	if s.Broken != "" {
+		text := "the cluster cannot record any change, because this member's data_dir takes no writes; " +
+			"repair it, or switch " + s.Broken + " off and run pgproxy takeover on " + s.Healthy
+		all = append(all, Finding{Kind: "two_hosts_unready", Member: s.Broken, Since: s.Now, Text: text, Public: text})
 	}
 	if s.FenceError != "" {
 		const failed = "fencing has failed"

@@ -139,7 +139,8 @@ func (o *operator) intervene(ctx context.Context, active []injection) (advised b
 	}
 	for _, h := range hosts {
 		status := statusOf(ctx, h)
-		if strings.Contains(status, "pgproxy takeover") && !slices.ContainsFunc(hosts, func(h *rig.Host) bool { return hasMajority(ctx, h) }) {
+		if strings.Contains(status, "run pgproxy takeover on "+h.Name) ||
+			strings.Contains(status, "pgproxy takeover") && !slices.ContainsFunc(hosts, func(h *rig.Host) bool { return hasMajority(ctx, h) }) {
 			return true, o.takeOver(ctx, h)
 		}
 		if m := promoteAdvice.FindStringSubmatch(status); m != nil && !wasPrimary(h) {
@@ -157,6 +158,9 @@ func (o *operator) takeOver(ctx context.Context, h *rig.Host) error {
 	o.tookOver, o.switchedOff = true, append(o.switchedOff, others...)
 	if err := each(others, (*rig.Host).SwitchOff); err != nil {
 		return err
+	}
+	for end := time.Now().Add(waitTimeout); ctx.Err() == nil && time.Now().Before(end) && !strings.Contains(statusOf(ctx, h), "takeover here"); {
+		sleep(ctx, lookEvery)
 	}
 	err := o.run(ctx, h, "takeover", "--yes")
 	if err != nil && strings.Contains(err.Error(), "takeover --accept-loss") {

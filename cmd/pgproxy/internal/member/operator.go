@@ -217,6 +217,7 @@ func (s *stack) watchdogStatus(ctx context.Context) pcp.WatchdogStatus {
 	if s.cfg.Watchdog != nil {
 		out.Interfaces, out.Started = s.member.interfaces.current(), s.member.began
 		out.Indispensable, out.SlowDevices = s.watchdog.Indispensable(), s.watchdog.SlowDevices()
+		out.Broken, out.Healthy = s.watchdog.Stuck()
 	}
 	for _, member := range status.Members {
 		out.Members = append(out.Members, pcp.MemberStatus{
