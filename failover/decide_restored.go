@@ -35,8 +35,7 @@ func (p *pass) restored(b *cluster.Backend) bool {
 
 // lostFlushedWAL reports whether the files of a standby end before a position that it has reported as flushed.
 func (p *pass) lostFlushedWAL(c candidate) bool {
-	l := p.agentReport(p.state.Backend(c.name))
-	return l != nil && l.WAL != nil && max(l.End, l.WAL.High) < max(p.state.Marks.Flushed[c.name], p.in.Known.Flushed[c.name])
+	return p.agentReport(p.state.Backend(c.name)).Lacks(max(p.state.Marks.Flushed[c.name], p.in.Known.Flushed[c.name]))
 }
 
 // withoutRestored removes the candidates that have lost WAL. If no standby can be promoted because of that, it

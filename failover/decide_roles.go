@@ -120,7 +120,7 @@ func adoptFormerPrimary(p *pass) {
 // of this cluster on the recorded timeline or a newer one.
 func (p *pass) formerPrimaryRuns() (cluster.Observation, bool) {
 	b := p.state.Backend(p.state.Former)
-	if b == nil || b.Status == cluster.StatusDetached {
+	if b == nil || b.Status == cluster.StatusDetached || p.restored(b) {
 		return cluster.Observation{}, false
 	}
 	o, ok := p.readyObservation(b)

@@ -174,7 +174,7 @@ func finishRestartPhase(p *pass) {
 		} else {
 			p.adopt(seen, "the switchover failed")
 		}
-	case p.views[old.Name].down && p.timeInPhase() >= p.in.StopWait:
+	case p.views[old.Name].down && (p.timeInPhase() >= p.in.StopWait || p.leftBehind(old)):
 		p.end("%s did not start again", o.Old)
 	case o.InPlace():
 		p.wait("%s: %s is being started again", o.Kind, o.Old)

@@ -98,6 +98,9 @@ func (s *script) decide(t *testing.T, d *datadriven.TestData) string {
 	if d.HasArg("pair") {
 		in.Voters = in.Voters[:2]
 	}
+	if d.HasArg("alone") {
+		in.Voters = in.Voters[:1]
+	}
 	var mode string
 	if d.MaybeScanArgs(t, "mode", &mode) {
 		in.Mode = Mode(mode)
@@ -178,6 +181,13 @@ func (s *script) operator(t *testing.T, d *datadriven.TestData) string {
 		case "marks": // a standby has replayed and flushed a position
 			end := cluster.LSN(atoi(t, w[2]))
 			c.Kind, c.Expect, c.Marks = cluster.KindMarks, s.state.Epoch, &cluster.Marks{Replicated: end, Flushed: map[string]cluster.LSN{w[1]: end}}
+		case "takeover": // m1 continues without the named members
+			c.Kind, c.Takeover = cluster.KindTakeover, &cluster.Takeover{Member: "m1", Off: w[1:]}
+		case "advance":
+			c.Kind, c.Expect = cluster.KindAdvance, s.state.Epoch
+			if err := c.Phase.UnmarshalText([]byte(w[1])); err != nil {
+				d.Fatalf(t, "%v", err)
+			}
 		case "failover":
 			c.Kind, c.Off = cluster.KindSetFailover, w[1] == "off"
 		case "address":

@@ -44,3 +44,32 @@ func TestLeaseOfEarlierLeader(t *testing.T) {
 		g.until("the shorter lease is recorded", func() bool { return leader.State().Marks.Lease == time.Second })
 	})
 }
+
+// TestNoLeaseOnRestoredPrimary checks that the leader records what the primary has replicated, and withholds the
+// leases from a later postmaster that has started with less.
+func TestNoLeaseOnRestoredPrimary(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := withServers(t, func(*group) {}, "h1", "h2")
+		h2, s := g.members["h2"], g.leader().State()
+		probe := func(started int64, run cluster.Run) {
+			h2.report.Store(&cluster.Report{
+				Managed: true,
+				Local:   &cluster.Local{Backend: "h2", Server: cluster.ServerStandby, SystemID: s.SystemID, Timeline: s.Timeline, Streamed: 500},
+				Probes: []cluster.ProbeResult{{
+					Backend: "h1", Address: s.Backend("h1").Address, Ready: true, SystemID: s.SystemID, Timeline: s.Timeline,
+					PostmasterAt: time.Unix(started, 0), Run: run,
+				}},
+			})
+			time.Sleep(2 * writeInterval)
+		}
+		probe(1, cluster.Run{Origin: 100, Replicated: 500})
+		probe(2, cluster.Run{Origin: 500})
+		if left := h2.Left("h1"); left <= 0 {
+			t.Errorf("after a crash, the lease lasts %v, want a lease", left)
+		}
+		probe(3, cluster.Run{Origin: 400})
+		if left := h2.Left("h1"); left > 0 {
+			t.Errorf("after a restore, the lease lasts %v, want none", left)
+		}
+	})
+}

@@ -122,6 +122,11 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 			s.WAL.Low = max(s.WAL.Low, s.replayed)
 		}
 	}
+	if s.State == cluster.ServerStopped && s.WasPrimary && s.Timeline < a.deps.State().Timeline {
+		if own, err := readWALExtent(dir, s.End); err == nil && own.Timeline == s.Timeline {
+			s.WALLimit = own.High
+		}
+	}
 	if s.SystemID != 0 && s.SystemID != a.deps.State().SystemID {
 		s.Unused = pgdata.CheckUnused(dir) == nil
 	}

@@ -12,6 +12,11 @@ type WALExtent struct {
 	High     LSN    `json:"high"`
 }
 
+// Lacks reports whether the WAL files of a standby are known to end before a position.
+func (l *Local) Lacks(flushed LSN) bool {
+	return l != nil && l.WAL != nil && max(l.End, l.WAL.High) < flushed
+}
+
 // Comparison is the result of comparing the primary's WAL files with those of the standbys at its start.
 type Comparison struct {
 	Pending bool   `json:"pending,omitempty"` // there is no result yet for the running server

@@ -56,7 +56,7 @@ func PrimaryWorks(l *cluster.Local) bool {
 // only add to the outage.
 func (s Situation) promotable() bool {
 	own := s.State.BackendOf(s.Member)
-	if own == nil || own.Rebuild || !own.Preference.Promotable() || s.State.FailoverOff ||
+	if own == nil || own.Rebuild || !own.Preference.Promotable() || s.State.FailoverOff || s.Local.Lacks(s.State.Marks.Flushed[own.Name]) ||
 		own.Status != cluster.StatusUp && own.Status != cluster.StatusWaiting {
 		return false
 	}

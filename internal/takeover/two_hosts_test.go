@@ -47,6 +47,7 @@ func TestOnlyAMemberThatCouldServeFences(t *testing.T) {
 		"hung disk":           {"h2", cluster.Local{Server: cluster.ServerStandby, WriteHangs: time.Minute}, false},
 		"no data directory":   {"h1", cluster.Local{Server: cluster.ServerMissing}, false},
 		"stopped standby":     {"h2", cluster.Local{Server: cluster.ServerStopped}, false},
+		"restored standby":    {"h2", cluster.Local{Server: cluster.ServerStandby, WAL: &cluster.WALExtent{High: 99}}, false},
 		"stopped primary":     {"h1", cluster.Local{Server: cluster.ServerStopped, Clean: true}, false},
 		"crashed primary":     {"h1", cluster.Local{Server: cluster.ServerStopped}, true},
 		"primary after S7":    {"h1", cluster.Local{Server: cluster.ServerStandby, Fenced: true}, true},
@@ -54,7 +55,7 @@ func TestOnlyAMemberThatCouldServeFences(t *testing.T) {
 		"diskless DRBD owner": {"h1", cluster.Local{Disk: &cluster.LocalDisk{State: "Diskless"}}, false},
 	} {
 		s := pairOf(c.member, Fence)
-		s.Local = &c.local
+		s.Local, s.State.Marks.Flushed = &c.local, map[string]cluster.LSN{"h2": 100}
 		if got := fencesAt(s, false) > 0; got != c.want {
 			t.Errorf("%s: fences = %t, want %t", name, got, c.want)
 		}

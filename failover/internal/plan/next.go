@@ -18,7 +18,9 @@ type Server struct {
 	End      cluster.LSN // end of the server's WAL; see cluster.Local.End
 	History  []cluster.Fork
 	WAL      *cluster.WALExtent // see cluster.Local.WAL
-	Unused   bool               // true if the server belongs to another cluster and has only what initdb creates
+	// WALLimit is a position that the WAL of a stopped former primary does not exceed. It is 0 if that is unknown.
+	WALLimit cluster.LSN
+	Unused   bool // true if the server belongs to another cluster and has only what initdb creates
 	// RecordedTimeline is the cluster's timeline at the time of the inspection; the cluster may be on a newer
 	// one by now. Recorded is the history of that timeline, if this server has its history file. It is the
 	// fallback for a cluster state without a history.
@@ -497,6 +499,8 @@ func nextStoppedStandby(v View, b *cluster.Backend) Step {
 		return refuse("the control file cannot be read: rebuild the server with pgproxy recover %s", v.Backend)
 	case v.divergedTimeline():
 		return rebuildStep(v, fmt.Sprintf("the server's timeline %d differs from the cluster's timeline of the same number, which pg_rewind cannot detect", v.Server.Timeline))
+	case v.endsBeforeFork():
+		return rebuildStep(v, "the server has lost WAL that it wrote as a primary, which pg_rewind cannot repair")
 	case v.Server.WasPrimary && !v.Server.Clean:
 		return rewindStep(v, "the server crashed while it was a primary")
 	case !v.canFollow():
@@ -544,6 +548,13 @@ func (v View) divergedTimeline() bool {
 		return true
 	}
 	return s.Timeline == v.State.Timeline && (s.State == cluster.ServerStopped && s.WasPrimary || v.State.Differs(s.History))
+}
+
+// endsBeforeFork reports whether a former primary lacks WAL that its successor has received from it, as on a restored
+// disk. Its crash recovery, or any run since, writes other records at those positions, and pg_rewind misses them.
+func (v View) endsBeforeFork() bool {
+	left, ok := cluster.LeftAt(v.history(), v.Server.Timeline)
+	return ok && v.Server.WALLimit > 0 && v.Server.WALLimit < left
 }
 
 // canFollow reports whether the cluster's timeline continues this server's WAL, so that no rewind is needed.

@@ -173,6 +173,8 @@ func scriptServer(t *testing.T, d *datadriven.TestData, v *View) {
 			left, end, _ := strings.Cut(fork, "@")
 			s.RecordedTimeline = uint32(number(t, d, of, 10))
 			s.Recorded = []cluster.Fork{{Timeline: uint32(number(t, d, left, 10)), End: cluster.LSN(number(t, d, end, 16))}}
+		case "wal-limit":
+			s.WALLimit = cluster.LSN(number(t, d, value, 16))
 		case "unused":
 			s.Unused = true
 		case "clean":
