@@ -106,8 +106,8 @@ var Kinds = []Kind{
 	{
 		Name: "two_hosts_unready", Public: public.Text,
 		Text:    "watchdog.two_hosts would not work if the other host failed: %s",
-		Meaning: "The members differ in [`watchdog.two_hosts`](two-hosts.md), or a fence agent has failed.",
-		Remedy:  "Correct the configuration, or repair the device.",
+		Meaning: "The members differ in [`watchdog.two_hosts`](two-hosts.md), a fence agent has failed, or one of two members cannot write to its `data_dir`.",
+		Remedy:  "Correct the configuration, or repair the device or the disk.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member could not continue if the other host failed", Runbook: "docs/two-hosts.md#fencing"},
 	},
 	{
