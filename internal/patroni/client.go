@@ -163,7 +163,24 @@ type status struct {
 	// Unlocked is true if the cluster has no leader, or if the member's last attempt to read the store has failed.
 	Unlocked bool `json:"cluster_unlocked"`
 	// Patroni.Scope is the name of the Patroni cluster.
-	Patroni struct{ Scope, Name, Version string } `json:"patroni"`
+	Patroni     struct{ Scope, Name, Version string } `json:"patroni"`
+	Tags        tags                                  `json:"tags"`
+	Replication []walSender                           `json:"replication"`
+}
+
+type tags struct{ NoLoadBalance any }
+
+// walSender is a row of pg_stat_replication. A standby's application_name is the name of its member.
+type walSender struct {
+	Name  string `json:"application_name"`
+	State string `json:"state"`
+}
+
+// changesList reports whether s suggests that the list of members has changed since the same member responded with
+// before: another standby streams from the member, or the member's tag noloadbalance has changed.
+func (s status) changesList(before status) bool {
+	return truthy(s.Tags.NoLoadBalance) != truthy(before.Tags.NoLoadBalance) ||
+		slices.ContainsFunc(s.Replication, func(w walSender) bool { return w.State == "streaming" && !slices.Contains(before.Replication, w) })
 }
 
 // runsPrimary reports whether the member's server is a primary, with or without the leader key. Patroni 4
@@ -202,7 +219,7 @@ func (c *Client) members(ctx context.Context, timeout time.Duration, base string
 			Name, Role, Host string
 			Port             uint16
 			URL              string `json:"api_url"`
-			Tags             struct{ NoLoadBalance any }
+			Tags             tags
 		}
 		Pause bool
 	}

@@ -12,6 +12,6 @@
 //	goroutine        owner of                   fed by                          ends when
 //	Tracker.Run      the pollers                Deps.StateChanged, new members  its context ends
 //	Tracker.poll     one backend's requests     a timer                         the backend's URL changes
-//	refresher.run    requests for the members   a timer, Configure              Run ends
+//	refresher.run    requests for the members   a timer, Configure, pollers     Run ends
 //	Tracker.store    the file                   new members                     Run ends
 package patroni

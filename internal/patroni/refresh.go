@@ -16,8 +16,8 @@ const (
 	seedsEvery = 10 * time.Second
 	// timersEvery is the minimum time between two requests for the timers.
 	timersEvery = 5 * time.Second
-	// membersEvery is the average pause between two requests for the members. Without a leader the pause is
-	// membersSoon, because the leader may be a new member.
+	// membersEvery is the average pause between two requests for the members. The pause is membersSoon after a sign
+	// that the list has changed, and without a leader, because the leader may be a new member.
 	membersEvery = 20 * time.Second
 	membersSoon  = 2 * time.Second
 	// membersOverdue is the age of the list at which the leader is asked although other members respond.
@@ -37,8 +37,9 @@ var errNoStore = errors.New("cannot read the list of members until Patroni has r
 // not respond. One request from each of many pgproxies is enough for that, so a backoff alone would come too late.
 // The refresher therefore asks a member only just after GET /primary has shown that the member has read the store.
 type refresher struct {
-	tracker  *Tracker
-	lastSeen map[responder]int64 // status.LastSeen in the previous round
+	tracker   *Tracker
+	rounds    int
+	sightings map[responder]sighting
 
 	seedsDue, timersDue, membersDue time.Time
 	backoff                         time.Duration // 0 unless the last request has failed
@@ -48,19 +49,26 @@ type refresher struct {
 // responder identifies a member of Patroni. The URL is not enough, because it may belong to a load balancer.
 type responder struct{ url, name string }
 
-// run starts a round every pollEvery, until ctx ends.
+// sighting is the last response of a member, and the number of the round that has examined it.
+type sighting struct {
+	status
+	round int
+}
+
+// run starts a round every pollEvery and whenever a member has read the store, until ctx ends.
 func (r *refresher) run(ctx context.Context) {
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	for {
-		configured := r.tracker.configured.Next()
+		configured, storeRead := r.tracker.configured.Next(), r.tracker.storeRead.Next()
 		r.round(ctx)
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+		case <-storeRead:
 		case <-configured:
-			*r = refresher{tracker: r.tracker, lastSeen: r.lastSeen}
+			*r = refresher{tracker: r.tracker, rounds: r.rounds, sightings: r.sightings}
 		}
 	}
 }
@@ -69,11 +77,11 @@ func (r *refresher) run(ctx context.Context) {
 func (r *refresher) round(ctx context.Context) {
 	t := r.tracker
 	all := r.sources(ctx)
-	ready := r.withStore(all)
 	t.mu.Lock()
 	scope, age, leaderless := t.mu.Scope, time.Since(t.mu.listed), len(t.mu.leased) == 0 && !t.mu.anyResponse(status.leadsStandbys)
 	neverListed := t.mu.listed.IsZero()
 	t.mu.Unlock()
+	ready := r.examine(all, leaderless || age > membersOverdue)
 
 	follows := func(a answer) bool { return a.err == nil && !a.status.Leader }
 	// See Client.list for the reason to avoid the leader.
@@ -94,9 +102,9 @@ func (r *refresher) round(ctx context.Context) {
 }
 
 // sources returns the last responses of the backends' Patronis or, if there are none, the answers from the
-// configured URLs. It returns nil if it is unknown which Patroni cluster to follow.
+// configured URLs. It returns nil if it is unknown which Patroni cluster to follow, or if those URLs are too slow.
 func (r *refresher) sources(ctx context.Context) []answer {
-	if all := r.polled(); len(all) > 0 && time.Now().Before(r.seedsDue) {
+	if all := r.polled(); time.Now().Before(r.seedsDue) && (len(all) > 0 || r.seedsTimeOut()) {
 		return all
 	}
 	t, client := r.tracker, r.tracker.client.Load()
@@ -140,18 +148,42 @@ func (r *refresher) polled() (all []answer) {
 	return all
 }
 
-// withStore returns, in random order, the sources that have read the store since the previous round. If there is
-// nothing to compare with, as at the start of pgproxy, it is enough that a source shows no sign of a failure.
-func (r *refresher) withStore(sources []answer) (ready []answer) {
-	before := r.lastSeen
-	r.lastSeen = make(map[responder]int64)
+// seedsTimeOut reports whether each configured URL is that of a backend's Patroni that does not respond in time. Asking
+// them again would double the requests to a Patroni that may be overloaded.
+func (r *refresher) seedsTimeOut() bool {
+	r.tracker.mu.Lock()
+	defer r.tracker.mu.Unlock()
+	slow := make(map[string]bool)
+	for _, s := range r.tracker.mu.servers {
+		slow[s.url] = errors.Is(s.err, errNoResponse)
+	}
+	return !slices.ContainsFunc(r.tracker.client.Load().seeds, func(url string) bool { return !slow[url] })
+}
+
+// examine compares the sources with their last responses. It brings the next request for the members forward if the
+// list may have changed, and returns in random order the sources that have just read the store.
+//
+// It is unknown when a source has read the store if it did not respond in the previous round, as at the start of pgproxy.
+// Such a source counts only if the list is urgent and the source shows no sign of a failure.
+func (r *refresher) examine(sources []answer, urgent bool) (ready []answer) {
+	if r.rounds++; r.sightings == nil || len(r.sightings) > 2*maxMembers {
+		r.sightings = make(map[responder]sighting)
+	}
 	for _, a := range sources {
 		if a.err != nil {
 			continue
 		}
-		id := responder{a.url, a.status.Patroni.Name}
-		r.lastSeen[id] = a.status.LastSeen
-		if last := before[id]; last != 0 && last != a.status.LastSeen || last == 0 && !a.status.Failsafe && !a.status.Unlocked {
+		id, now := responder{a.url, a.status.Patroni.Name}, a.status
+		last, known := r.sightings[id]
+		r.sightings[id] = sighting{now, r.rounds}
+		if soon := inAbout(membersSoon); known && now.changesList(last.status) && soon.Before(r.membersDue) {
+			r.membersDue = soon
+		}
+		read := !now.Failsafe && !now.Unlocked && (urgent || now.LastSeen == 0) // an old Patroni does not report the time
+		if last.LastSeen != 0 && last.round == r.rounds-1 {
+			read = now.LastSeen != last.LastSeen
+		}
+		if read {
 			ready = append(ready, a)
 		}
 	}

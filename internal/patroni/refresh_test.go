@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,10 +20,14 @@ import (
 // Their store does not respond between fails and returns.
 type failingStore struct {
 	fails, returns time.Time
+	// mute reports whether a request for /primary gets no response, and more returns further keys for the response.
+	// Both may be nil.
+	mute func(host string) bool
+	more func(host string) string
 
 	sync.Mutex
 	listed  map[string]time.Time // last successful GET /cluster, by host
-	polls   int                  // requests for /primary
+	polls   []time.Time          // when each request for /primary arrived
 	blocked []time.Duration      // when each request that waits for the store arrived, counted from fails
 }
 
@@ -45,10 +50,18 @@ func (f *failingStore) respond(w http.ResponseWriter, host, path string) bool {
 	noticed := now.Sub(run) >= defaultTimers.LoopWait+defaultTimers.RetryTimeout
 	switch {
 	case path == "/primary":
-		if f.polls++; host != "h1" {
+		if f.polls = append(f.polls, now); f.mute != nil && f.mute(host) {
+			return false
+		}
+		if host != "h1" {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
-		fmt.Fprintf(w, `{"state": "running", "dcs_last_seen": %d, "failsafe_mode_is_active": %t, "patroni": {"scope": "lab"}}`, max(run.Unix(), f.listed[host].Unix()), noticed)
+		more := ""
+		if f.more != nil {
+			more = f.more(host)
+		}
+		fmt.Fprintf(w, `{%s "state": "running", "dcs_last_seen": %d, "failsafe_mode_is_active": %t, "patroni": {"scope": "lab"}}`,
+			more, max(run.Unix(), f.listed[host].Unix()), noticed)
 	case path == "/config" && !noticed:
 		fmt.Fprint(w, "{}")
 	case down:
@@ -95,11 +108,78 @@ func TestNoRequestsWhileStoreFails(t *testing.T) {
 			}
 			f.Lock()
 			defer f.Unlock()
-			if len(f.blocked) > 1 || len(f.blocked) == 1 && f.blocked[0] > 2*pollEvery {
-				t.Errorf("requests waited for the store %v after its failure, want at most one, within %v", f.blocked, 2*pollEvery)
+			if len(f.blocked) > 1 || len(f.blocked) == 1 && f.blocked[0] > pollEvery {
+				t.Errorf("requests waited for the store %v after its failure, want at most one, within %v", f.blocked, pollEvery)
 			}
-			if want := 2 * int(time.Since(began)/pollEvery); f.polls < want {
-				t.Errorf("%d requests for /primary, want at least %d", f.polls, want)
+			if want := 2 * int(time.Since(began)/pollEvery); len(f.polls) < want {
+				t.Errorf("%d requests for /primary, want at least %d", len(f.polls), want)
+			}
+		})
+	}
+}
+
+// TestLostResponsesDuringStoreFailure checks that a member that responds again is not taken to have read the store.
+func TestLostResponsesDuringStoreFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := storeFailsIn(time.Minute + 2*time.Second)
+		f.mute = func(host string) bool {
+			return host == "h2" && time.Since(f.fails) > 0 && time.Since(f.fails) < 8*time.Second
+		}
+		for range 20 {
+			f.follow(t, Config{})
+		}
+		<-time.After(time.Until(f.returns))
+		f.Lock()
+		defer f.Unlock()
+		if slices.ContainsFunc(f.blocked, func(d time.Duration) bool { return d > pollEvery }) {
+			t.Errorf("requests waited for the store %v after its failure, want none after %v", f.blocked, pollEvery)
+		}
+	})
+}
+
+func TestSlowPatroniGetsNoExtraRequests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, slow := storeFailsIn(time.Hour), time.Now().Add(time.Minute)
+		f.mute = func(string) bool { return time.Now().After(slow) }
+		f.follow(t, Config{})
+		<-time.After(2 * time.Minute)
+		f.Lock()
+		defer f.Unlock()
+		const timeout = 8 * time.Second / 3
+		got := len(slices.DeleteFunc(slices.Clone(f.polls), slow.After))
+		if want := int(2*(time.Minute/timeout+1) + time.Minute/seedsEvery); got > want {
+			t.Errorf("%d requests for /primary in a minute without responses, want at most %d", got, want)
+		}
+	})
+}
+
+func TestPollsAreSpread(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := storeFailsIn(time.Hour)
+		for range 20 {
+			f.follow(t, Config{})
+		}
+		<-time.After(5 * time.Second)
+		f.Lock()
+		defer f.Unlock()
+		last := f.polls[len(f.polls)-30:]
+		if span := last[len(last)-1].Sub(last[0]); span < pollEvery/5 {
+			t.Errorf("20 pgproxies that started together sent %d requests within %v, want them spread over %v", len(last), span, pollEvery)
+		}
+	})
+}
+
+// TestChangeBringsListForward checks that a new standby or a changed tag makes pgproxy read the list after the next run
+// of Patroni's loop.
+func TestChangeBringsListForward(t *testing.T) {
+	for _, key := range []string{`"tags": {"noloadbalance": true},`, `"replication": [{"application_name": "h3", "state": "streaming"}],`} {
+		synctest.Test(t, func(t *testing.T) {
+			f, changes := storeFailsIn(time.Hour), time.Now().Add(5*time.Second)
+			f.more = func(string) string { return map[bool]string{true: key}[time.Now().After(changes)] }
+			tracker := f.follow(t, Config{})
+			<-time.After(defaultTimers.LoopWait + pollEvery + time.Millisecond)
+			if age := tracker.Report().ListAge; age > time.Since(changes) {
+				t.Errorf("%v after %s the list is %v old, want a newer one", time.Since(changes), key, age)
 			}
 		})
 	}

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -49,6 +50,7 @@ type Tracker struct {
 	leases     atomic.Pointer[map[string]lease] // by backend name; immutable
 	configured notify.Notifier                  // notified when client changes
 	learned    notify.Notifier                  // notified when mu.stored changes
+	storeRead  notify.Notifier                  // notified when a response shows that a member has read the store
 
 	mu struct {
 		sync.Mutex
@@ -262,7 +264,11 @@ func (t *Tracker) matchBackends() (all []*server) {
 }
 
 // poll asks the Patroni of one backend for its status until ctx ends.
+//
+// After the first request, it keeps to a schedule with a random phase. Pgproxies that start or time out together would
+// otherwise keep connecting together, and Patroni's listen queue has room for only five connections.
 func (t *Tracker) poll(ctx context.Context, s *server) {
+	var next time.Time
 	for {
 		t.mu.Lock()
 		timeout, interval := t.mu.requestTimeout(), t.mu.pollInterval()
@@ -272,11 +278,24 @@ func (t *Tracker) poll(ctx context.Context, s *server) {
 		if ctx.Err() != nil {
 			return
 		}
-		t.update(func(k *knowledge) { k.hear(s, sent, got, err) })
+		read := false
+		t.update(func(k *knowledge) {
+			read = s.responds() && err == nil && got.LastSeen != s.status.LastSeen
+			k.hear(s, sent, got, err)
+		})
+		if read {
+			t.storeRead.Notify()
+		}
+		if next.IsZero() {
+			next = sent.Add(rand.N(interval))
+		}
+		for !next.After(sent.Time) {
+			next = next.Add(interval)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(time.Until(sent.Add(interval))):
+		case <-time.After(time.Until(next)):
 		}
 	}
 }
