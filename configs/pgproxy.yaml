@@ -114,8 +114,7 @@ auth:
   # time of the password. If it is empty, pgproxy calls the function that `pgproxy setup-sql`
   # creates.
   query: ""
-  # The database in which a custom `query` runs. Empty means `monitor.database`. In any other
-  # database, an old password can remain valid for up to `cache`.
+  # The database in which a custom `query` runs. Empty means `monitor.database`.
   database: ""
   # How long a cached verifier may be used while the primary is unreachable. While the primary is
   # reachable, logins use role data that is at most 200 ms old. Range: 0 to 24h; with 0, every

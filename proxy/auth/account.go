@@ -63,6 +63,9 @@ type Access struct {
 	// Fresh is the result of the auth query for the role, fetched at the same time. If it is nil, the role is
 	// looked up in the Store.
 	Fresh *Role
+	// Requery is true if Fresh is nil because the auth query needs another database. The Store then uses no result
+	// from before Asked.
+	Requery bool
 	// Remembered is true if no server responded and this is the last known result. The role data in Fresh is
 	// then used regardless of its age.
 	Remembered bool
@@ -82,7 +85,7 @@ func (a *Access) OnServers() *Access { return cmp.Or(a.As, a) }
 func (a *Access) Present() Present {
 	return Present{
 		Known: true, OID: a.Role, CanLogin: a.CanLogin, Super: a.Super, Replicates: a.Replicates, ReadsVerifiers: a.ReadsVerifiers,
-		Fresh: a.Fresh, Asked: a.Asked, Remembered: a.Remembered,
+		Fresh: a.Fresh, Requery: a.Requery, Asked: a.Asked, Remembered: a.Remembered,
 	}
 }
 

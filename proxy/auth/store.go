@@ -67,8 +67,8 @@ type StoreConfig struct {
 //   - At most MaxEntries roles are cached, and the oldest are evicted first.
 //   - An invalid role name is never sent to a server.
 //
-// A login sees a changed password at once if it has newer information in Present.Fresh. Otherwise the change
-// is seen after TTL, or after a failed login (see Invalidate).
+// A login sees a changed password at once if it has newer information in Present.Fresh, or if Present.Requery
+// is set. Otherwise the change is seen after TTL, or after a failed login (see Invalidate).
 type Store struct {
 	cfg    StoreConfig
 	ttl    atomic.Int64 // current TTL, as a time.Duration
@@ -231,9 +231,9 @@ func (s *Store) cached(user string, now Present) (cachedRole, bool) {
 		return cachedRole{}, false
 	}
 	c := e.Value.(cachedRole)
-	// Drop the entry if it has expired, if another role now has the name, or if the role has since been
-	// granted LOGIN.
-	if !s.fresh(c.at) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin {
+	// Drop the entry if it has expired or is too old for this login, if another role now has the name, or if the
+	// role has since been granted LOGIN.
+	if !s.fresh(c.at) || now.Requery && c.at.Before(now.Asked) || !now.matches(c.role) || now.CanLogin && !c.role.CanLogin {
 		s.remove(e)
 		return cachedRole{}, false
 	}

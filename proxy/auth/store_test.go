@@ -80,6 +80,22 @@ func TestStoreRemembersForTTL(t *testing.T) {
 	})
 }
 
+func TestStoreRequery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newAuthQueries(found)
+		s := NewStore(StoreConfig{AuthQuery: l.run, TTL: time.Minute})
+		for want := 1; want <= 3; want++ {
+			time.Sleep(time.Millisecond)
+			now := Present{Requery: true, Asked: time.Now()}
+			for range 2 {
+				if _, err := s.get(t.Context(), "alice", now); err != nil || l.of("alice") != want {
+					t.Fatalf("get returned %v after %d auth queries, want %d queries", err, l.of("alice"), want)
+				}
+			}
+		}
+	})
+}
+
 func TestStoreWithoutCacheAsksEachTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := newAuthQueries(found)

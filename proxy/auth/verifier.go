@@ -158,6 +158,7 @@ type Present struct {
 	Super, Replicates, ReadsVerifiers bool // superuser, REPLICATION attribute, may read password verifiers
 
 	Fresh      *Role     // result of the auth query, if it was fetched at the same time
+	Requery    bool      // true if a cached result of the auth query must not be older than Asked
 	Asked      time.Time // when the query for this information was sent
 	Remembered bool      // true if no server responded and this is the last known information
 }

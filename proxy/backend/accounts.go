@@ -426,6 +426,7 @@ func (a *accountQueries) read(rows pgx.Rows, names []auth.AccountName) ([]*auth.
 	for i, f := range found {
 		f.User, f.Provenance, seen.Names = names[i].User, new(auth.Provenance), names[i]
 		f.Provenance.Note(seen)
+		f.Requery = a.conn.rules.separateAuthDatabase()
 	}
 	if a.conn.user == "" {
 		a.conn.user, a.conn.database = monitor, at

@@ -1,9 +1,12 @@
 package migration
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 // TestCustomAuthQuery checks that only the auth query runs in the application's database, so that a client can
-// still copy that database.
+// still copy that database, and that its results are current.
 func TestCustomAuthQuery(t *testing.T) {
 	s := newStage(t)
 	check(t, s.strict.Exec(t.Context(), "shop", "CREATE VIEW logins AS SELECT usename, passwd FROM pg_shadow WHERE usename <> 'carl'"))
@@ -13,6 +16,11 @@ func TestCustomAuthQuery(t *testing.T) {
 		if _, err := s.visit(t, p, client{user, "postgres", password(user), viaTCP}); (err == nil) != want {
 			t.Errorf("the login of %s returned %v, want admitted = %v", user, err, want)
 		}
+	}
+	check(t, s.strict.Exec(t.Context(), "shop", "CREATE OR REPLACE VIEW logins AS SELECT usename, passwd FROM pg_shadow WHERE usename <> 'bert'"))
+	time.Sleep(200 * time.Millisecond) // the greatest age of the role data that a login may use
+	if _, err := s.visit(t, p, client{"bert", "postgres", password("bert"), viaTCP}); err == nil {
+		t.Error("bert is admitted although the auth query no longer returns him, want a refusal as with PgBouncer")
 	}
 	conn, err := s.connect(t.Context(), p, client{"boss", "postgres", password("boss"), viaTCP})
 	check(t, err)
