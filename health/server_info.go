@@ -109,7 +109,8 @@ PREPARE replicas AS SELECT r.application_name, host(r.client_addr), r.state, r.s
 	FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid;
 `
 
-// prepareFactsSQL returns the first probe statement. wal maps each column that needs a WAL function.
+// prepareFactsSQL returns the first probe statement. wal maps each column that needs a WAL function, or that serves
+// only to compare standbys with their primary.
 func prepareFactsSQL(wal func(column string) string) string {
 	return `PREPARE facts AS SELECT
 	` + wal(`CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_insert_lsn() END`) + `,
@@ -127,12 +128,12 @@ func prepareFactsSQL(wal func(column string) string) string {
 	` + wal(`(SELECT status FROM pg_stat_wal_receiver)`) + `,
 	` + wal(`(SELECT slot_name FROM pg_stat_wal_receiver)`) + `,
 	` + wal(`(SELECT conninfo FROM pg_stat_wal_receiver)`) + `,
-	concat_ws(' ',
+	` + wal(`concat_ws(' ',
 		(SELECT 'libc ' || pg_collation_actual_version(oid) FROM pg_collation
 			WHERE collprovider = 'c' AND collcollate <> 'C' AND collcollate <> 'POSIX' AND collcollate NOT LIKE 'C.%'
 			ORDER BY oid LIMIT 1),
 		(SELECT 'icu ' || pg_collation_actual_version(oid) FROM pg_collation
-			WHERE collprovider = 'i' AND collname = 'und-x-icu' LIMIT 1))` +
+			WHERE collprovider = 'i' AND collname = 'und-x-icu' LIMIT 1))`) +
 		settingColumns() + `,
 	(extract(epoch FROM clock_timestamp()) * 1000000)::bigint,
 	CASE WHEN NOT pg_is_in_recovery() AND current_setting('synchronous_standby_names') <> '' THEN

@@ -28,7 +28,7 @@ func TestNoWALFunctions(t *testing.T) {
 		Operator: true, Balance: "consistency: eventual, read_functions: [port]", Sections: "pool: {mode: transaction}\nhold: {timeout: 1s}\n",
 	})
 	for _, database := range []string{"postgres", pgtest.AppDatabase} {
-		execOn(t, old, database, `REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn, pg_last_wal_replay_lsn, pg_stat_get_wal_receiver FROM PUBLIC;
+		execOn(t, old, database, `REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn, pg_last_wal_replay_lsn, pg_stat_get_wal_receiver, pg_collation_actual_version FROM PUBLIC;
 			UPDATE pg_proc SET proname = 'hidden_' || proname WHERE proname = 'pg_last_xact_replay_timestamp'`)
 	}
 	execOn(t, old, "postgres", `UPDATE pg_proc SET proname = 'hidden_' || proname WHERE proname = 'pg_logical_emit_message';
