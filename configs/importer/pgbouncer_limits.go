@@ -86,6 +86,9 @@ func (b *bouncer) noteTimeouts() {
 	}
 	note("query_timeout", "pgproxy cancels the statement and keeps the session, where PgBouncer disconnects the client")
 	note("transaction_timeout", "outside a transaction block, pgproxy cancels the statement and keeps the session (limits[].query)")
+	if s := b.get("query_wait_timeout"); b.durationValue(s) > 0 && b.isSet(s.name) {
+		b.addNote(Unsupported, s, "pgproxy fails the waiting statement and keeps the session, where PgBouncer disconnects the client; without a primary, hold.timeout applies instead")
+	}
 	const unused = "in session mode, PgBouncer applies this only until a client's first statement"
 	switch {
 	case !b.poolModes["transaction"]:

@@ -104,7 +104,7 @@ const inConsole = "the console"
 
 // tooEarly matches a refusal because of a client limit, toward which the previous client may still count, or because
 // pgproxy listens before it has found the primary.
-var tooEarly = regexp.MustCompile(`too many clients|client connections exceeded|no more connections allowed|cannot look up role`)
+var tooEarly = regexp.MustCompile(`too many clients|client connections exceeded|no more connections allowed|no server is reachable`)
 
 // visit returns the role, database and server that the client reaches, or an error if it is refused.
 func (s *stage) visit(t *testing.T, p proxy, c client) (place string, err error) {

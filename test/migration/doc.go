@@ -10,7 +10,7 @@
 //  4. A crowd of equal clients must get the same number of server connections, unless that section says
 //     otherwise.
 //
-// TestTimeouts and TestIdleLogins compare in the same way what happens as time passes.
+// TestTimeouts, TestWaitTimeout and TestIdleLogins compare in the same way what happens as time passes.
 //
 // The tests take both products from bin/peers, which scripts/install-deps.sh migration fills. To repeat one
 // configuration, use -run 'TestPgBouncer/seed=17$'.

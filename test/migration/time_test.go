@@ -148,6 +148,43 @@ func (x comparison) compareHabits(t *testing.T) {
 	}
 }
 
+// TestWaitTimeout checks that a client waits equally long for a full pool, and that the summary names what then happens.
+func TestWaitTimeout(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for timeouts")
+	}
+	s := newStage(t)
+	const limit = 2 * time.Second
+	wait := func(t *testing.T, p proxy) outcome {
+		s.warmUp(t, p)
+		holder, err := s.connect(t.Context(), p, anna)
+		check(t, err)
+		defer holder.Close(t.Context())
+		check(t, holder.Exec(t.Context(), "BEGIN; SELECT txid_current()").Close())
+		waiter, err := s.connect(t.Context(), p, anna)
+		check(t, err)
+		defer waiter.Close(t.Context())
+		began := time.Now()
+		if err := waiter.Exec(t.Context(), "SELECT 1").Close(); err == nil || time.Since(began) < limit*9/10 || time.Since(began) > pause {
+			t.Errorf("the statement returned %v after %v, want an error after %v", err, time.Since(began), limit)
+		}
+		check(t, holder.Close(t.Context()))
+		if waiter.Exec(t.Context(), "SELECT 1").Close() != nil {
+			return disconnected
+		}
+		return getsError
+	}
+	for _, mode := range []string{"session", "transaction"} {
+		t.Run(mode, func(t *testing.T) {
+			x := s.withPgBouncer(t, s.plainFiles(t, "pool_mode = "+mode+"; default_pool_size = 1; query_wait_timeout = 2"))
+			before, after := wait(t, x.old), wait(t, x.imported)
+			if before != disconnected || after != getsError || !strings.Contains(x.differences, "fails the waiting statement and keeps the session") {
+				t.Errorf("the client now %s, and with PgBouncer it %s; want a summary that says so, got:\n%s", after, before, x.differences)
+			}
+		})
+	}
+}
+
 // warmUp runs one statement as anna.
 func (s *stage) warmUp(t *testing.T, p proxy) {
 	_, err := s.visit(t, p, anna)
