@@ -18,7 +18,7 @@ const (
 	margin = 2 * time.Second
 	// minLease is the shortest lease that polling can renew reliably.
 	minLease = time.Second
-	// maxRequestTimeout limits every request. Patroni's own query for a response times out after 2 s.
+	// maxRequestTimeout limits every request but a poll that follows a slow one. Patroni's own query for a response times out after 2 s.
 	maxRequestTimeout = 3 * time.Second
 )
 
@@ -63,6 +63,18 @@ func (k *knowledge) requestTimeout() time.Duration {
 		return min(length/3, maxRequestTimeout)
 	}
 	return maxRequestTimeout
+}
+
+// timeoutAfter returns the timeout of a poll whose predecessor took the given time. Patroni also serves the requests that
+// pgproxy has abandoned, so with a fixed timeout the queue of a slow Patroni could grow until no response is in time. A
+// late response is safe, because its lease begins with the request. The lease of a pause needs a recent result from
+// every member, so the timeout does not grow then.
+func (k *knowledge) timeoutAfter(took time.Duration) time.Duration {
+	timeout := k.requestTimeout()
+	if k.Paused {
+		return timeout
+	}
+	return min(max(timeout, 2*took), 4*timeout)
 }
 
 // pollInterval returns the time between two requests to one backend's Patroni.

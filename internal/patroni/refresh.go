@@ -102,13 +102,12 @@ func (r *refresher) round(ctx context.Context) {
 }
 
 // sources returns the last responses of the backends' Patronis or, if there are none, the answers from the
-// configured URLs. It returns nil if it is unknown which Patroni cluster to follow, or if those URLs are too slow.
+// configured URLs. It returns nil if it is unknown which Patroni cluster to follow.
 func (r *refresher) sources(ctx context.Context) []answer {
-	if all := r.polled(); time.Now().Before(r.seedsDue) && (len(all) > 0 || r.seedsTimeOut()) {
+	if all := r.polled(); len(all) > 0 && time.Now().Before(r.seedsDue) {
 		return all
 	}
-	t, client := r.tracker, r.tracker.client.Load()
-	seeds := client.askAll(ctx, maxRequestTimeout, client.seeds)
+	t, seeds := r.tracker, r.askSeeds(ctx)
 	r.seedsDue = time.Now().Add(seedsEvery)
 	undecided := false
 	t.update(func(k *knowledge) {
@@ -148,16 +147,21 @@ func (r *refresher) polled() (all []answer) {
 	return all
 }
 
-// seedsTimeOut reports whether each configured URL is that of a backend's Patroni that does not respond in time. Asking
-// them again would double the requests to a Patroni that may be overloaded.
-func (r *refresher) seedsTimeOut() bool {
+// askSeeds returns the answers from the configured URLs. For a URL that is polled anyway, it takes the last response or
+// timeout, because another request would add to the load of a Patroni that may be overloaded.
+func (r *refresher) askSeeds(ctx context.Context) (all []answer) {
+	client := r.tracker.client.Load()
+	others := slices.Clone(client.seeds)
 	r.tracker.mu.Lock()
-	defer r.tracker.mu.Unlock()
-	slow := make(map[string]bool)
 	for _, s := range r.tracker.mu.servers {
-		slow[s.url] = errors.Is(s.err, errNoResponse)
+		if i := slices.Index(others, s.url); i >= 0 && (s.responds() || errors.Is(s.err, errNoResponse)) {
+			all, others = append(all, answer{s.url, s.status, s.err}), slices.Delete(others, i, i+1)
+		}
 	}
-	return !slices.ContainsFunc(r.tracker.client.Load().seeds, func(url string) bool { return !slow[url] })
+	r.tracker.mu.Unlock()
+	all = append(all, client.askAll(ctx, maxRequestTimeout, others)...)
+	slices.SortFunc(all, func(a, b answer) int { return slices.Index(client.seeds, a.url) - slices.Index(client.seeds, b.url) })
+	return all
 }
 
 // examine compares the sources with their last responses. It brings the next request for the members forward if the

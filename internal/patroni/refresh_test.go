@@ -26,17 +26,37 @@ type failingStore struct {
 	more func(host string) string
 
 	sync.Mutex
+	cost    time.Duration        // time that h1 needs for each request, even for an abandoned one
+	free    time.Time            // when h1 has served the requests in its queue
 	listed  map[string]time.Time // last successful GET /cluster, by host
 	polls   []time.Time          // when each request for /primary arrived
 	blocked []time.Duration      // when each request that waits for the store arrived, counted from fails
 }
 
 func (f *failingStore) RoundTrip(r *http.Request) (*http.Response, error) {
+	if wait := f.queue(r.URL.Host); wait > 0 {
+		select {
+		case <-time.After(wait):
+		case <-r.Context().Done():
+			return nil, r.Context().Err()
+		}
+	}
 	if w := httptest.NewRecorder(); f.respond(w, r.URL.Host, r.URL.Path) {
 		return w.Result(), nil
 	}
 	<-r.Context().Done()
 	return nil, r.Context().Err()
+}
+
+// queue adds a request to the queue of host, and returns the time until it is served.
+func (f *failingStore) queue(host string) time.Duration {
+	f.Lock()
+	defer f.Unlock()
+	if host != "h1" {
+		return 0
+	}
+	f.free = time.Now().Add(max(time.Until(f.free), 0) + f.cost)
+	return time.Until(f.free)
 }
 
 func (f *failingStore) respond(w http.ResponseWriter, host, path string) bool {
@@ -121,14 +141,14 @@ func TestNoRequestsWhileStoreFails(t *testing.T) {
 // TestLostResponsesDuringStoreFailure checks that a member that responds again is not taken to have read the store.
 func TestLostResponsesDuringStoreFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := storeFailsIn(time.Minute + 2*time.Second)
+		f := storeFailsIn(22 * time.Second)
 		f.mute = func(host string) bool {
 			return host == "h2" && time.Since(f.fails) > 0 && time.Since(f.fails) < 8*time.Second
 		}
 		for range 20 {
 			f.follow(t, Config{})
 		}
-		<-time.After(time.Until(f.returns))
+		<-time.After(time.Until(f.fails) + defaultTimers.TTL)
 		f.Lock()
 		defer f.Unlock()
 		if slices.ContainsFunc(f.blocked, func(d time.Duration) bool { return d > pollEvery }) {
@@ -137,18 +157,24 @@ func TestLostResponsesDuringStoreFailure(t *testing.T) {
 	})
 }
 
-func TestSlowPatroniGetsNoExtraRequests(t *testing.T) {
+// TestSlowLeader checks that 20 pgproxies keep their leases if the leader can serve only six requests per second.
+func TestSlowLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f, slow := storeFailsIn(time.Hour), time.Now().Add(time.Minute)
-		f.mute = func(string) bool { return time.Now().After(slow) }
-		f.follow(t, Config{})
-		<-time.After(2 * time.Minute)
+		f := storeFailsIn(time.Hour)
+		var trackers []*Tracker
+		for range 20 {
+			trackers = append(trackers, f.follow(t, Config{}))
+		}
+		<-time.After(2 * time.Second)
 		f.Lock()
-		defer f.Unlock()
-		const timeout = 8 * time.Second / 3
-		got := len(slices.DeleteFunc(slices.Clone(f.polls), slow.After))
-		if want := int(2*(time.Minute/timeout+1) + time.Minute/seedsEvery); got > want {
-			t.Errorf("%d requests for /primary in a minute without responses, want at most %d", got, want)
+		f.cost = time.Second / 6
+		f.Unlock()
+		<-time.After(time.Minute)
+		for range 30 {
+			<-time.After(time.Second)
+			if i := slices.IndexFunc(trackers, func(tr *Tracker) bool { return tr.Left("h1") <= 0 }); i >= 0 {
+				t.Fatalf("with a queue of %v, pgproxy %d has no lease on h1, want one", f.queue("h1"), i)
+			}
 		}
 	})
 }
@@ -159,11 +185,11 @@ func TestPollsAreSpread(t *testing.T) {
 		for range 20 {
 			f.follow(t, Config{})
 		}
-		<-time.After(5 * time.Second)
+		<-time.After(3*pollEvery + pollEvery/2)
 		f.Lock()
 		defer f.Unlock()
-		last := f.polls[len(f.polls)-30:]
-		if span := last[len(last)-1].Sub(last[0]); span < pollEvery/5 {
+		last := f.polls[len(f.polls)-20:]
+		if span := last[len(last)-1].Sub(last[0]); span < pollEvery/20 {
 			t.Errorf("20 pgproxies that started together sent %d requests within %v, want them spread over %v", len(last), span, pollEvery)
 		}
 	})

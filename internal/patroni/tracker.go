@@ -269,15 +269,17 @@ func (t *Tracker) matchBackends() (all []*server) {
 // otherwise keep connecting together, and Patroni's listen queue has room for only five connections.
 func (t *Tracker) poll(ctx context.Context, s *server) {
 	var next time.Time
+	var took time.Duration
 	for {
 		t.mu.Lock()
-		timeout, interval := t.mu.requestTimeout(), t.mu.pollInterval()
+		timeout, interval := t.mu.timeoutAfter(took), t.mu.pollInterval()
 		t.mu.Unlock()
 		sent := t.clock.Now()
 		got, err := t.client.Load().status(ctx, timeout, s.url)
 		if ctx.Err() != nil {
 			return
 		}
+		took = time.Since(sent.Time)
 		read := false
 		t.update(func(k *knowledge) {
 			read = s.responds() && err == nil && got.LastSeen != s.status.LastSeen

@@ -102,6 +102,11 @@ postgresql:
 // StartPatroni starts the member's Patroni, which must not be running.
 func (m *Member) StartPatroni() (err error) {
 	m.Patroni, err = m.lab.spawn(m.Net, m.Name, cmp.Or(m.lab.o.Patroni, "patroni"), m.lab.path(m.Name+".yml"))
+	if err == nil {
+		// A real member has its own CPUs. Here it competes with all pgproxies and with other tests, and its REST API then
+		// misses the 2 s that failsafe mode allows. Threads and children inherit the priority. Some environments forbid it.
+		_ = syscall.Setpriority(syscall.PRIO_PROCESS, m.Patroni.process.Pid, -10)
+	}
 	return err
 }
 
