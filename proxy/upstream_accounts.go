@@ -19,25 +19,34 @@ type lineage struct {
 	address  string
 	systemID uint64
 	timeline uint32
+	started  int64 // a primary that has restarted may have been restored from a snapshot
 }
 
-// followLineage checks the role and the database of all sessions on each new primary, until ctx is canceled.
-// Statements need not wait for it, because each login on a server makes the same check for its own session.
+// followLineage checks the role and the database of all sessions on each new or restarted primary, until ctx is
+// canceled. Statements need not wait for it, because each login on a server makes the same check for its own
+// session.
 func (u *Upstream) followLineage(ctx context.Context) {
 	var seen, checked lineage
 	for {
 		changed := u.cluster.Changed()
+		var probed <-chan struct{}
+		if u.cluster.ObservationsChanged != nil {
+			probed = u.cluster.ObservationsChanged()
+		}
 		state := u.cluster.State()
 		var retry <-chan time.Time
 		if b := state.UpPrimary(); b != nil {
-			now := lineage{b.Address, state.SystemID, state.Timeline}
+			now := lineage{b.Address, state.SystemID, state.Timeline, seen.started}
+			if o := u.cluster.Observations()[b.Name]; o.Ready {
+				now.started = o.PostmasterAt.UnixMicro()
+			}
 			if now != seen && seen != (lineage{}) {
 				u.cluster.PrimaryReplaced(now.systemID != seen.systemID)
 			}
 			if seen = now; now != checked {
 				if err := u.endReplacedSessions(ctx, *b); err != nil {
 					u.log.Debug("could not check the roles and databases of the sessions", "backend", b.Name, "error", err)
-					retry = time.After(accountRetry)
+					retry, probed = time.After(accountRetry), nil
 				} else {
 					checked = now
 				}
@@ -47,6 +56,7 @@ func (u *Upstream) followLineage(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-changed:
+		case <-probed:
 		case <-retry:
 		}
 	}

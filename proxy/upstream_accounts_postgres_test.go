@@ -3,12 +3,17 @@ package proxy
 import (
 	"context"
 	"fmt"
+	"os"
 	"strconv"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -45,7 +50,8 @@ func wantAccount(t *testing.T, conn *pgx.Conn, want string) {
 // TestAccountsInAnotherSystem moves the primary's address to a cluster that gave the same OIDs to other objects.
 func TestAccountsInAnotherSystem(t *testing.T) {
 	l := newPooledLeased(t, 0)
-	first, second := pgtest.StartCluster(t, pgtest.Options{Fresh: true}).Primary(), pgtest.StartCluster(t, pgtest.Options{Fresh: true}).Primary()
+	fresh := pgtest.Options{Fresh: true, Settings: map[string]string{"autovacuum": "off"}} // ANALYZE can use up OIDs
+	first, second := pgtest.StartCluster(t, fresh).Primary(), pgtest.StartCluster(t, fresh).Primary()
 	execAlone(t, first, lookupSQL, createRole("same"), createRole("plain"), createRole("boss"), "CREATE DATABASE one")
 	execAlone(t, second, lookupSQL, createRole("same"), createRole("boss"), createRole("plain"), "CREATE DATABASE two")
 	verifier, err := first.QueryValue(t.Context(), "postgres", "SELECT rolpassword FROM pg_authid WHERE rolname = 'same'")
@@ -117,6 +123,57 @@ func TestAccountsOnAnotherTimeline(t *testing.T) {
 	wantAccount(t, same, "same in postgres")
 	wantAccount(t, before, "renamed_before in postgres")
 	wantAccount(t, after, "renamed_after in postgres")
+}
+
+// TestAccountsInRestoredSnapshot restores the primary's files in place, and reuses the OID of a lost database.
+func TestAccountsInRestoredSnapshot(t *testing.T) {
+	var started atomic.Int64
+	var probed notify.Notifier
+	l := newLeased(t, 0, func(cfg *Config, s *Server) {
+		cfg.Balance.Mode, cfg.Pool.Mode = "off", pool.Transaction
+		if s != nil {
+			s.cluster.ObservationsChanged = probed.Next
+			s.cluster.Observations = func() map[string]cluster.Observation {
+				at := started.Load()
+				return map[string]cluster.Observation{"h1": {Ready: at != 0, PostmasterAt: time.UnixMicro(at)}}
+			}
+		}
+	})
+	server, snapshot := l.pg.Primary(), l.pg.Primary().DataDir+".snapshot"
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	execAlone(t, server, createRole("same"), "ALTER SYSTEM SET autovacuum = off")
+	must(server.Stop(t.Context(), pgtest.StopFast))
+	must(pgserver.CopyData(t.Context(), server.DataDir, snapshot))
+	must(server.Start(t.Context()))
+	l.change(func(*cluster.State) {})
+	execAlone(t, server, "CREATE DATABASE lost")
+	same, lost := l.clientAs("same", "postgres"), l.clientAs("same", "lost")
+	sessions := l.all()
+	login := sessions[len(sessions)-1].client.login()
+
+	must(server.Stop(t.Context(), pgtest.StopImmediate))
+	must(os.RemoveAll(server.DataDir))
+	must(os.Rename(snapshot, server.DataDir))
+	must(server.Start(t.Context()))
+	execAlone(t, server, "CREATE DATABASE secrets", "SELECT pg_switch_wal()")
+	if got, want := l.ask("h1", "SELECT oid::text FROM pg_database WHERE datname = 'secrets'"), fmt.Sprint(login.Account.Database); got != want {
+		t.Fatalf("the new database has the OID %s, want %s", got, want)
+	}
+	_, err := l.cluster.Connector.LogIn(t.Context(), l.State().Backends[0], nil, &login.Identity)
+	contains(t, err, backend.ErrAccountReplaced.Message)
+
+	at, err := strconv.ParseInt(l.ask("h1", "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8::text"), 10, 64)
+	must(err)
+	started.Store(at)
+	probed.Notify()
+	wantReplaced(t, lost)
+	execAlone(t, server, "ALTER ROLE same RENAME TO renamed")
+	wantAccount(t, same, "renamed in postgres")
 }
 
 // TestAccountsWithoutWALFunctions checks that a session follows a rename on a server that reports no WAL positions.

@@ -9,6 +9,7 @@ type Sighting struct {
 	Timeline uint32
 	LSN      uint64 // a WAL position after the creation of the role and the database
 	Primary  string // address of the server, or "" if it was a standby
+	Started  uint64 // start time of the server in microseconds since 1970
 }
 
 // Provenance holds the latest Sighting of an Account. An OID can mean another object in a restored copy, or on a

@@ -31,8 +31,9 @@ var ErrAccountReplaced = &pgwire.Error{
 // positionSQL is an SQL expression for a WAL position that includes everything that the query sees.
 const positionSQL = `(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_insert_lsn() END - '0/0')::int8`
 
-// locateSQL selects the system identifier, the timeline and the WAL position of a server, and whether it is a standby.
-const locateSQL = `SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN greatest((SELECT received_tli FROM pg_stat_wal_receiver),` +
+// locateSQL selects the start time, the system identifier, the timeline and the WAL position of a server, and whether
+// it is a standby.
+const locateSQL = startedSQL + `, system_identifier, CASE WHEN pg_is_in_recovery() THEN greatest((SELECT received_tli FROM pg_stat_wal_receiver),` +
 	` (pg_control_checkpoint()).timeline_id, (pg_control_recovery()).min_recovery_end_timeline)` +
 	` ELSE ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::int END, ` + positionSQL + `, pg_is_in_recovery() FROM pg_control_system()`
 
@@ -41,9 +42,10 @@ const locateSQL = `SELECT system_identifier, CASE WHEN pg_is_in_recovery() THEN 
 func (conn *MonitorConn) locate(ctx context.Context) (at auth.Sighting, err error) {
 	var id int64 // PostgreSQL shows the unsigned value as a bigint
 	var standby bool
-	err = conn.QueryRow(ctx, locateSQL, pgx.QueryExecModeExec).Scan(&id, &at.Timeline, &at.LSN, &standby)
+	err = conn.QueryRow(ctx, locateSQL, pgx.QueryExecModeExec).Scan(&at.Started, &id, &at.Timeline, &at.LSN, &standby)
 	if refused, ok := errors.AsType[*pgconn.PgError](err); ok && !pgerrcode.IsOperatorIntervention(refused.Code) {
-		err = conn.QueryRow(ctx, startedSQL+", pg_is_in_recovery()").Scan(&id, &standby)
+		err = conn.QueryRow(ctx, startedSQL+", pg_is_in_recovery()").Scan(&at.Started, &standby)
+		id = int64(at.Started)
 	}
 	if err != nil {
 		return auth.Sighting{}, fmt.Errorf("query system identifier and timeline: %w", err)
@@ -60,8 +62,9 @@ func descends(now, then *auth.Sighting, state *cluster.State) bool {
 	case now.SystemID != then.SystemID || now.LSN < then.LSN:
 		return false
 	case now.Timeline == then.Timeline:
-		// A second primary on one timeline is a restored copy, or was promoted independently.
-		return now.Primary == then.Primary || now.Primary == "" || then.Primary == ""
+		// A second primary on one timeline is a restored copy, or was promoted independently. A restart looks the
+		// same as a snapshot that was restored in place and has since written more WAL.
+		return now.Primary == "" || now.Primary == then.Primary && now.Started == then.Started
 	}
 	return now.Timeline == state.Timeline &&
 		slices.ContainsFunc(state.History, func(f cluster.Fork) bool { return f.Timeline == then.Timeline && uint64(f.End) >= then.LSN })
