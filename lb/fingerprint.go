@@ -396,15 +396,21 @@ const (
 	maxTimesLength = 2048
 )
 
-// noteRelativeTime sets flagRelativeTime if value may be a relative time such as 'now'.
+// noteRelativeTime sets flagRelativeTime if value may be a relative time.
 func (l *lexer) noteRelativeTime(value []byte) {
+	if MayBeRelativeTime(value) {
+		l.flags |= flagRelativeTime
+	}
+}
+
+// MayBeRelativeTime reports whether the value of a string constant or parameter may be a time such as 'now', which
+// PostgreSQL derives from the start of the transaction.
+func MayBeRelativeTime(value []byte) bool {
 	if len(value) > maxTimeLength {
 		value = bytes.TrimSpace(value)
 	}
 	short := len(value) <= maxTimeLength || len(value) <= maxTimesLength && (value[0] == '{' || value[0] == '[' || value[0] == '(')
-	if short && containsRelativeTime(value) {
-		l.flags |= flagRelativeTime
-	}
+	return short && containsRelativeTime(value)
 }
 
 // containsRelativeTime reports whether a word in value starts with now, today, tomorrow or yesterday (manual,

@@ -145,6 +145,7 @@ func (c *Core) classify(typ byte, b []byte) message {
 	c.statements.setParseContext(c.exchange.batchSharing().Schema, c.settings.sessionParseKey())
 	m := c.statements.classify(typ, b, typ == pgwire.Parse && c.exchange.holdsNoMessages())
 	c.sequences.noteLastvalQuery(&m)
+	m.bindsTime = typ == pgwire.Bind && c.exchange.startMayMove() && bindsRelativeTime(b[pgwire.HeaderLen:])
 	return m
 }
 

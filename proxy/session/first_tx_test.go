@@ -1,42 +1,50 @@
 package session
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 )
 
-// TestFirstTransactionWaits checks that only a session's first transaction waits for a standby, although an earlier
-// read has already waited.
-func TestFirstTransactionWaits(t *testing.T) {
-	p := newPlay(t)
-	p.core.Begin(Start{FirstReadWaits: true})
-	p.env.set(t, "choose", "h2")
-	p.env.set(t, "until-write", "")
-	p.core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Server: 1})
-	p.take(nil)
-	for i, step := range []struct {
-		sql, responses string
-		waits          bool
+// TestFirstReadsWait checks which of a new session's reads wait for a standby that is not known to have caught up.
+// Every wait times out.
+func TestFirstReadsWait(t *testing.T) {
+	const transaction = "BEGIN; SELECT 1; COMMIT"
+	for name, c := range map[string]struct {
+		script, want string
+		readBefore   bool   // the session's first read is over, and has not timed out
+		written      uint64 // see Env.LastWrite
 	}{
-		{"SHOW search_path", "C SHOW,Z I", false},
-		{"SELECT 1", "C SELECT 1,Z I", true},
-		{"BEGIN", "", false},
-		{"SELECT 2", "C BEGIN,Z T,C SELECT 1,Z T", true},
-		{"COMMIT", "C COMMIT,Z I", false},
-		{"BEGIN", "", false},
-		{"SELECT 3", "C BEGIN,Z T,C SELECT 1,Z T", false},
+		"the first read":                {script: "SELECT 1; SELECT 2", want: "[SELECT 1]"},
+		"the first transaction":         {script: transaction + "; BEGIN; SELECT 2", want: "[SELECT 1]", readBefore: true},
+		"a transaction after a wait":    {script: "SELECT 0; " + transaction, want: "[SELECT 0]"},
+		"a write that has completed":    {script: transaction, want: "[SELECT 1]", written: 1},
+		"a write that is still running": {script: transaction, want: "[]", written: InFlight},
 	} {
-		p.unread = append(p.unread, clientMessage(t, "Q "+step.sql)...)
-		p.client()
-		if got := p.report(); strings.Contains(got, "waits for a sample") != step.waits {
-			t.Fatalf("step %d (%s) waits: %v, want %v\n%s", i, step.sql, !step.waits, step.waits, got)
-		}
-		p.core.StopWaiting()
+		p := newPlay(t)
+		p.core.Begin(Start{FirstReadWaits: true, Written: true})
+		p.core.router.readPosition.firstRead, p.core.router.readPosition.primaryReads = !c.readBefore, 0
+		p.env.choose, p.env.untilWrite, p.env.written = "h2", true, c.written
+		p.core.Attach(Primary, Attachment{Backend: "h1", ID: 1, Server: 1})
 		p.take(nil)
-		for line := range strings.FieldsFuncSeq(step.responses, func(r rune) bool { return r == ',' }) {
-			p.client()
-			p.server(Primary, serverMessage(t, line))
+		var waited []string
+		for sql := range strings.SplitSeq(c.script, "; ") {
+			p.unread = append(p.unread, clientMessage(t, "Q "+sql)...)
+			if p.client(); p.core.Requests().Sample {
+				waited = append(waited, sql)
+			}
+			p.core.StopWaiting()
+			p.take(nil)
+			for p.client(); p.core.exchange.conn(Primary).pending() > 0; p.client() {
+				status := "Z I"
+				if p.core.exchange.status() != 'I' && sql != "COMMIT" {
+					status = "Z T"
+				}
+				p.server(Primary, append(serverMessage(t, "C "+sql), serverMessage(t, status)...))
+			}
 		}
-		p.report()
+		if got := fmt.Sprint(waited); got != c.want {
+			t.Errorf("%s: the reads %s waited, want %s", name, got, c.want)
+		}
 	}
 }

@@ -39,7 +39,11 @@ type message struct {
 	replacement   []byte // if not nil, sent to the server instead of the message
 	replacesFlush bool   // the message is a Sync that replaces the client's Flush
 	counted       bool   // countReads has seen the message
+	bindsTime     bool   // a parameter may be a time such as 'now'; set only if startMayMove is true
 }
+
+// usesClock reports whether the result of the message may depend on the server's clock.
+func (m *message) usesClock() bool { return m.bindsTime || m.verdict != nil && m.verdict.Clock }
 
 // replaceFlushWithSync turns a Flush for a standby into a Sync. The messages that follow then form a separate
 // batch, which may go to another server. Outside a transaction, a Sync destroys portals. That is harmless

@@ -14,13 +14,13 @@ import (
 // HasTxOnStandby reports whether a standby has an open transaction of the session.
 func (c *Core) HasTxOnStandby() bool { return c.exchange.standbyHasTx() && !c.exchange.replayPending() }
 
-// ParkTransaction parks the transaction on the standby if it is idle, has read, and can move. readCommitted is true
-// if the session's default isolation level on that standby is known to be READ COMMITTED.
+// ParkTransaction parks the transaction on the standby if it is idle, has run or prepared a read, and can move.
+// readCommitted is true if the session's default isolation level on that standby is known to be READ COMMITTED.
 func (c *Core) ParkTransaction(readCommitted bool) {
 	x := &c.exchange
 	r, s := x.standbyTx(), x.conn(Standby)
 	idle := c.phase == sessionOpen && c.allAnswered() && !c.input.batch.flushed && s.idle() && s.tx == pgwire.TxInTransaction
-	if !idle || !c.HasTxOnStandby() || !r.answered || !x.movable() || r.usesTime || !r.mayWrite && !readCommitted {
+	if !idle || !c.HasTxOnStandby() || !r.answered && r.first == nil || !x.movable() || r.usesTime || !r.mayWrite && !readCommitted {
 		return
 	}
 	x.park()

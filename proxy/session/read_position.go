@@ -33,6 +33,7 @@ type readPosition struct {
 	firstRead bool
 	// firstTx is the same for the first transaction that may write, whose first read chooses the server for all
 	// its reads. A framework that connects for each request runs queries of its own before that transaction.
+	// Both are cleared when a wait times out, so that a lagging standby delays such a request only once.
 	firstTx bool
 
 	set   bool
@@ -116,7 +117,8 @@ func (pl *router) stopWaiting() (again bool) {
 		if position.primaryReads >= position.maxPrimaryReads {
 			position.maxPrimaryReads = min(4*position.maxPrimaryReads, primaryReadsCap)
 		}
-		position.waiting, position.primaryReads, position.firstRead = false, 0, false
+		position.waiting, position.primaryReads = false, 0
+		position.firstRead, position.firstTx = false, false
 		pl.input.batch.readsOnPrimary = true
 	}
 	return false
@@ -204,7 +206,7 @@ func (m *message) reads() (tables lb.Tables, ok bool) {
 // dependsOnTime reports whether the result of any of the messages depends on the server's clock.
 func dependsOnTime(queued []message) bool {
 	for i := range queued {
-		if v := queued[i].verdict; v != nil && v.Clock {
+		if queued[i].usesClock() {
 			return true
 		}
 	}
@@ -248,16 +250,16 @@ func (pl *router) sampledElsewhere(backend string) bool {
 // for a new WAL position sample, and false to use the primary.
 //
 // written means that the standby lacks other sessions' writes to the tables being read. Such writes may never
-// stop, so the read normally does not wait.
+// stop, so only a first read waits for them. It does not if one is still running (inFlight), which may take long.
 //
 // always makes the read wait in any case. It is set if Env.ReadsAllWrites is true. It is also set if the
 // primary would not respond soon, because it accepts no new work or its pool has a long queue. The sample is
 // then likely to arrive sooner. And a response from the primary would advance the read position, so that the
 // next reads would go to the primary too.
-func (position *readPosition) mustWait(written, always bool) bool {
+func (position *readPosition) mustWait(written, inFlight, always bool) bool {
 	position.maxPrimaryReads, position.waiting = max(position.maxPrimaryReads, minPrimaryReads), false
 	switch {
-	case always, position.firstRead:
+	case always, position.firstRead && !inFlight:
 	case written:
 		return false
 	case position.primaryReads < position.maxPrimaryReads:

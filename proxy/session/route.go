@@ -170,7 +170,7 @@ func (pl *router) chooseRead() Slot {
 	if name == "" || pl.clockSkewed(name) {
 		return pl.toPrimary()
 	}
-	if pl.readPosition.firstTx && pl.exchange.standbyTx().deferred {
+	if tx := pl.exchange.standbyTx(); pl.readPosition.firstTx && tx.deferred && tx.mayWrite {
 		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
 	}
 	run := uint64(0)
@@ -185,8 +185,9 @@ func (pl *router) chooseRead() Slot {
 	if written := !pl.hasOthersWrites(name); written || !pl.caughtUp(name, run) {
 		pl.input.batch.candidate = name
 		always := pl.draining || pl.env.ReadsAllWrites() || pl.env.LongPoolWait(pl.readPosition.standby)
+		inFlight := pl.input.batch.writesRound == InFlight
 		// Waiting cannot help a connection to a server that is not sampled.
-		if pl.input.batch.visibilityFailures == 0 && !pl.sampledElsewhere(name) && pl.readPosition.mustWait(written, always) {
+		if pl.input.batch.visibilityFailures == 0 && !pl.sampledElsewhere(name) && pl.readPosition.mustWait(written, inFlight, always) {
 			return None
 		}
 		return pl.toPrimary()

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"encoding/binary"
+
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
@@ -35,11 +37,11 @@ func (r *standbyTransaction) note(m *message) {
 	if m.beginsStandbyTx() {
 		r.open, r.snapshot, r.mayWrite = true, v.Effects&lb.EffectIsolation != 0, m.beginsBalanced
 	}
+	r.usesTime = r.usesTime || m.usesClock()
 	if v != nil {
 		if r.first == nil && v.Read {
 			r.first = v
 		}
-		r.usesTime = r.usesTime || v.Clock
 		r.sets = r.sets || v.Effects&sets != 0
 	}
 	switch m.typ {
@@ -133,6 +135,35 @@ func (x *exchange) movable() bool {
 type retimedTx struct {
 	open  bool
 	first *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
+}
+
+// startMayMove reports whether the next message belongs to a transaction whose start time can change, or has changed,
+// because the transaction begins again on another server.
+func (x *exchange) startMayMove() bool {
+	return x.txOnStandby.open || x.input.batch.kind == batchBegins || x.cold.retimed.open
+}
+
+// bindsRelativeTime reports whether a parameter in the body of a Bind message may be a time such as 'now'. Binary
+// parameters count too, because a statement can cast text to a time.
+func bindsRelativeTime(body []byte) bool {
+	_, body, _ = pgwire.CString(body) // portal
+	_, body, _ = pgwire.CString(body) // statement
+	if len(body) < 2 {
+		return false
+	}
+	// Skip the format codes and the number of parameters.
+	values := 2 + 2*int(binary.BigEndian.Uint16(body)) + 2
+	if len(body) < values {
+		return false
+	}
+	for n, rest := binary.BigEndian.Uint16(body[values-2:]), body[values:]; n > 0 && len(rest) >= 4; n-- {
+		size := min(max(int(int32(binary.BigEndian.Uint32(rest))), 0), len(rest)-4) // NULL has the size -1
+		if lb.MayBeRelativeTime(rest[4 : 4+size]) {
+			return true
+		}
+		rest = rest[4+size:]
+	}
+	return false
 }
 
 // hasRetimed reports whether the open transaction moved from a standby to the primary after using its start

@@ -59,7 +59,13 @@ func (f *fixture) parkTransactions(t *testing.T, p *proxytest.Proxy) {
 		conns = append(conns, connect(t, p))
 		f.runTransactions(t, conns[i], protocol(i/len(scripts)), scripts[i%len(scripts)][0])
 	}
+	prepares := connect(t, p) // Parse takes the locks too
+	f.runTransactions(t, prepares, simple, "BEGIN")
+	_, err := prepares.Prepare(t.Context(), "jobs", "SELECT v FROM jobs", nil)
+	must(t, err)
 	f.awaitOnStandbys(t, "SELECT count(*)::text FROM pg_locks WHERE relation = 'jobs'::regclass", "0")
+	must(t, prepares.ExecPrepared(t.Context(), "jobs", nil, nil, nil).Read().Err)
+	f.runTransactions(t, prepares, simple, "UPDATE n SET v = 7; ROLLBACK; SELECT v FROM n FOR SHARE -> = 0")
 	f.runTransactions(t, snapshot, simple, "SELECT v FROM n -> = 5; COMMIT")
 	for i, conn := range conns {
 		f.runTransactions(t, conn, protocol(i/len(scripts)), scripts[i%len(scripts)][1])

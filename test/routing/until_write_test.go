@@ -58,6 +58,7 @@ func TestUntilWrite(t *testing.T) {
 				}
 			}
 			t.Run("an open portal", func(t *testing.T) { fetchAcrossWrite(t, connect(t, p)) })
+			t.Run("the time as a parameter", func(t *testing.T) { f.bindTime(t, connect(t, p)) })
 			t.Run("a lost standby", func(t *testing.T) { f.loseStandbyInTransaction(t, connect(t, p)) })
 		})
 	}
@@ -140,6 +141,29 @@ func fetchAcrossWrite(t *testing.T, conn *pgconn.PgConn) {
 	}
 	if rows != 3 {
 		t.Errorf("the portal returned %d rows, want 3", rows)
+	}
+}
+
+// bindTime checks that the parameter 'now' has one value throughout a transaction, or fails with 40001.
+func (f *fixture) bindTime(t *testing.T, conn *pgconn.PgConn) {
+	now := func() string {
+		r := conn.ExecParams(t.Context(), "SELECT $3::timestamptz, $1::int, $2::int", [][]byte{nil, []byte("1"), []byte(" Now")}, nil, []int16{0, 0, 0}, nil).Read()
+		if r.Err != nil {
+			return code(r.Err)
+		}
+		return string(r.Rows[0][0])
+	}
+	f.runTransactions(t, conn, simple, "BEGIN; SELECT v FROM fixed -> standby")
+	before := now()
+	f.runTransactions(t, conn, simple, "UPDATE n SET v = 0 -> primary")
+	if after := now(); after != before {
+		t.Errorf("'now' is %s after a write, want %s", after, before)
+	}
+	f.runTransactions(t, conn, simple, "ROLLBACK; BEGIN READ ONLY")
+	before = now()
+	f.runTransactions(t, conn, simple, "SELECT random() -> primary")
+	if after := now(); after != before && after != "40001" {
+		t.Errorf("'now' is %s after a read-only transaction has moved, want %s or 40001", after, before)
 	}
 }
 
