@@ -348,6 +348,7 @@ func (b *graphBuilder) connectPart(o *object) {
 		}
 	}
 	if o.when == onRead && o.view { // a write to a view is a write to its underlying tables
+		b.nodes[read].view = true
 		// The view may be based on pg_settings, in which case an UPDATE of it changes settings.
 		if o.uses.facts&factPrimary != 0 {
 			b.addFacts(read+2, changesSettings, why)

@@ -271,6 +271,9 @@ func (p *classification) scan(st statement, queries bool) scan {
 		u.typeNames = append(u.typeNames, p.parameters...)
 		proven := p.follow(&u, true)
 		proven.schema = proven.schema || !schemaIndependent(st)
+		if p.cat.closure.looksUpConstant(st, &u) {
+			proven.facts |= factFolds
+		}
 		s.addProof(&proven)
 		p.proof.add(&proven)
 	}

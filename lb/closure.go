@@ -12,6 +12,7 @@ type node struct {
 	why         string // human-readable reason why the action must run on the primary
 	builtin     bool
 	userDefined bool // true for a user-defined function, whose facts the configuration may override
+	view        bool // the node reads a view
 	facts       facts
 	settings    []string
 	next        []int32
@@ -60,6 +61,7 @@ type graph struct {
 	guards    map[int32][]int32
 	anyType   int32
 	overloads map[string][]int32 // see selectedOverloads
+	lookups   map[string]bool    // names of the functions that read spatial_ref_sys (spatial.go)
 }
 
 // at returns node number n. Negative numbers refer to built-in functions.

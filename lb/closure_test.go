@@ -26,6 +26,7 @@ func proven(v *lb.Verdict) string {
 		{"no-nextval", v.Clean && v.NoNextval},
 		{"NEEDS-CURRVAL", v.Clean && !v.NoCurrval},
 		{"clock", v.Clock},
+		{"folds", v.Read && v.Folds},
 		{"reads-any-table", !v.Unknown && v.Read && !v.Reads.Known},
 	} {
 		if w.is {

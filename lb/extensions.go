@@ -67,9 +67,12 @@ var extensions = sync.OnceValue(func() map[string]extension {
 	special("address_standardizer", map[string]extensionFunction{
 		"standardize_address": {facts: factUnproven | factReadsAny}, "debug_standardize_address": {facts: factUnproven | factReadsAny},
 	})
-	special("postgis", map[string]extensionFunction{
-		"st_transform": {table: "spatial_ref_sys"}, "postgis_transform_geometry": {table: "spatial_ref_sys"},
-	})
+	lookups := make(map[string]extensionFunction)
+	for name := range set(`st_transform postgis_transform_geometry st_asgeojson st_asgml _st_asgml st_askml _st_asx3d
+		st_geomfromgeojson st_geomfromgml _st_geomfromgml st_geomfromkml`) {
+		lookups[name] = extensionFunction{table: spatialRefSys}
+	}
+	special("postgis", lookups)
 	runs := extensionFunction{facts: factsAnything} // a function that runs SQL passed as an argument
 	special("postgis_raster", map[string]extensionFunction{"st_mapalgebra": runs, "_st_mapalgebra": runs})
 	special("tablefunc", map[string]extensionFunction{

@@ -111,6 +111,7 @@ type uses struct {
 	// qualified lists the calls (as schema.name) and operators that name a schema other than pg_catalog.
 	qualified      []string
 	namesArguments bool // a call may use named notation
+	derivesTables  bool // a FROM list has a subquery, function or common table expression
 
 	// The following fields hold OIDs found in a stored expression tree.
 	functions, operatorOIDs, types, relations, sequences []uint32
@@ -146,6 +147,7 @@ func (u *uses) union(o *uses) {
 	u.facts |= o.facts
 	u.modifies = u.modifies || o.modifies
 	u.namesArguments = u.namesArguments || o.namesArguments
+	u.derivesTables = u.derivesTables || o.derivesTables
 	from := o.lists()
 	for i, l := range u.lists() {
 		*l = append(*l, *from[i]...)

@@ -264,10 +264,13 @@ func (s *tableScan) table(i int) {
 		i++
 	}
 	if first := s.ts.at(i); first.is("select") || first.is("values") || first.is("with") || first.is("table") || first.is("rows") {
+		s.u.derivesTables = true
 		return
 	}
 	if name, next := s.name(i); name != "" && !s.cteNames[name] && !s.ts.at(next).self('(') {
 		s.u.tables = append(s.u.tables, name)
+	} else {
+		s.u.derivesTables = true
 	}
 }
 

@@ -25,6 +25,7 @@ func (g *graph) traits(objects []*object, typed map[*object]bool) Traits {
 // markFolding adds factFolds to the IMMUTABLE functions whose result can in fact change. It returns the first
 // name, in alphabetical order, of an IMMUTABLE function that reads a setting, or "" if there is none.
 func (b *graphBuilder) markFolding(objects []*object) (readsSetting string) {
+	lookups := make(map[int32]bool)
 	for _, o := range objects {
 		if o.kind != objectFunction || o.builtin || !o.immutable || o.routine != routineFunction {
 			continue
@@ -32,19 +33,18 @@ func (b *graphBuilder) markFolding(objects []*object) (readsSetting string) {
 		n := b.function[o.oid]
 		found := b.follow([]int32{n}, noOverrides)
 		// In these extensions, only administrative functions read settings, and not those of a session.
-		postgis := strings.HasPrefix(o.extension, "postgis")
-		exempt := postgis || o.extension == "timescaledb"
+		exempt := strings.HasPrefix(o.extension, "postgis") || o.extension == "timescaledb"
 		if o.analyzed && !exempt && found.facts&factSetting != 0 && (readsSetting == "" || o.name < readsSetting) {
 			readsSetting = o.name
 		}
-		if postgis {
-			// PostGIS treats this table as constant: it keeps the transformations for the life of a connection.
-			found.reads = slices.DeleteFunc(found.reads, func(t uint16) bool { return int32(t) == tableBucket("spatial_ref_sys") })
-		}
-		if len(found.reads) > 0 || found.facts&(factReadsAny|factPrimary|factClock) != 0 {
+		switch changes := found.facts&(factReadsAny|factPrimary|factClock) != 0; {
+		case !changes && o.isLookup(found.reads):
+			lookups[n] = true
+		case changes, len(found.reads) > 0:
 			b.nodes[n].facts |= factFolds
 		}
 	}
+	b.markLookups(lookups)
 	return readsSetting
 }
 
