@@ -208,6 +208,8 @@ func (s clusterStatus) hasLineFor(p pcp.Problem) bool {
 		return p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready"
 	case p.Kind == "recovery_waits": // the table shows the task while the agent is retrying the rebuild
 		return s.Tasks[p.Node] == ""
+	case slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == p.Node && n.Status == "quarantine" }):
+		return true // no other line says why a restored primary is not replaced
 	}
 	// The text of these two is in the line for the server that is down, or for the member's configuration.
 	return p.Kind != "not_replaced" && p.Kind != "file_faulty"

@@ -21,6 +21,15 @@ func TestTaskWithoutProgress(t *testing.T) {
 	}
 }
 
+func TestRestoredPrimaryShowsWhyItIsNotReplaced(t *testing.T) {
+	for status, want := range map[string]bool{"quarantine": true, "down": false} {
+		s := clusterStatus{Nodes: []pcp.Node{{Name: "h1", Status: status}}}
+		if got := s.hasLineFor(pcp.Problem{Kind: "not_replaced", Node: "h1"}); got != want {
+			t.Errorf("status %s: hasLineFor(not_replaced) = %t, want %t", status, got, want)
+		}
+	}
+}
+
 // TestHeadlineOmitsErrors checks that the summary has the type and evidence of the last failover, but no
 // driver errors.
 func TestHeadlineOmitsErrors(t *testing.T) {
