@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"syscall"
 	"time"
@@ -11,18 +12,29 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
+	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
+
+// connector logs in to the backends for one purpose, and logs the failures unless log is nil.
+type connector struct {
+	purpose string
+	log     *slog.Logger
+	failed  loginlog.Log
+}
 
 // connect logs in to a backend. accept is the timeout for establishing the connection. An error with a local
 // cause, such as running out of file descriptors, wraps errSkipped so that it does not count against the
 // backend.
-func connect(ctx context.Context, conn ConnConfig, backend string, accept time.Duration) (*pgconn.PgConn, net.Conn, error) {
+func (c *connector) connect(ctx context.Context, conn ConnConfig, backend string, accept time.Duration) (*pgconn.PgConn, net.Conn, error) {
 	cfg, err := conn(backend)
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: %w", errSkipped, err)
 	}
 	pg, raw, err := pgprobe.Login(ctx, cfg, accept)
+	if !refused(err) { // failureLog reports a server that is down
+		c.failed.Note(ctx, c.log, loginlog.Login{For: c.purpose, Server: backend, User: cfg.User, Database: cfg.Database}, err)
+	}
 	if exhaustion.Caused(err) {
 		err = fmt.Errorf("%w: %w", errSkipped, err)
 	}

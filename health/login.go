@@ -78,7 +78,7 @@ func (p *prober) runLogin(ctx context.Context, l *login, last *serverInfo) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(l.done)
-	pg, raw, err := connect(ctx, p.conn.withServerIsolation, p.target.Name, p.cfg.Load().Timeout)
+	pg, raw, err := p.connector.connect(ctx, p.conn.withServerIsolation, p.target.Name, p.cfg.Load().Timeout)
 	l.err = err
 	if err == nil {
 		c := pgprobe.Keep(pg, raw, p.request)

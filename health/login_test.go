@@ -1,11 +1,14 @@
 package health
 
 import (
+	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // TestLogins checks that probes use the retained connection, and log in only if that connection has ended, a
@@ -131,4 +134,51 @@ func TestLoginsOfManyMembers(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestFailedLoginIsLogged checks that a refused login is logged even though the probes succeed on their old
+// connection, and that the same holds for the login that reads WAL positions.
+func TestFailedLoginIsLogged(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var f fakeServer
+		f.be(answer(primaryRows()...))
+		var log strings.Builder
+		logger := slog.New(slog.NewTextHandler(&log, nil))
+		m, err := New(Default(), []Target{{Name: "h1", Address: "h:1"}}, f.config, func() (string, uint32) { return "h1", 2 }, logger, prometheus.NewRegistry())
+		if err != nil {
+			t.Fatal(err)
+		}
+		go func() { _ = m.Run(t.Context()) }() // Run returns nil when the test ends
+		synctest.Wait()
+		f.be(refuse("28P01"))
+		for range 3 {
+			if o, err := m.ProbeLogin(t.Context(), "h1"); err != nil || !o.Ready {
+				t.Fatalf("ProbeLogin = %+v, %v; want a ready server", o, err)
+			}
+			m.sampler.Request()
+			pass(2 * time.Second)
+		}
+		synctest.Wait()
+		for _, purpose := range []string{"a health check", "the WAL position"} {
+			if got := log.String(); strings.Count(got, `for="`+purpose+`" server=h1 user=u`) != 1 || !strings.Contains(got, "28P01") {
+				t.Errorf("the log is %q, want one line for %s with the reason", got, purpose)
+			}
+		}
+	})
+}
+
+// TestTryProbe checks that TryProbe, like a real probe, rejects a response that it cannot parse.
+func TestTryProbe(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var f fakeServer
+		rows := primaryRows()
+		f.be(answer(rows...))
+		if _, err := TryProbe(t.Context(), f.config, "h1", true); err != nil {
+			t.Errorf("TryProbe of a healthy server: %v", err)
+		}
+		rows[0][1] = []byte("none")
+		if _, err := TryProbe(t.Context(), f.config, "h1", true); err == nil || !strings.Contains(err.Error(), "invalid WAL file name") {
+			t.Errorf("TryProbe = %v, want an error about the WAL file name", err)
+		}
+	})
 }

@@ -71,6 +71,7 @@ func New(cfg Config, backends []Target, conn ConnConfig, primary PrimaryFunc, lo
 	m.observations.Store(&map[string]cluster.Observation{})
 	m.probers.Store(&map[string]*prober{})
 	m.sampler = newSampler(cfg.Timeout, nil, conn, primary, m.RequestProbe)
+	m.sampler.connector = connector{purpose: "the WAL position", log: log}
 	if err := m.Configure(cfg, backends); err != nil {
 		return nil, err
 	}

@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
@@ -42,14 +40,21 @@ func (p *prober) firstQuery(ctx context.Context, c *pgprobe.Conn, last *serverIn
 	return f, err
 }
 
-// TryProbe runs the probe statements once on a new connection. If they work only without the WAL functions,
-// noPositions is the server's message about those.
-func TryProbe(ctx context.Context, conn *pgconn.PgConn) (noPositions string, err error) {
-	err = conn.Exec(ctx, prepareInfoSQL+executeInfoSQL).Close()
-	if noPositions = pgprobe.Unavailable(err); noPositions != "" {
-		err = conn.Exec(ctx, prepareWithoutWALSQL+executeInfoSQL).Close()
+// TryProbe logs in to a backend and probes it once, as a Monitor does. If walOptional is true and the probe works
+// only without the WAL functions, noPositions is the server's message about those. ctx must have a deadline.
+func TryProbe(ctx context.Context, conn ConnConfig, backend string, walOptional bool) (noPositions string, err error) {
+	p := prober{walOptional: func() bool { return walOptional }}
+	pg, raw, err := p.connector.connect(ctx, conn.withServerIsolation, backend, loginTimeout)
+	if err != nil {
+		return "", err
 	}
-	return cleantext.Message(noPositions), err
+	c := pgprobe.Keep(pg, raw, nil)
+	defer c.Close()
+	f, err := p.firstQuery(ctx, c, nil)
+	if err != nil {
+		return "", err
+	}
+	return f.noPositions, nil
 }
 
 // skip sets whether the sampler leaves out a backend, because its samples would fail.

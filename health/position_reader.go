@@ -210,7 +210,7 @@ func (a *positionReader) open(ctx context.Context) error {
 }
 
 func (a *positionReader) connect(ctx context.Context) (*pgconn.PgConn, error) {
-	conn, _, err := connect(ctx, a.s.conn, a.name, time.Duration(a.s.timeout.Load()))
+	conn, _, err := a.s.connector.connect(ctx, a.s.conn, a.name, time.Duration(a.s.timeout.Load()))
 	if err != nil {
 		return nil, fmt.Errorf("sample: %w", err)
 	}

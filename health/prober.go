@@ -39,6 +39,7 @@ type prober struct {
 	members     func() int
 	walOptional func() bool // see Monitor.AllowMissingPositions
 
+	connector connector
 	requested chan struct{} // requests an immediate probe; capacity 1
 	stats     atomic.Pointer[Stats]
 	retained  atomic.Pointer[pgprobe.Conn] // connection for the next probe; if nil, the probe logs in
@@ -90,6 +91,7 @@ type outcome struct {
 func newProber(t Target, cfg *atomic.Pointer[Config], conn ConnConfig, log *slog.Logger, post func(*prober, lastProbe), members func() int) *prober {
 	p := &prober{
 		target: t, cfg: cfg, conn: conn, log: log.With("backend", t.Name), post: post, members: members,
+		connector: connector{purpose: "a health check", log: log},
 		requested: make(chan struct{}, 1), ended: make(chan struct{}), outcomes: make(chan outcome, maxConcurrentProbes),
 	}
 	p.mu.loginRequestedAt = time.Now()

@@ -31,6 +31,7 @@ const (
 // A standby's position is discarded when a closed connection or a probe shows that the standby may have
 // restarted, or that the address leads to another server.
 type Sampler struct {
+	connector    connector
 	timeout      atomic.Int64 // time.Duration that limits one sample
 	conn         ConnConfig
 	primary      PrimaryFunc

@@ -48,9 +48,10 @@ If a pgproxy with the same pcp settings is running on this host, the command als
 that differ from the active configuration, and whether each needs a reload or a restart. It then
 also warns about missing setup on the servers and in the databases in use.
 
-Use --servers to check that the servers have a supported version, that they accept the monitor
-role, and that it has the privileges that pgproxy needs. If the file has an agent section, it also
-checks the prerequisites for a failover, in every failover.mode.
+Use --servers to log in to every server as the monitor role, run the health check, and check the
+version and the role's privileges. It then tries the logins whose passwords pgproxy stores: those
+of the routes with a fixed role, of auth.password_file and of auth.user_file. If the file has an
+agent section, it also checks the prerequisites for a failover, in every failover.mode.
 
 The exit status is 0 if the file is valid, even with warnings, and 1 if it has errors or cannot
 be read.`,
@@ -67,7 +68,7 @@ be read.`,
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
 	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "warn only about the servers of this cluster; the whole file is still validated")
-	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also check the monitor role and the prerequisites for a failover; takes at most 5 seconds")
+	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also try the health check and the logins, and check the prerequisites for a failover; takes at most 5 seconds")
 	return cmd
 }
 

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/loginlog"
 )
 
 const (
@@ -43,6 +44,7 @@ type Agent struct {
 	disk      diskProbe
 	localConn persistentConn // connection for inspections and other short queries
 	hostStops atomic.Bool    // see ExpectShutdown
+	logins    loginlog.Log
 
 	// Each topic owns its fields and methods. It reaches the server through a pointer back to the Agent.
 	slots       slotKeeper

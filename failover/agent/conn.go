@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
+	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 )
 
@@ -42,13 +43,24 @@ func (c connection) exec(ctx context.Context, sql string) ([]*pgconn.Result, err
 	return c.Exec(ctx, sql).ReadAll()
 }
 
+// logIn connects to the named backend, and logs a failure.
+func (a *Agent) logIn(ctx context.Context, backend string, cfg *pgconn.Config) (*pgconn.PgConn, error) {
+	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	a.noteLogin(ctx, backend, cfg, err)
+	return conn, err
+}
+
+func (a *Agent) noteLogin(ctx context.Context, backend string, cfg *pgconn.Config, err error) {
+	a.logins.Note(ctx, a.log, loginlog.Login{For: "the agent", Server: backend, User: cfg.User, Database: cfg.Database}, err)
+}
+
 // connect opens a new superuser connection to the local server.
 func (a *Agent) connect(ctx context.Context) (connection, error) {
 	cfg, err := a.localConfig()
 	if err != nil {
 		return connection{}, err
 	}
-	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	conn, err := a.logIn(ctx, a.deps.Backend, cfg)
 	if err != nil {
 		return connection{}, fmt.Errorf("connect to the local server: %w", err)
 	}
@@ -96,7 +108,7 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	} else {
 		setSessionParams(cfg)
 	}
-	conn, err := pgconn.ConnectConfig(ctx, cfg)
+	conn, err := a.logIn(ctx, b.Name, cfg)
 	if err != nil {
 		return connection{}, fmt.Errorf("connect to %s: %w", b.Name, err)
 	}

@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -144,7 +142,7 @@ func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 		return commitLevel{}, err
 	}
 	delete(cfg.RuntimeParams, "synchronous_commit")
-	pg, err := pgconn.ConnectConfig(ctx, cfg)
+	pg, err := a.logIn(ctx, a.deps.Backend, cfg)
 	if err != nil {
 		return commitLevel{}, fmt.Errorf("read synchronous_commit: %w", err)
 	}

@@ -46,6 +46,7 @@ func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
 	}
 	pg, raw, err := pgprobe.Login(ctx, cfg, loginTimeout)
 	if err != nil {
+		a.noteLogin(ctx, a.deps.Backend, cfg, err)
 		return nil, fmt.Errorf("connect to the local server: %w", err)
 	}
 	return pgprobe.Keep(pg, raw, func() { a.background.Go(func() { a.Inspect(a.runCtx) }) }), nil

@@ -37,6 +37,7 @@ var imports = map[string]struct {
 	"internal/patroni":             {[]string{"internal/cluster"}, "it only asks Patroni, and reports to the components that decide"},
 	"internal/public":              {[]string{"internal/cluster"}, "it only makes copies of the cluster state and the reports"},
 	"internal/takeover":            {[]string{"internal/cluster"}, "its rules depend only on the cluster state and on what the caller has observed"},
+	"internal/loginlog":            {[]string{"internal/logthrottle"}, "it only needs the interval between two log lines"},
 	"internal/pgprobe":             {[]string{"internal/cleantext"}, "it only needs to sanitize the error messages of servers"},
 	"internal/archtest":            {nil, "it parses the other packages instead of importing them"},
 	"lb":                           {[]string{"internal/cluster"}, "a verdict depends only on the query string and on snapshots"},
@@ -93,7 +94,7 @@ var imports = map[string]struct {
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/inputlimit", "internal/invite", "internal/routing", "internal/run", "internal/suspend", "internal/version",
+	"internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
@@ -138,6 +139,23 @@ func (p *Passfile) find(host, port string, database, user *string) *passEntry {
 		}
 	}
 	return nil
+}
+
+// Databases returns, by user, the databases for which the entries have a password on a server. "" stands for any
+// database. It omits the entries for any user and for physical replication.
+func (p *Passfile) Databases(host, port string) map[string][]string {
+	all := make(map[string][]string)
+	for i := range p.entries {
+		f := &p.entries[i].fields
+		database, user := f[2].text, f[3].text
+		if f[2].any {
+			database = ""
+		}
+		if f[0].matches(host) && f[1].matches(port) && !f[3].any && database != "replication" && !slices.Contains(all[user], database) {
+			all[user] = append(all[user], database)
+		}
+	}
+	return all
 }
 
 // maxComparisons limits the running time of LackPasswords, which is quadratic, to about a second.

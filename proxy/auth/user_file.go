@@ -183,6 +183,14 @@ func (f *UserFile) find(user string) *listedUser {
 	return f.users[user]
 }
 
+// Verifier returns the md5 hash or the SCRAM verifier of a listed user, or the zero value.
+func (f *UserFile) Verifier(user string) Verifier {
+	if u := f.find(user); u != nil {
+		return u.role.role.Verifier
+	}
+	return Verifier{}
+}
+
 // Only reports whether users that are not listed are refused, so that the auth query is never needed.
 func (f *UserFile) Only() bool { return f != nil && f.only }
 

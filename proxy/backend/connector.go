@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -68,7 +69,7 @@ type Connector struct {
 	defaults *defaultsQueries
 	catalogs catalogCache
 	groups   groupQueries
-	warnings loginWarnings
+	logins   loginlog.Log
 	// names maps host:port to its *hostName. lookupHost is replaced only by tests.
 	names      sync.Map
 	lookupHost func(ctx context.Context, network, host string) ([]netip.Addr, error)

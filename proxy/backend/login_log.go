@@ -1,32 +1,34 @@
 package backend
 
 import (
+	"context"
 	"errors"
 
-	"github.com/pgproxy/pgproxy/internal/logthrottle"
+	"github.com/pgproxy/pgproxy/internal/loginlog"
+	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
-// loginWarnings has one throttle for each cause of a failed login, so that a frequent cause hides no other.
-type loginWarnings struct{ cleartext, refused, missing logthrottle.Throttle }
+// errClientCleartext replaces auth.ErrUnproven, whose advice about monitor.require_auth does not apply to clients.
+var errClientCleartext = errors.New("the server requests a cleartext password, but its identity is not verified; backend_tls.mode: verify-full allows it")
 
-// warnOfLogin logs err if it shows that a client that pgproxy has admitted cannot authenticate to a server. The
-// health probes report unreachable servers, but they cannot see these failures.
-func (c *Connector) warnOfLogin(backend string, as auth.AccountName, err error) {
-	var throttle *logthrottle.Throttle
-	var reason string
-	switch {
-	case errors.Is(err, auth.ErrUnproven):
-		// The error's own text also suggests monitor.require_auth, which does not apply to clients.
-		throttle, reason = &c.warnings.cleartext, "the server requests a cleartext password, but its identity is not verified; backend_tls.mode: verify-full allows it"
-	case refusesCredential(err):
-		throttle, reason = &c.warnings.refused, err.Error()
-	case errors.Is(err, auth.ErrNoCredential):
-		throttle, reason = &c.warnings.missing, err.Error()
-	default:
-		return
+// refusedClient lets package loginlog read the SQLSTATE of a server's error.
+type refusedClient struct{ *pgwire.ServerError }
+
+func (r refusedClient) SQLState() string { return r.Code }
+
+// explainClientLogin returns the error of a client's login in the form for the operator.
+func explainClientLogin(err error) error {
+	if refused, ok := errors.AsType[*pgwire.ServerError](err); ok {
+		return refusedClient{refused}
 	}
-	if n := throttle.Count(""); n > 0 {
-		c.deps.Log.Warn("cannot log in to a server for a client", "backend", backend, "user", as.User, "database", as.Database, "error", reason, "count", n)
+	if errors.Is(err, auth.ErrUnproven) {
+		return errClientCleartext
 	}
+	return err
+}
+
+// noteClientLogin logs a failed login for a client.
+func (c *Connector) noteClientLogin(ctx context.Context, backend string, as auth.AccountName, err error) {
+	c.logins.Note(ctx, c.deps.Log, loginlog.Login{For: "a client", Server: backend, User: as.User, Database: as.Database}, explainClientLogin(err))
 }

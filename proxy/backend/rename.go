@@ -81,7 +81,7 @@ func (c *Connector) logInAs(ctx context.Context, b cluster.Backend, t Term, who 
 		}
 	}
 	if err != nil {
-		c.warnOfLogin(b.Name, as, err)
+		c.noteClientLogin(ctx, b.Name, as, err)
 	} else if conn.Account.Settings != "" {
 		conn.Defaults = c.defaults.of(ctx, &conn.Account)
 	}

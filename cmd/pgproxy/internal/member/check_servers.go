@@ -7,33 +7,39 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
+	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
+	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/backend"
 )
 
 // NoticePrefix begins each warning of pgproxy check about an entry of clusters. The name of the cluster follows.
 const NoticePrefix = "cluster "
 
-// CheckServers checks that the servers accept the monitor role and, if the file has an agent, that this host's
-// server meets the prerequisites for a failover. It does so in every failover.mode, because a migration runs
-// the check before it hands the servers to pgproxy. It returns the warnings. If pgproxy is running, it omits
-// refused logins and Patroni, because a running pgproxy reports those.
+// CheckServers probes the servers, and tries the logins whose passwords are in pgproxy's files. If the file has an
+// agent, it checks that this host's server meets the prerequisites for a failover. It does so in every
+// failover.mode, because a migration runs the check before it hands the servers to pgproxy. It returns the
+// warnings. If pgproxy is running, it omits those about Patroni, because a running pgproxy reports them.
 func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []string {
-	main := sync.OnceValue(func() monitorLogins { return checkCluster(ctx, cfg, running) })
+	main := sync.OnceValue(func() checkedServers {
+		return checkCluster(ctx, cfg, clientLoginsOf(cfg, configs.MainCluster), running)
+	})
 	others := make([][]string, len(cfg.Clusters))
 	var asking sync.WaitGroup
 	asking.Go(func() { main() })
 	for i := range cfg.Clusters {
 		c := &cfg.Clusters[i]
 		asking.Go(func() {
-			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), running).warnings)
+			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), clientLoginsOf(cfg, c.Name), running).warnings)
 		})
 	}
 	var fence []string
@@ -44,76 +50,100 @@ func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []stri
 }
 
 // checkCluster checks one cluster's Patroni and servers.
-func checkCluster(ctx context.Context, cfg *configs.Config, running bool) monitorLogins {
+func checkCluster(ctx context.Context, cfg *configs.Config, clients clientLogins, running bool) checkedServers {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	cfg, notices := checkPatroni(ctx, cfg)
 	if running {
 		notices = nil
 	}
-	logins := logInAsMonitor(ctx, cfg, running)
-	logins.warnings = append(notices, logins.warnings...)
-	return logins
+	checked := checkBackends(ctx, cfg, clients)
+	checked.warnings = slices.Concat(notices, clients.warnings, checked.warnings)
+	return checked
 }
 
-// monitorLogins is the result of the monitor role's logins to the servers of one cluster.
-type monitorLogins struct {
+// checkedServers is the result of the logins to the servers of one cluster.
+type checkedServers struct {
 	warnings   []string
 	identified map[string]cluster.Observation // the backends that have a replication_address, by name
 }
 
-// logInAsMonitor returns a warning for each privilege that the monitor role lacks and, unless pgproxy is running,
-// for each server that refuses its login.
-func logInAsMonitor(ctx context.Context, cfg *configs.Config, running bool) monitorLogins {
+// checkBackends checks all servers of a cluster concurrently.
+func checkBackends(ctx context.Context, cfg *configs.Config, clients clientLogins) checkedServers {
 	password, err := readSecret("monitor.password_file", cfg.Monitor.PasswordFile)
 	if err != nil {
-		return monitorLogins{warnings: []string{err.Error()}}
+		return checkedServers{warnings: []string{err.Error()}}
 	}
 	rules, err := backend.NewRules(backend.Config{
-		TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password,
+		TLS: cfg.BackendTLS, Monitor: cfg.Monitor, MonitorPassword: password, PasswordFile: cfg.Auth.PasswordFile,
 		AuthQuery: cfg.Auth.Query, AuthDatabase: cfg.Auth.Database, UserFile: cfg.Auth.UserFile, UserFileOnly: cfg.Auth.UserFileOnly,
 	})
 	if err != nil {
-		return monitorLogins{warnings: []string{err.Error()}}
+		return checkedServers{warnings: []string{err.Error()}}
 	}
 	servers := backend.New(rules, backend.Deps{
 		Dial: new(net.Dialer).DialContext, BelowTLS: func(raw net.Conn) net.Conn { return raw }, Log: slog.New(slog.DiscardHandler),
+		MakeRoom: func(string, auth.AccountName, string, string) bool { return false },
 	})
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	all, found := make([][]string, len(cfg.Backends)), make([]cluster.Observation, len(cfg.Backends))
 	var asking sync.WaitGroup
 	for i, b := range cfg.Backends {
-		asking.Go(func() {
-			var err error
-			all[i], err = servers.MissingPrivileges(ctx, b.Address)
-			if refused, ok := errors.AsType[*pgconn.PgError](err); ok && !running {
-				all[i] = append(all[i], fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, refused.Message))
-			}
-			config, err := servers.ProbeConfig(b.Address)
-			if err != nil {
-				return
-			}
-			conn, err := pgconn.ConnectConfig(ctx, config)
-			if err != nil {
-				return // the first login has failed in the same way
-			}
-			defer conn.Close(ctx)
-			all[i] = append(all[i], probeWarnings(ctx, cfg, b.Name, conn)...)
-			if text := agent.TooOld(b.Name, conn); text != "" {
-				all[i] = []string{text} // the other warnings follow from this one
-			}
-			if b.ReplicationAddress != "" {
-				found[i], _ = agent.Identify(ctx, conn) // after an error, the addresses are not compared
-			}
-		})
+		asking.Go(func() { all[i], found[i] = checkBackend(ctx, cfg, servers, b, clients) })
 	}
 	asking.Wait()
-	logins := monitorLogins{warnings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...)))), identified: map[string]cluster.Observation{}}
+	checked := checkedServers{warnings: slices.Compact(slices.Sorted(slices.Values(slices.Concat(all...)))), identified: map[string]cluster.Observation{}}
 	for i, b := range cfg.Backends {
-		logins.identified[b.Name] = found[i]
+		checked.identified[b.Name] = found[i]
 	}
-	return logins
+	return checked
+}
+
+// checkBackend returns the warnings about one server. It also identifies a server that has a replication_address.
+func checkBackend(ctx context.Context, cfg *configs.Config, servers *backend.Connector, b proxy.BackendConfig, clients clientLogins) (warnings []string, found cluster.Observation) {
+	probeConfig := func(string) (*pgconn.Config, error) { return servers.ProbeConfig(b.Address) }
+	var conn *pgconn.PgConn
+	config, err := probeConfig(b.Name)
+	if err == nil {
+		conn, err = pgconn.ConnectConfig(ctx, config)
+	}
+	if err != nil {
+		return loginWarnings(b, err), found
+	}
+	defer conn.Close(ctx)
+	if text := agent.TooOld(b.Name, conn); text != "" {
+		return []string{text}, found // all other warnings would follow from this one
+	}
+	if b.ReplicationAddress != "" {
+		found, _ = agent.Identify(ctx, conn) // after an error, the addresses are not compared
+	}
+	if warnings, err = servers.MissingPrivileges(ctx, b.Address); err != nil {
+		warnings = append(warnings, fmt.Sprintf("%s: cannot check the monitor role: %s", b.Name, reasonOf(err)))
+	}
+	warnings = append(warnings, probeWarnings(ctx, cfg, b.Name, probeConfig)...)
+	return append(warnings, servers.TryLogins(ctx, cluster.Backend{Name: b.Name, Address: b.Address}, clients.fixed, clients.ownRoles)...), found
+}
+
+// loginWarnings describes a failed login of the monitor role.
+func loginWarnings(b proxy.BackendConfig, err error) []string {
+	if _, refused := errors.AsType[*pgconn.PgError](err); refused {
+		return []string{fmt.Sprintf("%s: the server refuses the monitor role: %s", b.Name, reasonOf(err))}
+	}
+	if b.Storage != "" && errors.Is(err, syscall.ECONNREFUSED) {
+		return nil // only one of the hosts of a DRBD disk runs a server
+	}
+	return []string{fmt.Sprintf("%s: cannot log in to %s as the monitor role: %s", b.Name, b.Address, reasonOf(err))}
+}
+
+// reasonOf returns the server's message in err, or else the text of err on one line.
+func reasonOf(err error) string {
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); ok {
+		return cleantext.Message(refusal.Message)
+	}
+	text := strings.Join(strings.Fields(err.Error()), " ")
+	if _, reason, ok := strings.Cut(text, "AfterNetConnect failed: "); ok { // pgconn's name for TLS and authentication
+		return reason
+	}
+	return text
 }
 
 func missingPrerequisites(ctx context.Context, cfg *configs.Config, identified func() map[string]cluster.Observation) []string {

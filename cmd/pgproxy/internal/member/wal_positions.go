@@ -2,15 +2,11 @@ package member
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/health"
-	"github.com/pgproxy/pgproxy/internal/cleantext"
 	"github.com/pgproxy/pgproxy/proxy"
 )
 
@@ -20,18 +16,13 @@ func needsPositions(cfg *configs.Config) bool {
 	return cfg.Agent != nil || slices.ContainsFunc(cfg.Backends, func(b proxy.BackendConfig) bool { return b.Agent != "" })
 }
 
-// probeWarnings runs the health check's query for pgproxy check --servers.
-func probeWarnings(ctx context.Context, cfg *configs.Config, name string, conn *pgconn.PgConn) []string {
-	why, err := health.TryProbe(ctx, conn)
-	refusal, refused := errors.AsType[*pgconn.PgError](err)
-	if refused {
-		why = cleantext.Message(refusal.Message)
+// probeWarnings runs a health check for pgproxy check --servers.
+func probeWarnings(ctx context.Context, cfg *configs.Config, name string, conn health.ConnConfig) []string {
+	switch why, err := health.TryProbe(ctx, conn, name, !needsPositions(cfg)); {
+	case err != nil:
+		return []string{fmt.Sprintf("%s: pgproxy cannot use the server, because its health check fails: %s", name, reasonOf(err))}
+	case why != "":
+		return []string{fmt.Sprintf("%s: reads are not balanced, because the server provides no WAL positions: %s", name, why)}
 	}
-	switch {
-	case why == "":
-		return nil
-	case refused || needsPositions(cfg):
-		return []string{fmt.Sprintf("%s: pgproxy cannot use the server, because its health check fails: %s", name, why)}
-	}
-	return []string{fmt.Sprintf("%s: reads are not balanced, because the server provides no WAL positions: %s", name, why)}
+	return nil
 }
