@@ -162,7 +162,7 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		}
 		keyPath := join(path, key)
 		index, known := fields[key]
-		if !known && d.file.secrets.covers(p, key) {
+		if !known && (d.file.secrets.covers(p, key) || strayValue(m, entry, path, key)) {
 			d.faultAtPosition(p, path, "unknown key %v", hidden)
 			continue
 		}
@@ -182,6 +182,13 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 		}
 		d.value(entry.Value, keyPath, v.Field(index))
 	}
+}
+
+// strayValue reports whether an unknown key is probably a value, and so may be a secret. Between braces, a value
+// whose key is missing or lacks its colon becomes a key without a value.
+func strayValue(m *ast.MappingNode, entry *ast.MappingValueNode, path, key string) bool {
+	_, noValue := entry.Value.(*ast.NullNode)
+	return m.IsFlowStyle && noValue || hookPath.MatchString(path) && !plainKey.MatchString(key)
 }
 
 func (d *decoder) sequence(n ast.Node, path string, v reflect.Value) {

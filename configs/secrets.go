@@ -24,7 +24,7 @@ var hidden inputlimit.Hidden
 // "secret_file=", "url:" or a URL with a password. It does not match a well-formed key such as "password_file: ", or
 // a path that ends in such a word.
 var secretMarker = regexp.MustCompile(`(?i)(?:^|[^/.\w])\w*(?:passw(?:or)?d|pwd|secrets?|token|bearer)` +
-	`(?:["']?\s*[:=]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|[ \t]+[^\s:]))|\w:[^\s/@]+@|\burl["']?\s*[:=]`)
+	`(?:["']?\s*[:=]|["',]+[ \t]*[^\s#,}\]]|[ \t]+[^\s#,}\]]|_file(?::[^\s]|\s*=|["',]+[ \t]*[^\s:]|[ \t]+[^\s:]))|\w:[^\s/@]+@|\burl["']?\s*[:=]`)
 
 // secrets records which parts of a file may be secret.
 type secrets struct {
@@ -70,7 +70,8 @@ func (s secrets) covers(p position, text string) bool {
 // record remembers the value at path if it may be a secret.
 func (s secrets) record(path string, p position, value string) {
 	// A document that consists of a single value may be a secret file that was passed by mistake.
-	if path == "" || s.covers(p, value) || strings.HasPrefix(path, "on_event") && strings.Contains(value, "://") {
+	if path == "" || s.covers(p, value) || hookPath.MatchString(path) || strings.HasPrefix(path, "on_event") && strings.Contains(value, "://") ||
+		conninfoKey.MatchString(path) && mentionsSecret(value) {
 		s.values[path] = value
 	}
 	// A base64 secret can begin with a slash, but secrets from pgproxy keygen always end with "=".
@@ -79,7 +80,12 @@ func (s secrets) record(path string, p position, value string) {
 	}
 }
 
-var secretFileKey = regexp.MustCompile(`\.(password|secret|token|url|header)_file$`)
+var (
+	secretFileKey = regexp.MustCompile(`\.(password|secret|token|url|header)_file$`)
+	conninfoKey   = regexp.MustCompile(`^agent\.(connect|replication\.options)$`)
+	// hookPath matches the paths at which a single value is a misplaced part of a hook's command or URL.
+	hookPath = regexp.MustCompile(`^on_event(\[\d+\](\.command)?)?$`)
+)
 
 // sprintf formats an error message for path. It hides all arguments if the value at path may be secret.
 // Otherwise it hides only arguments that equal such a value. If a secret file is missing and its name may be

@@ -241,6 +241,11 @@ func (t *translation) absolute(name string) string {
 
 // addError records an error about an invalid setting, which makes the import fail.
 func (t *translation) addError(s setting, format string, args ...any) {
+	for i, arg := range args {
+		if text, ok := arg.(string); ok && secretInValue.MatchString(text) {
+			args[i] = inputlimit.Hidden{}
+		}
+	}
 	t.faults.Add(s.place(), s.name+": "+fmt.Sprintf(format, args...))
 }
 

@@ -164,10 +164,12 @@ var (
 // checkKeys adds a note for each key of a database or user entry that is not converted. As in PgBouncer, an
 // unknown key is an error.
 func (b *bouncer) checkKeys(of section, valid map[string]string) {
-	for _, k := range of.keys {
+	for i, k := range of.keys {
 		name := k.name
 		advice, known := valid[name]
 		switch k.name = of.name + " " + name; {
+		case !known && slices.ContainsFunc(of.keys[:i], func(k setting) bool { return k.name == "password" }):
+			b.addError(of.setting, "item number %d has no valid key; it may be the rest of a password that needs quotes", i+1)
 		case !known:
 			b.addError(k, "not a valid key for a database or user in PgBouncer")
 		case name == "pool_mode":

@@ -146,7 +146,8 @@ func (b *bouncer) convertIdentFile() map[string]bool {
 		}
 		name, system, user := words.word(), words.word(), words.word()
 		if user.text == "" || name.quoted || !words.atEnd() {
-			b.addNote(NotNeeded, setting{file: path, line: i + 1, value: line}, "PgBouncer ignores this user name map")
+			// The note does not quote the line, because the file may be another one, with passwords.
+			b.addNote(NotNeeded, setting{file: path, line: i + 1, value: fmt.Sprintf("line %d of auth_ident_file", i+1)}, "PgBouncer ignores this user name map")
 			continue
 		}
 		maps[name.text] = true

@@ -17,6 +17,7 @@ var pgpoolSetting = regexp.MustCompile(`^([A-Za-z_\x80-\x{10FFFF}][A-Za-z_0-9\x8
 // settings.
 func (t *translation) readPgpool(path, text string) {
 	for i, line := range lines(text) {
+		afterSecret := false
 		for line = strings.TrimSpace(line); line != "" && line[0] != '#' && !t.faults.Stopped(); {
 			m := pgpoolSetting.FindStringSubmatch(line)
 			if m == nil {
@@ -24,7 +25,8 @@ func (t *translation) readPgpool(path, text string) {
 				t.faults.Add(fmt.Sprintf("%s:%d", path, i+1), "want name = value, with single quotes around a string value")
 				break
 			}
-			s := setting{file: path, line: i + 1, name: m[1], value: m[2] + m[3] + m[4]}
+			s := setting{file: path, line: i + 1, name: m[1], value: m[2] + m[3] + m[4], afterSecret: afterSecret}
+			afterSecret = afterSecret || secretName.MatchString(s.name)
 			if line = line[len(m[0]):]; s.name == "include" {
 				t.include(s, besideFile(path, s.value), t.readPgpool)
 			} else {

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 	"unicode"
+
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
 )
 
 // setting is a parameter from an input file, with its value and position.
@@ -17,6 +19,8 @@ type setting struct {
 	line  int // line number; 0 if the value is the product's default
 	name  string
 	value string
+	// afterSecret is true if a secret precedes the setting on its line, so that it may be the rest of that secret.
+	afterSecret bool
 }
 
 // place returns the position of the setting as file:line, or only the file if it has no line.
@@ -30,6 +34,10 @@ func (s setting) place() string {
 // secretName matches the names of parameters whose values must not appear in notes or comments.
 var secretName = regexp.MustCompile(`password$|passwordN?\d*$|authkey$|passphrase_command$|ldap_options$`)
 
+// secretInValue matches a value that has swallowed a later setting with a secret, because of a missing value or line
+// break.
+var secretInValue = regexp.MustCompile(`(?i)(passw(or)?d|authkey)\d*\s*=`)
+
 // maxShownValue is the length in bytes at which a value is truncated in notes and comments.
 const maxShownValue = 60
 
@@ -39,7 +47,7 @@ func (s setting) String() string {
 	switch {
 	case s.name == "": // not a parameter, but for example an HBA rule
 		return value
-	case secretName.MatchString(s.name):
+	case secretName.MatchString(s.name), secretInValue.MatchString(s.value):
 		return s.name
 	case value == "":
 		value = "''"
@@ -92,7 +100,12 @@ func (t *translation) apply(rules []rule) {
 		}
 		switch {
 		case !known:
-			t.addNote(VerdictUnknown, s, t.product+" has no such parameter")
+			// The note omits the value, because the name may be that of a secret, misspelled.
+			n := Note{Verdict: VerdictUnknown, Place: s.place(), Setting: s.name, Text: t.product + " has no such parameter"}
+			if s.afterSecret {
+				n.Setting = inputlimit.Hidden{}.String()
+			}
+			t.notes = append(t.notes, n)
 		case equalsDefault(s.value, t.defaults[name]):
 		default:
 			t.addNote(r.verdict, s, r.text)
