@@ -2,8 +2,10 @@ package pcp
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
 	"time"
@@ -50,6 +52,9 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	done, err := s.deps.Reload(ctx)
+	if err != nil && errors.Is(err, ctx.Err()) {
+		return httpErrorf(http.StatusGatewayTimeout, "the reload is still running on %s, and may yet succeed or fail; pgproxy check shows whether the file is in effect", s.deps.Member)
+	}
 	if err != nil {
 		return conflict("not reloaded, the old configuration stays in effect: %s", strings.ReplaceAll(err.Error(), "\n", "; "))
 	}

@@ -2,7 +2,9 @@ package pcp
 
 import (
 	"context"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -28,5 +30,19 @@ func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 		if got, err := f.client().Reload(t.Context()); err != nil || got != want {
 			t.Errorf("%q, %v; want %q", got, err, want)
 		}
+	}
+}
+
+// TestSlowReload checks that a reload that outlasts the request is not reported as one that has failed.
+func TestSlowReload(t *testing.T) {
+	s := &Server{deps: Deps{Member: "h1", Reload: func(ctx context.Context) (Reloaded, error) {
+		<-ctx.Done()
+		return Reloaded{}, ctx.Err()
+	}}}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+	defer cancel()
+	const want = "the reload is still running on h1"
+	if err := s.reload(ctx, &request{body: []byte("{}")}); err == nil || !strings.HasPrefix(err.Error(), want) {
+		t.Errorf("reload = %v, want %q", err, want)
 	}
 }

@@ -84,7 +84,8 @@ file itself changes.
 The output lists the changed keys, and those that need a restart. A change to the backends takes
 effect when the files of all members contain it.
 
-If a file has an error, the old configuration stays in effect and the exit status is 1.`,
+If a file has an error, the old configuration stays in effect and the exit status is 1. If the
+reload takes more than 10 seconds, the command says that it is still running, also with status 1.`,
 			Args: exactArgs(),
 			RunE: c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
 				return client.Reload(ctx)

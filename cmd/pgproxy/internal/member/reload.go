@@ -288,7 +288,7 @@ type fileStamp struct {
 // newReloader returns a reloader for m, which was created from f.
 func newReloader(m *member, f *ConfigFile, hangup <-chan os.Signal) *reloader {
 	return &reloader{
-		member: m, path: f.Name, hangup: hangup, requests: make(chan chan<- reloadResult), success: m.reloadSuccess, log: m.log,
+		member: m, path: f.Name, hangup: hangup, requests: make(chan chan<- reloadResult, 1), success: m.reloadSuccess, log: m.log,
 		lastDigest: sha256.Sum256(f.data),
 	}
 }
@@ -322,7 +322,8 @@ func (r *reloader) Run(ctx context.Context) error {
 	}
 }
 
-// request triggers a reload and waits for its result.
+// request triggers a reload and waits for its result. If ctx ends first, the files are reloaded all the same: either
+// this request or another one is then waiting in r.requests, or has begun.
 func (r *reloader) request(ctx context.Context) (pcp.Reloaded, error) {
 	reply := make(chan reloadResult, 1)
 	select {
