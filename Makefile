@@ -34,7 +34,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
 
 all: build
 
@@ -166,6 +166,11 @@ test-packages: build packages-deps ## install, upgrade and remove the deb by fol
 packages-deps: $(TOOLS)/nfpm
 	@scripts/install-deps.sh packages
 	scripts/clean-debian.sh bin/debian
+
+# The Debian system on which the manual's hooks are tested. The test starts the receivers after it has configured them.
+hooks-deps:
+	scripts/clean-debian.sh bin/debian-hooks curl jq exim4-daemon-light prometheus-alertmanager
+	systemctl --quiet --root=bin/debian-hooks mask exim4.service prometheus-alertmanager.service
 
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:

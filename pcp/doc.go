@@ -6,7 +6,7 @@
 // its reason and changes nothing. Any member accepts such a command and forwards it to the leader.
 //
 // With ?all=1, pools and sessions are collected from all members over the watchdog's connections. Profile,
-// reload, stop and health check results apply only to the member that receives the request.
+// reload, stop, test events and health check results apply only to the member that receives the request.
 //
 // A member is cut off if it has no connection to a majority of the members. It still responds to queries, but
 // marks the response as possibly stale (see CutOff).

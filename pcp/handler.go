@@ -107,6 +107,7 @@ func (s *Server) verbs() map[string]verb {
 		"POST kill":            s.kill,
 		"POST profile":         s.profile,
 		"POST reload":          s.reload,
+		"POST events/test":     s.testHooks,
 		"POST stop":            s.stop,
 	}
 }

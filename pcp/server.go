@@ -146,10 +146,13 @@ type Deps struct {
 	CheckRestart func(ctx context.Context) (cluster.RestartCheck, error)
 	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still
 	// running on the primary.
-	Paused  func() (active bool, running int)
+	Paused func() (active bool, running int)
+	// Reload returns the error of ctx if ctx ends first. The reload then continues.
 	Reload  func(ctx context.Context) (Reloaded, error)
 	Running func() Running
 	Stop    func() // starts a graceful shutdown of the process
+	// TestHooks delivers a test event to this member's hooks, for the operator by. It returns soon after ctx ends.
+	TestHooks func(ctx context.Context, by string) []HookResult
 
 	// TLS is the server configuration for clients that authenticate with the members' shared secret. It is
 	// nil if watchdog.secret_file is not set.

@@ -73,7 +73,7 @@ part-helm: build deps-test
 
 part-migration: test-migration
 
-part-packages: build packages-deps
+part-packages: build packages-deps hooks-deps
 	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker'
 
 part-procedures: build packages-deps pacemaker-deps

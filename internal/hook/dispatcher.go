@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"os/exec"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -55,6 +54,7 @@ type Dispatcher struct {
 	hooks      atomic.Pointer[[]Config]
 	configured notify.Notifier // notified when hooks changes
 	deliveries *prometheus.CounterVec
+	failing    failingHooks
 
 	// Only the goroutine that calls Run uses the remaining fields.
 	problems problemTracker
@@ -122,10 +122,8 @@ func (d *Dispatcher) Run(ctx context.Context) error {
 // updateSenders starts a sender for each new hook and stops those of removed hooks. It returns the hooks' keys.
 func (d *Dispatcher) updateSenders(ctx context.Context, senders map[string]context.CancelFunc, running *sync.WaitGroup) (keys []string) {
 	for _, c := range *d.hooks.Load() {
-		if len(c.Command) > 0 {
-			if _, err := exec.LookPath(c.Command[0]); err != nil {
-				continue // Leave the events to a member that has the program. The configuration check warns of this.
-			}
+		if !c.installed() {
+			continue // Leave the events to a member that has the program. The configuration check warns of this.
 		}
 		key := c.Key()
 		if keys = append(keys, key); senders[key] == nil {
@@ -138,6 +136,7 @@ func (d *Dispatcher) updateSenders(ctx context.Context, senders map[string]conte
 		if !slices.Contains(keys, key) {
 			stop()
 			delete(senders, key)
+			d.failing.clear(key)
 		}
 	}
 	return keys

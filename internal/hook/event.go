@@ -1,7 +1,10 @@
 package hook
 
 import (
+	"bytes"
 	"cmp"
+	"context"
+	"encoding/json"
 	"fmt"
 	"time"
 
@@ -50,9 +53,22 @@ func newEvent(clusterName string, n cluster.Notice) Event {
 		e.Text = fmt.Sprintf("%s has the problem %s", subject, n.Problem)
 	case cluster.NoticeProblemOver:
 		e.Text = fmt.Sprintf("%s no longer has the problem %s", subject, n.Problem)
+	case kindTest:
+		e.Text = "test event from " + subject
 	}
 	if e.Text = clusterName + ": " + e.Text; n.Reason != "" && n.Kind != cluster.NoticeProblemOver && n.Kind != cluster.NoticeOutageOver {
 		e.Text += ": " + n.Reason
 	}
 	return e
+}
+
+// deliver makes one attempt to pass an event to the hook.
+func (c *Config) deliver(ctx context.Context, e Event) error {
+	var data bytes.Buffer
+	encoder := json.NewEncoder(&data)
+	encoder.SetEscapeHTML(false)
+	if err := encoder.Encode(e); err != nil {
+		return err
+	}
+	return c.call(ctx, data.Bytes())
 }

@@ -1,9 +1,7 @@
 package hook
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"slices"
 	"time"
 
@@ -96,12 +94,13 @@ func (s *sender) attempt(ctx context.Context, c *Config, name string, n cluster.
 	}
 	n.Reason = d.deps.Brief(n.Cause.Or(n.Reason))
 	event := newEvent(d.deps.Name, n)
-	var data bytes.Buffer
-	encoder := json.NewEncoder(&data)
-	encoder.SetEscapeHTML(false)
-	err := encoder.Encode(event)
-	if err == nil {
-		err = c.call(ctx, data.Bytes())
+	err := c.deliver(ctx, event)
+	switch {
+	case err == nil:
+		d.failing.clear(s.key)
+	case ctx.Err() != nil, n.Problem == failingProblem: // the events about that problem must not cause it again
+	case s.failures >= min(c.Retries, failingAfter-1):
+		d.failing.add(s.key, err)
 	}
 	log := d.deps.Logger.With("hook", name, "kind", event.Kind, "id", event.ID)
 	switch {

@@ -58,17 +58,21 @@ func (f eventFilter) checkNode(ctx context.Context, client *pcp.Client, all []pc
 
 func (c *console) eventsCommand() *cobra.Command {
 	var f eventFilter
-	follow := false
+	follow, test := false, false
 	cmd := &cobra.Command{
-		Use:   "events [NODE]",
+		Use:   "events [NODE | test]",
 		Short: "Show recent cluster events, oldest first",
 		Long: `Show the last 100 events of the cluster, such as failovers, status changes and operator
 commands, each with its reason. With NODE, show only the events of that server. All members have
 the same list.
 
 With -o json, each event has the fields kind, node, reason and by (the operator who caused it),
-where they apply.`,
-		Example: "  pgproxy events --since 12h\n  pgproxy events h2 -n 5",
+where they apply.
+
+"pgproxy events test" makes one member deliver a test event to each entry of its on_event, from
+inside the service and without retries. The exit status is 1 if a delivery fails. If a server is
+named test, that command shows the server's events; use --test instead.`,
+		Example: "  pgproxy events --since 12h\n  pgproxy events h2 -n 5\n  pgproxy events test",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 1 {
 				return nil
@@ -81,6 +85,15 @@ where they apply.`,
 			}
 			if len(args) == 1 {
 				f.node = args[0]
+			}
+			filtered := follow || cmd.Flags().Changed("since") || cmd.Flags().Changed("last")
+			if test && (filtered || f.node != "") {
+				return usage("--test cannot be combined with a server, --follow, --since or --last")
+			}
+			if test || f.node == "test" && !filtered && !c.hasNode(cmd.Context(), f.node) {
+				return c.runCommand(func(ctx context.Context, client *pcp.Client, _ []string) (string, error) {
+					return client.TestHooks(ctx)
+				})(cmd, nil)
 			}
 			if follow {
 				f.onlyNew = f.last == 0 && cmd.Flags().Changed("last")
@@ -103,7 +116,14 @@ where they apply.`,
 	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new events until Ctrl-C; with -o json, print one event per line")
 	cmd.Flags().DurationVar(&f.since, "since", 0, "show only events newer than this duration, such as 12h")
 	cmd.Flags().IntVarP(&f.last, "last", "n", 0, "show at most this many of the newest events; with --follow, new events come after them, and 0 shows only new ones")
+	cmd.Flags().BoolVar(&test, "test", false, "deliver a test event to the hooks instead of showing events")
 	return cmd
+}
+
+// hasNode reports whether the cluster is known to have a server with the given name.
+func (c *console) hasNode(ctx context.Context, name string) bool {
+	nodes, _ := fetch(ctx, c, (*pcp.Client).Nodes) // the next request reports an error
+	return slices.ContainsFunc(nodes, func(n pcp.Node) bool { return n.Name == name })
 }
 
 func (c *console) followEvents(ctx context.Context, f eventFilter) error {

@@ -92,8 +92,8 @@ func usage(format string, args ...any) error { return usageError{fmt.Errorf(form
 const rootHelp = `Query and control a running pgproxy cluster.
 
 You can connect to any member. It forwards commands to the leader and collects data from the
-other members. Only health, profile, reload and stop apply to the one member that you connect
-to.
+other members. Only health, profile, reload, stop and events test apply to the one member that
+you connect to.
 
 If the configuration has several clusters, queries cover all of them unless you choose one with
 --cluster. Commands that change a cluster then require --cluster.

@@ -221,6 +221,27 @@ func TestOrders(t *testing.T) {
 	}
 }
 
+// TestEventsTest checks that "events test" sends a test event, unless it is the name of a server.
+func TestEventsTest(t *testing.T) {
+	for _, tt := range []struct{ node, args, want string }{
+		{"h1", "events test", "delivered"},
+		{"test", "events test", "is up"},
+		{"test", "events --test", "delivered"},
+		{"h1", "events test -n 1", "is up"},
+		{"h1", "events --test h1", "cannot be combined"},
+	} {
+		socket := fakeAPI{
+			"GET /v1/nodes":        respondWith(`[{"name":"` + tt.node + `"}]`),
+			"GET /v1/events":       respondWith(`[{"backend":"test","kind":"status","text":"is up"}]`),
+			"POST /v1/events/test": expectBody(`{}`, "delivered"),
+		}.serve(t)
+		_, stdout, stderr := operate(t.Context(), append([]string{"--socket", socket}, strings.Fields(tt.args)...)...)
+		if !strings.Contains(stdout+stderr, tt.want) {
+			t.Errorf("%s with the server %s prints %q, want %q", tt.args, tt.node, stdout+stderr, tt.want)
+		}
+	}
+}
+
 // TestPgpoolWords checks that the names of pgpool-II's tools and its node numbers work as they do in
 // pgpool-II.
 func TestPgpoolWords(t *testing.T) {

@@ -7,5 +7,6 @@
 //   - upgrading those hosts while a client writes;
 //   - the routine tasks of docs/administration.md, with the commands of the manual, while a client writes;
 //   - the steps of docs/migrate-pacemaker.md on three hosts with a real Pacemaker;
+//   - the manual's hooks for mail and Alertmanager, with Exim and Alertmanager;
 //   - the container image.
 package packages

@@ -22,6 +22,7 @@ const (
 	// These are the root file systems that scripts/clean-debian.sh creates. Tests never modify them.
 	debian        = source + "/bin/debian"
 	withPacemaker = source + "/bin/debian-pacemaker"
+	withReceivers = source + "/bin/debian-hooks"
 	// password is the password of all roles. The tests enter it at every password prompt.
 	password = "secret"
 	// postmaster is a shell command that prints the PID of the machine's postmaster.

@@ -23,6 +23,14 @@ func (s *stack) newHooks() (*hook.Dispatcher, error) {
 	})
 }
 
+// testHooks implements pgproxy events test. All clusters have the same hooks, so it uses those of main.
+func (m *member) testHooks(ctx context.Context, by string) (all []pcp.HookResult) {
+	for _, r := range m.main.hooks.Test(ctx, by) {
+		all = append(all, pcp.HookResult(r))
+	}
+	return all
+}
+
 // runningMembers returns the leader's view of the members, or no leader if the leader does not respond.
 func (s *stack) runningMembers(ctx context.Context) hook.Members {
 	status := s.watchdog.Status(ctx)

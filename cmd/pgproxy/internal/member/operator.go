@@ -24,6 +24,7 @@ func (m *member) newOperator() (*pcp.Server, error) {
 	}
 	deps := m.main.operatorDeps()
 	deps.Token, deps.Registerer = m.secrets.token, m.registry
+	deps.TestHooks = m.testHooks
 	deps.Clusters = func() []*pcp.Server {
 		return mapStacks(m.namedStacks(), func(s *stack) *pcp.Server { return s.operator })
 	}
