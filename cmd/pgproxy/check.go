@@ -30,8 +30,9 @@ const serviceConfigFile = "/etc/pgproxy/pgproxy.yaml"
 // it refers to, and optionally checks the servers' prerequisites for a failover.
 type checkCommand struct {
 	ConfigFile string
-	Servers    bool   // also connect to the servers and check them
-	Cluster    string // the only cluster whose servers get warnings; empty for all
+	Servers    bool          // also connect to the servers and check them
+	Timeout    time.Duration // time limit for checking the servers
+	Cluster    string        // the only cluster whose servers get warnings; empty for all
 	Stdout     io.Writer
 	Stderr     io.Writer
 }
@@ -62,13 +63,17 @@ be read.`,
 			return noArgs(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if c.Timeout <= 0 {
+				return usageError{errors.New("--timeout must be positive")}
+			}
 			c.Stdout, c.Stderr = cmd.OutOrStdout(), cmd.ErrOrStderr()
 			return c.Run(cmd.Context())
 		},
 	}
 	cmd.Flags().StringVarP(&c.ConfigFile, "config", "c", serviceConfigFile, "path of the configuration file")
 	cmd.Flags().StringVar(&c.Cluster, "cluster", "", "warn only about the servers of this cluster; the whole file is still validated")
-	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also try the health check and the logins, and check the prerequisites for a failover; takes at most 5 seconds")
+	cmd.Flags().BoolVar(&c.Servers, "servers", false, "also try the health check and the logins, and check the prerequisites for a failover")
+	cmd.Flags().DurationVar(&c.Timeout, "timeout", requestTimeout, "time limit for --servers")
 	return cmd
 }
 
@@ -108,7 +113,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 		notices, notes = versionsFirst(append(notices, running.Notices...)), running.Notes
 	}
 	if c.Servers {
-		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil)...))
+		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil, c.Timeout)...))
 	}
 	if err == nil {
 		notices = noticesOf(f.Config, c.Cluster, notices)

@@ -51,7 +51,7 @@ routes:
   - {database: e, dbname: app, user: u, role: fixed}
 `, server.Address(), cleartext.Address, pgtest.MonitorUser),
 	})
-	_, _, stderr := pgproxy(t, "check", "--servers", "-c", filepath.Join(dir, "pgproxy.yaml"))
+	_, _, stderr := pgproxy(t, "check", "--servers", "--timeout", "1m", "-c", filepath.Join(dir, "pgproxy.yaml"))
 	want := []string{
 		`h1: auth.password_file or auth.user_file: cannot log in as "bad": password authentication failed`,
 		`h1: auth.password_file or auth.user_file: cannot log in as "listed": password authentication failed`,

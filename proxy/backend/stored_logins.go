@@ -38,16 +38,18 @@ func (c *Connector) TryLogins(ctx context.Context, b cluster.Backend, logins []S
 		logins = append(logins[:len(logins):len(logins)], stored...)
 	}
 	for i, l := range logins {
-		if len(warnings) < maxFailedLogins {
-			err := c.tryLogin(ctx, b, l)
-			if ctx.Err() == nil {
-				if err != nil {
-					warnings = append(warnings, fmt.Sprintf("%s: %s: cannot log in as %q: %v", b.Name, l.Source, l.User, err))
-				}
-				continue
-			}
+		skipped := func(why string) []string {
+			return append(warnings, fmt.Sprintf("%s: %d of %d logins were not tried %s", b.Name, len(logins)-i, len(logins), why))
 		}
-		return append(warnings, fmt.Sprintf("%s: %d of %d logins were not tried, because of the limits on time and failures", b.Name, len(logins)-i, len(logins)))
+		if len(warnings) >= maxFailedLogins {
+			return skipped("after so many failures")
+		}
+		switch err := c.tryLogin(ctx, b, l); {
+		case ctx.Err() != nil:
+			return skipped("within --timeout")
+		case err != nil:
+			warnings = append(warnings, fmt.Sprintf("%s: %s: cannot log in as %q: %v", b.Name, l.Source, l.User, err))
+		}
 	}
 	return warnings
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -29,12 +30,16 @@ const NoticePrefix = "cluster "
 // agent, it checks that this host's server meets the prerequisites for a failover. It does so in every
 // failover.mode, because a migration runs the check before it hands the servers to pgproxy. It returns the
 // warnings. If pgproxy is running, it omits those about Patroni, because a running pgproxy reports them.
-func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []string {
+func CheckServers(parent context.Context, cfg *configs.Config, running bool, timeout time.Duration) []string {
+	var asking sync.WaitGroup
+	var fence []string
+	asking.Go(func() { fence = checkFenceDevice(parent, cfg, timeout) })
+	ctx, cancel := context.WithTimeout(parent, timeout)
+	defer cancel()
 	main := sync.OnceValue(func() checkedServers {
 		return checkCluster(ctx, cfg, clientLoginsOf(cfg, configs.MainCluster), running)
 	})
 	others := make([][]string, len(cfg.Clusters))
-	var asking sync.WaitGroup
 	asking.Go(func() { main() })
 	for i := range cfg.Clusters {
 		c := &cfg.Clusters[i]
@@ -42,8 +47,6 @@ func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []stri
 			others[i] = prefixed(NoticePrefix+c.Name, checkCluster(ctx, cfg.ForCluster(c), clientLoginsOf(cfg, c.Name), running).warnings)
 		})
 	}
-	var fence []string
-	asking.Go(func() { fence = checkFenceDevice(ctx, cfg) })
 	lacks := missingPrerequisites(ctx, cfg, func() map[string]cluster.Observation { return main().identified })
 	asking.Wait()
 	return slices.Concat(main().warnings, lacks, fence, slices.Concat(others...))
@@ -51,8 +54,6 @@ func CheckServers(ctx context.Context, cfg *configs.Config, running bool) []stri
 
 // checkCluster checks one cluster's Patroni and servers.
 func checkCluster(ctx context.Context, cfg *configs.Config, clients clientLogins, running bool) checkedServers {
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	cfg, notices := checkPatroni(ctx, cfg)
 	if running {
 		notices = nil
@@ -159,8 +160,6 @@ func missingPrerequisites(ctx context.Context, cfg *configs.Config, identified f
 	for i, b := range cfg.Backends {
 		backends[i] = cluster.Backend{Name: b.Name, Address: b.Address, Agent: b.Agent, Storage: b.Storage}
 	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
 	active := newActiveConfig(cfg)
 	servers := agent.Servers{Backends: backends, ReplicationAddress: active.replicationAddress, Identified: identified}
 	notices, err := agent.Missing(ctx, *cfg.Agent, cfg.Backends[local].Name, password, servers, active.agent())

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/diagnosis"
@@ -35,12 +36,12 @@ func CheckTwoHosts(cfg *configs.Config) (warnings, notes []string) {
 }
 
 // checkFenceDevice asks the other host's device for the power status. A host often cannot reach its own device.
-func checkFenceDevice(ctx context.Context, cfg *configs.Config) (warnings []string) {
+func checkFenceDevice(ctx context.Context, cfg *configs.Config, timeout time.Duration) (warnings []string) {
 	for _, d := range fenceDevices(cfg) {
 		if d.Member == cfg.Name {
 			continue
 		}
-		if text := cfg.Watchdog.Fence.Check(ctx, d.Member, requestTimeout); text != "" {
+		if text := cfg.Watchdog.Fence.Check(ctx, d.Member, timeout); text != "" {
 			warnings = append(warnings, text)
 		}
 	}
