@@ -171,6 +171,7 @@ packages-deps: $(TOOLS)/nfpm
 hooks-deps:
 	scripts/clean-debian.sh bin/debian-hooks curl jq exim4-daemon-light prometheus-alertmanager
 	systemctl --quiet --root=bin/debian-hooks mask exim4.service prometheus-alertmanager.service
+	rm -rf bin/debian-hooks/usr/share/doc/prometheus-alertmanager # its Go example would become a package of this module
 
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:

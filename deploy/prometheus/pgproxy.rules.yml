@@ -269,6 +269,13 @@ groups:
         annotations:
           summary: "WAL archiving on {{ $labels.backend }} is falling behind"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyHookFailing
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="hook_failing"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot deliver events to a hook"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyCertificateExpires
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="certificate_expires"}) == 1
         for: 1m

@@ -52,6 +52,10 @@ type Report struct {
 	// LoopStall is the time since one of the member's event loops was last stalled, or 0 if that has never
 	// happened.
 	LoopStall time.Duration `json:"loop_stall,omitempty"`
+	// FailingHooks names the entries of on_event that keep failing on the member, with their errors. The first has
+	// done so for FailingHooksFor.
+	FailingHooks    string        `json:"failing_hooks,omitempty"`
+	FailingHooksFor time.Duration `json:"failing_hooks_for,omitempty"`
 	// Unreached lists the virtual IPs of other members that this member cannot connect to.
 	Unreached []Unreached `json:"unreached,omitempty"`
 

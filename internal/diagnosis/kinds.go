@@ -261,6 +261,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "WAL archiving on $backend is falling behind"},
 	},
 	{
+		Name: "hook_failing", Text: "events are not delivered: %s; correct the hook, and run pgproxy events test on that member",
+		Meaning: "A [hook](#commands-and-webhooks) has failed four times in a row on a member, or the member has given up an event. " +
+			"The problem ends when that member delivers an event to the hook, when a reload removes the hook, or at a restart.",
+		Remedy: "Remove the cause in the message, and run `pgproxy events test` on that member.",
+		Alert:  Alert{Level: "warning", For: "1m", Summary: "$member cannot deliver events to a hook"},
+	},
+	{
 		Name: "certificate_expires", Public: public.PathUntil,
 		Meaning: "The `cert_file` of `listen.tls` or `backend_tls` has less than a week and less than a fifth of its lifetime left.",
 		Remedy:  "Renew the certificate. pgproxy loads the new file automatically.",

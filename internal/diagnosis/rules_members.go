@@ -47,6 +47,9 @@ func memberFaults(s *Snapshot) (all []Finding) {
 		if r.TwoHostsFault != "" {
 			all = append(all, found(Finding{Kind: "two_hosts_unready", Member: member, Since: s.Now}, r.TwoHostsFault))
 		}
+		if r.FailingHooks != "" {
+			all = append(all, found(Finding{Kind: "hook_failing", Member: member, Since: before(r, r.FailingHooksFor)}, r.FailingHooks))
+		}
 		if r.LoopStall > 0 && s.Now.Sub(r.At)+r.LoopStall < stallReportedFor {
 			all = append(all, found(Finding{Kind: "loop_stalled", Member: member, Since: before(r, r.LoopStall)}, ""))
 		}

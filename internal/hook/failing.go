@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"time"
 )
 
 // failingAfter is the number of consecutive failed attempts after which a hook is failing. With the pauses between
@@ -15,23 +16,36 @@ const failingProblem = "hook_failing"
 
 // failingHooks holds the hooks that keep failing on this member. It is safe for concurrent use.
 type failingHooks struct {
-	// errors maps the key of a hook to the error with which it began to fail. Later errors are only logged, because
-	// each change of the text would be an entry in the Raft log.
-	errors sync.Map
+	byKey sync.Map // maps the key of a hook to its failure
 }
 
-func (f *failingHooks) add(key string, err error) { f.errors.LoadOrStore(key, err) }
+type failure struct {
+	since time.Time
+	err   error // of the last attempt
+}
 
-func (f *failingHooks) clear(key string) { f.errors.Delete(key) }
+// add records a failed attempt. Only the hook's sender calls it.
+func (f *failingHooks) add(key string, err error) {
+	now := failure{since: time.Now(), err: err}
+	if before, ok := f.byKey.Load(key); ok {
+		now.since = before.(failure).since
+	}
+	f.byKey.Store(key, now)
+}
 
-// Failing names the hooks that keep failing on this member, with their errors. It returns "" if there are none. A
-// hook stops failing when this member delivers an event or a test event to it, or when a reload removes it.
-func (d *Dispatcher) Failing() string {
+func (f *failingHooks) clear(key string) { f.byKey.Delete(key) }
+
+// Failing names the hooks that keep failing on this member, with their errors, and returns how long the first has
+// done so. text is "" if there are none. A hook stops failing when this member delivers an event or a test event to
+// it, or when a reload removes it.
+func (d *Dispatcher) Failing() (text string, age time.Duration) {
 	var all []string
 	for i, c := range *d.hooks.Load() {
-		if err, ok := d.failing.errors.Load(c.Key()); ok {
-			all = append(all, fmt.Sprintf("%s: %v", hookName(i), err))
+		if found, ok := d.failing.byKey.Load(c.Key()); ok {
+			f := found.(failure)
+			all, age = append(all, fmt.Sprintf("%s: %v", hookName(i), f.err)), max(age, time.Since(f.since))
 		}
 	}
-	return strings.ToValidUTF8(strings.Join(strings.Fields(strings.Join(all, "; ")), " "), "")
+	text = strings.Join(all, "; ")
+	return strings.ToValidUTF8(text[:min(len(text), maxReason)], ""), age
 }

@@ -36,7 +36,7 @@ func TestFailing(t *testing.T) {
 		expect := func(when string, after time.Duration, want string) {
 			t.Helper()
 			<-time.After(after)
-			if got := d.Failing(); got != want {
+			if got, _ := d.Failing(); got != want {
 				t.Errorf("%s: Failing = %q, want %q", when, got, want)
 			}
 		}
@@ -53,6 +53,9 @@ func TestFailing(t *testing.T) {
 		expect("after an event was given up", time.Second, failing)
 		set("")
 		expect("without a delivery", time.Hour, failing)
+		if _, age := d.Failing(); age != time.Hour+time.Second {
+			t.Errorf("the hook has been failing for %v, want 1h0m1s", age)
+		}
 		d.Test(t.Context(), "anna")
 		expect("after a test event", 0, "")
 

@@ -20,8 +20,9 @@ type Result struct {
 }
 
 // Test makes one attempt to deliver a test event to each hook of this member, whichever events the hook has
-// selected. It bypasses the outbox, and so needs no majority. by is the name of the operator.
-func (d *Dispatcher) Test(ctx context.Context, by string) []Result {
+// selected. It bypasses the outbox, and so needs no majority. by is the name of the operator. A hook that
+// accepts the event no longer counts as failing, also for others, the dispatchers of the member's other clusters.
+func (d *Dispatcher) Test(ctx context.Context, by string, others ...*Dispatcher) []Result {
 	event := newEvent(d.deps.Name, cluster.Notice{Kind: kindTest, At: time.Now().UTC(), Member: d.deps.Member, Reason: "ordered by " + by})
 	hooks := *d.hooks.Load()
 	results := make([]Result, len(hooks))
@@ -34,6 +35,9 @@ func (d *Dispatcher) Test(ctx context.Context, by string) []Result {
 			}
 			if err == nil {
 				d.failing.clear(c.Key())
+				for _, other := range others {
+					other.failing.clear(c.Key())
+				}
 			}
 			results[i] = Result{Hook: hookName(i), Err: err}
 		})

@@ -52,15 +52,16 @@ func TestHooksOfStandaloneProxy(t *testing.T) {
 	posted := make(chan string, 100)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
-		posted <- string(body)
-		w.WriteHeader(http.StatusBadGateway)
+		if posted <- string(body); !strings.Contains(string(body), `"kind":"test"`) {
+			w.WriteHeader(http.StatusBadGateway)
+		}
 	}))
 	defer server.Close()
 	sections := fmt.Sprintf("clusters: [{name: shop, %s}]\nroutes: [%s]\n", backends(shop), route("shop"))
 	f.start(exec.CommandContext, sections)
 	f.await(0, "primary h1", "status")
 	sections += fmt.Sprintf(`on_event:
-  - {events: [failover], command: [sh, -c, 'cat >>"$0"; sleep 100', %q], timeout: 2m}
+  - {events: [failover], command: [sh, -c, '! grep failover >>"$0" || sleep 100', %q], timeout: 2m}
   - {events: [failover], url: "%s/s3cret", retries: 0}
 `, f.path("events"), server.URL)
 	output := f.reload(sections, 0)
@@ -77,6 +78,16 @@ func TestHooksOfStandaloneProxy(t *testing.T) {
 		t.Errorf("the webhook got %s, want the ID %s", body, e.ID)
 	}
 	output += f.get(http.StatusOK, `event_deliveries_total\{cluster="shop",hook="on_event\[1\]",outcome="given_up"\} 1`, "/metrics")
+	const failing = `shop: .*events are not delivered: on_event\[1\]: the server responded with status 502`
+	f.await(1, failing, "status")
+	output += f.expect(1, failing, "status")
+	output += f.expect(0, `delivered a test event to on_event\[0\], on_event\[1\]`, "events", "test")
+	eventually(t, func() error {
+		if out, _ := f.command("status"); strings.Contains(out, "not delivered") {
+			return fmt.Errorf("status prints %q after a test event, want no failing hook", out)
+		}
+		return nil
+	})
 	if output += f.Log(); strings.Contains(output, "s3cret") {
 		t.Errorf("the URL appears in:\n%s", output)
 	}

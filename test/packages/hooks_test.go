@@ -70,6 +70,9 @@ func TestHookRecipes(t *testing.T) {
 	if got, err := m.try("", test); err == nil || !strings.Contains(got, "on_event[2] has failed on h1") || !strings.Contains(got, "Permission denied") {
 		t.Errorf("with sendmail, %s prints %q, %v; want a failure of on_event[2] with its reason", test, got, err)
 	}
+	m.run("echo '    retries: 0' >>" + config + "; pgproxy reload; echo 'nonsense: 1' >>" + config)
+	mail("h1 has the problem hook_failing")
+	m.wait("status gives the reason", "", `pgproxy status | grep 'events are not delivered: on_event\[2\]: .*Permission denied'`)
 	if got, err := m.try("", "sudo -u nobody pgproxy events test"); err == nil || !strings.Contains(got, "ermission denied") || strings.Contains(got, "on_event") {
 		t.Errorf("for another user, the command prints %q, %v; want a refusal", got, err)
 	}

@@ -71,6 +71,7 @@ var provoke = map[string]func(*situation){
 	"link_down": func(s *situation) {
 		s.h2.MemberLinks = []cluster.MemberLink{{To: "h1", Address: "10.0.0.11:9000", State: cluster.LinkDown, For: time.Hour}}
 	},
+	"hook_failing":     func(s *situation) { s.h2.FailingHooks = mark },
 	"loop_stalled":     func(s *situation) { s.h2.LoopStall = time.Second },
 	"configuration":    func(s *situation) { s.h2.Differs = mark },
 	"host_needed":      func(s *situation) { s.membership.Indispensable = []string{"h1"} },

@@ -25,7 +25,8 @@ func (s *stack) newHooks() (*hook.Dispatcher, error) {
 
 // testHooks implements pgproxy events test. All clusters have the same hooks, so it uses those of main.
 func (m *member) testHooks(ctx context.Context, by string) (all []pcp.HookResult) {
-	for _, r := range m.main.hooks.Test(ctx, by) {
+	others := mapStacks(m.clusters.stacks(), func(s *stack) *hook.Dispatcher { return s.hooks })
+	for _, r := range m.main.hooks.Test(ctx, by, others...) {
 		all = append(all, pcp.HookResult(r))
 	}
 	return all

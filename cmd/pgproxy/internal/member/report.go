@@ -27,6 +27,7 @@ func (s *stack) report() cluster.Report {
 		Keys: map[string]string{"failover.mode": string(s.cfg.Failover.Mode)},
 	}
 	r.Probes, r.Outcome, r.Patroni = s.probeResults(), s.outcome(), s.patroniReport()
+	r.FailingHooks, r.FailingHooksFor = s.hooks.Failing()
 	if !s.cfg.Witness() {
 		r.Drained, r.BarrierAcknowledged = s.upstream.Drained(), s.upstream.BarrierAcknowledged()
 		r.NoReaders = s.noReaders.reason(lb.WhyNoReaders(s.watchdog.State(), s.monitor.Observations(), &s.running.Load().Balance))
