@@ -88,11 +88,13 @@ func (l *Log) count(s stream, name string) (n int) {
 // causeOf returns the SQLSTATE in err, or else the text of the innermost error. Unlike the whole text, these do not
 // vary with the user, the database or the local port.
 func causeOf(err error) string {
-	switch e := err.(type) {
-	case interface{ SQLState() string }:
-		return e.SQLState()
-	case interface{ Unwrap() []error }:
-		return causeOf(e.Unwrap()[0])
+	var coded interface{ SQLState() string }
+	if errors.As(err, &coded) {
+		return coded.SQLState()
+	}
+	var joined interface{ Unwrap() []error }
+	if errors.As(err, &joined) {
+		return causeOf(joined.Unwrap()[0])
 	}
 	if inner := errors.Unwrap(err); inner != nil {
 		return causeOf(inner)
