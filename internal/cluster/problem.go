@@ -69,6 +69,12 @@ const (
 	ProblemSyncChanged   // synchronous_standby_names was changed outside of pgproxy; Detail is the value
 	ProblemSlow          // a backend responds slowly; Detail is the evidence
 
+	// Only package diagnosis finds these four kinds. They are listed here because legacyProblemTexts is frozen.
+	ProblemAddressUnavailable
+	ProblemCannotServe
+	ProblemSyncNotInEffect
+	ProblemLoopStalled
+
 	// The remaining kinds remind the operator of a command that has disabled something. State.Standing
 	// derives them from other fields, so they are never stored in State.Problems.
 	ProblemPaused
@@ -78,49 +84,54 @@ const (
 
 // problemForms holds the name and the text of each kind of problem. In a text, %s stands for the detail.
 var problemForms = []struct{ name, text string }{
-	ProblemUnknown:         {"", "%s"},
-	ProblemNotReplaced:     {"not_replaced", "%s"},
-	ProblemNotAdopted:      {"not_adopted", "the server runs as a primary, but pgproxy cannot tell that it has the current data; if it has, run pgproxy adopt %s"},
-	ProblemWritesFail:      {"writes_fail", "no client can write: %s"},
-	ProblemCommitsWait:     {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back"},
-	ProblemSplitBrain:      {"split_brain", "split brain: %s"},
-	ProblemDiskBehind:      {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link"},
-	ProblemDiskAside:       {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back"},
-	ProblemImpostor:        {"impostor", "%s"},
-	ProblemGuaranteeVoid:   {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s"},
-	ProblemUnprotected:     {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming"},
-	ProblemStrictSuspended: {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back"},
-	ProblemRecoveryWaits:   {"recovery_waits", "the rebuild of the server is not making progress: %s"},
-	ProblemFileFaulty:      {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s"},
-	ProblemLoginRefused:    {"login_refused", "the server refuses the login of the monitor role from %s"},
-	ProblemNoAuthQuery:     {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file"},
-	ProblemAgentLockedOut:  {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s"},
-	ProblemNotStreaming:    {"not_streaming", "the standby does not stream from %s; check its server log"},
-	ProblemNotReplaying:    {"not_replaying", "the standby is not replaying WAL: %s"},
-	ProblemReceiverLost:    {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s"},
-	ProblemDiskFilling:     {"disk_filling", "the disk of %s is nearly full"},
-	ProblemArchiveHole:     {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s"},
-	ProblemArchiveBacklog:  {"archive_backlog", "WAL from before the last change of the primary is not archived: %s"},
-	ProblemArchiveFails:    {"archive_fails", "WAL archiving fails for %s; check the server log"},
-	ProblemArchiveLate:     {"archive_late", "WAL has been waiting to be archived for more than %s; check archive_command"},
-	ProblemCertificate:     {"certificate_expires", "its certificate is about to expire: %s"},
-	ProblemUnprepared:      {"unprepared", "a prerequisite for failover is missing: %s"},
-	ProblemDurability:      {"durability", "some acknowledged commits are not protected by synchronous replication: %s"},
-	ProblemCommandLine:     {"command_line", "the server's command line overrides its configuration files: %s"},
-	ProblemRestart:         {"needs_restart", "pgproxy has to be restarted to apply %s"},
-	ProblemServerRestart:   {"server_needs_restart", "PostgreSQL has to be restarted to apply %s"},
-	ProblemNoReaders:       {"no_readers", "the primary gets all reads: %s"},
-	ProblemSyncChanged:     {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value"},
-	ProblemSlow:            {"slow", "%s"},
-	ProblemPaused:          {"paused", "no client can write, because the primary is paused: pgproxy resume"},
-	ProblemFailoverOff:     {"failover_off", "automatic failover is off, so a lost primary is not replaced: pgproxy failover on"},
-	ProblemDetached:        {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s"},
+	ProblemUnknown:            {"", "%s"},
+	ProblemNotReplaced:        {"not_replaced", "%s"},
+	ProblemNotAdopted:         {"not_adopted", "the server runs as a primary, but pgproxy cannot tell that it has the current data; if it has, run pgproxy adopt %s"},
+	ProblemWritesFail:         {"writes_fail", "no client can write: %s"},
+	ProblemCommitsWait:        {"commits_wait", "commits wait because too few of the synchronous standbys in %s are connected; bring a standby back"},
+	ProblemSplitBrain:         {"split_brain", "split brain: %s"},
+	ProblemDiskBehind:         {"disk_behind", "its DRBD disk lacks recent commits, so this host cannot take over; check the host, its disk and the DRBD link"},
+	ProblemDiskAside:          {"disk_aside", "a standby has replaced the server on its DRBD disk, which is kept unchanged; see docs/drbd.md to move back"},
+	ProblemImpostor:           {"impostor", "%s"},
+	ProblemGuaranteeVoid:      {"guarantee_void", "a failover can lose acknowledged commits despite failover.synchronous: %s"},
+	ProblemUnprotected:        {"unprotected", "recent commits may be on no standby, so a failover would wait for this server to return; make sure that a standby is streaming"},
+	ProblemStrictSuspended:    {"strict_suspended", "a takeover has suspended strict replication, so commits do not wait for a standby; bring a standby back"},
+	ProblemRecoveryWaits:      {"recovery_waits", "the rebuild of the server is not making progress: %s"},
+	ProblemFileFaulty:         {"file_faulty", "the configuration file has an error, so the previous configuration remains in effect: %s"},
+	ProblemLoginRefused:       {"login_refused", "the server refuses the login of the monitor role from %s"},
+	ProblemNoAuthQuery:        {"no_auth_query", "no client can log in, because the auth query fails: %s; run pgproxy setup-sql as a superuser, or set auth.user_file"},
+	ProblemAgentLockedOut:     {"agent_locked_out", "the agent cannot query the server, and so cannot manage it: %s"},
+	ProblemNotStreaming:       {"not_streaming", "the standby does not stream from %s; check its server log"},
+	ProblemNotReplaying:       {"not_replaying", "the standby is not replaying WAL: %s"},
+	ProblemReceiverLost:       {"receiver_lost", "these outside receivers get no WAL from the new primary, and may need a new base backup: %s"},
+	ProblemDiskFilling:        {"disk_filling", "the disk of %s is nearly full"},
+	ProblemArchiveHole:        {"archive_hole", "the WAL archive may have a hole, so take a new base backup: %s"},
+	ProblemArchiveBacklog:     {"archive_backlog", "WAL from before the last change of the primary is not archived: %s"},
+	ProblemArchiveFails:       {"archive_fails", "WAL archiving fails for %s; check the server log"},
+	ProblemArchiveLate:        {"archive_late", "WAL has been waiting to be archived for more than %s; check archive_command"},
+	ProblemCertificate:        {"certificate_expires", "its certificate is about to expire: %s"},
+	ProblemUnprepared:         {"unprepared", "a prerequisite for failover is missing: %s"},
+	ProblemDurability:         {"durability", "some acknowledged commits are not protected by synchronous replication: %s"},
+	ProblemCommandLine:        {"command_line", "the server's command line overrides its configuration files: %s"},
+	ProblemRestart:            {"needs_restart", "pgproxy has to be restarted to apply %s"},
+	ProblemServerRestart:      {"server_needs_restart", "PostgreSQL has to be restarted to apply %s"},
+	ProblemNoReaders:          {"no_readers", "the primary gets all reads: %s"},
+	ProblemSyncChanged:        {"synchronous_changed", "synchronous_standby_names was set to %s outside of pgproxy, which restores its own value"},
+	ProblemSlow:               {"slow", "%s"},
+	ProblemAddressUnavailable: {"address_unavailable", "clients cannot connect to %s"},
+	ProblemCannotServe:        {"cannot_serve", "the member cannot serve clients: %s"},
+	ProblemSyncNotInEffect:    {"synchronous_not_in_effect", "failover.synchronous is configured, but not in effect: %s"},
+	ProblemLoopStalled:        {"loop_stalled", "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy"},
+	ProblemPaused:             {"paused", "no client can write, because the primary is paused: pgproxy resume"},
+	ProblemFailoverOff:        {"failover_off", "automatic failover is off, so a lost primary is not replaced: pgproxy failover on"},
+	ProblemDetached:           {"detached", "the server is detached, so it gets no queries and cannot be promoted: pgproxy attach %s"},
 }
 
 // fourthReleaseProblems are the kinds that releases before FourthRelease cannot decode.
 var fourthReleaseProblems = []ProblemKind{
 	ProblemImpostor, ProblemGuaranteeVoid, ProblemArchiveHole, ProblemArchiveBacklog, ProblemDurability, ProblemCommandLine,
 	ProblemNotAdopted, ProblemStrictSuspended, ProblemNoAuthQuery,
+	ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled,
 }
 
 var problemNames = func() (words []string) {
@@ -285,7 +296,7 @@ func (k ProblemKind) resolvedText() string {
 	case ProblemUnprepared:
 		return "all prerequisites for failover are met"
 	case ProblemFileFaulty, ProblemNotReplaced, ProblemSlow, ProblemPaused, ProblemFailoverOff, ProblemDetached, ProblemUnprotected, ProblemDiskBehind,
-		ProblemDiskAside, ProblemUnknown:
+		ProblemDiskAside, ProblemAddressUnavailable, ProblemCannotServe, ProblemSyncNotInEffect, ProblemLoopStalled, ProblemUnknown:
 	}
 	return "responds in time again"
 }

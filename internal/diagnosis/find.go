@@ -2,7 +2,6 @@ package diagnosis
 
 import (
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -76,8 +75,7 @@ func Recorded(s *cluster.State, now time.Time) []Finding {
 func found(f Finding, detail string) Finding {
 	k := kindOf(f.Kind)
 	f.Note = k.Severity == Note
-	f.Text = strings.Replace(k.Text, "%s", detail, 1)
-	f.Public = strings.Replace(k.Text, "%s", k.publicDetail(detail), 1)
+	f.Text, f.Public = k.text(detail), k.text(k.publicDetail(detail))
 	return f
 }
 

@@ -2,6 +2,7 @@ package diagnosis
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
@@ -59,6 +60,15 @@ func kindOf(name string) Kind {
 		return Kinds[i]
 	}
 	return Kind{Name: name, Text: "%s", Public: public.Text}
+}
+
+// text returns the description of a finding with the given detail.
+func (k Kind) text(detail string) string {
+	p := cluster.Problem{Detail: detail}
+	if p.Kind.UnmarshalText([]byte(k.Name)) == nil {
+		return p.Text()
+	}
+	return strings.Replace(k.Text, "%s", detail, 1)
 }
 
 // publicDetail returns the public form of a detail. An empty detail stays empty.

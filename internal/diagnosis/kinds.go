@@ -29,15 +29,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Commits on $backend wait for a missing synchronous standby"},
 	},
 	{
-		Name: "address_unavailable", Public: unchanged,
-		Text:    "clients cannot connect to %s",
+		Name:    "address_unavailable",
 		Meaning: "No member holds a virtual IP, or clients cannot connect to it.",
 		Remedy:  "Check the network interface, the service's capabilities and the firewall on that host.",
 		Alert:   Alert{Level: "critical", For: "1m", Summary: "Clients cannot connect to a virtual IP"},
 	},
 	{
 		Name: "cannot_serve", Public: public.Text,
-		Text:    "the member cannot serve clients: %s",
 		Meaning: "One member cannot serve clients, although the cluster works.",
 		Remedy:  "Repair what the message names: the member's `data_dir`, its monitor password or its link to the primary.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot serve clients"},
@@ -118,8 +116,7 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "10m", Summary: "$member runs with other failover settings than the other members"},
 	},
 	{
-		Name: "synchronous_not_in_effect", Public: unchanged,
-		Text:    "failover.synchronous is configured, but not in effect: %s",
+		Name:    "synchronous_not_in_effect",
 		Meaning: "This member's file enables `failover.synchronous`, but the cluster does not use it yet.",
 		Remedy:  "Make sure that all members are running and have the same setting.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "failover.synchronous is configured but not in effect on $backend"},
@@ -171,7 +168,6 @@ var Kinds = []Kind{
 	},
 	{
 		Name:    "loop_stalled",
-		Text:    "an event loop has kept its clients waiting for more than a second; that is a bug in pgproxy",
 		Meaning: "Within the last minute, one iteration of an event loop used a second of CPU time and delayed its clients. `/readyz` returns 503 meanwhile.",
 		Remedy:  "Report this as a bug. If it persists, include the output of `pgproxy profile`.",
 		Alert:   Alert{Level: "warning", Summary: "An event loop of $member stalled and delayed its clients"},

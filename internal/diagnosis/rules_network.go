@@ -8,13 +8,16 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/public"
 )
 
 // addresses finds the virtual IPs to which clients cannot connect.
 func addresses(s *Snapshot) (all []Finding) {
 	for _, a := range s.State.Addresses {
 		if since, why := s.Reports.Unavailable(a, s.Now); why != nil && s.Now.Sub(since) >= cluster.OutageAfter && s.State.LastPrimary() != "" {
-			all = append(all, found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String()))
+			f := found(Finding{Kind: "address_unavailable", Since: since.Round(time.Second)}, a.Address+": "+why.String())
+			f.Public = found(f, a.Address+": "+public.Cause(why).String()).Text
+			all = append(all, f)
 		}
 	}
 	return all

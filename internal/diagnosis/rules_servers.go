@@ -144,5 +144,7 @@ func synchronous(s *Snapshot) []Finding {
 	case s.Reports[b.Agent].Local == nil:
 		why = "the agent of the primary does not report"
 	}
-	return []Finding{found(Finding{Kind: "synchronous_not_in_effect", Backend: b.Name, Since: b.Since}, why)}
+	f := found(Finding{Kind: "synchronous_not_in_effect", Backend: b.Name, Since: b.Since}, why)
+	f.Public = f.Text
+	return []Finding{f}
 }
