@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -179,8 +180,9 @@ func TestAccountsInRestoredSnapshot(t *testing.T) {
 // TestAccountsWithoutWALFunctions checks that a session follows a rename on a server that reports no WAL positions.
 func TestAccountsWithoutWALFunctions(t *testing.T) {
 	l := newPooledLeased(t, 0)
-	execAlone(t, l.pg.Primary(), createRole("before"), "ALTER FUNCTION pg_current_wal_insert_lsn RENAME TO hidden")
-	l.cluster.Connector.CloseIdle(0)
+	execAlone(t, l.pg.Primary(), createRole("first"))
+	l.clientAs("first", "postgres").Close(t.Context()) // opens the connection for lookups while the function still works
+	execAlone(t, l.pg.Primary(), createRole("before"), "REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn FROM PUBLIC", "ALTER FUNCTION pg_current_wal_insert_lsn RENAME TO hidden")
 	l.clientAs("before", "postgres")
 	execAlone(t, l.pg.Primary(), "ALTER ROLE before RENAME TO renamed")
 	term, err := l.cluster.Pools.Term(l.State().Backends[0])
@@ -188,7 +190,8 @@ func TestAccountsWithoutWALFunctions(t *testing.T) {
 		t.Fatal(err)
 	}
 	sessions := l.all()
-	conn, err := l.cluster.Connector.LogIn(t.Context(), l.State().Backends[0], term, &sessions[len(sessions)-1].client.login().Identity)
+	before := sessions[slices.IndexFunc(sessions, func(s *clientSession) bool { return s.client.User == "before" })]
+	conn, err := l.cluster.Connector.LogIn(t.Context(), l.State().Backends[0], term, &before.client.login().Identity)
 	if err != nil {
 		t.Fatalf("login after the rename: %v, want success", err)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -370,6 +371,8 @@ func (a *accountQueries) queryWith(ctx context.Context, names []auth.AccountName
 	case errors.Is(err, errRenamed):
 		a.closeConn()
 		a.monitor.closeIdle()
+	case users == nil && sql == accountWithPositionSQL && pgprobe.Unavailable(err) != "":
+		a.closeConn() // the next connection finds out whether the WAL functions still work
 	case err != nil:
 		return nil, a.handleError(err)
 	}

@@ -25,7 +25,7 @@ func TestNoWALFunctions(t *testing.T) {
 	old, next := c.Primary(), c.Standbys()[0]
 	execOn(t, old, pgtest.AppDatabase, whereSQL)
 	p := proxytest.StartWith(t, binary, c, proxytest.Options{
-		Operator: true, Balance: "consistency: eventual, read_functions: [port]", Sections: "pool: {mode: transaction}\nhold: {timeout: 1s}\n",
+		Operator: true, Balance: "consistency: eventual, read_functions: [port]", Sections: "pool: {mode: transaction}\n",
 	})
 	for _, database := range []string{"postgres", pgtest.AppDatabase} {
 		execOn(t, old, database, `REVOKE EXECUTE ON FUNCTION pg_current_wal_insert_lsn, pg_last_wal_replay_lsn, pg_stat_get_wal_receiver, pg_collation_actual_version FROM PUBLIC;
@@ -73,7 +73,7 @@ func TestPrimaryShutsDown(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 2})
 	old, next := c.Primary(), c.Standbys()[0]
 	execOn(t, old, pgtest.AppDatabase, whereSQL)
-	p := proxytest.StartWith(t, binary, c, proxytest.Options{Sections: "failover: {mode: external}\nhold: {timeout: 1s}\n"})
+	p := proxytest.StartWith(t, binary, c, proxytest.Options{Sections: "failover: {mode: external}\n"})
 	direct, open := connect(t, old.DSN("postgres", pgtest.Superuser)), connect(t, p.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if _, err := open.Exec(t.Context(), "BEGIN; INSERT INTO t VALUES (1)"); err != nil {
 		t.Fatal(err)
