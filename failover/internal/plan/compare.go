@@ -4,7 +4,8 @@ import "github.com/pgproxy/pgproxy/internal/cluster"
 
 // Compare looks for a standby that has WAL of the cluster's timeline beyond own, the WAL of the last primary. A primary
 // sends only WAL that it has flushed, so no crash can cause that. own must have been read after s, the reports and
-// the probes. Pending is true in the result if the position of a standby that is not down is unknown.
+// the probes. Pending is true in the result if the position of a standby is unknown, unless the standby is down and
+// no agent is about to inspect it.
 func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, probes map[string]cluster.Observation) (c cluster.Comparison) {
 	if own.SystemID != s.SystemID || own.Timeline > s.Timeline {
 		return c
@@ -19,7 +20,8 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 		}
 		standbys++
 		var end cluster.LSN
-		l, o := reports[b.Agent].Local, probes[b.Name]
+		r, reported := reports[b.Agent]
+		l, o := r.Local, probes[b.Name]
 		switch {
 		case l != nil && l.Backend == b.Name && l.WAL != nil:
 			if w := l.WAL; !l.Marker && w.SystemID == s.SystemID && w.Timeline == s.Timeline && !s.Differs(w.History) && !primary.Differs(w.History) {
@@ -29,7 +31,7 @@ func Compare(s *cluster.State, own *cluster.WALExtent, reports cluster.Reports, 
 			if b.Status == cluster.StatusUp && o.Role == cluster.RoleStandby && o.SystemID == s.SystemID && o.Timeline == s.Timeline {
 				end = o.ReplayLSN
 			}
-		case b.Status != cluster.StatusDown:
+		case b.Status != cluster.StatusDown, reported && (l == nil || l.Server == cluster.ServerUnknown):
 			c.Pending = true
 		}
 		if max(end, s.Marks.Flushed[b.Name]) > own.High {

@@ -26,7 +26,8 @@ func TestCompare(t *testing.T) {
 		{"an unfinished rewind", func() { l.Marker = true }, blind},
 		{"to be rebuilt", func() { s.Backends[1].Rebuild = true }, cluster.Comparison{}},
 		{"no report yet", func() { l = nil }, cluster.Comparison{Pending: true, Blind: true}},
-		{"down", func() { l, s.Backends[1].Status = nil, cluster.StatusDown }, blind},
+		{"down", func() { s.Backends[1].Agent, s.Backends[1].Status = "m3", cluster.StatusDown }, blind},
+		{"down, and its member is starting", func() { l, s.Backends[1].Status = nil, cluster.StatusDown }, cluster.Comparison{Pending: true, Blind: true}},
 		{"only a recorded position", func() { l, s.Marks.Flushed = nil, map[string]cluster.LSN{"h2": 101} }, ahead},
 		{"only a probe", func() {
 			l, probes["h2"] = nil, cluster.Observation{Ready: true, Role: cluster.RoleStandby, SystemID: 7, Timeline: 2, ReplayLSN: 101}
