@@ -122,7 +122,8 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 			s.WAL.Low = max(s.WAL.Low, s.replayed)
 		}
 	}
-	if s.State == cluster.ServerStopped && s.WasPrimary && s.Timeline < a.deps.State().Timeline {
+	// The cluster may move to a new timeline before the next inspection, so read this also while it is on the server's.
+	if s.State == cluster.ServerStopped && s.WasPrimary {
 		if own, err := readWALExtent(dir, s.End); err == nil && own.Timeline == s.Timeline {
 			s.WALLimit = own.High
 		}

@@ -50,6 +50,12 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	if err := a.stopHard(ctx); err != nil {
 		return err
 	}
+	// The plan may have chosen the rewind before the cluster state had the new timeline's history.
+	if own, err := a.ownWALExtent(ctx); err == nil {
+		if left, ok := cluster.LeftAt(a.deps.State().History, own.Timeline); ok && own.High < left {
+			return final("the server's WAL ends before the timeline fork at %v, which pg_rewind cannot repair", left)
+		}
+	}
 	a.reportLoss(ctx, t)
 	dir := a.dataDir()
 	if err := a.files.saveConfiguration(dir, a.savedLayout.Load()); err != nil {

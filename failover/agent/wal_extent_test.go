@@ -60,3 +60,19 @@ func TestWALExtent(t *testing.T) {
 		t.Errorf("the extent ended at the flushed position in %d of %d rounds, want nearly all", exact, rounds)
 	}
 }
+
+// TestWALLimitBeforeFailover checks that the inspection of a crashed primary has the end of its WAL while the cluster
+// is still on its timeline. The agent acts on that inspection as soon as a standby has been promoted.
+func TestWALLimitBeforeFailover(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 1})
+	h1 := w.hosts["h1"]
+	h1.waitTrue("SELECT count(*) = 2 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
+	h1.stop()
+	h1.killServer(t)
+	a := h1.agent
+	a.localConn.runCtx = t.Context()
+	defer a.localConn.shutdown()
+	if got := a.inspect(t.Context()); got.State != cluster.ServerStopped || got.WALLimit <= got.End {
+		t.Errorf("the server is %v with the WAL limit %v, want stopped with a limit beyond its checkpoint %v", got.State, got.WALLimit, got.End)
+	}
+}
