@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -115,7 +116,8 @@ func TestReports(t *testing.T) {
 			defer pace.Stop()
 			for ; ctx.Err() == nil; <-pace.C {
 				conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(ip, rig.ProxyPort, 2*time.Second))
-				if _, said := errors.AsType[*pgconn.PgError](err); said && ip == address {
+				// A member that gives up the address ends the logins in progress like its sessions.
+				if pe, said := errors.AsType[*pgconn.PgError](err); said && ip == address && pe.Code != pgerrcode.AdminShutdown {
 					t.Errorf("a login for reports: %v", err)
 				}
 				for ; err == nil && ctx.Err() == nil; <-pace.C {
@@ -212,6 +214,7 @@ func TestReports(t *testing.T) {
 			}
 		}},
 	}
+	until(t, "reports begin", func() bool { return reports.Load() > 0 })
 	for i, began := 0, time.Now(); i < len(faults) || time.Since(began) < *reportsFor; i++ {
 		fault, served := faults[i%len(faults)], reports.Load()
 		fault.do()
