@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -116,8 +115,7 @@ func TestReports(t *testing.T) {
 			defer pace.Stop()
 			for ; ctx.Err() == nil; <-pace.C {
 				conn, err := pgx.ConnectConfig(ctx, in.ClientConfig(ip, rig.ProxyPort, 2*time.Second))
-				// A member that gives up the address ends the logins in progress like its sessions.
-				if pe, said := errors.AsType[*pgconn.PgError](err); said && ip == address && pe.Code != pgerrcode.AdminShutdown {
+				if _, said := errors.AsType[*pgconn.PgError](err); said && ip == address {
 					t.Errorf("a login for reports: %v", err)
 				}
 				for ; err == nil && ctx.Err() == nil; <-pace.C {
