@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
@@ -31,22 +32,30 @@ func (m *member) readiness(name string) (problems []string, err error) {
 	case name != "":
 		return nil, errUnknownCluster
 	}
+	// Ask all leaders at once, so that the waits do not add up.
+	var asking sync.WaitGroup
+	lines, errs := make([][]string, len(all)), make([]error, len(all))
+	for i, s := range all {
+		asking.Go(func() { lines[i], errs[i] = s.readiness() })
+	}
+	var ofMembers []string
+	if !m.running().HasMain() {
+		ofMembers = problemLines(m.main.publicStatus())
+	}
+	asking.Wait()
 	ready := false
-	for _, s := range all {
-		if lines, err := s.readiness(); err != nil {
-			problems = append(problems, s.name+": "+err.Error())
+	for i, s := range all {
+		if errs[i] != nil {
+			problems = append(problems, s.name+": "+errs[i].Error())
 		} else {
 			ready = true
-			problems = append(problems, prefixed(s.name, lines)...)
+			problems = append(problems, prefixed(s.name, lines[i])...)
 		}
 	}
 	if !ready {
 		return nil, errors.New(strings.Join(problems, "\n"))
 	}
-	if !m.running().HasMain() {
-		problems = append(problems, problemLines(m.main.publicStatus())...)
-	}
-	return problems, nil
+	return append(problems, ofMembers...), nil
 }
 
 // prefixed returns the lines with the name of their cluster in front.
@@ -63,9 +72,15 @@ func (m *member) summary() string {
 	if len(all) == 0 {
 		return m.main.publicStatus().Summary
 	}
+	var asking sync.WaitGroup
+	statuses := make([]pcp.Status, len(all))
+	for i, s := range all {
+		asking.Go(func() { statuses[i] = s.publicStatus() })
+	}
+	asking.Wait()
 	var troubled []string
-	for _, s := range all {
-		if status := s.publicStatus(); !s.public.WritesAvailable() && !s.public.ServesOnlyReads() || len(problemLines(status)) > 0 {
+	for i, s := range all {
+		if status := statuses[i]; !s.public.WritesAvailable() && !s.public.ServesOnlyReads() || len(problemLines(status)) > 0 {
 			troubled = append(troubled, s.name+": "+status.Summary)
 		}
 	}
