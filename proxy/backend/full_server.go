@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -38,8 +39,9 @@ func isServerFull(err error) bool {
 	return ok && refused.Code == pgerrcode.TooManyConnections
 }
 
-// logIn connects to a server. If the server has no free connection slot, logIn asks the pool to close an idle
-// connection and tries again. Unless a slot was freed in that way, it repeats a recent refusal without connecting.
+// logIn connects to a server, and logs a failure. If the server has no free connection slot, logIn asks the pool to
+// close an idle connection and tries again. Unless a slot was freed in that way, it repeats a recent refusal without
+// connecting.
 func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnConfig) (conn *pgx.Conn, err error) {
 	as := auth.AccountName{User: config.User, Database: config.Database}
 	attempt := func() {
@@ -62,6 +64,8 @@ func (m *monitor) logIn(ctx context.Context, backend string, config *pgx.ConnCon
 		}
 		attempt()
 	}
+	login := loginlog.Login{For: "a lookup or LISTEN", Server: backend, User: as.User, Database: as.Database}
+	m.connector.logins.Note(ctx, m.connector.deps.Log, login, err)
 	return conn, err
 }
 

@@ -52,6 +52,7 @@ func TestFailedOwnLoginIsLogged(t *testing.T) {
 		"catalog":    func(c *Connector) { _, _ = c.monitor.connectToRead(t.Context(), b, nil, "db") },
 		"LISTEN":     func(c *Connector) { _, _ = c.OpenListener(t.Context(), b, nil, "db", 0) },
 		"DDL":        func(c *Connector) { _, _ = c.OpenMonitor(t.Context(), b, nil, "db", time.Second) },
+		"defaults":   func(c *Connector) { _, _ = c.monitor.settingDefaultsOf(t.Context(), b, []string{"work_mem"}) },
 	} {
 		c := newTest(t, Config{TLS: TLSConfig{Mode: SSLDisable}, Monitor: MonitorConfig{User: "monitor"}})
 		var log strings.Builder

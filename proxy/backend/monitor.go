@@ -17,7 +17,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/loginlog"
 	"github.com/pgproxy/pgproxy/internal/pgaddr"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -271,8 +270,6 @@ func (m *monitor) connectAs(ctx context.Context, who *Identity, b cluster.Backen
 		m.noteRefusal(err)
 	}
 	if err != nil {
-		login := loginlog.Login{For: "a lookup or LISTEN", Server: b.Name, User: config.User, Database: database}
-		m.connector.logins.Note(ctx, m.connector.deps.Log, login, err)
 		return nil, err
 	}
 	m.noteVersion(conn.PgConn().ParameterStatus("server_version"))
