@@ -191,7 +191,7 @@ func NewStatus(status pcp.Status) Status {
 	}
 	for _, p := range status.Problems {
 		switch t := (statusProblem{Kind: legacyKind(p), Node: p.Node, Member: p.Member, Reason: p.Text, problem: p.Kind, since: p.Since}); {
-		case !s.hasLineFor(p):
+		case !s.hasLineFor(p, status.Problems):
 		case p.Note:
 			s.Notes = append(s.Notes, t)
 		default:
@@ -201,8 +201,8 @@ func NewStatus(status pcp.Status) Status {
 	return s
 }
 
-// hasLineFor reports whether p gets a line of its own.
-func (s clusterStatus) hasLineFor(p pcp.Problem) bool {
+// hasLineFor reports whether p, which is one of all, gets a line of its own.
+func (s clusterStatus) hasLineFor(p pcp.Problem, all []pcp.Problem) bool {
 	switch {
 	case s.CutOff != nil: // only the member's own interfaces and fence agent are known, and they may be the cause
 		return p.Kind == "no_carrier" || p.Kind == "gateway_unreachable" || p.Kind == "two_hosts_unready"
@@ -210,6 +210,8 @@ func (s clusterStatus) hasLineFor(p pcp.Problem) bool {
 		return s.Tasks[p.Node] == ""
 	case slices.ContainsFunc(s.Nodes, func(n pcp.Node) bool { return n.Name == p.Node && n.Status == "quarantine" }):
 		return true // no other line says why a restored primary is not replaced
+	case p.Kind == "not_replaced" && s.Watchdog.Outage != nil: // a primary that runs or is in a failover has no node_down
+		return !slices.ContainsFunc(all, func(q pcp.Problem) bool { return q.Kind == "node_down" && q.Node == p.Node })
 	}
 	// The text of these two is in the line for the server that is down, or for the member's configuration.
 	return p.Kind != "not_replaced" && p.Kind != "file_faulty"

@@ -24,8 +24,27 @@ func TestTaskWithoutProgress(t *testing.T) {
 func TestRestoredPrimaryShowsWhyItIsNotReplaced(t *testing.T) {
 	for status, want := range map[string]bool{"quarantine": true, "down": false} {
 		s := clusterStatus{Nodes: []pcp.Node{{Name: "h1", Status: status}}}
-		if got := s.hasLineFor(pcp.Problem{Kind: "not_replaced", Node: "h1"}); got != want {
+		if got := s.hasLineFor(pcp.Problem{Kind: "not_replaced", Node: "h1"}, nil); got != want {
 			t.Errorf("status %s: hasLineFor(not_replaced) = %t, want %t", status, got, want)
+		}
+	}
+}
+
+// TestOutageShowsWhyPrimaryIsNotReplaced checks that status gives the reason once, with or without a line that says
+// that the primary is down.
+func TestOutageShowsWhyPrimaryIsNotReplaced(t *testing.T) {
+	const why = "acknowledged commits may exist only on h3"
+	for name, other := range map[string]pcp.Problem{
+		"the failover waits":       {Kind: "writes_fail", Node: "h1", Text: "a failover is under way"},
+		"the agent has an error":   {Kind: "agent", Node: "h1", Text: "the data directory is missing"},
+		"the primary is just down": {Kind: "node_down", Node: "h1", Text: "the server is down: " + why},
+	} {
+		text := NewStatus(pcp.Status{
+			Watchdog: pcp.Watchdog{Outage: &pcp.Outage{}}, Nodes: []pcp.Node{{Name: "h1", Status: "down"}},
+			Problems: []pcp.Problem{{Kind: "not_replaced", Node: "h1", Text: why}, other},
+		}).Text(time.Now())
+		if n := strings.Count(text, why); n != 1 {
+			t.Errorf("%s: status has the reason %d times, want once:\n%s", name, n, text)
 		}
 	}
 }
