@@ -122,11 +122,17 @@ func (d *Dispatcher) Run(ctx context.Context) error {
 // updateSenders starts a sender for each new hook and stops those of removed hooks. It returns the hooks' keys.
 func (d *Dispatcher) updateSenders(ctx context.Context, senders map[string]context.CancelFunc, running *sync.WaitGroup) (keys []string) {
 	for _, c := range *d.hooks.Load() {
-		if !c.installed() {
-			continue // Leave the events to a member that has the program. The configuration check warns of this.
-		}
 		key := c.Key()
+		if !c.installed() { // Leave the events to a member that has the program, if there is one.
+			if d.deliveredElsewhere(key) {
+				d.failing.clear(key)
+			} else {
+				d.failing.add(key, errNoProgram)
+			}
+			continue
+		}
 		if keys = append(keys, key); senders[key] == nil {
+			d.failing.clear(key)
 			var own context.Context
 			own, senders[key] = context.WithCancel(ctx)
 			running.Go(func() { (&sender{dispatcher: d, key: key}).run(own) })
@@ -140,6 +146,14 @@ func (d *Dispatcher) updateSenders(ctx context.Context, senders map[string]conte
 		}
 	}
 	return keys
+}
+
+// deliveredElsewhere reports whether another member has recorded the hook.
+func (d *Dispatcher) deliveredElsewhere(key string) bool {
+	o := d.deps.Cluster.State().Outbox
+	return o != nil && slices.ContainsFunc(o.Hooks, func(h cluster.Hook) bool {
+		return h.Key == key && slices.ContainsFunc(h.Members, func(name string) bool { return name != d.deps.Member })
+	})
 }
 
 // publish records this member's hooks in the cluster state, unless it has them already.

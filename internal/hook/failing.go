@@ -24,7 +24,7 @@ type failure struct {
 	err   error // of the last attempt
 }
 
-// add records a failed attempt. Only the hook's sender calls it.
+// add records a failed attempt, or a missing program.
 func (f *failingHooks) add(key string, err error) {
 	now := failure{since: time.Now(), err: err}
 	if before, ok := f.byKey.Load(key); ok {

@@ -2,6 +2,7 @@ package hook
 
 import (
 	"fmt"
+	"os"
 	"testing"
 	"time"
 
@@ -68,5 +69,37 @@ func TestFailing(t *testing.T) {
 		expect("without the hook", time.Second, "")
 		d.Configure([]Config{hasty})
 		expect("with a new hook", time.Second, "")
+	})
+}
+
+// TestMissingProgram checks that a missing program is a problem only while no member can deliver the events.
+func TestMissingProgram(t *testing.T) {
+	inWorld(t, func(t *testing.T, w *world) {
+		program := t.TempDir() + "/notify"
+		missing := Config{Command: []string{program}, Timeout: time.Second}
+		d, _ := w.start("a", missing)
+		expect := func(when, want string) {
+			t.Helper()
+			<-time.After(2 * tick)
+			if got, _ := d.Failing(); got != want {
+				t.Errorf("%s: Failing = %q, want %q", when, got, want)
+			}
+		}
+		publish := func(keys ...string) {
+			if err := d.propose(t.Context(), cluster.OutboxChange{Member: "b", Keys: keys}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		failing := "on_event[0]: " + errNoProgram.Error()
+		expect("without the program", failing)
+		w.locked(func() { w.running["b"] = true })
+		publish(missing.Key())
+		expect("while another member has it", "")
+		publish()
+		expect("after that member has lost it", failing)
+		if err := os.WriteFile(program, nil, 0o700); err != nil {
+			t.Fatal(err)
+		}
+		expect("after its installation", "")
 	})
 }
