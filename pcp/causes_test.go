@@ -6,6 +6,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
 
 // TestRewordedCauses checks that the API renders its text fields from the code, and that the fields which programs
@@ -32,6 +33,20 @@ func TestRewordedCauses(t *testing.T) {
 	for _, o := range []Outage{{Code: "commits_wait", Cause: "no standby confirms"}, {Cause: "commits wait for a synchronous standby"}} {
 		if !o.CommitsWait() {
 			t.Errorf("%+v.CommitsWait() = false, want true", o)
+		}
+	}
+}
+
+// TestOutageCode checks the code of an outage for each form in which the cluster state stores its cause.
+func TestOutageCode(t *testing.T) {
+	for stored, want := range map[*cluster.Outage]string{
+		{Coded: &cause.Cause{Code: cause.NoPrimary}}:      "no_primary",
+		{Cause: "commits wait for a synchronous standby"}: "commits_wait",
+		{Cause: "there is no primary"}:                    "",
+		{SQLState: "53300"}:                               "last_sqlstate",
+	} {
+		if got := new(Deps).newWatchdog(diagnosis.Snapshot{State: &cluster.State{Outage: stored}}, WatchdogStatus{}, nil).Outage.Code; got != want {
+			t.Errorf("the code for %+v is %q, want %q", stored, got, want)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 type Outage struct {
 	Since    time.Time `json:"since"`
 	Cause    string    `json:"cause"`              // empty if the cause is unknown
-	Code     string    `json:"code,omitempty"`     // stable name of the cause; members of earlier releases send none
+	Code     string    `json:"code,omitempty"`     // stable name of the cause; empty if the cause was recorded as a text
 	SQLState string    `json:"sqlstate,omitempty"` // SQLSTATE of the last failed test write
 	Text     string    `json:"text"`               // the cause, or else the SQLSTATE and its meaning
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/diagnosis"
 )
@@ -184,7 +185,10 @@ func (d *Deps) newWatchdog(snapshot diagnosis.Snapshot, status WatchdogStatus, p
 		w.Hints = d.Hints()
 	}
 	if o := s.Outage; o != nil {
-		w.Outage = &Outage{Since: o.Since, Cause: o.Coded.Or(o.Cause), Code: string(o.Latest().Code), SQLState: o.SQLState, Text: o.Why()}
+		w.Outage = &Outage{Since: o.Since, Cause: o.Coded.Or(o.Cause), SQLState: o.SQLState, Text: o.Why()}
+		if c := cmp.Or(cause.Of(o.Coded, o.Cause), o.Latest()); !c.Is(cause.Quoted) {
+			w.Outage.Code = string(c.Code)
+		}
 	} else if i := slices.IndexFunc(s.Problems, func(p cluster.Problem) bool { return p.Kind == cluster.ProblemWritesFail }); i >= 0 {
 		// The cluster state has no outage record, but the primary's agent has reported failing writes. Show
 		// that as the outage.
