@@ -212,9 +212,10 @@ func (s clusterStatus) hasLineFor(p pcp.Problem, all []pcp.Problem) bool {
 		return true // no other line says why a restored primary is not replaced
 	case p.Kind == "not_replaced" && s.Watchdog.Outage != nil: // a primary that runs or is in a failover has no node_down
 		return !slices.ContainsFunc(all, func(q pcp.Problem) bool { return q.Kind == "node_down" && q.Node == p.Node })
+	case p.Kind == "file_faulty": // the line for the member's configuration has the same text
+		return !slices.ContainsFunc(all, func(q pcp.Problem) bool { return q.Kind == "configuration" && q.Member == p.Member })
 	}
-	// The text of these two is in the line for the server that is down, or for the member's configuration.
-	return p.Kind != "not_replaced" && p.Kind != "file_faulty"
+	return p.Kind != "not_replaced" // the line for the server that is down has the same text
 }
 
 // taskAndProgress returns the agent's task, followed by a percentage if the task reports progress. Most tasks

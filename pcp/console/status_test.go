@@ -146,3 +146,13 @@ func TestStatusNamesTheCluster(t *testing.T) {
 		}
 	}
 }
+
+// TestFaultyFileIsShownOnce checks that status has the error with and without the member's report.
+func TestFaultyFileIsShownOnce(t *testing.T) {
+	faulty := pcp.Problem{Kind: "file_faulty", Member: "h2", Text: "unknown key"}
+	for _, all := range [][]pcp.Problem{{faulty}, {faulty, {Kind: "configuration", Member: "h2", Text: "unknown key"}}} {
+		if got := NewStatus(pcp.Status{Problems: all}).Trouble; len(got) != 1 {
+			t.Errorf("status for %+v has the problems %+v, want one", all, got)
+		}
+	}
+}
