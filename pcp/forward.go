@@ -153,6 +153,11 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			return nil, err
 		}
 		answer = check
+	case describeVerb:
+		if deps.Describe == nil {
+			return nil, fmt.Errorf("unknown request %q", verb)
+		}
+		answer, _ = deps.DescribeMember(context.Background(), deps.Member) // only a request to another member can fail
 	case "kill":
 		var o killRequest
 		if err := json.Unmarshal(payload, &o); err != nil {

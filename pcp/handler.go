@@ -86,11 +86,14 @@ func (s *Server) verbs() map[string]verb {
 		"GET config":   s.config,
 		"GET clusters": s.clusters,
 
+		"GET config/diff": s.configDiff,
+
 		"POST adopt":           s.awaitState(s.adopt),
 		"POST attach":          s.awaitState(s.attach),
 		"POST detach":          s.awaitState(s.detach),
 		"POST recover":         s.awaitState(s.recover),
 		"POST promote":         s.awaitState(s.promote),
+		"POST promote/plan":    s.awaitState(s.planPromote),
 		"POST restart":         s.awaitState(s.restart),
 		"POST restart/plan":    s.awaitState(s.planRestart),
 		"POST failover":        s.awaitState(s.failover),

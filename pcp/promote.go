@@ -26,6 +26,9 @@ func (s *Server) promote(ctx context.Context, r *request) error {
 	if err := s.checkPromote(ctx, o.Node); err != nil {
 		return err
 	}
+	if err := s.sendChanges(ctx, r, o.Node); err != nil {
+		return err
+	}
 	if err := s.awaitTransactions(ctx, r, time.Duration(o.Wait*float64(time.Second))); err != nil {
 		return err
 	}

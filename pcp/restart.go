@@ -175,7 +175,26 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if plan.Steps, err = orderRestart(servers[0], servers[1:]); plan.Steps == nil {
 		plan.Steps = []RestartStep{}
 	}
+	plan.Notes = append(plan.Notes, run.describeLastStep(ctx, plan.Steps, servers)...)
 	return plan, err
+}
+
+// describeLastStep returns the notes on how the primary is restarted: what a switchover changes for clients, or
+// which standbys cannot replace it.
+func (run *restartRun) describeLastStep(ctx context.Context, steps []RestartStep, servers []*restartServer) (notes []string) {
+	for _, step := range steps {
+		switch step.Action {
+		case restartSwitchover:
+			return run.s.deps.switchoverChanges(ctx, step.To, true)
+		case restartPrimary:
+			for _, s := range servers[1:] {
+				if name := s.lacksPending(servers[0]); name != "" {
+					notes = append(notes, fmt.Sprintf("%s is not promoted, because it is not known to have the new value of %s", s.name, name))
+				}
+			}
+		}
+	}
+	return notes
 }
 
 // takesPart reports whether a rolling restart includes b.

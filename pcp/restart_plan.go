@@ -97,19 +97,35 @@ func orderRestart(primary *restartServer, standbys []*restartServer) ([]RestartS
 	return append(before, after...), nil
 }
 
-// switchoverTarget returns the standby with the highest priority that all other servers can follow after their
-// restarts. It returns nil if there is none, or if a standby has to wait for the primary to lower a limit.
+// switchoverTarget returns the standby with the highest priority that has the primary's pending values, and that all
+// other servers can follow after their restarts. It returns nil if there is none, or if a standby has to wait for the
+// primary to lower a limit.
 func switchoverTarget(primary *restartServer, standbys []*restartServer) *restartServer {
 	if slices.ContainsFunc(standbys, func(s *restartServer) bool { return s.below(configured, primary, running) >= 0 }) {
 		return nil
 	}
 	all := append([]*restartServer{primary}, standbys...)
 	for _, target := range slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return cmp.Compare(b.priority, a.priority) }) {
-		if target.priority > 0 && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
+		if target.priority > 0 && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
 			return target
 		}
 	}
 	return nil
+}
+
+// lacksPending returns the name of a setting that waits for a restart on the primary, and that would have another
+// value on s after a restart. It returns "" if there is none. An agent of an earlier release reports only its limits.
+func (s *restartServer) lacksPending(primary *restartServer) string {
+	for _, name := range primary.Pending {
+		same := s.Files != nil && primary.Files != nil && cluster.SameValue(s.Files[name], primary.Files[name])
+		if i := slices.IndexFunc(primary.Limits, func(l cluster.Limit) bool { return l.Name == name }); i >= 0 && i < len(s.Limits) {
+			same = s.Limits[i].Configured == primary.Limits[i].Configured
+		}
+		if !same {
+			return name
+		}
+	}
+	return ""
 }
 
 // describePending lists the settings that a restart would change on s, or returns "" if there are none.

@@ -144,6 +144,9 @@ type Deps struct {
 	Blockers func(ctx context.Context) string
 	// CheckRestart describes what a restart would change on this host's server.
 	CheckRestart func(ctx context.Context) (cluster.RestartCheck, error)
+	// Describe returns the current configuration of this member and its server. If it is nil, promote and restart
+	// compare nothing.
+	Describe func(ctx context.Context) cluster.HostConfiguration
 	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still
 	// running on the primary.
 	Paused func() (active bool, running int)

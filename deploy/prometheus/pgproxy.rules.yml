@@ -227,6 +227,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} does not replay WAL"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyExtensionMissing
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="extension_missing"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The host of {{ $labels.backend }} lacks an extension that a database uses"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyReceiverLost
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="receiver_lost"}) == 1
         for: 1m
@@ -342,6 +349,13 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.backend }} runs with other settings than the primary"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
+      - alert: PgproxyMembersDiffer
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="members_differ"}) >= 0
+        for: 1h
+        labels: {severity: info}
+        annotations:
+          summary: "{{ $labels.member }} runs with another configuration than other members"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#notes
       - alert: PgproxyNoReaders
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="no_readers"}) >= 0

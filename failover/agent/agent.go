@@ -52,6 +52,7 @@ type Agent struct {
 	synchronous syncKeeper
 	problems    problemFinder
 	comparer    walComparer
+	extensions  extensionChecker
 
 	restoreCommand emptiedSettings // saved value of restore_command while the agent has disabled it
 
@@ -142,7 +143,7 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 		files: files{dir: filepath.Join(deps.DataDir, "agent")}, inspectRequests: make(chan chan struct{}),
 	}
 	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
-	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a = a, a, a, a
+	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a = a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.archive.suspended.file = a.files.path("archive_command.json")
 	a.restoreCommand.file, a.restoreCommand.only = a.files.path("restore_command.json"), "restore_command"
@@ -228,6 +229,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.synchronous.run(ctx) })
 	a.background.Go(func() { a.archive.run(ctx) })
 	a.background.Go(func() { a.comparer.run(ctx) })
+	a.background.Go(func() { a.extensions.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
 }

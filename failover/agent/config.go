@@ -156,6 +156,10 @@ type Deps struct {
 	// Reports returns the last report that the leader received from each member.
 	Reports func(ctx context.Context) (map[string]cluster.Reported, error)
 
+	// Digest returns the value that stands for a text in a comparison of hosts (cluster.Digest). If it is nil, texts
+	// are not compared.
+	Digest func(text string) string
+
 	// Disk reports whether the server may use its DRBD disk. It is nil if the server has a local disk.
 	Disk func() (usable bool)
 

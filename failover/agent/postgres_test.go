@@ -155,6 +155,7 @@ func (h *host) run() {
 		Observations: h.w.observations,
 		Reports:      h.w.reports,
 		Managed:      true,
+		Digest:       testDigest,
 
 		ReplicationAddress: h.replicationAddress,
 		Bounds: func() Bounds {

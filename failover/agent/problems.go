@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -53,8 +55,8 @@ type problemFinder struct {
 	// found holds the problems that housekeeping last found on the server. It is nil until the first
 	// check.
 	found atomic.Pointer[[]cluster.LocalProblem]
-	// settings holds cluster.Local.Settings as of the last check. It is nil until then.
-	settings atomic.Pointer[map[string]string]
+	// settings holds the compared settings as of the last check. It is nil until then.
+	settings atomic.Pointer[comparedSettings]
 	// restarted is true if the server has been restarted since the last housekeeping run.
 	restarted atomic.Bool
 	// readOnly and remoteApply cache the values that the agent reports to the leader as
@@ -79,7 +81,10 @@ type problemFinder struct {
 func (f *problemFinder) report(l *cluster.Local) {
 	l.RemoteApply, l.ReadOnly = f.remoteApply.Load(), l.Server == cluster.ServerPrimary && f.readOnly.Load()
 	if settings := f.settings.Load(); settings != nil {
-		l.Settings = *settings
+		l.Settings, l.MoreSettings = settings.earlier, settings.more
+	}
+	if missing := f.a.extensions.missing.Load(); missing != nil {
+		l.MissingExtensions = *missing
 	}
 	if found := f.found.Load(); found != nil {
 		switch l.Server {
@@ -161,11 +166,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	if row[0] != "" {
 		add(cluster.ProblemServerRestart, row[0])
 	}
-	settings, err := comparedSettings(ctx, &f.a.localConn)
-	if err != nil {
-		return err
-	}
-	f.settings.Store(&settings)
+	compareErr := f.updateSettings(ctx)
 	found, err := f.settingProblems(ctx)
 	// Update the list of problematic settings only if the check succeeded. Otherwise keep reporting the
 	// previous list.
@@ -179,7 +180,20 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 		add(cluster.ProblemUnprepared, strings.Join(f.missingPrerequisites, "; "))
 	}
 	f.found.Store(&all)
-	return err
+	return errors.Join(compareErr, err)
+}
+
+// updateSettings reads the settings that the members compare.
+func (f *problemFinder) updateSettings(ctx context.Context) error {
+	settings, err := f.a.readComparedSettings(ctx, &f.a.localConn)
+	if err != nil {
+		return err
+	}
+	if f.a.emptiesSettings() { // the agent's own change is no difference
+		settings.more = cmp.Or(f.settings.Load(), new(comparedSettings)).more
+	}
+	f.settings.Store(&settings)
+	return nil
 }
 
 // settingProblems finds the settings that weaken synchronous replication, and those that the command line overrides.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -81,6 +80,9 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	if check.Pending, err = pendingSettings(ctx, conn, check.Limits); err != nil {
 		return check, err
 	}
+	if check.Files, err = a.restartFiles(ctx, conn); err != nil {
+		return check, err
+	}
 	row, err := query(ctx, conn, "SELECT extract(epoch FROM pg_postmaster_start_time())")
 	if err != nil {
 		return check, err
@@ -96,8 +98,7 @@ func (a *Agent) checkStartFiles(ctx context.Context, conn execer, options []stri
 	if err != nil {
 		return err
 	}
-	row, err := query(ctx, conn, `SELECT (SELECT min(line_number) FROM pg_hba_file_rules WHERE error IS NOT NULL),
-		(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`)
+	row, err := query(ctx, conn, `SELECT (SELECT min(line_number) FROM pg_hba_file_rules WHERE error IS NOT NULL), `+libraryDirectory)
 	if err != nil {
 		return err
 	}
@@ -105,10 +106,16 @@ func (a *Agent) checkStartFiles(ctx context.Context, conn execer, options []stri
 		// The text of the error is left out, because it can quote a password.
 		return errors.New("the server's HBA file has an error in line " + row[0] + "; see pg_hba_file_rules")
 	}
-	for name := range strings.SplitSeq(libraries, ",") {
+	return checkLibraries("shared_preload_libraries", libraries, row[1])
+}
+
+// checkLibraries returns an error if the list in a setting names a library that is not in dir, the value of
+// libraryDirectory.
+func checkLibraries(setting, list, dir string) error {
+	for name := range strings.SplitSeq(list, ",") {
 		name = strings.TrimPrefix(strings.Trim(name, ` "`), "$libdir/")
-		if path := filepath.Join(row[1], name); name != "" && row[1] != "" && !strings.Contains(name, "/") && !exists(path) && !exists(path+".so") {
-			return fmt.Errorf("shared_preload_libraries names %s, which is not in %s", name, row[1])
+		if _, missing := findLibrary(dir, name); missing {
+			return fmt.Errorf("%s names %s, which is not in %s", setting, name, dir)
 		}
 	}
 	return nil
@@ -158,23 +165,18 @@ func pendingSettings(ctx context.Context, conn execer, limits []cluster.Limit) (
 	return slices.Compact(names), nil
 }
 
-// comparedSettingsQuery returns the settings that should be the same on all servers, if they do not have their
-// default value. It includes only a few settings of type string, because those can contain secrets, and most
-// are paths or addresses. It also omits the settings that depend on the host or on the server's role.
-const comparedSettingsQuery = `SELECT name, current_setting(name) FROM pg_settings
-	WHERE source IN ('configuration file', 'command line') AND setting <> boot_val
-	AND (vartype <> 'string' OR name IN ('shared_preload_libraries', 'session_preload_libraries', 'TimeZone', 'default_text_search_config'))
-	AND name !~ '^(port$|unix_socket_|recovery_|hot_standby|max_standby_|wal_receiver_|sync_replication_slots$|archive_mode$|default_transaction_read_only$|max_stack_depth$|huge_page)'`
+// restartFilesQuery returns the name, the value in the files, and the type of each setting that needs a restart.
+const restartFilesQuery = `SELECT DISTINCT ON (s.name) s.name, f.setting, vartype FROM pg_file_settings f
+	JOIN pg_settings s ON lower(s.name) = lower(f.name) WHERE context = 'postmaster' ORDER BY s.name, seqno DESC`
 
-// comparedSettings returns the value of cluster.Local.Settings.
-func comparedSettings(ctx context.Context, conn execer) (map[string]string, error) {
-	rows, err := queryRows(ctx, conn, comparedSettingsQuery)
-	if err != nil {
-		return nil, fmt.Errorf("read the server's settings: %w", err)
-	}
-	all := make(map[string]string, len(rows))
+// restartFiles returns the value of cluster.RestartCheck.Files.
+func (a *Agent) restartFiles(ctx context.Context, conn execer) (cluster.Values, error) {
+	rows, err := queryRows(ctx, conn, restartFilesQuery)
+	all := make(cluster.Values)
 	for _, row := range rows {
-		all[row[0]] = row[1]
+		if !hostSetting.MatchString(row[0]) {
+			all[row[0]] = a.comparedValue(row[0], row[1], row[2] == "string")
+		}
 	}
-	return all, nil
+	return all, err
 }

@@ -27,6 +27,9 @@ type Report struct {
 	Managed bool   `json:"managed,omitempty"` // the member runs with failover.mode managed; never set before FourthRelease
 	// Keys holds the running values of the configuration keys that must be equal on all members.
 	Keys map[string]string `json:"keys,omitempty"`
+	// Compared holds the other keys that should be equal, and the client rules. It is nil for a witness and for a
+	// member of an earlier release.
+	Compared Values `json:"compared,omitzero"`
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
@@ -321,6 +324,11 @@ type Local struct {
 	// Settings holds the values of the settings that should be the same on all servers, except those that have
 	// their default value. It contains no secrets, and is nil if the settings are unknown.
 	Settings map[string]string `json:"settings,omitzero"`
+	// MoreSettings holds the settings that earlier releases do not compare, and the HBA rules. It is nil if they are
+	// unknown.
+	MoreSettings Values `json:"more_settings,omitzero"`
+	// MissingExtensions names the installed extensions whose files the host lacks.
+	MissingExtensions []string `json:"missing_extensions,omitempty"`
 
 	Task     string  `json:"task,omitempty"`     // running task, such as "rewind" or "rebuild"; empty if there is none
 	Progress float64 `json:"progress,omitempty"` // progress of Task, from 0 to 1

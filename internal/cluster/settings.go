@@ -9,6 +9,9 @@ type RestartCheck struct {
 	Limits []Limit `json:"limits"`
 	// Overrides is true if the agent can start a standby with higher limits than its files have.
 	Overrides bool `json:"overrides,omitempty"`
+	// Files holds the settings that need a restart, as the configuration files spell them. It is nil for an agent
+	// of an earlier release.
+	Files Values `json:"files,omitzero"`
 }
 
 // Limit holds the values of a setting such as max_connections on one server.

@@ -221,6 +221,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend does not replay WAL"},
 	},
 	{
+		Name:    "extension_missing",
+		Text:    "its host lacks the files of an installed extension, so statements would fail after its promotion; install: %s",
+		Meaning: "A standby's host lacks the control file or a library of an extension that a database uses. It is only a note if the standby has `failover_priority: 0`.",
+		Remedy:  "Install the extension's package on that host.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of $backend lacks an extension that a database uses"},
+	},
+	{
 		Name:    "receiver_lost",
 		Meaning: "An [external receiver](external-standbys.md#external-standbys-and-wal-receivers) has not resumed since the primary changed. It is offline, or has WAL that the new primary lacks.",
 		Remedy:  "Rebuild the receiver, or drop its slot.",
@@ -332,9 +339,16 @@ var Kinds = []Kind{
 	{
 		Name: "settings_differ", Severity: Note,
 		Text:    "its settings differ from those of the primary: %s",
-		Meaning: "A standby runs with [other settings](administration.md#change-postgresql-settings) than the primary.",
-		Remedy:  "Make the settings equal, unless the difference is intended.",
+		Meaning: "A standby runs with [other settings or HBA rules](shared-configuration.md#compare-the-hosts) than the primary.",
+		Remedy:  "Run `pgproxy config diff`. Make the settings equal, unless the difference is intended.",
 		Alert:   Alert{Level: "info", For: "1h", Summary: "$backend runs with other settings than the primary"},
+	},
+	{
+		Name: "members_differ", Severity: Note,
+		Text:    "its configuration differs from that of other members: %s",
+		Meaning: "A member runs with [other keys or client rules](shared-configuration.md#compare-the-hosts) than other members.",
+		Remedy:  "Run `pgproxy config diff`. Make the values equal, unless the difference is intended.",
+		Alert:   Alert{Level: "info", For: "1h", Summary: "$member runs with another configuration than other members"},
 	},
 	{
 		Name: "no_readers", Severity: Note, Public: public.Text,

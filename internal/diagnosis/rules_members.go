@@ -112,6 +112,30 @@ func keysDiffer(s *Snapshot) (all []Finding) {
 	return all
 }
 
+// membersDiffer notes each reachable member with a key or client rules that are not the most common ones. In a tie,
+// the members on both sides get the note.
+func membersDiffer(s *Snapshot) (all []Finding) {
+	names := slices.DeleteFunc(s.reporting(), func(m string) bool { return s.Reports[m].Compared == nil })
+	having := func(key, value string) []string {
+		return slices.DeleteFunc(slices.Clone(names), func(m string) bool { return !cluster.SameValue(s.Reports[m].Compared[key], value) })
+	}
+	for _, member := range names {
+		own, differ := s.Reports[member].Compared, make(map[string]string)
+		for _, other := range names {
+			theirs := s.Reports[other].Compared
+			for _, key := range own.Differing(theirs) {
+				if where := having(key, theirs[key]); len(where) >= len(having(key, own[key])) {
+					differ[key] = cluster.DescribeDifference(key, own[key], theirs[key], strings.Join(where, ", "))
+				}
+			}
+		}
+		if len(differ) > 0 {
+			all = append(all, found(Finding{Kind: "members_differ", Member: member}, strings.Join(slices.Sorted(maps.Values(differ)), "; ")))
+		}
+	}
+	return all
+}
+
 // twoHosts finds the limits of a cluster of two members, a failed disk, and a fence agent that is failing.
 func twoHosts(s *Snapshot) (all []Finding) {
 	if len(s.Indispensable) > 0 {

@@ -2,8 +2,6 @@ package diagnosis
 
 import (
 	"cmp"
-	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -101,32 +99,51 @@ func limitedService(s *Snapshot) (all []Finding) {
 	return all
 }
 
-// settingsDiffer notes each standby that runs with other settings than the primary.
-func settingsDiffer(s *Snapshot) (all []Finding) {
-	settings := func(b *cluster.Backend) map[string]string {
-		if b == nil || b.Status != cluster.StatusUp || s.agent(b) == nil {
-			return nil
-		}
-		return s.agent(b).Settings
+// eachStandbyReport calls compare for each standby that is up, with the reports of its agent and of the primary's.
+func (s *Snapshot) eachStandbyReport(compare func(b *cluster.Backend, own, primary *cluster.Local)) {
+	primary := s.State.UpPrimary()
+	if primary == nil || s.agent(primary) == nil {
+		return
 	}
-	reference := settings(s.State.UpPrimary())
 	for i := range s.State.Backends {
-		b := &s.State.Backends[i]
-		own := settings(b)
-		if own == nil || reference == nil || maps.Equal(own, reference) {
-			continue
+		if b := &s.State.Backends[i]; b != primary && b.Status == cluster.StatusUp && s.agent(b) != nil {
+			compare(b, s.agent(b), s.agent(primary))
 		}
-		both := maps.Clone(own)
-		maps.Copy(both, reference)
-		var differ []string
-		for _, name := range slices.Sorted(maps.Keys(both)) {
-			if own[name] != reference[name] {
-				differ = append(differ, fmt.Sprintf("%s is %s, but %s on %s",
-					name, cmp.Or(own[name], "the default"), cmp.Or(reference[name], "the default"), s.State.Primary))
-			}
-		}
-		all = append(all, found(Finding{Kind: "settings_differ", Backend: b.Name, Since: b.Since}, strings.Join(differ, "; ")))
 	}
+}
+
+// settingsDiffer notes each standby that runs with other settings or HBA rules than the primary.
+func settingsDiffer(s *Snapshot) (all []Finding) {
+	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
+		own, reference := cluster.Values(l.Settings), cluster.Values(primary.Settings)
+		if own == nil || reference == nil {
+			return
+		}
+		if l.MoreSettings != nil && primary.MoreSettings != nil {
+			own, reference = own.With(l.MoreSettings), reference.With(primary.MoreSettings)
+		}
+		var differ []string
+		for _, name := range own.Differing(reference) {
+			differ = append(differ, cluster.DescribeDifference(name, own[name], reference[name], s.State.Primary))
+		}
+		if len(differ) > 0 {
+			all = append(all, found(Finding{Kind: "settings_differ", Backend: b.Name, Since: b.Since}, strings.Join(differ, "; ")))
+		}
+	})
+	return all
+}
+
+// extensionsMissing finds each standby whose host lacks files of an extension that works on the primary. That is only
+// a note if the standby is never promoted automatically.
+func extensionsMissing(s *Snapshot) (all []Finding) {
+	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
+		names := slices.DeleteFunc(slices.Clone(l.MissingExtensions), func(name string) bool { return slices.Contains(primary.MissingExtensions, name) })
+		if len(names) > 0 {
+			f := found(Finding{Kind: "extension_missing", Backend: b.Name, Since: b.Since}, strings.Join(names, ", "))
+			f.Note = b.Preference.Priority() == 0
+			all = append(all, f)
+		}
+	})
 	return all
 }
 

@@ -3,6 +3,7 @@ package identity
 import (
 	"crypto/ed25519"
 	"crypto/hkdf"
+	"crypto/hmac"
 	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
@@ -32,6 +33,9 @@ const (
 	// tokenInfo is the HKDF info string for the key that signs join tokens.
 	tokenInfo = "pgproxy join tokens 1"
 
+	// sumInfo is the HKDF info string for the key of Identity.Sum.
+	sumInfo = "pgproxy compared values 1"
+
 	// certificateHost is the DNS name in every member's certificate. It exists only because standard TLS
 	// verification needs a name to check. The member name is in the certificate's subject.
 	certificateHost = "member.pgproxy.invalid"
@@ -56,6 +60,7 @@ type credentials struct {
 	authorities *x509.CertPool
 	certificate tls.Certificate
 	tokenKeys   [][]byte // one for each secret
+	sumKey      []byte
 }
 
 // New returns the identity of the named member, with a certificate derived from secret. It trusts peers whose
@@ -97,11 +102,21 @@ func (i *Identity) Prepare(secret []byte, others ...[]byte) (use func(), err err
 		if n > 0 {
 			continue
 		}
+		if next.sumKey, err = hkdf.Key(sha256.New, s, nil, sumInfo, sha256.Size); err != nil {
+			return nil, fmt.Errorf("derive the key for comparisons: %w", err)
+		}
 		if next.certificate, err = newLeaf(authority, key, i.member); err != nil {
 			return nil, err
 		}
 	}
 	return func() { i.active.Store(next) }, nil
+}
+
+// Sum returns a hash of text that is keyed with the member's own secret.
+func (i *Identity) Sum(text string) []byte {
+	h := hmac.New(sha256.New, i.active.Load().sumKey)
+	h.Write([]byte(text))
+	return h.Sum(nil)
 }
 
 // CheckLength returns an error if secret is shorter than MinSecret.

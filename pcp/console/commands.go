@@ -34,6 +34,7 @@ A server that failed and has come back does not need this command. It rejoins au
 		c.recoverCommand(),
 		c.promoteCommand(),
 		c.restartCommand(),
+		c.configCommand(),
 		c.takeoverCommand(),
 		c.failoverCommand(),
 		c.pauseCommand(),
@@ -189,7 +190,7 @@ Columns:
   STATE           leader, follower, joining, lost or "not a member"; unknown without a leader
   KIND            member, or witness (votes, but serves no clients)
   ADDRESSES HELD  virtual IPs that are assigned to the member
-  CONFIGURATION   "same", or how the member's file differs from the cluster state
+  CONFIGURATION   "same", or how the member differs from the cluster state or other members
 
 If a member has several addresses or a link is not up, a second table shows the link from each
 member to each address of the others: up, down, or unused (a network that the member is not on).
@@ -270,6 +271,9 @@ func (c *console) promoteCommand() *cobra.Command {
 queues new statements, shuts down the old primary cleanly, promotes NODE when it has received
 all WAL, and makes the old primary a standby. No acknowledged commit is lost. If NODE does not
 receive all WAL in time, the old primary is restarted and the command fails.
+
+The command first lists the settings, HBA rules and extensions in which NODE differs from the
+primary. Such a difference does not prevent the switchover.
 
 Running transactions have hold.drain (default 1s) to finish and are then aborted. The command
 lists those that have already run for a second or more. With --wait it waits for them first, and

@@ -104,10 +104,14 @@ func promotePrompt(ctx context.Context, client *pcp.Client, node string, waits b
 		return ""
 	}
 	text := ""
+	changes, _ := client.PlanPromote(ctx, node) // the command itself says so if it cannot compare the servers
+	for _, change := range changes {
+		text += printable(node+": "+change) + "\n"
+	}
 	sessions, _ := client.Sessions(ctx) // a partial list is good enough for the prompt
 	long := slices.DeleteFunc(sessions, func(s pcp.Session) bool { return s.OnPrimary(primary) < time.Second })
 	if len(long) > 0 && !waits {
-		text = "These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" + runningLines(long)
+		text += "These transactions will be aborted unless they finish in time (use --wait 5m to wait for them):\n" + runningLines(long)
 	}
 	return text + printable(fmt.Sprintf("Make %s the primary instead of %s?", node, primary))
 }

@@ -204,6 +204,9 @@ func watchdogTable(w pcp.Watchdog, v view) string {
 		if m.Witness {
 			kind = "witness"
 		}
+		if slices.ContainsFunc(w.Problems, func(p pcp.Problem) bool { return p.Member == m.Name && p.Kind == "members_differ" }) {
+			configuration = "see pgproxy config diff"
+		}
 		if m.Differs != "" {
 			configuration = m.Differs
 		}

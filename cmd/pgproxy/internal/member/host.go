@@ -23,7 +23,7 @@ import (
 // completeReport implements host.
 func (m *member) completeReport(r *cluster.Report) {
 	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
-	r.Interfaces = m.interfaces.current()
+	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
 	if fault := m.fileError.Load(); fault != nil {
 		r.Differs = cluster.DiffersByFault + *fault
 	}
@@ -84,6 +84,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		LossUnknown:        func(why *cause.Cause) { m.reportLoss(nil, why) },
 		Reports:            m.main.watchdog.AllReports,
 		ReplicationAddress: m.replicationAddress,
+		Digest:             m.digest,
 		Managed:            m.cfg.Failover.Mode == failover.ModeManaged,
 		Bounds:             func() agent.Bounds { return m.running().agent() },
 		Logger:             m.main.log, Registerer: registry,

@@ -44,5 +44,28 @@ func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Previe
 	if err != nil {
 		return fmt.Errorf("%w: query the primary: %w", invite.ErrUnavailable, err)
 	}
-	return json.Unmarshal(results[len(results)-1].Rows[0][0], &p.Needs)
+	if err := json.Unmarshal(results[len(results)-1].Rows[0][0], &p.Needs); err != nil {
+		return err
+	}
+	p.Needs.Extensions = m.extensionFiles(ctx, p.Primary)
+	return nil
+}
+
+// extensionFiles returns the value of invite.Needs.Extensions. It is empty if the primary's agent does not respond.
+// The new host then reports a missing extension after it has joined.
+func (m *member) extensionFiles(ctx context.Context, primary string) map[string][]string {
+	b, deps := m.main.watchdog.State().Backend(primary), m.main.operatorDeps()
+	if b == nil || b.Agent == "" {
+		return nil
+	}
+	h, err := deps.DescribeMember(ctx, b.Agent)
+	if h.Server == nil {
+		m.main.log.Warn("cannot check that a joining host has the primary's extensions", "err", err, "server", h.ServerError)
+		return nil
+	}
+	files := make(map[string][]string)
+	for _, e := range h.Server.Extensions {
+		files[e.Name] = e.Files
+	}
+	return files
 }

@@ -96,8 +96,8 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
-		CheckRestart: s.host.checkRestart,
-		Stop:         func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
+		CheckRestart: s.host.checkRestart, Describe: s.member.describe,
+		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,
 	}
 }

@@ -45,6 +45,7 @@ type activeConfig struct {
 	keys         configs.Keys
 	files        map[string]fileDigest // referenced files that a reload rereads, by configuration key
 	firstRelease bool                  // the first release has created data_dir
+	compared     compared
 }
 
 // fileDigest records the path and content hash of a file at the time the configuration was loaded.
@@ -57,6 +58,7 @@ type fileDigest struct {
 func newActiveConfig(cfg *configs.Config) *activeConfig {
 	f := newClusterConfig(cfg)
 	f.keys, f.files, f.firstRelease = configs.KeysOf(cfg), digestFiles(cfg), fromFirstRelease(cfg.DataDir)
+	f.compared = newCompared(f)
 	return f
 }
 

@@ -127,7 +127,7 @@ func checkCapacity(ctx context.Context, s *Server, needs invite.Needs) error {
 		}
 		sizes[filepath.Dir(dir)] += size
 	}
-	return errors.Join(checkSpace(sizes), checkLocales(ctx, needs.Locales...), checkLibraries(s, needs.Libraries))
+	return errors.Join(checkSpace(sizes), checkLocales(ctx, needs.Locales...), checkLibraries(s, needs.Libraries), checkExtensions(s, needs.Extensions))
 }
 
 // checkSpace returns an error if the file systems of the directories lack room for the given numbers of bytes.

@@ -1,0 +1,143 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// This file describes the server's configuration, so that the members can compare it with that of the other servers.
+
+// hostSetting matches the lower-case names of the settings that belong to a host or to its role. All other settings
+// are compared.
+var hostSetting = regexp.MustCompile(`^(port|listen_addresses|unix_socket_.*|cluster_name|data_directory|(config|hba|ident|external_pid)_file|` +
+	`stats_temp_directory|ssl_(cert|key)_file|max_stack_depth|huge_page.*|` +
+	`primary_(conninfo|slot_name)|synchronous_standby_names|synchronized_standby_slots|promote_trigger_file|recovery_(target.*|min_apply_delay))$`)
+
+// plainText matches the settings of type string that cannot contain a secret.
+var plainText = regexp.MustCompile(`(?i)^(.*_preload_libraries|.*timezone|datestyle|default_text_search_config|search_path|lc_.*|log_destination)$`)
+
+// Members of earlier releases compare all of cluster.Local.Settings. That field therefore keeps its selection: the
+// settings from pg_settings that are not strings, without earlierOmitted, and earlierTexts.
+var (
+	earlierOmitted = regexp.MustCompile(`^(recovery_|hot_standby|max_standby_|wal_receiver_|sync_replication_slots$|archive_mode$|default_transaction_read_only$)`)
+	earlierTexts   = []string{"shared_preload_libraries", "session_preload_libraries", "TimeZone", "default_text_search_config"}
+)
+
+// comparedSettingsQuery returns the name, the value and the type of each setting that does not have its default, and
+// whether the value is from pg_settings. That view hides the server's value of a setting that the agent's session
+// overrides, and lacks custom settings. Those values come from the files.
+const comparedSettingsQuery = `SELECT name, current_setting(name), vartype, true FROM pg_settings
+	WHERE source IN ('configuration file', 'command line') AND setting IS DISTINCT FROM boot_val
+UNION ALL SELECT coalesce(s.name, lower(f.name)), f.setting, coalesce(vartype, 'string'), false
+	FROM pg_file_settings f LEFT JOIN pg_settings s ON lower(s.name) = lower(f.name)
+	WHERE applied AND (s.name IS NULL OR source NOT IN ('configuration file', 'command line', 'default', 'override'))
+	AND lower(f.setting) IS DISTINCT FROM lower(boot_val)`
+
+// comparedSettings holds the values of cluster.Local.Settings and MoreSettings, and the HBA rules that the second
+// has a digest of.
+type comparedSettings struct {
+	earlier, more cluster.Values
+	rules         []string
+}
+
+func (a *Agent) readComparedSettings(ctx context.Context, conn execer) (c comparedSettings, err error) {
+	rows, err := queryRows(ctx, conn, comparedSettingsQuery)
+	if err != nil {
+		return c, fmt.Errorf("read the server's settings: %w", err)
+	}
+	c.earlier, c.more = cluster.Values{}, cluster.Values{}
+	for _, row := range rows {
+		switch name, value, text := row[0], row[1], row[2] == "string"; {
+		case hostSetting.MatchString(strings.ToLower(name)):
+		case row[3] == "t" && (!text && !earlierOmitted.MatchString(name) || slices.Contains(earlierTexts, name)):
+			c.earlier[name] = value
+		case text && value == "(disabled)" && name == "archive_command": // shown while archive_mode is off
+		default:
+			c.more[name] = a.comparedValue(name, value, text)
+		}
+	}
+	if c.rules, err = a.hbaRules(ctx, conn); err != nil {
+		return c, err
+	}
+	c.more[cluster.ServerRules] = a.digest(strings.Join(c.rules, "\n"))
+	if a.savedLayout.Load().Version >= 150000 {
+		if rows, err = queryRows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings"); err != nil {
+			return c, fmt.Errorf("read the server's user name maps: %w", err)
+		}
+		c.more[cluster.ServerMaps] = a.digest(fmt.Sprintf("%q", rows))
+	}
+	return c, nil
+}
+
+// comparedValue returns the form in which the value of a setting leaves this host. A text may name this host's
+// directories, and may contain a password.
+func (a *Agent) comparedValue(name, value string, text bool) string {
+	if !text || value == "" || plainText.MatchString(name) {
+		return value
+	}
+	if l := a.savedLayout.Load(); l.ConfigFile != "" {
+		value = strings.NewReplacer(l.DataDirectory+"/", "$DIR/", filepath.Dir(l.ConfigFile)+"/", "$DIR/").Replace(value)
+	}
+	return a.digest(value)
+}
+
+// digest returns the value that stands for a text in a comparison.
+func (a *Agent) digest(text string) string {
+	if a.deps.Digest == nil {
+		return "(hidden)"
+	}
+	return a.deps.Digest(text)
+}
+
+// hbaRulesQuery returns each HBA rule without its options, the options, and whether they may contain a password.
+const hbaRulesQuery = `SELECT CASE WHEN error IS NOT NULL THEN '(a line with an error)' ELSE
+	concat_ws(' ', type, array_to_string(database, ','), array_to_string(user_name, ','), address, netmask, auth_method) END,
+	array_to_string(options, ' '), EXISTS (SELECT FROM unnest(options) o WHERE o !~ '^(map|clientcert|clientname)=') FROM pg_hba_file_rules`
+
+// hbaRules returns the rules in the server's HBA file, in order.
+func (a *Agent) hbaRules(ctx context.Context, conn execer) (rules []string, err error) {
+	rows, err := queryRows(ctx, conn, hbaRulesQuery)
+	if err != nil {
+		return nil, fmt.Errorf("read the server's HBA rules: %w", err)
+	}
+	for _, row := range rows {
+		if row[2] == "t" {
+			row[1] = a.digest(row[1])
+		}
+		rules = append(rules, strings.TrimSpace(row[0]+" "+row[1]))
+	}
+	return rules, nil
+}
+
+// emptiesSettings reports whether the agent has emptied restore_command or the archive settings for a while.
+func (a *Agent) emptiesSettings() bool {
+	return a.restoreCommand.pending() || a.archive.suspended.pending()
+}
+
+// Describe returns the current configuration of the running server, for a comparison with other servers.
+func (a *Agent) Describe(ctx context.Context) (*cluster.ServerConfiguration, error) {
+	conn, err := a.connect(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(conn)
+	c, err := a.readComparedSettings(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	if last := a.problems.settings.Load(); last != nil && last.more != nil && a.emptiesSettings() {
+		c.more = last.more
+	}
+	d := &cluster.ServerConfiguration{Backend: a.deps.Backend, Settings: c.earlier.With(c.more), Rules: c.rules}
+	if d.Pending, err = pendingSettings(ctx, conn, nil); err != nil {
+		return nil, err
+	}
+	d.Extensions, d.Unchecked, err = a.extensions.check(ctx, conn, 0, describeDatabases)
+	return d, err
+}

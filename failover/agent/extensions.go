@@ -1,0 +1,173 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Each database has its own list of extensions, and reading it costs a login. These constants limit the logins.
+const (
+	extensionsInterval = time.Minute // minimum time between two periodic visits of a database
+	periodicDatabases  = 5           // visits in each housekeepingInterval
+	describeDatabases  = 50          // visits for one call of Describe
+)
+
+// extensionsQuery returns a row for each extension of a database, and for each library that its functions use.
+const extensionsQuery = `SELECT DISTINCT extname, probin FROM pg_extension e
+	LEFT JOIN pg_depend d ON refclassid = 'pg_extension'::regclass AND refobjid = e.oid AND classid = 'pg_proc'::regclass AND deptype = 'e'
+	LEFT JOIN pg_proc p ON p.oid = d.objid WHERE extname <> 'plpgsql'`
+
+// extensionChecker finds the installed extensions whose files this host lacks. A standby has the primary's catalogs,
+// so it needs no list from there.
+type extensionChecker struct {
+	a       *Agent
+	missing atomic.Pointer[[]string] // value of cluster.Local.MissingExtensions; nil until the first check
+
+	mu struct {
+		sync.Mutex
+		databases map[string]databaseExtensions
+	}
+}
+
+// databaseExtensions is the result of the last visit of a database.
+type databaseExtensions struct {
+	at    time.Time
+	known bool       // false until a visit has succeeded
+	rows  [][]string // result of extensionsQuery
+}
+
+// run checks the extensions periodically until ctx ends.
+func (c *extensionChecker) run(ctx context.Context) {
+	tick := time.NewTicker(housekeepingInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if c.a.serverIdle() {
+			bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
+			if _, _, err := c.check(bounded, &c.a.localConn, extensionsInterval, periodicDatabases); err != nil {
+				c.a.log.Debug("could not check the extensions", "err", err) // housekeeping warns if queries fail
+			}
+			cancel()
+		}
+	}
+}
+
+// serverIdle reports whether the server accepts queries, and neither a step nor an operation is in progress.
+func (a *Agent) serverIdle() bool {
+	l := a.local.Load()
+	return (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) && l.Task == "" && a.deps.State().Operation == nil
+}
+
+// check visits up to limit databases whose last visit is older than age, and returns the installed extensions.
+// unchecked counts the databases that it has never been able to read.
+func (c *extensionChecker) check(ctx context.Context, conn execer, age time.Duration, limit int) (all []cluster.Extension, unchecked int, err error) {
+	names, err := queryRows(ctx, conn, "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2") // -2: half dropped
+	if err != nil {
+		return nil, 0, fmt.Errorf("list the databases: %w", err)
+	}
+	databases := make(map[string]databaseExtensions, len(names))
+	c.mu.Lock()
+	for _, row := range names {
+		databases[row[0]] = c.mu.databases[row[0]]
+	}
+	c.mu.Unlock()
+	libraries := make(map[string][]string) // by extension
+	for i, name := range slices.SortedFunc(maps.Keys(databases), func(x, y string) int { return databases[x].at.Compare(databases[y].at) }) {
+		d := databases[name]
+		// Leave time for the rest of the check.
+		if end, bounded := ctx.Deadline(); i < limit && time.Since(d.at) >= age && (!bounded || time.Until(end) > time.Second) {
+			d.at = time.Now()
+			if rows, err := c.visit(ctx, name); err == nil {
+				d.known, d.rows = true, rows
+			}
+		}
+		if databases[name] = d; !d.known {
+			unchecked++
+		}
+		for _, row := range d.rows {
+			libraries[row[0]] = append(libraries[row[0]], row[1])
+		}
+	}
+	c.mu.Lock()
+	c.mu.databases = databases
+	c.mu.Unlock()
+	if all, err = findExtensionFiles(ctx, conn, libraries); err == nil {
+		missing := cluster.MissingExtensions(all)
+		c.missing.Store(&missing)
+	}
+	return all, unchecked, err
+}
+
+// visit runs extensionsQuery in a database.
+func (c *extensionChecker) visit(ctx context.Context, database string) ([][]string, error) {
+	cfg, err := c.a.localConfig()
+	if err != nil {
+		return nil, err
+	}
+	cfg.Database = database
+	pg, err := pgconn.ConnectConfig(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(connection{pg})
+	return queryRows(ctx, connection{pg}, extensionsQuery)
+}
+
+// findExtensionFiles looks for the files of the extensions, whose libraries are given by name of the extension.
+func findExtensionFiles(ctx context.Context, conn execer, libraries map[string][]string) (all []cluster.Extension, err error) {
+	if len(libraries) == 0 {
+		return nil, nil
+	}
+	row, err := query(ctx, conn, `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR'), `+libraryDirectory+`,
+		(SELECT string_agg(name, '/') FROM pg_available_extensions)`)
+	if err != nil {
+		return nil, fmt.Errorf("list the available extensions: %w", err)
+	}
+	for _, name := range slices.Sorted(maps.Keys(libraries)) {
+		e := cluster.Extension{Name: name, Missing: !slices.Contains(strings.Split(row[2], "/"), name)}
+		if exists(filepath.Join(row[0], "extension", name+".control")) {
+			e.Files = append(e.Files, name+".control")
+		}
+		for _, library := range slices.Compact(slices.Sorted(slices.Values(libraries[name]))) {
+			file, missing := findLibrary(row[1], library)
+			if e.Missing = e.Missing || missing; file != "" {
+				e.Files = append(e.Files, file)
+			}
+		}
+		all = append(all, e)
+	}
+	return all, nil
+}
+
+// libraryDirectory is an SQL expression for the directory of PostgreSQL's libraries. It is NULL if the server also
+// searches other directories.
+const libraryDirectory = `(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`
+
+// findLibrary looks for a library in dir, the value of libraryDirectory. It returns the name of its file, or reports
+// that it is missing. Both results are zero for a library that may be elsewhere.
+func findLibrary(dir, name string) (file string, missing bool) {
+	if name = strings.TrimPrefix(name, "$libdir/"); name == "" || dir == "" || strings.Contains(name, "/") {
+		return "", false
+	}
+	for _, file := range []string{name + ".so", name} {
+		if exists(filepath.Join(dir, file)) {
+			return file, false
+		}
+	}
+	return "", true
+}

@@ -1,0 +1,70 @@
+package diagnosis
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+func TestDifferences(t *testing.T) {
+	digest := func(key, text string) string {
+		return cluster.Digest(func(text string) []byte { return []byte(text + key + "......") }, text)
+	}
+	for name, test := range map[string]struct {
+		change func(s *cluster.State, h1, h2, h3 *cluster.Report)
+		want   []string
+	}{
+		"one member differs": {
+			func(_ *cluster.State, h1, _, _ *cluster.Report) { h1.Compared["pool.size"] = "3" },
+			[]string{"members_differ h1 note=true: its configuration differs from that of other members: pool.size is 3, but the default on h2, h3"},
+		},
+		"HBA rules differ": {
+			func(_ *cluster.State, _, h2, _ *cluster.Report) {
+				h2.Local.MoreSettings[cluster.ServerRules] = digest("k", "b")
+			},
+			[]string{"settings_differ h2 note=true: its settings differ from those of the primary: pg_hba.conf is not the same as on h1"},
+		},
+		"the secret is being rotated": {
+			func(_ *cluster.State, _, h2, _ *cluster.Report) {
+				h2.Local.MoreSettings[cluster.ServerRules] = digest("n", "a")
+			}, nil,
+		},
+		"a member runs an earlier release": {
+			func(_ *cluster.State, _, h2, _ *cluster.Report) { h2.Compared, h2.Local.MoreSettings = nil, nil }, nil,
+		},
+		"an extension is missing": {
+			func(s *cluster.State, h1, h2, h3 *cluster.Report) {
+				h1.Local.MissingExtensions, h2.Local.MissingExtensions, h3.Local.MissingExtensions = []string{"old"}, []string{"old", "vector"}, []string{"vector"}
+				s.Backends[2].Preference.Rank = -cluster.DefaultPriority
+			},
+			[]string{
+				"extension_missing h2 note=false: " + kindOf("extension_missing").text("vector"),
+				"extension_missing h3 note=true: " + kindOf("extension_missing").text("vector"),
+			},
+		},
+	} {
+		s := Snapshot{Now: time.Now(), State: &cluster.State{Primary: "h1"}, Reports: cluster.Reports{}}
+		reports := make([]cluster.Report, 3)
+		for i, host := range []string{"h1", "h2", "h3"} {
+			role := map[bool]cluster.Role{true: cluster.RolePrimary, false: cluster.RoleStandby}[i == 0]
+			s.State.Backends = append(s.State.Backends, cluster.Backend{Name: host, Agent: host, Status: cluster.StatusUp, Role: role})
+			reports[i] = cluster.Report{Member: host, Compared: cluster.Values{"hold.drain": "5s"}, Local: &cluster.Local{
+				Backend: host, Settings: map[string]string{}, MoreSettings: cluster.Values{cluster.ServerRules: digest("k", "a")},
+			}}
+		}
+		test.change(s.State, &reports[0], &reports[1], &reports[2])
+		for _, r := range reports {
+			s.Reports[r.Member] = cluster.Reported{Report: r, At: s.Now}
+		}
+		var got []string
+		for _, f := range Find(s) {
+			got = append(got, fmt.Sprintf("%s %s note=%t: %s", f.Kind, f.Backend+f.Member, f.Note, f.Text))
+		}
+		if !slices.Equal(got, test.want) {
+			t.Errorf("%s: found %q, want %q", name, got, test.want)
+		}
+	}
+}
