@@ -83,6 +83,8 @@ func (p *pass) whyCannotHold(member, address string) string {
 		return member + " does not reach its gateway"
 	case r.Fault != "":
 		return member + " cannot serve: " + r.Fault
+	case r.Closed:
+		return member + " cannot serve: " + cluster.ClosedText
 	case l.Failed:
 		return member + " cannot add the virtual IP to its interface"
 	}

@@ -284,7 +284,7 @@ func logLevel(c cluster.Command) slog.Level {
 		cluster.KindRecover, cluster.KindRecovered, cluster.KindSetFailover, cluster.KindFormat, cluster.KindPause, cluster.KindLoss, cluster.KindFault,
 		cluster.KindSessionsEnded, cluster.KindInForce, cluster.KindDisk, cluster.KindRenameStandbys, cluster.KindResumeStrict, cluster.KindHost,
 		cluster.KindCatchUp, cluster.KindOutbox, cluster.KindMarks,
-		cluster.KindClaim:
+		cluster.KindClaim, cluster.KindShare, cluster.KindReversed:
 	case cluster.KindRestart, cluster.KindRestartStandby:
 		if c.Off && c.Reason != "" {
 			return slog.LevelWarn

@@ -53,6 +53,11 @@ type Agent struct {
 	problems    problemFinder
 	comparer    walComparer
 	extensions  extensionChecker
+	shared      sharedKeeper
+
+	// autoConf keeps a direct edit of postgresql.auto.conf from overwriting one of the agent's ALTER SYSTEM commands.
+	// Those hold it for reading, because the server orders them.
+	autoConf sync.RWMutex
 
 	restoreCommand emptiedSettings // saved value of restore_command while the agent has disabled it
 
@@ -143,7 +148,7 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 		files: files{dir: filepath.Join(deps.DataDir, "agent")}, inspectRequests: make(chan chan struct{}),
 	}
 	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
-	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a = a, a, a, a, a
+	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a, a.shared.a = a, a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
 	a.archive.suspended.file = a.files.path("archive_command.json")
 	a.restoreCommand.file, a.restoreCommand.only = a.files.path("restore_command.json"), "restore_command"
@@ -185,6 +190,7 @@ func (a *Agent) Local() *cluster.Local {
 	a.synchronous.addImpostors(&l)
 	l.WALDirectory = a.savedLayout.Load().WALDirectory
 	a.archive.report(&l)
+	l.Shared = a.shared.report()
 	return &l
 }
 
@@ -230,6 +236,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.background.Go(func() { a.archive.run(ctx) })
 	a.background.Go(func() { a.comparer.run(ctx) })
 	a.background.Go(func() { a.extensions.run(ctx) })
+	a.background.Go(func() { a.shared.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
 }
@@ -252,6 +259,7 @@ func (a *Agent) initialize() error {
 		return err
 	}
 	a.archive.load()
+	a.shared.load()
 	// Only log a failure here. The server's disk may be unmounted or read-only, and pgproxy must start
 	// anyway.
 	if err := a.resumeRebuild(); err != nil {

@@ -160,6 +160,13 @@ type Deps struct {
 	// are not compared.
 	Digest func(text string) string
 
+	// Shared returns the shared configuration, or nil if there is none. Reversed is called with the shared settings
+	// whose local change the agent has reversed. Login logs in to the local server as pgproxy's health checks do.
+	// All three may be nil.
+	Shared   func() *cluster.Shared
+	Reversed func(settings []string)
+	Login    func(ctx context.Context) error
+
 	// Disk reports whether the server may use its DRBD disk. It is nil if the server has a local disk.
 	Disk func() (usable bool)
 

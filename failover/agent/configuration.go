@@ -273,6 +273,8 @@ func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...st
 // concurrent changes. If the server rejects that command (allow_alter_system, from PostgreSQL 17 on), it
 // rejects it for all users, so the file can safely be written directly.
 func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...string) error {
+	a.autoConf.RLock()
+	defer a.autoConf.RUnlock()
 	var changes []string
 	for _, s := range settings {
 		changes = append(changes, "SET "+s.name+" = "+sqlquote.Literal(s.value))

@@ -46,6 +46,7 @@
 //	syncKeeper      synchronous_standby_names  ticks, State                ctx ends
 //	archiveKeeper   kept WAL, archive position ticks, State                ctx ends
 //	walComparer     the last WAL comparison    inspections                 ctx ends
+//	sharedKeeper    the shared settings        ticks, State                ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends
 //	checkpoint      nothing                    a promotion                 it is done, or ctx ends
 //	pg_ctl          nothing                    a start                     pg_ctl exits, possibly after Run

@@ -17,6 +17,32 @@ type savedSetting struct {
 	Value string `json:"value,omitempty"`
 }
 
+// entries holds lines of postgresql.auto.conf, by the name of the setting.
+type entries map[string]savedSetting
+
+func (e entries) names() []string { return slices.Sorted(maps.Keys(e)) }
+
+// of returns the entries of the settings that other has.
+func (e entries) of(other entries) entries {
+	some := make(entries, len(other))
+	for name := range other {
+		some[name] = e[name]
+	}
+	return some
+}
+
+// split returns the settings to write, and the names of those to remove.
+func (e entries) split() (set []setting, reset []string) {
+	for _, name := range e.names() {
+		if e[name].Set {
+			set = append(set, setting{name, e[name].Value})
+		} else {
+			reset = append(reset, name)
+		}
+	}
+	return set, reset
+}
+
 // emptiedSettings records the values of settings that the agent empties for a while, so that it can restore
 // them even after its own restart. The caller holds the mutex while it changes them on a running server.
 type emptiedSettings struct {
@@ -74,15 +100,7 @@ func (e *emptiedSettings) restore(change func(set []setting, reset ...string) er
 	if was == nil || err != nil {
 		return err
 	}
-	var set []setting
-	var reset []string
-	for _, name := range slices.Sorted(maps.Keys(was)) {
-		if was[name].Set {
-			set = append(set, setting{name, was[name].Value})
-		} else {
-			reset = append(reset, name)
-		}
-	}
+	set, reset := entries(was).split()
 	if err := change(set, reset...); err != nil {
 		return fmt.Errorf("restore %s: %w", strings.Join(slices.Sorted(maps.Keys(was)), " and "), err)
 	}

@@ -59,6 +59,7 @@ func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
 func (f files) archivePosition() string   { return f.path("archive_position.json") }
 func (f files) archiveLeft() string       { return f.path("archive_left.json") }
 func (f files) archiveHole() string       { return f.path("archive_hole.json") }
+func (f files) sharedSettings() string    { return f.path("shared_settings.json") }
 func (f files) configurationCopy() string { return f.path("configuration") }
 
 // prepare creates the agent's directory and the password file that the server and PostgreSQL's tools read.

@@ -156,6 +156,7 @@ func (h *host) run() {
 		Reports:      h.w.reports,
 		Managed:      true,
 		Digest:       testDigest,
+		Shared:       func() *cluster.Shared { return h.w.log.State().Shared },
 
 		ReplicationAddress: h.replicationAddress,
 		Bounds: func() Bounds {

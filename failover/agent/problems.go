@@ -27,10 +27,10 @@ const problemQuery = `SELECT
 	current_setting('archive_mode') <> 'off' AND pg_postmaster_start_time() < clock_timestamp() - interval '30 s'`
 
 // settingsQuery returns the changed settings that need a restart, except recovery targets and settings that
-// the command line overrides. It also returns whether synchronous_commit is remote_apply for the server, a
-// database or a role. It cannot use current_setting for that, because the agent's connection overrides the
-// value.
-const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND source <> 'command line' AND name NOT LIKE 'recovery\_target%'),
+// the command line overrides. pending_restart alone stays set after a change has been undone. The query also returns
+// whether synchronous_commit is remote_apply for the server, a database or a role. It cannot use current_setting for
+// that, because the agent's connection overrides the value.
+const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM pg_settings WHERE pending_restart AND name IN (` + pendingQuery + `)),
 	EXISTS (SELECT FROM pg_file_settings WHERE name = 'synchronous_commit' AND applied AND lower(setting) = 'remote_apply')
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 

@@ -83,11 +83,11 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	if check.Files, err = a.restartFiles(ctx, conn); err != nil {
 		return check, err
 	}
-	row, err := query(ctx, conn, "SELECT extract(epoch FROM pg_postmaster_start_time())")
+	row, err := query(ctx, conn, postmasterStartQuery)
 	if err != nil {
 		return check, err
 	}
-	check.Started, check.Overrides = row[0], a.cfg.StartCommand == ""
+	check.Started, check.Overrides, check.Rejected = row[0], a.cfg.StartCommand == "", a.shared.report().Rejected
 	return check, nil
 }
 

@@ -107,7 +107,7 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 }
 
 func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backend) error {
-	if err := a.runCrashRecovery(ctx); err != nil {
+	if err := a.shared.guardStart(ctx, func(bool) error { return a.runCrashRecovery(ctx) }); err != nil {
 		return err
 	}
 	a.archive.keepUnarchived(ctx)

@@ -61,7 +61,7 @@ func newRewindAgent(t *testing.T, program func(path string), confirm func(data, 
 			Confirm: func(context.Context, string) error { return confirm(data, rewind) },
 		},
 	}
-	a.slots.a, a.archive.a = a, a
+	a.slots.a, a.archive.a, a.shared.a = a, a, a
 	a.savedLayout.Store(&layout{})
 	a.password.Store(new(string))
 	a.originalName.Store(new(string))

@@ -55,6 +55,20 @@ func (a *Agent) start(ctx context.Context) error {
 	if err := a.removeStaleLocks(ctx, dir); err != nil {
 		return fmt.Errorf("start server: %w", err)
 	}
+	began := &task{step: Step{Action: ActionStartPrimary}, state: a.deps.State()}
+	return a.shared.guardStart(ctx, func(retry bool) error {
+		// The leader's confirmation for the start of a primary has expired during the first attempt (S3).
+		if retry && !exists(filepath.Join(dir, "standby.signal")) {
+			if err := a.confirm(ctx, began); err != nil {
+				return err
+			}
+		}
+		return a.startOnce(ctx, dir)
+	})
+}
+
+// startOnce launches the server and watches its start.
+func (a *Agent) startOnce(ctx context.Context, dir string) error {
 	logAt, replayAt := fileSize(a.logFile()), a.controlFileModTime()
 	// The server logs these messages for clients that connect during startup. They do not explain a failed
 	// start.

@@ -77,6 +77,7 @@ var clusterCommands = map[Kind]func(*edit, Command) error{
 	KindOutbox:         (*edit).changeOutbox,
 	KindClaim:          (*edit).claim,
 	KindMarks:          (*edit).setMarks,
+	KindShare:          (*edit).share,
 }
 
 // backendCommands maps the commands that concern one backend to their handlers.
@@ -99,6 +100,7 @@ var backendCommands = map[Kind]func(*edit, *Backend, Command) error{
 	KindDisk:          (*edit).recordDiskChange,
 	KindImpostor:      (*edit).recordImpostor,
 	KindRestored:      (*edit).quarantineRestored,
+	KindReversed:      (*edit).recordReversal,
 }
 
 func (e *edit) apply(c Command) error {

@@ -99,6 +99,8 @@ const (
 	KindClaim    // binds a join token to a host
 	KindMarks    // replaces State.Marks with Marks and keeps the epoch; requires Expect
 	KindRestored // quarantines the last primary, Backend, because it has lost WAL; Forced sets State.Overwritten
+	KindShare    // replaces State.Shared with Shared; Member names the member whose copy it is
+	KindReversed // records that the agent of Backend has reversed a local change of the shared settings in Due
 )
 
 var kindNames = []string{
@@ -144,6 +146,8 @@ var kindNames = []string{
 	KindClaim:          "claim",
 	KindMarks:          "marks",
 	KindRestored:       "restored",
+	KindShare:          "share",
+	KindReversed:       "reversed",
 }
 
 // String returns the name under which the kind is stored in the Raft log.
@@ -203,7 +207,7 @@ type Command struct {
 	Disk   *DiskChange `json:"disk,omitempty"` // used by KindDisk
 	// The following fields require FourthRelease.
 	SQLState string   `json:"sqlstate,omitempty"` // used by KindOutage
-	Due      []string `json:"due,omitempty"`      // used by KindRestart
+	Due      []string `json:"due,omitempty"`      // used by KindRestart and KindReversed
 	// Forced is set in a KindAdvance to PhaseDrain if the old primary cannot write its files, so that no
 	// clean shutdown is attempted.
 	Forced bool   `json:"forced,omitempty"`
@@ -218,7 +222,8 @@ type Command struct {
 	Outbox   *OutboxChange `json:"outbox,omitempty"`   // used by KindOutbox
 	Claim    *Claim        `json:"claim,omitempty"`    // used by KindClaim
 	// The following fields require FifthRelease.
-	Marks *Marks `json:"marks,omitempty"` // used by KindMarks
+	Marks  *Marks  `json:"marks,omitempty"`  // used by KindMarks
+	Shared *Shared `json:"shared,omitempty"` // used by KindShare
 	// Cause takes the place of Reason. The kinds that record an error message ignore it: KindFault,
 	// KindRecoverFailed, and KindRestartStandby with Off. See Command.For.
 	Cause *cause.Cause `json:"cause,omitempty"`
@@ -246,7 +251,7 @@ func (c Command) Known(s *State) bool { return c.requiredFormat() <= s.Format }
 // requiredFormat returns the lowest format level at which all members can decode the command.
 func (c Command) requiredFormat() int {
 	switch {
-	case c.Kind >= KindMarks, c.Cause != nil, c.Kind == KindClearPrimary && c.Override:
+	case c.Kind >= KindMarks, c.Cause != nil, c.Shared != nil, c.Kind == KindClearPrimary && c.Override:
 		return FifthRelease
 	case c.Kind >= KindOutage, c.Forced, c.Override, c.Kind == KindMarkRebuild && c.Off, slices.Contains(fourthReleaseProblems, c.Problem),
 		slices.ContainsFunc(c.Backends, func(s Spec) bool { return s.Preference != Preference{} }):
@@ -347,7 +352,7 @@ func (c Command) String() string {
 		if c.Off {
 			b.WriteString(" off")
 		}
-	case KindOutbox, KindMarks, KindRestored, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
+	case KindOutbox, KindMarks, KindRestored, KindShare, KindReversed, KindClearPrimary, KindDetach, KindAttach, KindAbandon, KindEnd,
 		KindRecoverFailed, KindRecovered, KindSessionsEnded, KindInForce, KindAcceptLoss, KindTakeover, KindResumeStrict, KindClaim, KindUnknown:
 	case KindDisk:
 		if c.Disk != nil && c.Disk.On != "" {

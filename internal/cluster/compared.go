@@ -66,6 +66,12 @@ type HostConfiguration struct {
 	// Server is nil if the member has no agent, or if ServerError says why the agent cannot query its server.
 	Server      *ServerConfiguration `json:"server,omitempty"`
 	ServerError string               `json:"server_error,omitempty"`
+
+	// Overridden names the shared keys that the member's file also sets. RulesFile is its auth.hba_file.
+	Overridden []string `json:"overridden,omitempty"`
+	RulesFile  string   `json:"rules_file,omitempty"`
+	// SharedError is the reason for Report.Closed.
+	SharedError string `json:"shared_error,omitempty"`
 }
 
 // ServerConfiguration describes the configuration of a running server.

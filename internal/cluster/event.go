@@ -91,6 +91,11 @@ const (
 	EventNodeRestarting
 	EventNodeRestarted
 	EventNodeRestartFailed
+
+	// The events of the shared configuration require FifthRelease. They contain names, but never values.
+	EventShared
+	EventSharedRestored
+	EventSettingReversed
 )
 
 // eventForms holds the name and the text of each kind of event. In a text, %s stands for the detail.
@@ -153,6 +158,10 @@ var eventForms = []struct{ name, text string }{
 	EventNodeRestarting:    {"node_restarting", "out of service for a restart"},
 	EventNodeRestarted:     {"node_restarted", "restarted"},
 	EventNodeRestartFailed: {"node_restart_failed", "restart failed"},
+
+	EventShared:          {"config_changed", "shared configuration changed (%s)"},
+	EventSharedRestored:  {"config_restored", "restored revision %s of the shared configuration from its copy"},
+	EventSettingReversed: {"setting_reversed", "a local change of shared settings was reversed (%s)"},
 }
 
 var eventNames = func() (words []string) {

@@ -107,7 +107,7 @@ const (
 func (r Reported) Stale(now time.Time) bool { return now.Sub(r.At) >= staleReport }
 
 // CannotServe returns the reason why a member cannot serve clients, or "" if none is known. The reason is the
-// member's own Report.Fault, a lasting rejection of its monitor role, or a lasting failure of its write
+// member's own Report.Fault or Report.Closed, a lasting rejection of its monitor role, or a lasting failure of its write
 // probes or its requests to Patroni while another member can write.
 func (all Reports) CannotServe(member string, now time.Time) string {
 	r, ok := all[member]
@@ -116,6 +116,9 @@ func (all Reports) CannotServe(member string, now time.Time) string {
 	}
 	if r.Fault != "" {
 		return r.Fault
+	}
+	if r.Closed {
+		return ClosedText
 	}
 	if all.aloneWithoutPatroni(member, now) {
 		return "it cannot confirm Patroni's leader, while other members can"

@@ -30,6 +30,10 @@ type Report struct {
 	// Compared holds the other keys that should be equal, and the client rules. It is nil for a witness and for a
 	// member of an earlier release.
 	Compared Values `json:"compared,omitzero"`
+	// Shared is the revision of the shared configuration that is in effect on the member. Closed is true if the
+	// member admits no client, because it cannot apply the current one. Unlike Fault, that does not affect its server.
+	Shared uint64 `json:"shared,omitempty"`
+	Closed bool   `json:"closed,omitempty"`
 
 	Probes []ProbeResult `json:"sights,omitempty"` // latest probe result for each backend
 	Local  *Local        `json:"local,omitempty"`  // report of the member's agent; nil if it has none
@@ -328,7 +332,8 @@ type Local struct {
 	// unknown.
 	MoreSettings Values `json:"more_settings,omitzero"`
 	// MissingExtensions names the installed extensions whose files the host lacks.
-	MissingExtensions []string `json:"missing_extensions,omitempty"`
+	MissingExtensions []string     `json:"missing_extensions,omitempty"`
+	Shared            SharedStatus `json:"shared,omitzero"`
 
 	Task     string  `json:"task,omitempty"`     // running task, such as "rewind" or "rebuild"; empty if there is none
 	Progress float64 `json:"progress,omitempty"` // progress of Task, from 0 to 1

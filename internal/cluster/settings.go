@@ -12,6 +12,8 @@ type RestartCheck struct {
 	// Files holds the settings that need a restart, as the configuration files spell them. It is nil for an agent
 	// of an earlier release.
 	Files Values `json:"files,omitzero"`
+	// Rejected lists the shared settings that the agent has undone.
+	Rejected []Rejection `json:"rejected,omitempty"`
 }
 
 // Limit holds the values of a setting such as max_connections on one server.

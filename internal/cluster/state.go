@@ -120,6 +120,8 @@ type State struct {
 	// StrictPending is true from pgproxy adopt until the new primary's commits wait for a standby, if
 	// failover.synchronous is strict.
 	StrictPending bool `json:"strict_pending,omitempty"`
+	// Shared is the shared configuration. It is nil until an operator first changes it.
+	Shared *Shared `json:"shared,omitempty"`
 }
 
 // LastPrimary returns the name of the primary, or of the former primary while there is none. It returns "" if

@@ -114,6 +114,10 @@ var eventTexts = map[cluster.EventKind]eventRules{
 	cluster.EventNodeRestarting:    {reason: Text},
 	cluster.EventNodeRestarted:     {},
 	cluster.EventNodeRestartFailed: {reason: Text},
+
+	cluster.EventShared:          {reason: Text},
+	cluster.EventSharedRestored:  {detail: oneOf("NUMBER")},
+	cluster.EventSettingReversed: {},
 }
 
 const (

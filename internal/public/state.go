@@ -103,7 +103,7 @@ func Reports(reports cluster.Reports) cluster.Reports {
 		all[member] = cluster.Reported{At: r.At, Report: cluster.Report{
 			Member: r.Member, Witness: r.Witness, Version: r.Version, Differs: Differs(r.Differs), Fault: Text(r.Fault), LoopStall: r.LoopStall,
 			Local: local(r.Local), Outcome: Outcome(r.Outcome), Links: mapSlice(r.Links, link), Unreached: mapSlice(r.Unreached, unreached),
-			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys,
+			Patroni: patroni(r.Patroni), TwoHostsFault: Text(r.TwoHostsFault), Keys: r.Keys, Closed: r.Closed,
 			Up: r.Up, MemberLinks: mapSlice(r.MemberLinks, memberLink), Interfaces: mapSlice(r.Interfaces, interfaceFault),
 		}}
 	}

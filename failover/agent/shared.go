@@ -1,0 +1,310 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+)
+
+const (
+	// sharedTimeout limits one attempt to apply or try shared settings.
+	sharedTimeout = 20 * time.Second
+	// sharedRetry is the pause after an attempt that has failed without a verdict on the values.
+	sharedRetry = 10 * time.Second
+)
+
+// sharedKeeper keeps the shared PostgreSQL settings (cluster.Shared) in postgresql.auto.conf. It touches no other
+// setting and restarts no server. It undoes a value that prevents a login (shared_change.go) or a start
+// (shared_start.go).
+type sharedKeeper struct {
+	a      *Agent
+	status atomic.Pointer[cluster.SharedStatus] // nil until the record is loaded
+
+	// busy is held during each change of the settings, and during each start of the server. It guards record.
+	busy   sync.Mutex
+	record sharedRecord
+	saved  string // record as it was last saved
+}
+
+// sharedRecord is what the agent stores about the shared settings.
+type sharedRecord struct {
+	// Own has the host's own entry of each setting that is or was shared, until the agent has put it back.
+	Own entries `json:"own,omitempty"`
+	// Applied has the entries that the agent has written. If the file differs from them, an operator has changed it.
+	Applied entries `json:"applied,omitempty"`
+	// Started has the entry with which the server last started, for each setting that the agent has changed since.
+	// Postmaster is the start time of the server that ran at the last change, or "" if none did.
+	Started    entries `json:"started,omitempty"`
+	Postmaster string  `json:"postmaster,omitempty"`
+	// Unverified has the entries to put back if a change is interrupted before a login has succeeded with it.
+	Unverified entries     `json:"unverified,omitempty"`
+	Rejected   []rejection `json:"rejected,omitempty"`
+}
+
+// rejection holds entries that the agent has undone together.
+type rejection struct {
+	Entries  entries               `json:"entries"`
+	Step     cluster.RejectionStep `json:"step"`
+	Revision uint64                `json:"revision"`
+}
+
+// wanted returns the entry that each setting should have, if it is or was shared.
+func (r *sharedRecord) wanted(doc *cluster.Shared) entries {
+	all := r.Own.of(r.Own)
+	for name, value := range doc.Settings() {
+		all[name] = savedSetting{true, value}
+	}
+	return all
+}
+
+// standing returns the rejections that still apply. An operator ends one by changing or repeating one of its values.
+func (r *sharedRecord) standing(doc *cluster.Shared) []rejection {
+	wanted := r.wanted(doc)
+	return slices.DeleteFunc(slices.Clone(r.Rejected), func(old rejection) bool {
+		named := func(name string) bool { return slices.Contains(doc.Changed, cluster.PostgresPrefix+name) }
+		return !maps.Equal(wanted.of(old.Entries), old.Entries) || doc.Revision != old.Revision && slices.ContainsFunc(old.Entries.names(), named)
+	})
+}
+
+// changes returns the entries that the agent has to write into file, the content of postgresql.auto.conf.
+func (k *sharedKeeper) changes(doc *cluster.Shared, file entries) entries {
+	all, rejected := k.record.wanted(doc), k.record.standing(doc)
+	maps.DeleteFunc(all, func(name string, want savedSetting) bool {
+		return sameEntry(name, file[name], want) || k.a.hasEmptied(name) ||
+			slices.ContainsFunc(rejected, func(r rejection) bool { _, ok := r.Entries[name]; return ok })
+	})
+	return all
+}
+
+// hasEmptied reports whether the agent has emptied a setting for a while.
+func (a *Agent) hasEmptied(name string) bool {
+	return name == "restore_command" && a.restoreCommand.pending() || isArchiveSetting(name) && a.archive.suspended.pending()
+}
+
+func isArchiveSetting(name string) bool {
+	return name == "archive_command" || name == "archive_library"
+}
+
+// observe updates the record for a new revision and for the current file, and returns the necessary changes.
+func (k *sharedKeeper) observe(doc *cluster.Shared, file entries) entries {
+	r, shared := &k.record, doc.Settings()
+	r.Rejected = r.standing(doc)
+	for name, value := range shared {
+		want := savedSetting{true, value}
+		if _, known := r.Own[name]; !known && sameEntry(name, file[name], want) {
+			// The value has come with a copy of another server's file, so the server may never have started with it.
+			k.noteChange(entries{name: {}}, entries{name: want})
+		}
+	}
+	for name, own := range r.Own {
+		if _, still := shared[name]; !still && sameEntry(name, file[name], own) {
+			delete(r.Own, name)
+			delete(r.Applied, name)
+		}
+	}
+	return k.changes(doc, file)
+}
+
+// noteChange records that the agent has replaced the entries in before with those in after.
+func (k *sharedKeeper) noteChange(before, after entries) {
+	for name := range after {
+		for _, first := range []entries{k.record.Own, k.record.Started} {
+			if _, known := first[name]; !known {
+				first[name] = before[name]
+			}
+		}
+	}
+	maps.Copy(k.record.Applied, after)
+}
+
+// reject records that the agent has undone the entries.
+func (k *sharedKeeper) reject(doc *cluster.Shared, undone entries, step cluster.RejectionStep, why error) {
+	k.a.log.Error("the server rejects shared settings, so the agent has undone them", "settings", undone.names(), "step", step, "err", why)
+	revision, _ := doc.Current()
+	k.record.Rejected = append(k.record.Rejected, rejection{undone, step, revision})
+	for name := range undone {
+		delete(k.record.Applied, name)
+	}
+}
+
+// load reads the record. A damaged record must not keep pgproxy from starting.
+func (k *sharedKeeper) load() {
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	if r, err := readJSON[sharedRecord](k.a.files.sharedSettings()); err != nil {
+		k.a.log.Warn("could not read the record of the shared settings; the host's own values are forgotten", "err", err)
+	} else if r != nil {
+		k.record = *r
+	}
+	for _, e := range []*entries{&k.record.Own, &k.record.Applied, &k.record.Started} {
+		*e = e.of(*e)
+	}
+	k.saved = fmt.Sprint(k.record)
+	k.publish(0)
+}
+
+// save writes the record if it has changed.
+func (k *sharedKeeper) save() error {
+	text := fmt.Sprint(k.record)
+	if text == k.saved {
+		return nil
+	}
+	if err := writeJSON(k.a.files.sharedSettings(), k.record); err != nil {
+		return err
+	}
+	k.saved = text
+	return nil
+}
+
+// publish updates the report. A revision of 0 keeps the previous one.
+func (k *sharedKeeper) publish(revision uint64) {
+	before := k.report()
+	status := cluster.SharedStatus{Revision: cmp.Or(revision, before.Revision)}
+	for _, r := range k.record.Rejected {
+		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.names(), Step: r.Step})
+	}
+	if k.status.Store(&status); !reflect.DeepEqual(status, before) {
+		k.a.deps.Nudge()
+	}
+}
+
+// report returns the value of cluster.Local.Shared.
+func (k *sharedKeeper) report() cluster.SharedStatus {
+	return *cmp.Or(k.status.Load(), new(cluster.SharedStatus))
+}
+
+// document returns the shared configuration. It returns nil if there is none, or if pgproxy does not manage the server.
+func (k *sharedKeeper) document() *cluster.Shared {
+	if k.a.deps.Shared == nil || !k.a.deps.Managed {
+		return nil
+	}
+	return k.a.deps.Shared()
+}
+
+// readFile returns the entries of postgresql.auto.conf.
+func (k *sharedKeeper) readFile() (entries, error) {
+	values, err := pgconf.Read(filepath.Join(k.a.dataDir(), "postgresql.auto.conf"))
+	file := make(entries, len(values))
+	for name, value := range values {
+		file[name] = savedSetting{true, value}
+	}
+	return file, err
+}
+
+// run applies the shared settings to the running server until ctx ends.
+func (k *sharedKeeper) run(ctx context.Context) {
+	tick := time.NewTicker(inspectInterval)
+	defer tick.Stop()
+	for failure := ""; ; {
+		changed, again := k.a.deps.Changed(), tick.C
+		if err := k.update(ctx); err == nil {
+			failure = ""
+		} else if again = time.After(sharedRetry); ctx.Err() == nil && err.Error() != failure {
+			failure = err.Error()
+			k.a.log.Warn("could not apply the shared settings; retrying", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-again:
+		}
+	}
+}
+
+// update makes the necessary changes on the running server.
+func (k *sharedKeeper) update(ctx context.Context) (err error) {
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	// An interrupted change may keep the agent from logging in, so undo it whatever the state of the server.
+	if err := k.undoUnverified(); err != nil {
+		return err
+	}
+	doc := k.document()
+	if doc == nil || !k.a.serverIdle() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
+	defer cancel()
+	if err := k.confirmStart(ctx); err != nil {
+		return err
+	}
+	file, err := k.readFile()
+	if err != nil {
+		return err
+	}
+	if changes := k.observe(doc, file); len(changes) > 0 {
+		err = k.apply(ctx, doc, changes)
+	}
+	if err = errors.Join(err, k.save()); err != nil {
+		k.publish(0)
+		return err
+	}
+	k.publish(doc.Revision)
+	return nil
+}
+
+// apply makes the changes. If the server rejects them, it makes them one by one to find the culprits.
+func (k *sharedKeeper) apply(ctx context.Context, doc *cluster.Shared, changes entries) error {
+	reversed := slices.DeleteFunc(changes.names(), func(name string) bool { return !changes[name].Set || k.record.Applied[name] != changes[name] })
+	err := k.change(ctx, changes, true)
+	switch rejected, ok := errors.AsType[*rejectedError](err); {
+	case err == nil:
+		k.a.log.Info("applied shared settings", "settings", changes.names(), "revision", doc.Revision)
+		if len(reversed) > 0 && k.a.deps.Reversed != nil {
+			k.a.background.Go(func() { k.a.deps.Reversed(reversed) })
+		}
+	case !ok:
+		return err
+	case len(changes) == 1:
+		k.reject(doc, changes, rejected.step, err)
+	default:
+		for _, name := range changes.names() {
+			if err := k.apply(ctx, doc, entries{name: changes[name]}); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// sameEntry reports whether two entries of a setting have the same meaning as far as their spelling shows.
+func sameEntry(name string, x, y savedSetting) bool {
+	return x.Set == y.Set && slices.Equal(elements(name, x.Value), elements(name, y.Value))
+}
+
+// listElement matches one element of a list, which may be quoted like an identifier.
+var listElement = regexp.MustCompile(`"((?:[^"]|"")*)"|[^,\s"](?:[^,]*[^,\s])?`)
+
+// elements splits a value into the arguments for ALTER SYSTEM. For the settings that PostgreSQL marks with
+// GUC_LIST_QUOTE, that command takes each argument as one element, even if it contains a comma.
+func elements(name, value string) (all []string) {
+	identifiers := name == "search_path" || name == "temp_tablespaces"
+	if !identifiers && !strings.HasSuffix(name, "_libraries") || strings.Contains(name, ".") {
+		return []string{value}
+	}
+	for _, m := range listElement.FindAllStringSubmatch(value, -1) {
+		switch {
+		case m[0][0] == '"':
+			all = append(all, strings.ReplaceAll(m[1], `""`, `"`))
+		case identifiers:
+			all = append(all, strings.ToLower(m[0]))
+		default:
+			all = append(all, m[0])
+		}
+	}
+	return all
+}

@@ -1,0 +1,262 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
+)
+
+// This file changes shared settings on the running server. ALTER SYSTEM accepts values with which no session can
+// start, so each change ends with new logins.
+
+// sharedReloadTimeout is how long the server may take to reload its configuration.
+const sharedReloadTimeout = 5 * time.Second
+
+// rejectedError means that a change has failed because of its values.
+type rejectedError struct {
+	step cluster.RejectionStep
+	err  error
+}
+
+func (e *rejectedError) Unwrap() error { return e.err }
+
+func (e *rejectedError) Error() string {
+	text := e.err.Error()
+	if pg, ok := asPgError(e.err); ok {
+		text = strings.Join(slices.DeleteFunc([]string{pg.Message, pg.Detail, pg.Hint}, func(s string) bool { return s == "" }), "; ")
+	}
+	if e.step == cluster.RejectedLogin {
+		return "logins fail with the new values: " + text
+	}
+	return text
+}
+
+// CheckShared returns an error if the server cannot take the changed settings of doc. It changes nothing. It checks
+// nothing if the server is not running.
+func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
+	settings := doc.Settings()
+	maps.DeleteFunc(settings, func(name, _ string) bool { return !slices.Contains(doc.Changed, cluster.PostgresPrefix+name) })
+	if len(settings) == 0 || !a.serverIdle() {
+		return nil
+	}
+	row, err := query(ctx, &a.localConn, "SELECT current_setting('allow_alter_system', true), "+libraryDirectory)
+	if err != nil {
+		return err
+	}
+	if row[0] == "off" {
+		return errors.New("the server has allow_alter_system = off")
+	}
+	for name, value := range settings {
+		// The server looks for the libraries of local_preload_libraries in a subdirectory.
+		if name == "shared_preload_libraries" || name == "session_preload_libraries" {
+			err = errors.Join(err, checkLibraries(name, value, row[1]))
+		}
+	}
+	return err
+}
+
+// TryShared puts the settings of doc into effect on the running server, logs in, and undoes them again. It returns
+// an error if the server rejects a value or a login.
+func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
+	k := &a.shared
+	if k.status.Load() == nil || !a.serverIdle() {
+		return errors.New("the server is not running, or a failover or switchover is in progress")
+	}
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	if err := k.undoUnverified(); err != nil {
+		return err
+	}
+	file, err := k.readFile()
+	if changes := k.changes(doc, file); err == nil && len(changes) > 0 {
+		ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
+		defer cancel()
+		err = k.change(ctx, changes, false)
+	}
+	return err
+}
+
+// change writes the entries, reloads, and logs in. It undoes them if one of these steps fails, or if keep is false.
+func (k *sharedKeeper) change(ctx context.Context, changes entries, keep bool) error {
+	// Keep the agent from emptying one of these settings meanwhile. It would save a value that is then undone.
+	if _, ok := changes["restore_command"]; ok {
+		k.a.restoreCommand.Lock()
+		defer k.a.restoreCommand.Unlock()
+	}
+	if slices.ContainsFunc(changes.names(), isArchiveSetting) {
+		k.a.archive.suspended.Lock()
+		defer k.a.archive.suspended.Unlock()
+	}
+	if slices.ContainsFunc(changes.names(), k.a.hasEmptied) {
+		return errStateChanged
+	}
+	conn, err := k.a.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeConn(conn)
+	row, err := query(ctx, conn, postmasterStartQuery)
+	if err != nil {
+		return err
+	}
+	file, err := k.readFile()
+	if err != nil {
+		return err
+	}
+	// A login that fails already says nothing about the new values.
+	asMonitor := k.a.deps.Login != nil && k.a.deps.Login(ctx) == nil
+	k.record.Unverified = file.of(changes)
+	if err := k.save(); err != nil {
+		k.record.Unverified = nil
+		return err
+	}
+	if err = k.alter(ctx, conn, changes); err == nil {
+		err = k.tryLogins(ctx, asMonitor)
+	}
+	if err != nil || !keep {
+		if undoErr := k.undoUnverified(); undoErr != nil {
+			return fmt.Errorf("undo the shared settings: %w", undoErr)
+		}
+		return k.blame(ctx, conn, asMonitor, err)
+	}
+	k.noteChange(file, changes)
+	k.record.Unverified, k.record.Postmaster = nil, row[0]
+	return k.save()
+}
+
+// alter writes the entries with ALTER SYSTEM, and waits until the server has reloaded them. Unlike editAutoConf, it
+// takes an error of that command as final.
+func (k *sharedKeeper) alter(ctx context.Context, conn execer, changes entries) error {
+	for _, name := range changes.names() {
+		err := k.alterOne(ctx, conn, name, changes[name])
+		if pg, ok := asPgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
+			return &rejectedError{cluster.RejectedValue, err}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	before, err := query(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time()), pg_reload_conf()")
+	if err != nil {
+		return err
+	}
+	// The postmaster reloads before it signals the sessions.
+	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
+	defer cancel()
+	err = pollUntil(ctx, func() (bool, error) {
+		now, err := query(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time())")
+		return err == nil && now[0] != before[0], err
+	})
+	if errors.Is(err, context.DeadlineExceeded) {
+		return errors.New("the server does not reload its configuration files; see the server log")
+	}
+	return err
+}
+
+func (k *sharedKeeper) alterOne(ctx context.Context, conn execer, name string, entry savedSetting) error {
+	arguments := elements(name, entry.Value)
+	if entry.Set && len(arguments) == 0 { // ALTER SYSTEM would write a list with one empty element
+		return k.write(entries{name: entry})
+	}
+	if strings.Contains(name, ".") {
+		// Before PostgreSQL 17, ALTER SYSTEM knows the setting of a library that is not loaded only if the session has set it.
+		literal := sqlquote.Literal(name)
+		if _, err := conn.exec(ctx, "SELECT set_config("+literal+", '', false) WHERE current_setting("+literal+", true) IS NULL"); err != nil {
+			return err
+		}
+	}
+	quoted := pgx.Identifier(strings.Split(name, ".")).Sanitize()
+	statement := "ALTER SYSTEM RESET " + quoted
+	if entry.Set {
+		for i := range arguments {
+			arguments[i] = sqlquote.Literal(arguments[i])
+		}
+		statement = "ALTER SYSTEM SET " + quoted + " = " + strings.Join(arguments, ", ")
+	}
+	_, err := conn.exec(ctx, statement)
+	return err
+}
+
+// tryLogins logs in as the agent and, if asMonitor is true, over the network as the monitor role.
+func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
+	conn, err := k.a.connect(ctx)
+	if err == nil {
+		if closeConn(conn); asMonitor {
+			err = k.a.deps.Login(ctx)
+		}
+	}
+	if err == nil || ctx.Err() != nil || isPassing(err) {
+		return err
+	}
+	return &rejectedError{cluster.RejectedLogin, err}
+}
+
+// blame returns the error of a change that has been undone. A failed login counts against the values only if the same
+// server, on which conn is open, accepts logins again without them.
+func (k *sharedKeeper) blame(ctx context.Context, conn execer, asMonitor bool, failure error) error {
+	rejected, ok := errors.AsType[*rejectedError](failure)
+	if !ok || rejected.step != cluster.RejectedLogin {
+		return failure
+	}
+	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
+	defer cancel()
+	err := pollUntil(ctx, func() (bool, error) {
+		works := k.tryLogins(ctx, asMonitor) == nil
+		_, err := conn.exec(ctx, "SELECT")
+		return works && err == nil, err
+	})
+	if err != nil {
+		return rejected.err
+	}
+	return failure
+}
+
+// isPassing reports whether an error comes from the load or the state of the server, and not from a setting.
+func isPassing(err error) bool {
+	if pg, ok := asPgError(err); ok {
+		return pgerrcode.IsInsufficientResources(pg.Code) || pgerrcode.IsOperatorIntervention(pg.Code) || pg.Code == pgerrcode.IOError
+	}
+	return stateOf(err) != cluster.ServerStarting || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
+}
+
+// undoUnverified puts back the entries of a change that has not been verified. It needs no session.
+func (k *sharedKeeper) undoUnverified() error {
+	if len(k.record.Unverified) == 0 {
+		return nil
+	}
+	// A rebuild waits for an empty directory, and then installs the saved configuration files.
+	if exists(filepath.Join(k.a.dataDir(), "PG_VERSION")) {
+		if err := k.write(k.record.Unverified); err != nil {
+			return err
+		}
+	}
+	pid, err := postmaster(k.a.dataDir())
+	if pid != 0 {
+		err = signal(pid, syscall.SIGHUP)
+	}
+	if err != nil {
+		return err
+	}
+	k.record.Unverified = nil
+	return k.save()
+}
+
+// write edits postgresql.auto.conf directly.
+func (k *sharedKeeper) write(all entries) error {
+	k.a.autoConf.Lock()
+	defer k.a.autoConf.Unlock()
+	set, reset := all.split()
+	return writeSettings(k.a.dataDir(), set, reset...)
+}

@@ -1,0 +1,143 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// This file keeps the shared settings from preventing a start. Only a start shows whether the server can run with a
+// value, and it may come weeks after the change.
+
+const postmasterStartQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
+
+// guardStart calls start, which starts the stopped server. It first writes the shared settings that need a restart.
+// If start fails, it tries again with the values with which the server last started, and keeps those if that helps.
+// It returns the first error if nothing helps.
+func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) error) error {
+	k.busy.Lock()
+	defer k.busy.Unlock()
+	if err := k.prepareStart(ctx); err != nil {
+		k.a.log.Warn("could not write the shared settings before the start", "err", err)
+	}
+	failure := start(false)
+	if failure == nil || ctx.Err() != nil || len(k.record.Started) == 0 {
+		return failure
+	}
+	file, err := k.readFile()
+	if err != nil {
+		return failure
+	}
+	fallbacks := k.fallbacks(ctx, file)
+	// Blame the values only if the failure repeats. The server may have been killed, or its port may have been in use.
+	if len(fallbacks) > 0 && start(true) == nil {
+		return nil
+	}
+	for _, previous := range fallbacks {
+		k.a.log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.names(), "err", failure)
+		if err = k.write(previous); err == nil {
+			err = start(true)
+		}
+		if err == nil {
+			k.rejectStart(file.of(previous), failure)
+			return nil
+		}
+		if err := k.write(file.of(previous)); err != nil || ctx.Err() != nil {
+			return errors.Join(failure, err)
+		}
+	}
+	return failure
+}
+
+// rejectStart records that the server has started only without the given entries.
+func (k *sharedKeeper) rejectStart(undone entries, failure error) {
+	doc := k.document()
+	if doc != nil { // ALTER SYSTEM may have changed the spelling of a list
+		undone = k.record.wanted(doc).of(undone)
+	}
+	k.reject(doc, undone, cluster.RejectedStart, failure)
+	if err := k.save(); err != nil {
+		k.a.log.Warn("could not record the rejected settings", "err", err)
+	}
+	k.publish(0)
+}
+
+// prepareStart writes the changes that need a restart, so that a host that has missed them starts with them. The other
+// changes wait for the running server, which can test a login with them.
+func (k *sharedKeeper) prepareStart(ctx context.Context) error {
+	doc := k.document()
+	if err := k.undoUnverified(); err != nil || doc == nil {
+		return err
+	}
+	file, err := k.readFile()
+	if err != nil {
+		return err
+	}
+	k.record.Postmaster = ""
+	changes := k.observe(doc, file)
+	if len(changes) > 0 {
+		needsRestart, err := k.a.restartSettings(ctx)
+		if err != nil {
+			return err
+		}
+		maps.DeleteFunc(changes, func(name string, _ savedSetting) bool { return !needsRestart[name] })
+	}
+	k.noteChange(file, changes)
+	if err := k.save(); err != nil || len(changes) == 0 {
+		return err
+	}
+	return k.write(changes)
+}
+
+// fallbacks returns the sets of previous entries to try. The first has only the likely culprits, so that a harmless
+// change of archive_command is not undone with them.
+func (k *sharedKeeper) fallbacks(ctx context.Context, file entries) []entries {
+	all := maps.Clone(k.record.Started)
+	maps.DeleteFunc(all, func(name string, was savedSetting) bool {
+		return sameEntry(name, file[name], was) || k.a.hasEmptied(name)
+	})
+	needsRestart, _ := k.a.restartSettings(ctx) // after an error, the second set covers these settings
+	likely := maps.Clone(all)
+	maps.DeleteFunc(likely, func(name string, _ savedSetting) bool { return !needsRestart[name] && !strings.HasPrefix(name, "ssl") })
+	sets := slices.DeleteFunc([]entries{likely, all}, func(e entries) bool { return len(e) == 0 })
+	return slices.CompactFunc(sets, func(x, y entries) bool { return len(x) == len(y) })
+}
+
+// restartSettings returns the lower-case names of PostgreSQL's own settings that need a restart.
+func (a *Agent) restartSettings(ctx context.Context) (map[string]bool, error) {
+	out, err := a.command(ctx, "postgres", "--describe-config").Output()
+	if err != nil {
+		return nil, fmt.Errorf("list the server's settings: %w", err)
+	}
+	names := make(map[string]bool)
+	for line := range strings.Lines(string(out)) {
+		if name, rest, _ := strings.Cut(line, "\t"); strings.HasPrefix(rest, "postmaster\t") {
+			names[strings.ToLower(name)] = true
+		}
+	}
+	return names, nil
+}
+
+// confirmStart forgets the previous entries once the server has started with the current ones. A setting that the
+// command line overrides, such as a limit that the agent has raised for a standby, has not been tested.
+func (k *sharedKeeper) confirmStart(ctx context.Context) error {
+	if len(k.record.Started) == 0 {
+		return nil
+	}
+	row, err := query(ctx, &k.a.localConn, postmasterStartQuery)
+	if err != nil || row[0] == k.record.Postmaster {
+		return err
+	}
+	overridden, err := query(ctx, &k.a.localConn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
+	if err != nil {
+		return err
+	}
+	maps.DeleteFunc(k.record.Started, func(name string, _ savedSetting) bool { return !slices.Contains(strings.Fields(overridden[0]), name) })
+	k.record.Postmaster = row[0]
+	return nil
+}

@@ -1,0 +1,136 @@
+package cluster
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+)
+
+// MaxSharedSize limits the keys and values of the shared configuration, in bytes.
+const MaxSharedSize = 64 << 10
+
+// PostgresPrefix begins the key of a PostgreSQL setting in Shared.Values.
+const PostgresPrefix = "postgresql."
+
+// ClosedText describes Report.Closed.
+const ClosedText = "it cannot apply the shared configuration; pgproxy config show has the error"
+
+// Shared is the shared configuration, which overrides the files of all hosts. It is immutable.
+type Shared struct {
+	Revision uint64 `json:"revision"`
+	// Values has the text of each key: YAML for a key of pgproxy.yaml, the value as postgresql.conf has it between
+	// its quotes for a PostgreSQL setting, and a whole HBA file for ClientRules. Apply does not interpret them.
+	Values map[string]string `json:"values,omitempty"`
+	// Changed lists the keys that the last command has named. Agents try a rejected value of those keys again.
+	Changed []string `json:"changed,omitempty"`
+	// Restored is true if a member has proposed its own copy, because the cluster state had been reset.
+	Restored bool `json:"restored,omitempty"`
+}
+
+// Current returns the revision and the values. They are zero if s is nil.
+func (s *Shared) Current() (revision uint64, values map[string]string) {
+	if s == nil {
+		return 0, nil
+	}
+	return s.Revision, s.Values
+}
+
+// Replaces reports whether a member's copy s takes the place of recorded, the value in the cluster state. That is
+// so only after a reset of the state, until an operator makes the next change.
+func (s *Shared) Replaces(recorded *Shared) bool {
+	return s != nil && (recorded == nil || recorded.Restored && s.Revision > recorded.Revision)
+}
+
+// Settings returns the PostgreSQL settings, by name.
+func (s *Shared) Settings() map[string]string {
+	all := make(map[string]string)
+	for key, value := range s.Values {
+		if name, ok := strings.CutPrefix(key, PostgresPrefix); ok {
+			all[name] = value
+		}
+	}
+	return all
+}
+
+// share replaces the shared configuration. An operator's change must have the next revision, so that two operators
+// cannot overwrite each other.
+func (e *edit) share(c Command) error {
+	if c.Shared == nil {
+		return errors.New("the command has no shared configuration")
+	}
+	next, size := *c.Shared, 0
+	for key, value := range next.Values {
+		size += len(key) + len(value)
+	}
+	switch revision, _ := e.Shared.Current(); {
+	case size > MaxSharedSize:
+		return fmt.Errorf("the shared configuration would be longer than %d bytes", MaxSharedSize)
+	case next.Restored && !next.Replaces(e.Shared):
+		return nil
+	case next.Restored:
+		e.addEvent(Event{Kind: EventSharedRestored, Backend: c.Member, Detail: fmt.Sprint(next.Revision)})
+	case next.Revision != revision+1:
+		return errors.New("another command has changed the shared configuration meanwhile; nothing was changed")
+	default:
+		e.addEvent(Event{Kind: EventShared, Detail: shortList(next.Changed), Reason: c.Reason, Cause: c.Cause})
+	}
+	// Store empty values as nil, which is what decoding a snapshot yields.
+	if next.Values, next.Changed = maps.Clone(next.Values), append([]string(nil), next.Changed...); len(next.Values) == 0 {
+		next.Values = nil
+	}
+	e.Shared = &next
+	return nil
+}
+
+// recordReversal records that an agent has reversed a local change of shared settings.
+func (e *edit) recordReversal(b *Backend, c Command) error {
+	e.addEvent(Event{Kind: EventSettingReversed, Backend: b.Name, Detail: shortList(c.Due)})
+	return nil
+}
+
+// shortList joins the first names of a list, for an event.
+func shortList(names []string) string {
+	const limit = 10
+	if len(names) > limit {
+		names = append(slices.Clip(names[:limit]), "...")
+	}
+	return strings.Join(names, ", ")
+}
+
+// SharedStatus is an agent's report on the shared PostgreSQL settings.
+type SharedStatus struct {
+	Revision uint64      `json:"revision,omitempty"` // last revision that the agent has applied or rejected
+	Rejected []Rejection `json:"rejected,omitempty"`
+}
+
+// Rejection names shared settings that an agent has undone on its server. It has neither their values nor the
+// server's error, because both may contain a secret.
+type Rejection struct {
+	Settings []string      `json:"settings"`
+	Step     RejectionStep `json:"step"`
+}
+
+// RejectionStep is the step that has failed with a shared value.
+type RejectionStep string
+
+// The steps that can fail.
+const (
+	RejectedValue RejectionStep = "value" // ALTER SYSTEM
+	RejectedLogin RejectionStep = "login"
+	RejectedStart RejectionStep = "start"
+)
+
+// String describes the rejection for operators.
+func (r Rejection) String() string {
+	what := "does not accept"
+	switch r.Step {
+	case RejectedLogin:
+		what = "refuses logins with"
+	case RejectedStart:
+		what = "does not start with"
+	case RejectedValue:
+	}
+	return fmt.Sprintf("the server %s the shared value of %s", what, strings.Join(r.Settings, " or "))
+}
