@@ -121,9 +121,13 @@ func (k *sharedKeeper) observe(doc *cluster.Shared, file entries) entries {
 // noteChange records that the agent has replaced the entries in before with those in after.
 func (k *sharedKeeper) noteChange(before, after entries) {
 	for name := range after {
+		was, applied := k.record.Applied[name] // the file may have an operator's change that is being reversed
+		if !applied {
+			was = before[name]
+		}
 		for _, first := range []entries{k.record.Own, k.record.Started} {
 			if _, known := first[name]; !known {
-				first[name] = before[name]
+				first[name] = was
 			}
 		}
 	}
