@@ -3,6 +3,7 @@ package watchdog
 import (
 	"bytes"
 	"compress/gzip"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -20,10 +21,14 @@ import (
 type release struct {
 	dir     string
 	members []string
+	address string // format of a member's stored address, for its number
 }
 
 func forEachRelease(t *testing.T, test func(*testing.T, release)) {
-	for _, r := range []release{{"level7", []string{"node1", "node2", "w"}}, {"level8", []string{"h1", "h2", "h3"}}} {
+	for _, r := range []release{
+		{"level7", []string{"node1", "node2", "w"}, "192.168.100.20%d:9000"},
+		{"level8", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
+	} {
 		t.Run(r.dir, func(t *testing.T) { test(t, r) })
 	}
 }
@@ -95,8 +100,9 @@ func testReleasedDataDirsOpen(t *testing.T, r release) {
 	want := states[len(states)-1]
 	synctest.Test(t, func(t *testing.T) {
 		g := newGroup(t, r.members...)
-		for name, m := range g.members {
-			r.unpackRaftDB(t, name, m.dir)
+		for i, name := range r.members {
+			g.cfg.Members[i].Address = fmt.Sprintf(r.address, i+1)
+			r.unpackRaftDB(t, name, g.members[name].dir)
 		}
 		g.start()
 		g.leader()
