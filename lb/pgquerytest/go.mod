@@ -9,3 +9,5 @@ require (
 	github.com/pgproxy/pgproxy v0.0.0-00010101000000-000000000000
 	google.golang.org/protobuf v1.36.12
 )
+
+require github.com/jackc/pgerrcode v0.0.0-20250907135507-afb5586c32a6 // indirect

@@ -34,7 +34,11 @@ func TestFromPacemaker(t *testing.T) {
 	c.secrets(steps[3])
 	c.all(func(name string, m *machine) {
 		m.configure(steps[4], name)
-		m.follow("", steps[5].block("sudo -u postgres pgproxy check"))
+		start, status, _ := strings.Cut(steps[5].block("sudo -u postgres pgproxy check"), "sudo pgproxy status")
+		if got := m.run("set -e\n" + start); strings.Contains(got, "cannot check") {
+			t.Errorf("check has skipped a part on %s, want all of it:\n%s", name, got)
+		}
+		m.wait("the cluster has formed", "", "sudo pgproxy status"+status)
 	})
 	h1.awaitHealthy("h1")
 	if got := h1.run(steps[6].block("sudo -u postgres psql")); !strings.Contains(got, "(0 rows)") {
