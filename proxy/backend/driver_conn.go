@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -21,12 +22,18 @@ import (
 // the server's error.
 type driverConn struct {
 	net.Conn
+	// reading guards in. pgconn drains a failed connection while its background reader may still be running.
+	reading sync.Mutex
 	in      io.Reader
 	started bool // true after pgconn has written its startup packet
 }
 
 // Read returns the replayed result of the authentication, followed by the data from the server.
-func (c *driverConn) Read(b []byte) (int, error) { return c.in.Read(b) }
+func (c *driverConn) Read(b []byte) (int, error) {
+	c.reading.Lock()
+	defer c.reading.Unlock()
+	return c.in.Read(b)
+}
 
 // Write discards pgconn's first write, which is the startup packet, and forwards all later ones.
 func (c *driverConn) Write(b []byte) (int, error) {

@@ -3,7 +3,10 @@ package backend
 import (
 	"crypto/rand"
 	"errors"
+	"io"
 	"net"
+	"runtime"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -143,5 +146,30 @@ func TestProbesAreBoundByTheirOwnTimeout(t *testing.T) {
 	}
 	if config.ConnectTimeout != 0 {
 		t.Errorf("a connection may take %v", config.ConnectTimeout)
+	}
+}
+
+// yieldingEOF is a stream that ends after it has let other goroutines run.
+type yieldingEOF struct{}
+
+func (yieldingEOF) Read([]byte) (int, error) {
+	runtime.Gosched()
+	return 0, io.EOF
+}
+
+// TestConcurrentDriverReads checks that two readers can reach the end of a connection together, as a net.Conn must allow.
+func TestConcurrentDriverReads(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // each reader then yields to the other
+	for range 10 {
+		c := &driverConn{in: io.MultiReader(yieldingEOF{})}
+		var readers sync.WaitGroup
+		for range 2 {
+			readers.Go(func() {
+				if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+					t.Errorf("Read returned %v, want EOF", err)
+				}
+			})
+		}
+		readers.Wait()
 	}
 }
