@@ -32,6 +32,8 @@ var (
 type decoder struct {
 	file   *File
 	faulty map[string]bool
+	// overlaying is true while the nodes come from the shared configuration, and not from the file.
+	overlaying bool
 }
 
 // fault reports an error for path and marks the path as invalid. The position of path must have been
@@ -54,7 +56,11 @@ func (d *decoder) failed(path string) bool {
 // faultAtPosition reports an error at an explicit position. It is used if no position is recorded for the
 // path, as for an unknown or duplicate key.
 func (d *decoder) faultAtPosition(p position, path, format string, args ...any) {
-	d.file.Faults.add(Fault{File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)})
+	fault := Fault{File: d.file.Name, Line: p.line, Column: p.column, Path: path, Message: fmt.Sprintf(format, args...)}
+	if d.overlaying {
+		fault.File, fault.Line, fault.Column = sharedName, 0, 0
+	}
+	d.file.Faults.add(fault)
 }
 
 func (d *decoder) document(doc *ast.File, c *Config) {
@@ -181,6 +187,9 @@ func (d *decoder) mapping(n ast.Node, path string, v reflect.Value) {
 			continue
 		}
 		d.value(entry.Value, keyPath, v.Field(index))
+	}
+	if path == "" && !d.overlaying { // this precedes the deferred clusters, which inherit the shared values
+		d.overlay(v.Addr().Interface().(*Config))
 	}
 }
 
@@ -374,7 +383,7 @@ func positionOf(n ast.Node) position {
 func fieldsOf(t reflect.Type) map[string]int {
 	fields := make(map[string]int, t.NumField())
 	for i := range t.NumField() {
-		if key := t.Field(i).Tag.Get("yaml"); key != "" {
+		if key := t.Field(i).Tag.Get("yaml"); key != "" && key != "-" {
 			fields[key] = i
 		}
 	}

@@ -28,7 +28,10 @@ type File struct {
 	Config   *Config
 	Faults   Faults
 	Warnings Faults
+	// Overridden lists the keys of the file that the shared configuration overrides.
+	Overridden []string
 
+	shared    map[string]string   // see ParseShared
 	positions map[string]position // position of each key and list item in the file, by path
 	secrets   secrets
 
@@ -42,8 +45,12 @@ type position struct{ line, column int }
 
 // Parse parses and validates a configuration and fills in the defaults. name is the path of the file. It
 // prefixes every message, and relative paths are resolved against its directory.
-func Parse(name string, data []byte) *File {
-	f := &File{Name: name, positions: make(map[string]position)}
+func Parse(name string, data []byte) *File { return ParseShared(name, data, nil) }
+
+// ParseShared is like Parse, but lays the values of the shared configuration over the top-level sections. It ignores
+// the PostgreSQL settings among them.
+func ParseShared(name string, data []byte, shared map[string]string) *File {
+	f := &File{Name: name, shared: shared, positions: make(map[string]position)}
 	if len(data) > inputlimit.MaxFile {
 		f.Faults = Faults{{File: name, Message: fmt.Sprintf("the file is longer than %d bytes", inputlimit.MaxFile)}}
 		return f
@@ -72,6 +79,9 @@ func Parse(name string, data []byte) *File {
 	patterns := new(inputlimit.Patterns)
 	f.validate(patterns, d.failed)
 	f.EachCluster(func(view *File) {
+		if _, own := f.positions[view.entry+".auth.hba_file"]; own {
+			view.Config.Auth.SharedRules = ""
+		}
 		view.resolvePaths()
 		view.validate(patterns, func(path string) bool { return d.failed(view.entry + "." + path) })
 	})
@@ -119,8 +129,12 @@ func (f *File) AddWarning(path, format string, args ...any) {
 }
 
 func (f *File) faultAt(path, format string, args ...any) Fault {
+	message := inputlimit.Shorten(f.secrets.sprintf(path, format, args...))
+	if f.isShared(path) {
+		return Fault{File: sharedName, Path: path, Message: message}
+	}
 	p := f.position(path)
-	return Fault{File: f.Name, Line: p.line, Column: p.column, Path: path, Message: inputlimit.Shorten(f.secrets.sprintf(path, format, args...))}
+	return Fault{File: f.Name, Line: p.line, Column: p.column, Path: path, Message: message}
 }
 
 func (f *File) position(path string) position {

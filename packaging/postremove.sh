@@ -14,7 +14,7 @@ fi
 if [ "$1" != purge ]; then
 	exit 0
 fi
-for dir in /etc/pgproxy /var/lib/pgproxy; do
+for dir in /etc/pgproxy /var/lib/pgproxy /var/lib/pgproxy-shared; do
 	if [ ! -d "$dir" ]; then
 		continue
 	fi

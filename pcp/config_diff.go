@@ -22,11 +22,8 @@ const (
 	describeTimeout = 3 * time.Second
 )
 
-// These prefixes begin the keys of PostgreSQL's settings and of extensions.
-const (
-	postgresPrefix  = "postgresql."
-	extensionPrefix = "extension."
-)
+// extensionPrefix begins the Difference.Key of an extension.
+const extensionPrefix = "extension."
 
 // ConfigDiff lists what differs between the hosts.
 type ConfigDiff struct {
@@ -130,7 +127,7 @@ func serverValues(s *cluster.ServerConfiguration) cluster.Values {
 	all := make(cluster.Values)
 	for name, value := range s.Settings {
 		if name != cluster.ServerRules && name != cluster.ServerMaps {
-			name = postgresPrefix + name
+			name = cluster.PostgresPrefix + name
 		}
 		all[name] = value
 	}
@@ -209,7 +206,7 @@ func (d *Deps) switchoverChanges(ctx context.Context, target string, restarted b
 	pending := slices.Concat(before.Pending, after.Pending)
 	servers := map[string]cluster.HostConfiguration{from.Name: {Server: before}, to.Name: {Server: after}}
 	for _, diff := range differences(servers) {
-		if !restarted || !slices.Contains(pending, strings.TrimPrefix(diff.Key, postgresPrefix)) {
+		if !restarted || !slices.Contains(pending, strings.TrimPrefix(diff.Key, cluster.PostgresPrefix)) {
 			lines = append(lines, diff.changes(from.Name, to.Name)...)
 		}
 	}
@@ -229,7 +226,7 @@ func (d Difference) changes(from, to string) (lines []string) {
 	for _, rule := range d.Rules[to] {
 		lines = append(lines, fmt.Sprintf("%s%s also has the rule: %s", prefix, d.Key, rule))
 	}
-	switch name := strings.TrimPrefix(d.Key, postgresPrefix); {
+	switch name := strings.TrimPrefix(d.Key, cluster.PostgresPrefix); {
 	case len(lines) > 0:
 		return lines
 	case d.Key == cluster.ServerRules:

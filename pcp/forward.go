@@ -158,6 +158,12 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 			return nil, fmt.Errorf("unknown request %q", verb)
 		}
 		answer, _ = deps.DescribeMember(context.Background(), deps.Member) // only a request to another member can fail
+	case checkSharedVerb, trySharedVerb:
+		verdict, err := deps.answerShared(verb, payload)
+		if err != nil {
+			return nil, err
+		}
+		answer = verdict
 	case "kill":
 		var o killRequest
 		if err := json.Unmarshal(payload, &o); err != nil {

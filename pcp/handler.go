@@ -86,7 +86,9 @@ func (s *Server) verbs() map[string]verb {
 		"GET config":   s.config,
 		"GET clusters": s.clusters,
 
-		"GET config/diff": s.configDiff,
+		"GET config/diff":    s.configDiff,
+		"GET config/shared":  s.showConfig,
+		"POST config/shared": s.awaitState(s.changeConfig),
 
 		"POST adopt":           s.awaitState(s.adopt),
 		"POST attach":          s.awaitState(s.attach),

@@ -18,6 +18,8 @@ type Reloaded struct {
 	Changed []string
 	// Restart lists the changed keys that take effect only after a restart.
 	Restart []string
+	// Overridden lists the keys of the file that the shared configuration overrides.
+	Overridden []string
 	// Differs describes how the backends in the file differ from those in the cluster state, or is empty if
 	// they are the same. Such a change takes effect when the files of all members agree.
 	Differs string
@@ -75,6 +77,9 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 		return r.out.end("%s%s", sentence, s.describePendingBackends(ctx, done))
 	default:
 		sentence += "no keys or referenced files have changed"
+	}
+	if len(done.Overridden) > 0 {
+		sentence += "; the shared configuration overrides: " + strings.Join(done.Overridden, ", ")
 	}
 	if len(done.Restart) > 0 {
 		sentence += "; a restart is needed for: " + strings.Join(done.Restart, ", ")

@@ -83,6 +83,8 @@ type restartRun struct {
 	due     []string // servers that the plan restarts
 	// started holds the RestartCheck.Started of each server at the time of planning.
 	started map[string]string
+	// rejected holds the number of each server's RestartCheck.Rejected at the time of planning.
+	rejected map[string]int
 }
 
 // planRestart responds with the plan of a rolling restart.
@@ -157,9 +159,9 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if resumes {
 		plan.Notes = append(plan.Notes, "this continues an interrupted restart")
 	}
-	run.primary, run.started = state.Primary, make(map[string]string)
+	run.primary, run.started, run.rejected = state.Primary, make(map[string]string), make(map[string]int)
 	for _, s := range servers {
-		run.started[s.name] = s.Started
+		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
 		if s.due = len(s.Pending) > 0; s.due {
 			plan.Notes = append(plan.Notes, s.describePending())
 		}
@@ -363,6 +365,9 @@ func (run *restartRun) prepare(ctx context.Context, step RestartStep) error {
 		if servers, failed = run.checkServers(ctx, state); failed != nil {
 			return ""
 		}
+		if failed = run.checkRejected(servers); failed != nil {
+			return ""
+		}
 		if state.Primary != run.primary {
 			failed = conflict("%s has become the primary", state.Primary)
 			return ""
@@ -377,10 +382,23 @@ func (run *restartRun) prepare(ctx context.Context, step RestartStep) error {
 	return errors.Join(err, failed)
 }
 
+// checkRejected returns an error if a server has started only after its agent had undone a shared value.
+func (run *restartRun) checkRejected(servers []*restartServer) error {
+	for _, s := range servers {
+		if n := len(s.Rejected); n > run.rejected[s.name] {
+			return conflict("%s: %s, and runs with the previous one", s.name, s.Rejected[n-1])
+		}
+	}
+	return nil
+}
+
 // finish verifies that the servers were restarted and run with the values of their files, and ends the run.
 func (run *restartRun) finish(ctx context.Context) error {
 	servers, err := run.checkServers(ctx, run.s.deps.Cluster.State())
 	if err != nil {
+		return err
+	}
+	if err := run.checkRejected(servers); err != nil {
 		return err
 	}
 	for _, s := range servers {

@@ -147,6 +147,8 @@ type Deps struct {
 	// Describe returns the current configuration of this member and its server. If it is nil, promote and restart
 	// compare nothing.
 	Describe func(ctx context.Context) cluster.HostConfiguration
+	// Shared gives access to the shared configuration. It may be nil.
+	Shared *SharedDeps
 	// Paused reports whether a pause is in effect on this member, and how many of its sessions are still
 	// running on the primary.
 	Paused func() (active bool, running int)

@@ -130,6 +130,9 @@ func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (s
 	c := &client{ClientInfo: a.ClientInfo, conn: k, raw: k, sock: k, loop: conn.loop, application: a.AppName, sentAppName: a.SentAppName()}
 	g := a.Route.(*gate)
 	u := g.upstream
+	if g.period != s.loginPeriod.Load() {
+		return nil, errRulesChanged
+	}
 	if g.route == nil && !c.Console {
 		return nil, noRoute(g.requested)
 	}

@@ -22,7 +22,8 @@ type gate struct {
 	requested route.Login
 	// route is nil if the client is refused. It authenticates all the same, so that only a valid user learns
 	// which routes exist, and so that it can enter the PgBouncer console.
-	route *route.Route
+	route  *route.Route
+	period *loginPeriod // in which the login began
 }
 
 // lookupStall is how long a cluster may leave its logins without any response before they count as stuck.
@@ -30,7 +31,10 @@ const lookupStall = 500 * time.Millisecond
 
 // routeClient chooses the cluster for a startup packet, and replaces the database with its name on the servers.
 func (s *Server) routeClient(c *admission.ClientInfo) (admission.Gate, error) {
-	g := &gate{requested: route.Login{Database: c.Database, User: c.User, ServerName: c.ServerName}}
+	g := &gate{requested: route.Login{Database: c.Database, User: c.User, ServerName: c.ServerName}, period: s.loginPeriod.Load()}
+	if g.period != nil && g.period.closed {
+		return nil, errClosed
+	}
 	g.route, c.Route = s.routes.Load().find(g.requested), g
 	name := auth.AccountName{User: c.User, Database: c.Database}
 	if g.route != nil && name.Database == consoleDatabase {

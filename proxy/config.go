@@ -111,6 +111,8 @@ type AuthConfig struct {
 	// method yields no password or key.
 	PasswordFile string   `yaml:"password_file"`
 	StatsUsers   []string `yaml:"stats_users"` // roles that may use the PgBouncer console
+	// SharedRules is the text of the client rules in the shared configuration. Unless it is empty, it replaces HBAFile.
+	SharedRules string `yaml:"-"`
 }
 
 // BackendConfig is one entry of `backends`.

@@ -6,6 +6,7 @@ import (
 	"io"
 	"reflect"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/lb"
@@ -92,6 +93,9 @@ func loadHBA(cfg *Config) (*auth.HBA, *auth.IdentMap, error) {
 		return nil, nil, err
 	}
 	switch {
+	case cfg.Auth.SharedRules != "":
+		hba, err := auth.ParseSharedHBA(cfg.Auth.SharedRules, cluster.ClientRules)
+		return hba, maps, err
 	case cfg.Auth.HBAFile == "" && cfg.FirstRelease:
 		return auth.FirstReleaseHBA(), maps, nil
 	case cfg.Auth.HBAFile == "":

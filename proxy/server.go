@@ -34,10 +34,11 @@ type Server struct {
 	consoles consoles
 	builtins lb.Builtins
 
-	routes     atomic.Pointer[routes]
-	attached   atomic.Pointer[[]*Upstream] // see upstreams
-	closedGate closedGate
-	mu         struct {
+	routes      atomic.Pointer[routes]
+	attached    atomic.Pointer[[]*Upstream] // see upstreams
+	closedGate  closedGate
+	loginPeriod atomic.Pointer[loginPeriod] // nil until RestartLogins is called
+	mu          struct {
 		sync.Mutex                // serializes changes of routes and attached
 		running    sync.WaitGroup // tracks the calls of Upstream.Run
 	}

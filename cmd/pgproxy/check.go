@@ -43,7 +43,8 @@ func newCheckCommand() *cobra.Command {
 		Use:   "check [FILE]",
 		Short: "Validate a configuration file and the files that it refers to",
 		Long: `Validate a configuration file and the files that it refers to, and print every error with its
-line number. Run this command before you start or reload pgproxy.
+line number. Run this command before you start or reload pgproxy. It also warns about the keys that
+the shared configuration (pgproxy config) overrides.
 
 If a pgproxy with the same pcp settings is running on this host, the command also lists the keys
 that differ from the active configuration, and whether each needs a reload or a restart. It then
@@ -85,7 +86,7 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if f.Config != nil {
+	if f = f.WithSharedCopy(); f.Config != nil {
 		checkHost(f.File)
 		if a := f.Config.Agent; a != nil && a.Storage != nil {
 			for _, lack := range a.Storage.Lacks(ctx, drbd.Execute) {

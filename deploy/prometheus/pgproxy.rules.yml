@@ -227,6 +227,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} does not replay WAL"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxySettingRejected
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="setting_rejected"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.backend }} has rejected a shared setting"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyExtensionMissing
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="extension_missing"}) == 1
         for: 5m

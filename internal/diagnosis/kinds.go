@@ -37,7 +37,7 @@ var Kinds = []Kind{
 	{
 		Name: "cannot_serve", Public: public.Text,
 		Meaning: "One member cannot serve clients, although the cluster works.",
-		Remedy:  "Repair what the message names: the member's `data_dir`, its monitor password or its link to the primary.",
+		Remedy:  "Repair what the message names: the member's `data_dir`, its monitor password, its link to the primary, or a conflict with the [shared configuration](shared-configuration.md#a-member-that-cannot-apply-it).",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot serve clients"},
 	},
 	{
@@ -219,6 +219,13 @@ var Kinds = []Kind{
 		Meaning: "A standby has had unreplayed WAL for two minutes and makes no progress.",
 		Remedy:  "Terminate the blocking sessions that the message names. If replay is paused, run `SELECT pg_wal_replay_resume()` on that standby.",
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend does not replay WAL"},
+	},
+	{
+		Name:    "setting_rejected",
+		Text:    "its agent has undone a setting, because %s; see the pgproxy log on that host, and run pgproxy config set or unset",
+		Meaning: "A [shared setting](shared-configuration.md#values-that-a-server-rejects) has kept the server from starting or from accepting logins, so it runs with the previous value.",
+		Remedy:  "Read the error in that host's pgproxy log. Correct or remove the value, or repair the host and set the value again.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend has rejected a shared setting"},
 	},
 	{
 		Name:    "extension_missing",

@@ -133,6 +133,21 @@ func settingsDiffer(s *Snapshot) (all []Finding) {
 	return all
 }
 
+// settingsRejected finds the shared settings that an agent has undone.
+func settingsRejected(s *Snapshot) (all []Finding) {
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		var texts []string
+		for _, r := range cmp.Or(s.agent(b), new(cluster.Local)).Shared.Rejected {
+			texts = append(texts, r.String())
+		}
+		if len(texts) > 0 {
+			all = append(all, found(Finding{Kind: "setting_rejected", Backend: b.Name}, strings.Join(texts, "; ")))
+		}
+	}
+	return all
+}
+
 // extensionsMissing finds each standby whose host lacks files of an extension that works on the primary. That is only
 // a note if the standby is never promoted automatically.
 func extensionsMissing(s *Snapshot) (all []Finding) {

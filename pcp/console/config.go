@@ -17,14 +17,19 @@ import (
 func (c *console) configCommand() *cobra.Command {
 	config := &cobra.Command{
 		Use:   "config",
-		Short: "Compare the configuration of the hosts",
-		Long:  `Compare the configuration of the hosts with "pgproxy config diff".`,
-		Args:  cobra.ArbitraryArgs,
+		Short: "Compare the hosts, or change the configuration of all of them",
+		Long: `Compare the configuration of the hosts, or change the shared configuration. That is a set of
+pgproxy's keys, PostgreSQL's settings and client rules which the cluster stores, and which
+overrides the files of every host. It is empty until you change it.
+
+The subcommands set, unset, edit and apply work only on the Unix socket of a member, and require
+this release on all members.`,
+		Args: cobra.ArbitraryArgs,
 		RunE: func(*cobra.Command, []string) error {
-			return usage("usage: config diff")
+			return usage("usage: config diff | show | set KEY=VALUE... | unset KEY... | edit | apply FILE")
 		},
 	}
-	config.AddCommand(c.configDiffCommand())
+	config.AddCommand(c.configDiffCommand(), c.configShowCommand(), c.configSetCommand(), c.configUnsetCommand(), c.configEditCommand(), c.configApplyCommand())
 	return config
 }
 

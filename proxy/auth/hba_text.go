@@ -1,6 +1,8 @@
 package auth
 
 import (
+	"errors"
+	"fmt"
 	"io"
 	"slices"
 	"strings"
@@ -40,4 +42,23 @@ func ReadRuleTexts(r io.Reader, name string) (all []RuleText, err error) {
 func mayHoldPassword(t token) bool {
 	m := optionName.FindStringSubmatch(t.text)
 	return m != nil && (!slices.Contains(publicOptions, m[1]) || m[1] == "ldapurl" && strings.Contains(t.text, "@"))
+}
+
+var errSharedInclude = errors.New("shared rules cannot refer to a file; write its content here, or keep these rules in auth.hba_file")
+
+// ParseSharedHBA is like ParseHBA for rules that all members share. Such rules must not depend on a host's files, and
+// must not contain a password, even in a comment.
+func ParseSharedHBA(text, name string) (*HBA, error) {
+	h, err := parseHBA(strings.NewReader(text), name, confFiles{
+		read: func(string) ([]byte, error) { return nil, errSharedInclude },
+		list: func(string) ([]string, error) { return nil, errSharedInclude },
+	})
+	if err != nil {
+		return nil, err
+	}
+	rules, err := ReadRuleTexts(strings.NewReader(text), name)
+	if strings.Contains(text, "ldapbindpasswd") || slices.ContainsFunc(rules, func(r RuleText) bool { return r.Secret != "" }) {
+		return nil, fmt.Errorf("%s: shared rules cannot contain a password; keep these rules in auth.hba_file", name)
+	}
+	return h, err
 }

@@ -51,9 +51,16 @@ func (t configTest) appendTo(path, text string) {
 	t.must(os.WriteFile(path, append(before, text...), 0o600))
 }
 
-// TestConfigDiff changes the primary's host alone, and checks that each command shows the differences.
-func TestConfigDiff(tt *testing.T) {
-	t := configTest{startRestartTest(tt, rig.Options{Servers: 2, Witness: true, Archive: true})}
+// TestConfigCommands runs the commands on two hosts with a witness. The second part relies on the changes of the first.
+func TestConfigCommands(tt *testing.T) {
+	_, tokenFile := newToken(tt)
+	t := configTest{startRestartTest(tt, rig.Options{Servers: 2, Witness: true, Archive: true, PCPKeys: "token_file: " + tokenFile})}
+	testConfigDiff(t)
+	testSharedCommands(t, tokenFile)
+}
+
+// testConfigDiff changes the primary's host alone, and checks that each command shows the differences.
+func testConfigDiff(t configTest) {
 	h1, h2 := t.in.Host("h1"), t.in.Host("h2")
 	t.await(h2, "config diff", "no differences")
 

@@ -7,8 +7,8 @@ func (s *site) ownPool() {
 	p := readProcedure(s.t, "routes.md", "Give one application its own pool")
 	h1 := s.hosts["h1"]
 	s.hosts[s.primary()].run(locally("postgres", "CREATE ROLE report LOGIN PASSWORD '"+password+"'"))
-	defer s.extendAll(p.step(1))()
-	s.everywhere(p.step(2))
+	h1.follow("", p.step(1))
+	defer h1.run("pgproxy config unset routes")
 
 	// Three clients stay connected. Only in transaction mode can two server connections serve them all.
 	client := strings.Replace(through("report", "app", "/* pgproxy: primary */ SELECT pg_backend_pid() FROM pg_sleep(1)"), "psql", "PGAPPNAME=nightly psql", 1)
@@ -20,7 +20,7 @@ func (s *site) ownPool() {
 	if pids := strings.Fields(h1.run("sort -u pid?")); len(pids) > 2 {
 		s.t.Errorf("the role used the server connections %v, want at most two", pids)
 	}
-	h1.awaitOutput(strings.TrimSpace(p.step(3)), ` report .* 2 +h.$`)
+	h1.awaitOutput(strings.TrimSpace(p.step(2)), ` report .* 2 +h.$`)
 }
 
 func (s *site) secondCluster() {

@@ -81,10 +81,10 @@ func (s *site) secondSite() {
 }
 
 func (s *site) changeSettings() {
+	set := documented(s.t, "administration.md", "Change PostgreSQL settings", "sudo pgproxy config set")
 	restart := documented(s.t, "administration.md", "Change PostgreSQL settings", "pgproxy restart") + " --yes"
 	for _, to := range []struct{ connections, buffers string }{{"150", "160MB"}, {"100", "128MB"}} {
-		s.everywhere("printf 'max_connections = " + to.connections + `\nshared_buffers = ` + to.buffers + `\n' >/etc/postgresql/15/main/conf.d/sizes.conf`)
-		s.hosts["h1"].follow("", restart)
+		s.hosts["h1"].follow("", strings.NewReplacer("150", to.connections, "160MB", to.buffers).Replace(set)+"\n"+restart)
 		s.each(func(m *machine) {
 			const query = "SELECT current_setting('max_connections'), current_setting('shared_buffers')"
 			if got, want := m.run(locally("postgres", query)), to.connections+"|"+to.buffers+"\n"; got != want {
@@ -101,8 +101,8 @@ func (s *site) excludeAndNotify() {
 	h1 := s.hosts["h1"]
 	notify := readProcedure(s.t, "administration.md", "Send a message after a failover")
 	s.everywhere(notify.step(1))
-	defer s.extendAll(notify.step(2))()
-	s.everywhere(notify.step(3))
+	h1.follow("", notify.step(2))
+	defer h1.run("pgproxy config unset on_event")
 
 	exclude := readProcedure(s.t, "administration.md", "Prefer or exclude a standby")
 	s.each(func(m *machine) {

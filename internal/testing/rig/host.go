@@ -67,7 +67,7 @@ func newHost(c *Cluster, name, ip string, server bool) *Host {
 // makeDirs creates the host's directories. The PostgreSQL user owns them, because a rebuild creates the new
 // data directory next to the old one.
 func (h *Host) makeDirs() error {
-	for _, dir := range []string{h.dir, h.SocketDir, h.MemberDir, h.confDir()} {
+	for _, dir := range []string{h.dir, h.SocketDir, h.MemberDir, h.MemberDir + "-shared", h.confDir()} {
 		if err := os.MkdirAll(dir, 0o711); err != nil {
 			return fmt.Errorf("make directory: %w", err)
 		}

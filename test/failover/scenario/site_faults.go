@@ -92,6 +92,8 @@ var siteFaults = []fault{
 		}
 	}},
 	{"remove-and-add", removeAndAdd},
+	{"config-set", setGoodValues},
+	{"config-fatal", setFatalValues},
 }
 
 // Menu implements site.Menu.

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -17,5 +18,9 @@ func checkOtherHosts(f *configs.File, hba *auth.HBA) {
 	if err != nil || host == "localhost" || address.IsLoopback() || c.Witness() || hba.NamesOtherHosts() {
 		return
 	}
-	f.AddWarning("auth.hba_file", "%s has no rule for remote hosts, so remote clients cannot log in; add one such as \"host all all 10.0.0.0/24 scram-sha-256\"", c.Auth.HBAFile)
+	key, name := "auth.hba_file", c.Auth.HBAFile
+	if c.Auth.SharedRules != "" {
+		key, name = cluster.ClientRules, "the list"
+	}
+	f.AddWarning(key, "%s has no rule for remote hosts, so remote clients cannot log in; add one such as \"host all all 10.0.0.0/24 scram-sha-256\"", name)
 }

@@ -33,7 +33,12 @@ func newCompared(f *activeConfig) (c compared) {
 		c.texts["auth.ident_file"] = fmt.Sprintf("%q", maps)
 	}
 	delete(c.plain, "auth.hba_file")
-	if c.rules, _ = readRuleTexts(f.Auth.HBAFile); c.rules != nil {
+	if f.Auth.SharedRules != "" {
+		c.rules, _ = auth.ReadRuleTexts(strings.NewReader(f.Auth.SharedRules), cluster.ClientRules)
+	} else {
+		c.rules, _ = readRuleTexts(f.Auth.HBAFile)
+	}
+	if c.rules != nil {
 		c.texts[cluster.ClientRules] = fmt.Sprintf("%q", c.rules)
 	} else if f.firstRelease {
 		c.plain[cluster.ClientRules] = "those of the first release"
@@ -82,7 +87,11 @@ func (m *member) comparedKeys() cluster.Values {
 
 // describe returns the current configuration of this member and its server.
 func (m *member) describe(ctx context.Context) cluster.HostConfiguration {
-	h := cluster.HostConfiguration{Keys: m.comparedKeys()}
+	o := m.shared.current()
+	h := cluster.HostConfiguration{Keys: m.comparedKeys(), Overridden: o.overridden, RulesFile: m.running().Auth.HBAFile}
+	if o.err != nil {
+		h.SharedError = strings.ReplaceAll(o.err.Error(), "\n", "; ")
+	}
 	for _, r := range m.running().compared.rules {
 		if r.Secret != "" {
 			r.Secret = m.digest(r.Secret)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -29,14 +30,19 @@ func ReadConfig(path string) (*ConfigFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	f := &ConfigFile{File: configs.Parse(path, data), data: data}
+	return parseConfig(path, data, nil), nil
+}
+
+// parseConfig is like ReadConfig for the content of a file and the values of the shared configuration.
+func parseConfig(path string, data []byte, shared map[string]string) *ConfigFile {
+	f := &ConfigFile{File: configs.ParseShared(path, data, shared), data: data}
 	if f.Config != nil {
 		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
 		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
 		warnOfUnusedClusters(f.File)
 		checkHooks(f.File)
 	}
-	return f, nil
+	return f
 }
 
 // warnOfUnusedClusters adds a warning for each entry of clusters that no client can reach.
@@ -122,11 +128,14 @@ func checkFiles(f *configs.File, older bool) {
 	checkKeyPair(f, "backend_tls", c.BackendTLS.CertFile, c.BackendTLS.KeyFile)
 	checkAuthorities(f, "backend_tls.ca_file", c.BackendTLS.CAFile)
 
-	if older && c.Auth.HBAFile == "" {
+	builtIn := c.Auth.HBAFile == "" && c.Auth.SharedRules == ""
+	if older && builtIn {
 		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
 	}
-	hba, err := openRules(c.Auth.HBAFile, auth.ParseHBA)
-	if err != nil {
+	var hba *auth.HBA
+	if c.Auth.SharedRules != "" {
+		hba, _ = auth.ParseSharedHBA(c.Auth.SharedRules, cluster.ClientRules) // configs.ParseShared has reported any error
+	} else if hba, err = openRules(c.Auth.HBAFile, auth.ParseHBA); err != nil {
 		addEach(f, "auth.hba_file", err)
 	}
 	maps, err := openRules(c.Auth.IdentFile, auth.ParseIdentMap)
@@ -140,7 +149,7 @@ func checkFiles(f *configs.File, older bool) {
 	for _, warning := range users.Warnings() {
 		f.AddWarning("auth.user_file", "%v", warning)
 	}
-	if line := users.FirstMD5Line(); line != 0 && c.Auth.HBAFile == "" {
+	if line := users.FirstMD5Line(); line != 0 && builtIn {
 		f.AddWarning("auth.user_file", "%s:%d: users with an md5 hash cannot log in, because the built-in rules require SCRAM; "+
 			"use the method md5 in auth.hba_file, or list plaintext passwords", c.Auth.UserFile, line)
 	}

@@ -80,6 +80,9 @@ var provoke = map[string]func(*situation){
 	"members_differ": func(s *situation) {
 		s.h1.Compared, s.h2.Compared = cluster.Values{}, cluster.Values{"auth.database": mark}
 	},
+	"setting_rejected": func(s *situation) {
+		s.h2.Local.Shared.Rejected = []cluster.Rejection{{Settings: []string{mark}, Step: cluster.RejectedStart}}
+	},
 	"extension_missing": func(s *situation) { s.h2.Local.MissingExtensions = []string{mark} },
 	"no_wal_positions":  func(s *situation) { s.probe.NoPositions = mark },
 }

@@ -24,6 +24,7 @@ import (
 func (m *member) completeReport(r *cluster.Report) {
 	r.Leaving, r.Unreached = m.leaving.Load(), m.reach.Unreached()
 	r.Interfaces, r.Compared = m.interfaces.current(), m.comparedKeys()
+	m.reportShared(r)
 	if fault := m.fileError.Load(); fault != nil {
 		r.Differs = cluster.DiffersByFault + *fault
 	}
@@ -85,9 +86,10 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		Reports:            m.main.watchdog.AllReports,
 		ReplicationAddress: m.replicationAddress,
 		Digest:             m.digest,
-		Managed:            m.cfg.Failover.Mode == failover.ModeManaged,
-		Bounds:             func() agent.Bounds { return m.running().agent() },
-		Logger:             m.main.log, Registerer: registry,
+		Shared:             m.sharedDocument, Reversed: m.reportReversal, Login: m.logInToOwnServer,
+		Managed: m.cfg.Failover.Mode == failover.ModeManaged,
+		Bounds:  func() agent.Bounds { return m.running().agent() },
+		Logger:  m.main.log, Registerer: registry,
 	})
 	return err
 }

@@ -41,13 +41,18 @@ type Options struct {
 // Run runs a member with the configuration in f, which must have no errors, until ctx is canceled or an
 // operator stops it. It returns nil after a graceful shutdown.
 func Run(ctx context.Context, f *ConfigFile, o Options) error {
-	log, level := NewLogger(f.Config.Log, o.Log)
-	for _, w := range f.Warnings {
+	merged, shared := firstOverlay(f)
+	log, level := NewLogger(merged.Config.Log, o.Log)
+	for _, w := range merged.Warnings {
 		log.Warn(w.Error())
 	}
-	m, err := newMember(f.Config, log, level, o.Version)
+	m, err := newMember(merged.Config, log, level, o.Version)
 	if err != nil {
 		return err
+	}
+	if m.shared = shared; shared.current().err != nil {
+		logClosed(log, shared.current().err)
+		m.proxyServer.RestartLogins(true)
 	}
 	m.reloader = newReloader(m, f, o.Hangup)
 	return m.run(ctx)
@@ -72,6 +77,7 @@ type member struct {
 	pgpool      *pgpool.Server     // nil unless pcp.pgpool.listen is set
 	status      *statusServer      // nil unless metrics.listen is set
 	reloader    *reloader          // nil if the member has no configuration file
+	shared      *sharing           // nil if the member has no configuration file
 	secrets     secrets            // active secrets; after startup, only the reloader uses them
 	identity    *identity.Identity // nil without a watchdog section
 
@@ -302,7 +308,7 @@ func (m *member) serve(ctx context.Context) error {
 		case <-known.Done(): // there is no leader yet, so accept clients and queue their statements
 		}
 	}
-	if ctx.Err() != nil {
+	if m.awaitShared(ctx); ctx.Err() != nil {
 		return nil
 	}
 	if err := m.server.Run(ctx); err != nil {

@@ -52,7 +52,7 @@ func offerConfig(path string, h invite.Host, o *invite.Offer) error {
 	if err != nil {
 		return err
 	}
-	if len(f.Faults) > 0 {
+	if f = f.WithSharedCopy(); len(f.Faults) > 0 { // a shared route may name a password file
 		return errors.New("the configuration file has an error: run pgproxy check there, or join through another member")
 	}
 	info, err := os.Stat(path)

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/failover"
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/pcp/page"
 	"github.com/pgproxy/pgproxy/pcp/pgpool"
@@ -96,7 +97,7 @@ func (s *stack) operatorDeps() pcp.Deps {
 		Observations: s.monitor.Observations, Checks: s.checks, Hints: s.hints, Routing: s.routing,
 		Pools: s.pools, Sessions: s.sessions, Kill: s.kill, Paused: s.paused, Operate: s.watchdog.Operate, Activity: s.activity, Blockers: s.host.blockers,
 		DrainAddress: s.member.drainForMove,
-		CheckRestart: s.host.checkRestart, Describe: s.member.describe,
+		CheckRestart: s.host.checkRestart, Describe: s.member.describe, Shared: s.member.sharedDeps(),
 		Stop: func() { s.member.stop() }, Reload: s.member.reload, Running: s.member.runningConfig,
 		Logger: s.log,
 	}
@@ -208,6 +209,9 @@ func (s *stack) leaseEnd() time.Time {
 func (s *stack) fault() string {
 	if failure := s.failure.Load(); failure != nil {
 		return *failure
+	}
+	if s.member.shared.current().err != nil {
+		return cluster.ClosedText
 	}
 	return cmp.Or(s.watchdog.DiskFault(), s.watchdog.Split())
 }

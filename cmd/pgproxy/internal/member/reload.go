@@ -260,7 +260,8 @@ func (m *member) configure(next *configs.Config) (pcp.Reloaded, error) {
 	}, nil
 }
 
-// reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes.
+// reloader reloads a member's configuration file on SIGHUP, on pgproxy reload, and when the file changes. It
+// also applies the shared configuration.
 type reloader struct {
 	member   *member
 	path     string
@@ -299,10 +300,15 @@ func newReloader(m *member, f *ConfigFile, hangup <-chan os.Signal) *reloader {
 func (r *reloader) Run(ctx context.Context) error {
 	look := time.NewTicker(filePollInterval)
 	defer look.Stop()
-	for {
+	for ready := r.member.main.watchdog.Ready(); ; {
+		changed := r.member.main.watchdog.Changed()
+		r.followShared(ctx)
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-changed:
+		case <-ready:
+			ready = nil
 		case <-r.hangup:
 			if done, _ := r.reload(); len(done.Changed) > 0 { // reload has already logged any error
 				r.lastAutomatic = pcp.Reloaded{}
@@ -397,7 +403,7 @@ func (r *reloader) readAndConfigure() (pcp.Reloaded, error) {
 	for _, w := range f.Warnings {
 		r.log.Warn(w.Error())
 	}
-	return r.member.configure(f.Config)
+	return r.activate(f, r.member.sharedDocument())
 }
 
 // reload implements the reload command of the operator API.

@@ -32,6 +32,7 @@ func newTestMember(t *testing.T, files map[string]string) (m *member, dir string
 	if m, err = newMember(f.Config, slog.New(slog.DiscardHandler), new(slog.LevelVar), ""); err != nil {
 		t.Fatal(err)
 	}
+	_, m.shared = firstOverlay(f)
 	r := newReloader(m, f, nil)
 	return m, dir, r.reload
 }

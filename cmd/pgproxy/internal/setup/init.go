@@ -184,7 +184,7 @@ func (c *Init) configStep(owner Owner, config string) Step {
 			if err := WriteFile(SecretFile, []byte(c.Secret+"\n"), owner, 0o600); err != nil {
 				return err
 			}
-			if err := os.MkdirAll(StateDirectory, 0o700); err != nil {
+			if err := errors.Join(forgetShared(StateDirectory), os.MkdirAll(StateDirectory, 0o700)); err != nil {
 				return err
 			}
 			_ = os.Remove(filepath.Join(StateDirectory, watchdog.PermissionFile)) // Root must not write through a link.

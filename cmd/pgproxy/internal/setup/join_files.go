@@ -242,6 +242,9 @@ func (j *joining) writeConfig(ctx context.Context) (err error) {
 	if j.owner, err = ServiceOwner(ctx); err != nil {
 		return err
 	}
+	if err := forgetShared(StateDirectory); err != nil {
+		return err
+	}
 	for path, content := range j.files.secrets {
 		write := func() error { return replaceFile(path, content, j.owner, 0o600, 0o755) }
 		switch {

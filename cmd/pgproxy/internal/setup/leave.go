@@ -172,6 +172,7 @@ func (l *leaving) forget(context.Context) error {
 	} else {
 		l.Printf("Delete the cluster state in %s yourself.\n", c.DataDir)
 	}
+	err = errors.Join(err, forgetShared(c.DataDir))
 	var joined joinProgress
 	_ = json.Unmarshal([]byte(readText(joinFile)), &joined) // A host that has not used join has no such file.
 	secrets := append(joined.Delivered, joinFile, c.Watchdog.SecretFile, c.Monitor.PasswordFile, c.PCP.TokenFile)

@@ -1,0 +1,97 @@
+package member
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
+)
+
+// Each member keeps a copy of the shared configuration, in the syntax of pgproxy config apply. It applies that copy
+// before it has reached the leader, and after the cluster state was reset. A reset removes data_dir, so the member
+// writes the copy both there and next to it.
+
+// copyHeader is the first line of a copy.
+const copyHeader = "# Revision %d of the shared configuration. To change it, use pgproxy config.\n"
+
+// readSharedCopy returns the newest copy, or nil if there is none. It returns an error if one exists, but none can be read.
+func readSharedCopy(dataDir string) (newest *cluster.Shared, err error) {
+	inside, outside := configs.SharedCopies(dataDir)
+	for _, path := range []string{inside, outside} {
+		switch doc, readErr := readSharedFile(path); {
+		case errors.Is(readErr, fs.ErrNotExist):
+		case readErr != nil:
+			err = readErr
+		case newest == nil || doc.Revision > newest.Revision:
+			newest = doc
+		}
+	}
+	if newest != nil || err == nil {
+		return newest, nil
+	}
+	return nil, fmt.Errorf("read the copy of the shared configuration: %w", err)
+}
+
+func readSharedFile(path string) (*cluster.Shared, error) {
+	if _, err := os.Lstat(path); err != nil { // also if the directory belongs to another user
+		return nil, fs.ErrNotExist
+	}
+	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
+	if err != nil {
+		return nil, err
+	}
+	doc := new(cluster.Shared)
+	if _, err := fmt.Fscanf(strings.NewReader(string(data)), copyHeader, &doc.Revision); err != nil || doc.Revision == 0 {
+		return nil, fmt.Errorf("%s: the first line has no revision", path)
+	}
+	doc.Values, err = configs.SharedValues(path, string(data))
+	return doc, err
+}
+
+// writeSharedCopy writes both copies. It succeeds without the outer one if its directory cannot be created, which
+// copyWarning tells the operator.
+func writeSharedCopy(dataDir string, doc *cluster.Shared) error {
+	text := fmt.Appendf(nil, copyHeader+"%s", doc.Revision, configs.SharedText(doc.Values))
+	inside, outside := configs.SharedCopies(dataDir)
+	err := atomicfile.Write(inside, text, 0o600)
+	if makeSharedDirectory(dataDir) == nil {
+		err = errors.Join(err, atomicfile.Write(outside, text, 0o600))
+	}
+	return err
+}
+
+func makeSharedDirectory(dataDir string) error {
+	_, outside := configs.SharedCopies(dataDir)
+	if err := os.MkdirAll(filepath.Dir(outside), 0o700); err != nil {
+		return err
+	}
+	return unix.Access(filepath.Dir(outside), unix.W_OK)
+}
+
+// copyWarning returns a warning if the member would lose its copy together with data_dir, and otherwise "".
+func copyWarning(dataDir string) string {
+	if err := makeSharedDirectory(dataDir); err != nil {
+		inside, _ := configs.SharedCopies(dataDir)
+		return fmt.Sprintf("the only copy of the shared configuration is %s, so keep that file if you reset the cluster state: %v", inside, err)
+	}
+	return ""
+}
+
+// WithSharedCopy returns f with this host's copy of the shared configuration laid over it. It returns f itself if f
+// has errors, or if there is no readable copy.
+func (f *ConfigFile) WithSharedCopy() *ConfigFile {
+	if len(f.Faults) > 0 {
+		return f
+	}
+	doc, _ := readSharedCopy(f.Config.DataDir) // the running member reports a damaged copy
+	return f.withShared(doc)
+}

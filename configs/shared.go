@@ -1,0 +1,162 @@
+package configs
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
+	"github.com/pgproxy/pgproxy/proxy/auth"
+)
+
+// This file lays the shared configuration (cluster.Shared) over a file, and says which keys it may have.
+
+// sharedName takes the place of the file's name in a message about a shared value.
+const sharedName = "shared configuration"
+
+// sharedKeys lists the keys and sections that can be shared, except for those in unsharedKeys. It omits what belongs to
+// a host or needs a restart, and the keys with which pgproxy connects to the servers.
+var (
+	sharedKeys = slices.Concat(witnessKeys, []string{
+		"pool", "balance", "hold", "limits", "routes", "unrouted", "auth.cache", "auth.stats_users",
+		"listen.max_clients", "listen.startup", "listen.keepalive", "listen.drain", "listen.on_failover", "listen.read_only_fallback",
+	})
+	unsharedKeys = []string{"failover.mode", "failover.patroni", "log.format"}
+	// witnessKeys lists the shared sections that a member also uses if it serves no clients.
+	witnessKeys = []string{"failover", "health", "log", "on_event"}
+)
+
+// SharedCopies returns the paths of a member's copies of the shared configuration: one in data_dir, and one in a
+// directory next to it.
+func SharedCopies(dataDir string) (inside, outside string) {
+	return filepath.Join(dataDir, "shared.yaml"), filepath.Join(filepath.Clean(dataDir)+"-shared", "shared.yaml")
+}
+
+func coveredBy(keys []string, path string) bool {
+	return slices.ContainsFunc(keys, func(key string) bool { return covers(key, path) })
+}
+
+// WithoutClientKeys returns the shared values that a member needs if it serves no clients.
+func WithoutClientKeys(values map[string]string) map[string]string {
+	values = maps.Clone(values)
+	maps.DeleteFunc(values, func(key, _ string) bool { return !coveredBy(witnessKeys, key) })
+	return values
+}
+
+// overlay decodes the shared values into c, which has the values of the file's top-level sections.
+func (d *decoder) overlay(c *Config) {
+	f := d.file
+	defer func(from map[int]int) { f.secrets.from = from }(f.secrets.from)
+	for _, key := range slices.Sorted(maps.Keys(f.shared)) {
+		if strings.HasPrefix(key, cluster.PostgresPrefix) {
+			continue
+		}
+		if _, written := f.positions[fileKey(key)]; written {
+			f.Overridden = append(f.Overridden, fileKey(key))
+			p := f.positions[fileKey(key)]
+			f.Warnings.add(Fault{File: f.Name, Line: p.line, Column: p.column, Path: fileKey(key), Message: "has no effect, because the shared configuration overrides it; see pgproxy config show"})
+		}
+		if key == cluster.ClientRules {
+			c.Auth.SharedRules = f.shared[key]
+			if _, err := auth.ParseSharedHBA(c.Auth.SharedRules, key); err != nil {
+				f.Faults.add(Fault{File: sharedName, Message: err.Error()})
+			}
+			continue
+		}
+		d.overlayKey(key, f.shared[key], c)
+	}
+}
+
+// fileKey returns the key of a file that a shared key overrides.
+func fileKey(key string) string {
+	if key == cluster.ClientRules {
+		return "auth.hba_file"
+	}
+	return key
+}
+
+// overlayKey decodes one shared value into c, as if the file had it.
+func (d *decoder) overlayKey(key, value string, c *Config) {
+	text := value
+	for _, part := range slices.Backward(strings.Split(key, ".")) {
+		text = "{" + quoteYAML(part) + ": " + text + "}"
+	}
+	node, err := parseYAML(sharedName, text)
+	if err != nil {
+		d.fault(key, "%v", err)
+		return
+	}
+	shareable, before := coveredBy(sharedKeys, key) && !coveredBy(unsharedKeys, key), len(d.file.Faults)
+	if !shareable {
+		c = Default() // only to find a mistyped key
+	}
+	d.file.secrets.from, d.overlaying = findSecrets(text).from, true
+	d.value(node, "", reflect.ValueOf(c).Elem())
+	if d.overlaying = false; !shareable && len(d.file.Faults) == before {
+		d.fault(key, "cannot be shared; set it in the file of each host")
+	}
+}
+
+// isShared reports whether the value at path comes from the shared configuration.
+func (f *File) isShared(path string) bool {
+	return len(f.shared) > 0 && coveredBy(slices.Collect(maps.Keys(f.shared)), path)
+}
+
+// These expressions match lower-case names of PostgreSQL settings.
+var (
+	settingName = regexp.MustCompile(`^[a-z_][a-z0-9_]*(\.[a-z_][a-z0-9_]*)*$`)
+	ownSetting  = regexp.MustCompile(`^(primary_(conninfo|slot_name)|synchronous_standby_names|synchronized_standby_slots|recovery_target.*|allow_alter_system)$`)
+	hostSetting = regexp.MustCompile(`^(port|listen_addresses|unix_socket_.*|cluster_name|data_directory|(config|hba|ident|external_pid|promote_trigger)_file|` +
+		`ssl_(cert|key)_file|stats_temp_directory|recovery_min_apply_delay|include(_dir|_if_exists)?)$`)
+)
+
+// settingFloors has the lowest value of each number with which a cluster works.
+var settingFloors = map[string]float64{"max_wal_senders": 10, "max_replication_slots": 10, "max_connections": 20}
+
+// checkSetting returns an error if a PostgreSQL setting must not be shared with this value. PostgreSQL itself checks
+// the rest.
+func checkSetting(name, value string) error {
+	needs := ""
+	switch name {
+	case "hot_standby", "full_page_writes", "wal_log_hints":
+		if !pgconf.IsOn(value) {
+			needs = "on"
+		}
+	case "default_transaction_read_only":
+		if !pgconf.IsOff(value) {
+			needs = "off; to stop writes, run pgproxy pause"
+		}
+	case "wal_level":
+		if strings.EqualFold(value, "minimal") {
+			needs = "replica or logical"
+		}
+	case "password_encryption":
+		if !strings.EqualFold(value, "scram-sha-256") {
+			needs = "scram-sha-256"
+		}
+	}
+	if n, err := strconv.ParseFloat(strings.TrimSpace(value), 64); err == nil && settingFloors[name] > 0 && n < settingFloors[name] {
+		needs = fmt.Sprint("at least ", settingFloors[name])
+	}
+	switch key := cluster.PostgresPrefix + name; {
+	case !settingName.MatchString(name):
+		return fmt.Errorf("%q is not the name of a PostgreSQL setting", key)
+	case strings.HasPrefix(name, "parameters."): // as in Patroni
+		return fmt.Errorf("%s: unknown key; did you mean %s?", key, strings.Replace(key, "parameters.", "", 1))
+	case ownSetting.MatchString(name):
+		return fmt.Errorf("%s: cannot be shared, because pgproxy manages it or depends on it", key)
+	case hostSetting.MatchString(name):
+		return fmt.Errorf("%s: cannot be shared, because it belongs to a host", key)
+	case strings.ContainsAny(value, "\x00\r\n"):
+		return fmt.Errorf("%s: want one line", key)
+	case needs != "":
+		return fmt.Errorf("%s: pgproxy needs %s", key, needs)
+	}
+	return nil
+}
