@@ -107,7 +107,7 @@ test-epoll: build $(TOOLS)/epoll ## run the client tests with io_uring forbidden
 	$(SHORT) -exec $(TOOLS)/epoll $(addprefix ./,proxy test/robustness test/transparency test/differential test/drivers)
 	$(SHORT) -exec $(TOOLS)/epoll -p 1 ./test/routing ./test/clients
 
-test-tuned: build ## run the client tests with pool.prepare and balance.transactions: until_write
+test-tuned: build ## run the client tests with until_write, and with pool.prepare replacing constants at first sight
 	PGPROXY_TEST_TUNED=1 $(GOTEST) $(addprefix ./test/,transparency drivers differential)
 
 # Lint runs at low priority, in the time that the tests spend waiting.
@@ -211,7 +211,7 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 	@touch $@
 
 # OF selects the benchmark, and BENCH passes flags to it (BENCH=-h lists them). docs/dev/benchmarking.md has examples.
-#   OF=proxy     pgbench through pgproxy and other proxies: 20 minutes; it needs root, and fails if a target is missed
+#   OF=proxy     pgbench through pgproxy and other proxies: 26 minutes; it needs root, and fails if a target is missed
 #   OF=failover  how long each kind of failure interrupts writes; it needs root
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
 #   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root

@@ -249,10 +249,11 @@ pool:
   # needs transaction mode and pgproxy's event trigger. The first matching rule applies. `user` and
   # `database` are regular expressions (RE2) that must match the whole name; an omitted one matches
   # everything, so `[{}]` covers all sessions. A statement in which a regular expression of `except`
-  # matches is not prepared. By default there are no rules, because a prepared statement may get
-  # another plan.
+  # matches is not prepared. With `constants: true`, simple queries that differ only in their values
+  # are prepared too. By default there are no rules, because a prepared statement may get another
+  # plan.
   #prepare:
-    #- {user: "", database: shop, except: ["FROM events"]}
+    #- {user: "", database: shop, constants: false, except: ["FROM events"]}
   # If true, pgproxy appends the client's IP address to `application_name`, as in `billing -
   # 10.1.2.3`. The address then appears in the server log and in `pg_stat_activity`. In session
   # mode, a server connection is then reused only by clients from the same host.
@@ -278,9 +279,10 @@ balance:
   # limit.
   max_lag: 10s
   # Where the reads inside a read-write transaction run. With `primary`, the whole transaction runs
-  # on the primary. With `until_write`, a READ COMMITTED transaction reads from a standby, and moves
-  # to the primary at its first statement that needs the primary. The tables that it read before
-  # the move are not locked on the primary, and now() is the time of the move.
+  # on the primary. With `until_write`, a READ COMMITTED transaction begins on the primary only at its
+  # first statement that needs the primary. Its earlier reads run like those outside a transaction:
+  # they are balanced and prepared, and need no server connection in between. They keep no table
+  # locks, and now() is the time at which the transaction begins on the primary.
   transactions: primary
   # Functions to treat as read-only even though they are declared volatile. Give the names without
   # a schema. Everything that such a function calls must also be read-only.

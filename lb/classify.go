@@ -179,6 +179,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 			v.WaitsForLSN = certain && st.words(0, "wait", "for", "lsn")
 			v.InnerQuiet = certain && p.innerQuiet
 			v.Savepoint, v.Rollback, v.TwoPhase = p.savepoint, p.rollback, p.twoPhase
+			v.ValidControl = certain && p.validControl
 		}
 	}
 	if b.exceeded {
@@ -252,6 +253,7 @@ type classification struct {
 	executes             []string
 	savepoint            Savepoint
 	rollback, twoPhase   bool
+	validControl         bool
 	setsPath             bool
 	proof
 }

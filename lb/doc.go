@@ -26,6 +26,8 @@
 // does not understand is not classified as a read. Names are compared without their schemas, which makes the
 // verdict independent of search_path.
 //
+// [Constants] runs the same lexer to find the constants of a read that parameters can replace (constants.go, pieces.go).
+//
 // # Using the catalog
 //
 // A [Snapshot] holds the rows of a database's system catalogs. A reload transfers only new and changed rows

@@ -31,6 +31,11 @@ var notFunction = set(`
 
 	ilike join like overlaps`)
 
+// notColumn lists the type_func_name_keyword entries of gram.y that notFunction lacks. A word that is in neither list
+// can name a column or a savepoint without quotes.
+var notColumn = set(`authorization binary collation concurrently cross current_schema freeze full inner is isnull left
+	natural notnull outer right similar tablesample verbose`)
+
 // notFunctionAfter lists keywords that can be function names but are not in certain positions. Each maps to
 // the preceding tokens after which it is only a keyword, such as OVER after ")". A nil set matches any
 // preceding token.

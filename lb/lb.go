@@ -89,6 +89,9 @@ type Verdict struct {
 	Savepoint Savepoint
 	// Rollback is true if the only statement has EffectEnd and rolls the transaction back.
 	Rollback bool
+	// ValidControl is true if the only statement is a COMMIT or ROLLBACK without a chain, or a savepoint command, that
+	// every server parses without an error or a notice.
+	ValidControl bool
 	// ReadWrite is true if a statement may request a read-write transaction.
 	ReadWrite bool
 	// ReadWriteDefault is true if a SET may turn default_transaction_read_only off.

@@ -50,7 +50,6 @@ func summarize(fingerprint []byte) string {
 
 // needsSpace reports whether a summary has a space between two tokens, given their first bytes.
 func needsSpace(previous, next byte) bool {
-	const operators = "+-*/%^<>=~!@#&|`?"
 	in := func(set string, c byte) bool { return strings.IndexByte(set, c) >= 0 }
-	return !in("([.:", previous) && !in("),[].:;", next) && !(in(operators, previous) && in(operators, next))
+	return !in("([.:", previous) && !in("),[].:;", next) && !(in(operatorCharacters, previous) && in(operatorCharacters, next))
 }

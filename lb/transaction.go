@@ -99,6 +99,7 @@ func (p *classification) end(st statement) {
 		p.savepoints(st)
 	default:
 		p.effects |= EffectEnd | EffectUnpin
+		p.validControl = i == len(st)
 		if st.words(i, "and", "chain") {
 			p.effects |= EffectChain
 		}
@@ -128,5 +129,6 @@ func (p *classification) savepoints(st statement) {
 	}
 	if name := st.at(i); name.ident() && name.text != "" && i+1 == len(st) && ascii(name.text) {
 		p.savepoint, p.name = kind, name.name()
+		p.validControl = p.name == name.text && (name.kind == kindQuoted || !notFunction[name.text] && !notColumn[name.text])
 	}
 }

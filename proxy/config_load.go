@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"os"
 	"reflect"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -31,7 +32,7 @@ func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings)
 	if s.Login, err = newRules(c, monitorPassword); err != nil {
 		return nil, err
 	}
-	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules()); err != nil {
+	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules(), os.Getenv(prepareAtOnceVariable) != ""); err != nil {
 		return nil, fmt.Errorf("configure pool.prepare: %w", err)
 	}
 	if old != nil && reflect.DeepEqual(old.Balance, c.Balance) {

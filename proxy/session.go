@@ -220,17 +220,18 @@ func (s *clientSession) noteState() {
 		sv.pinned = !sv.pinned
 		s.cluster.Pools.SetKept(sv.serverConn, sv.pinned)
 	}
+	inTransaction := s.mu.core.InTransaction()
 	switch {
 	case s.mu.core.Busy() != session.None:
 		s.state.store(stateActive)
-	case s.mu.core.Requests().Conn.Slot == session.Primary, s.mu.core.Queued():
+	case s.mu.core.RequestedSlot() == session.Primary, s.mu.core.Queued():
 		s.state.store(stateQueued)
-	case s.mu.core.InTransaction(), s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
+	case inTransaction, s.mu.core.OnPrimary(): // a pipeline without Sync is an open implicit transaction
 		s.state.store(stateInTransaction)
 		s.watchStandbyTx()
 	default:
 		s.state.store(stateIdle)
 	}
 	s.timeStatement(s.clock.answered)
-	s.clock.note(s.env.time(), was, s.state.Load(), s.mu.core.InTransaction())
+	s.clock.note(s.env.time(), was, s.state.Load(), inTransaction)
 }

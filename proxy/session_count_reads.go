@@ -58,11 +58,29 @@ func (e *sessionEnv) CountRead(read, example *lb.Verdict, route, preparation rou
 		// Advice about the statement would be useless while no standby can run it.
 		route = cmp.Or(e.whyUnbalanced(), route)
 	}
-	if preparation == routing.None {
-		preparation = e.whyUnprepared()
-	}
 	e.count(route, example)
-	e.count(preparation, read)
+	e.count(e.underSettings(preparation), read)
+}
+
+// underSettings returns the reason for a read's preparation, so that it does not advise a setting that is on already.
+func (e *sessionEnv) underSettings(preparation routing.Reason) routing.Reason {
+	switch preparation {
+	case routing.None:
+		return e.whyUnprepared()
+	case routing.SimpleQuery:
+		if e.session.client.transactionMode && e.ReplacesConstants() {
+			return e.whyUnprepared()
+		}
+	case routing.BeforeWrite, routing.SimpleBeforeWrite:
+		if e.cluster.Settings().Balance.Transactions == lb.TransactionsUntilWrite || e.session.client.readOnly {
+			return routing.InTransaction
+		}
+		if e.ReplacesConstants() {
+			return routing.BeforeWrite
+		}
+	default:
+	}
+	return preparation
 }
 
 func (e *sessionEnv) count(r routing.Reason, example *lb.Verdict) {

@@ -326,10 +326,15 @@ func (e *sessionEnv) Answered(slot session.Slot) {
 	e.stats.Add(stats.Queries, 1)
 	e.stats.AddDuration(stats.QueryTime, e.batchSentAt, e.time())
 	if !e.session.mu.core.InTransaction() {
-		e.stats.Add(stats.Transactions, 1)
-		e.stats.AddDuration(stats.TransactionTime, cmp.Or(e.session.clock.transaction.Load(), e.batchSentAt), e.time())
+		e.countTransaction(e.batchSentAt)
 	}
 	e.session.clock.answered = true
+}
+
+// countTransaction counts a transaction that ends now. began is its start, unless the session's clock has one.
+func (e *sessionEnv) countTransaction(began int64) {
+	e.stats.Add(stats.Transactions, 1)
+	e.stats.AddDuration(stats.TransactionTime, cmp.Or(e.session.clock.transaction.Load(), began), e.time())
 }
 
 // checkVisibility starts a check that every commit visible on the given standby is also visible on the

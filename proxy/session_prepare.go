@@ -3,6 +3,7 @@ package proxy
 import (
 	"time"
 
+	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/session"
@@ -14,9 +15,14 @@ const (
 	// sampleEvery is the number of batches for which one is examined while pool.prepare does not apply. It is
 	// a prime, so that a client that repeats a short sequence of statements has all of them sampled.
 	sampleEvery = 17
+	// prepareAtOnceVariable is the environment variable with which tests set prepare.Rule.AtOnce.
+	prepareAtOnceVariable = "PGPROXY_TEST_PREPARE_AT_ONCE"
 )
 
-var _ session.Preparation = (*sessionEnv)(nil)
+var (
+	_ session.Preparation   = (*sessionEnv)(nil)
+	_ session.Parameterizer = (*sessionEnv)(nil)
+)
 
 // prepareState is a session's view of pool.prepare.
 type prepareState struct {
@@ -51,9 +57,45 @@ func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) 
 	return session.PrepareSample, session.PrepareTerms{}
 }
 
-// ShouldPrepare reports whether a statement repeats and is not listed in except.
+// ShouldPrepare reports whether a statement repeats, is not listed in except, and has not failed with parameters.
 func (e *sessionEnv) ShouldPrepare(hash uint32, sql []byte) bool {
-	return e.database.Repeats(hash, e.time()) && !e.prepare.rule.Excepts(sql)
+	rule := e.prepare.rule
+	if !rule.AtOnce && !e.database.Repeats(hash, e.time()) || rule.Excepts(sql) {
+		return false
+	}
+	return rule.Constants == nil || !rule.Constants.IsUnfit(hash^e.database.NameHash(), e.Sharing().Proof)
+}
+
+// ReplacesConstants implements session.Parameterizer.
+func (e *sessionEnv) ReplacesConstants() bool {
+	rule := e.prepareRule()
+	return rule != nil && rule.Constants != nil
+}
+
+// FindParameters implements session.Parameterizer. It matches except against each query as the client sent it, so that a
+// pattern can exclude single values.
+func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
+	rule := e.prepare.rule
+	switch {
+	case rule.Excepts(sql):
+		e.NoteRead(0, session.RunUnnamed)
+		return false
+	case !found.Find(sql, e.settings):
+		return false
+	case !rule.AtOnce:
+		found.List = rule.Constants.KeepVarying(e.database.NameHash(), sql, found.List)
+	}
+	return true
+}
+
+// NoteParameters implements session.Parameterizer.
+func (e *sessionEnv) NoteParameters(n int) { e.stats.Add(stats.ReplacedConstants, uint64(n)) }
+
+// NoteUnfit implements session.Parameterizer.
+func (e *sessionEnv) NoteUnfit(hash uint32, proof uint64) {
+	if e.ReplacesConstants() {
+		e.prepare.rule.Constants.NoteUnfit(hash^e.database.NameHash(), proof)
+	}
 }
 
 // NoteRead counts a plain read.

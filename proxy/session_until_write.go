@@ -5,19 +5,38 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/lb"
+	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
 
-var _ session.TxBalancer = (*sessionEnv)(nil)
+var (
+	_ session.TxBalancer = (*sessionEnv)(nil)
+	_ session.TxDeferrer = (*sessionEnv)(nil)
+)
 
-// BalancesTx implements session.TxBalancer.
+// BalancesTx implements session.TxBalancer. If the reads need a transaction to be READ COMMITTED, only a standby makes
+// it worthwhile to begin late on the primary.
 func (e *sessionEnv) BalancesTx(namesLevel bool) bool {
 	cfg := &e.cluster.Settings().Balance
-	if cfg.Transactions != lb.TransactionsUntilWrite || cfg.Mode == lb.ModeOff || cfg.Consistency == lb.ConsistencyPrimary || e.session.client.readOnly {
+	if cfg.Transactions != lb.TransactionsUntilWrite || e.session.client.readOnly {
 		return false
 	}
 	r := e.cluster.Routing.Load()
-	return r != nil && len(r.Standbys) > 0 && (namesLevel || strings.HasPrefix(cmp.Or(e.DefaultIsolation(), r.Isolation), "read "))
+	return e.DefaultsToReadCommitted() ||
+		namesLevel && cfg.Mode != lb.ModeOff && cfg.Consistency != lb.ConsistencyPrimary && r != nil && len(r.Standbys) > 0
+}
+
+// DefaultsToReadCommitted implements session.TxDeferrer.
+func (e *sessionEnv) DefaultsToReadCommitted() bool {
+	r := e.cluster.Routing.Load()
+	return r != nil && strings.HasPrefix(cmp.Or(e.DefaultIsolation(), r.Isolation), "read ")
+}
+
+// TxEndedUnopened implements session.TxDeferrer.
+func (e *sessionEnv) TxEndedUnopened() {
+	e.stats.Add(stats.UnopenedTransactions, 1)
+	e.countTransaction(e.time())
+	e.session.clock.committed = true // the next BEGIN may follow in the same packet
 }
 
 // TxLeftStandby implements session.TxBalancer.

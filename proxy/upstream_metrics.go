@@ -46,6 +46,10 @@ var (
 	prepareReads = prometheus.NewDesc("pgproxy_prepare_reads_total",
 		"Reads to which pool.prepare applied, by how they ran (prepared; unnamed: as the client sent them; again: as the client sent them, after the prepared statement had failed).",
 		[]string{"run"}, nil)
+	replacedConstants = prometheus.NewDesc("pgproxy_prepare_constants_total",
+		"Constants of simple queries that ran as parameters of a prepared statement (constants in pool.prepare).", nil, nil)
+	unopenedTransactions = prometheus.NewDesc("pgproxy_unopened_transactions_total",
+		"Transactions that ended without having begun on any server (balance.transactions: until_write).", nil, nil)
 	readRoutes = prometheus.NewDesc("pgproxy_reads_total",
 		"Reads, by the reason for their route that pgproxy routing shows. Every reason except standby means the primary.", []string{"reason"}, nil)
 	readPreparation = prometheus.NewDesc("pgproxy_read_preparation_total",
@@ -59,6 +63,8 @@ func (c connectionCollector) Describe(ch chan<- *prometheus.Desc) {
 	ch <- pinnedSessions
 	ch <- serverLogins
 	ch <- prepareReads
+	ch <- replacedConstants
+	ch <- unopenedTransactions
 	ch <- readRoutes
 	ch <- readPreparation
 }
@@ -119,4 +125,6 @@ func (u *Upstream) collectReads(ch chan<- prometheus.Metric) {
 	for run, n := range map[string]uint64{"prepared": sum[stats.PreparedReads], "unnamed": sum[stats.UnnamedReads], "again": sum[stats.RetriedReads]} {
 		ch <- prometheus.MustNewConstMetric(prepareReads, prometheus.CounterValue, float64(n), run)
 	}
+	ch <- prometheus.MustNewConstMetric(replacedConstants, prometheus.CounterValue, float64(sum[stats.ReplacedConstants]))
+	ch <- prometheus.MustNewConstMetric(unopenedTransactions, prometheus.CounterValue, float64(sum[stats.UnopenedTransactions]))
 }

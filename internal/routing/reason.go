@@ -29,6 +29,8 @@ const (
 	ByClient
 	ByProxy
 	SimpleQuery
+	BeforeWrite
+	SimpleBeforeWrite
 	InTransaction
 	Ineligible
 	PrepareOff
@@ -101,11 +103,19 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	ByProxy:  {"pgproxy", "pool.prepare prepared the statement", ""},
 	SimpleQuery: {
 		"simple_query", "the client sent a simple query, which has no separate parameters",
-		"use a driver or driver option that binds parameters on the server",
+		"set constants: true in a rule of pool.prepare, which needs pool.mode: transaction",
+	},
+	BeforeWrite: {
+		"before_write", "the statement is in a transaction that has only read so far",
+		"set balance.transactions: until_write, so that pool.prepare can apply",
+	},
+	SimpleBeforeWrite: {
+		"simple_before_write", "the client sent a simple query in a transaction that has only read so far",
+		"set both balance.transactions: until_write and constants: true in a rule of pool.prepare",
 	},
 	InTransaction: {
-		"in_transaction", "pool.prepare does not apply inside a transaction",
-		"read in autocommit mode, or let the driver prepare the statement",
+		"in_transaction", "pool.prepare does not apply to a transaction that has begun on a server",
+		"read before the transaction's first write, lock or SET, or let the driver prepare the statement",
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",

@@ -45,6 +45,8 @@ type PrepareRule struct {
 	Database string `yaml:"database"`
 	// Except lists regular expressions. A statement in which one of them matches is not prepared.
 	Except []string `yaml:"except"`
+	// Constants also prepares simple queries, with parameters in place of the constants whose values vary.
+	Constants bool `yaml:"constants"`
 }
 
 // PrepareRules returns the entries of pool.prepare.

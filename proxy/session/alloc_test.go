@@ -17,6 +17,34 @@ func TestTransactionsAllocateNothing(t *testing.T) {
 	}
 }
 
+// TestUnopenedTransactionsAllocateNothing is TestTransactionsAllocateNothing for a transaction with one prepared simple
+// query. It also checks that only the query reaches a server.
+func TestUnopenedTransactionsAllocateNothing(t *testing.T) {
+	env := newBenchEnv(t)
+	env.untilWrite, env.readsAlone, env.constants = true, true, true
+	env.choose, env.proof, env.prepareMode, env.terms = "", 1, PrepareOn, PrepareTerms{Proof: 1}
+	s := startBenchSession(t, New(env), NewStatements())
+	answered := func(query []byte) {
+		if n := s.core.Client(query); n != len(query) || s.core.Requests().Conn.Slot != None {
+			t.Fatalf("the core has not answered %q", query)
+		}
+		s.core.Settle()
+		s.pieces = s.core.ToClient().Take(s.pieces[:0], query)
+	}
+	begin, end := clientMessage(t, "Q BEGIN"), clientMessage(t, "Q END")
+	read := roundTripOf(t, []string{"Q SELECT a FROM t WHERE a = 1"}, append([]string{"1", "2"}, selectRow...))
+	s.run(t, read)
+	read.server = read.server[len(parseComplete):]
+	allocs := testing.AllocsPerRun(100, func() {
+		answered(begin)
+		s.run(t, read)
+		answered(end)
+	})
+	if allocs > 0 || env.runs[RunPrepared] < 100 || env.unopened < 100 {
+		t.Errorf("%v allocations, %d prepared reads and %d unopened transactions, want 0, 100 and 100", allocs, env.runs[RunPrepared], env.unopened)
+	}
+}
+
 // TestPlainReadsAllocateNothing is TestTransactionsAllocateNothing for reads that are prepared or sampled.
 func TestPlainReadsAllocateNothing(t *testing.T) {
 	unnamed := benchTransactions(t)["extended"][0]

@@ -122,13 +122,22 @@ func (c *Core) prepareRead(base []byte) *autoStatement {
 	if !st.isPlainRead() || !c.exchange.atRest() {
 		return nil
 	}
-	hash := crc32.Update(terms.Rule^uint32(st.result), castagnoli, st.definition())
 	if mode == PrepareSample {
-		p.NoteRead(hash, RunSampled)
+		p.NoteRead(st.checksum(terms), RunSampled)
 		return nil
 	}
-	hash = crc32.Update(hash, castagnoli, c.settings.planKey())
-	auto := c.autoStatementFor(p, hash, terms, base)
+	return c.prepareStatement(p, st, terms, base)
+}
+
+// checksum identifies a plain read under the given terms, apart from the session's settings.
+func (st *statement) checksum(terms PrepareTerms) uint32 {
+	return crc32.Update(terms.Rule^uint32(st.result), castagnoli, st.definition())
+}
+
+// prepareStatement counts the queued plain read of st, and returns the result of autoStatementFor.
+func (c *Core) prepareStatement(p Preparation, st *statement, terms PrepareTerms, base []byte) *autoStatement {
+	hash := crc32.Update(st.checksum(terms), castagnoli, c.settings.planKey())
+	auto := c.autoStatementFor(p, st, hash, terms, base)
 	if auto == nil {
 		p.NoteRead(hash, RunUnnamed)
 		return nil
@@ -140,13 +149,13 @@ func (c *Core) prepareRead(base []byte) *autoStatement {
 
 // autoStatementFor returns the connection's statement for the queued plain read, and prepares it if
 // necessary. It returns nil if the batch must stay unnamed.
-func (c *Core) autoStatementFor(p Preparation, hash uint32, terms PrepareTerms, base []byte) *autoStatement {
-	slot, st := c.input.batch.slot, c.input.queued[0].st
+func (c *Core) autoStatementFor(p Preparation, st *statement, hash uint32, terms PrepareTerms, base []byte) *autoStatement {
+	slot := c.input.batch.slot
 	s, settings := c.exchange.conn(slot), c.settings.planKey()
 	switch {
 	case terms.Proof == 0 || terms.Proof != c.exchange.batchSharing().Proof:
 		return nil
-	case s.unnamed == st.version: // the connection still has the client's statement from an earlier batch
+	case s.unnamed == st.version && st.version != 0: // the connection still has the client's statement from an earlier batch
 		return nil
 	case c.settings.currentParseKey(s) == unsettledParseKey || c.statements.isRejected(st) || !c.exchange.allowsQueued(base):
 		return nil
@@ -239,10 +248,18 @@ func (x *exchange) completeParse(slot Slot, e *pendingResponse) {
 // preparedReadFailed handles an error that a prepared plain read has received (rule 4). It
 // returns true if the batch runs again, and false if the client must receive the error.
 func (c *Core) preparedReadFailed(s *server, a *autoStatement, code string) (again bool) {
-	if s.next().kind == pgwire.Execute && (!pgerrcode.IsDataException(code) || c.exchange.resultSent()) {
-		return false
+	simple := c.exchange.runsParameterized()
+	if e := s.next(); e.kind == pgwire.Execute {
+		retries := pgerrcode.IsDataException(code) || simple && (s.slot == Primary || !recoveryError(code))
+		if !retries || c.exchange.resultSent() {
+			e.auto = nil // the error is handled like that of any other statement
+			return false
+		}
 	}
 	if code != pgerrcode.QueryCanceled && (code != pgerrcode.LockNotAvailable || s.slot == Standby) {
+		if simple && !mayPass(code) {
+			c.exchange.suspectStatement(a)
+		}
 		s.dropToSync()
 		c.runAgain(s, a)
 		return true

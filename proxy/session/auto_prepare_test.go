@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // fakePreparation is the Preparation of fakeEnv. In PrepareOn it prepares every plain read at once.
@@ -13,11 +14,24 @@ type fakePreparation struct {
 	prepareMode PrepareMode
 	terms       PrepareTerms
 	runs        [RunSampled + 1]int
+	constants   bool // simple queries are prepared too
+	unfit       []uint32
 }
 
 func (p *fakePreparation) PrepareTerms() (PrepareMode, PrepareTerms) { return p.prepareMode, p.terms }
-func (*fakePreparation) ShouldPrepare(uint32, []byte) bool           { return true }
-func (p *fakePreparation) NoteRead(_ uint32, run ReadRun)            { p.runs[run]++ }
+
+func (p *fakePreparation) ShouldPrepare(hash uint32, _ []byte) bool {
+	return !slices.Contains(p.unfit, hash)
+}
+func (p *fakePreparation) ReplacesConstants() bool         { return p.constants }
+func (*fakePreparation) NoteParameters(int)                {}
+func (p *fakePreparation) NoteUnfit(hash uint32, _ uint64) { p.unfit = append(p.unfit, hash) }
+
+func (*fakePreparation) FindParameters(sql []byte, found *lb.Constants) bool {
+	return found.Find(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true})
+}
+
+func (p *fakePreparation) NoteRead(_ uint32, run ReadRun) { p.runs[run]++ }
 
 // TestPreparedReadSimulation is TestPooledSimulation for clients that mostly send plain reads and mostly wait for
 // each response. The schema changes while Proof stays the same, as it does until the change is reported, so the
@@ -44,7 +58,7 @@ func TestPreparedReadSimulation(t *testing.T) {
 // lists the statements that the session may use.
 func withPlainReads(s *simulation, script, reads []string) (lines []string) {
 	s.env.proof, s.env.prepareMode, s.env.terms = 1, PrepareOn, PrepareTerms{Proof: 1}
-	s.env.suspects, s.batchwise = false, true
+	s.env.suspects, s.batchwise, s.env.constants = false, true, s.r.IntN(2) == 0
 	for _, line := range script {
 		// A Query drops the unnamed statement, so the rest of the script does not depend on it.
 		for line[0] == 'Q' && s.r.IntN(3) > 0 {

@@ -9,6 +9,7 @@ import (
 type buffers struct {
 	queued []message
 	replay messageBuffer
+	query  *parameterized // nil until a simple query may be prepared
 }
 
 // messageBuffer is a list of messages together with their bytes.

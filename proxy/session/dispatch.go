@@ -39,8 +39,11 @@ func (c *Core) routeQueued(base []byte) sendStep {
 		c.input.batch.slot = c.exchange.busy()
 	default:
 		c.input.batch.sampledRun = 0
+		if c.exchange.hasUnopenedTx() && c.continueUnopened(base) {
+			return sendNothing
+		}
 		c.router.restrictToMovable()
-		if c.input.batch.beginsBalanced && c.exchange.deferBegin(base) {
+		if c.input.batch.beginsBalanced && c.deferBegin(base) {
 			return sendNothing
 		}
 		where := place(c.router.routeFacts())
@@ -169,8 +172,12 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		begun = batchOnStandby
 	}
 	var auto *autoStatement // the statement that a plain read uses in place of the unnamed one
-	if c.input.mayBePlainRead() && c.exchange.pooled() {
+	switch {
+	case !c.exchange.pooled():
+	case c.input.mayBePlainRead():
 		auto, c.input.batch.examined = c.prepareRead(b[pos:]), true
+	case c.input.isSimpleQuery():
+		auto, c.input.batch.examined = c.prepareQuery(b[pos:]), true
 	}
 	c.router.countReads(auto != nil)
 	ends, flushed := false, false
@@ -195,10 +202,13 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 		if c.listensShared() && m.mayNotify() {
 			c.rare.listens.noteNotify()
 		}
-		if auto != nil {
-			c.exchange.sendPrepared(slot, auto, m, raw, pos+m.off)
-		} else {
+		switch {
+		case auto == nil:
 			c.exchange.send(slot, m, raw, pos+m.off, false)
+		case m.typ == pgwire.Query:
+			c.exchange.sendParameterized(slot, auto, m, raw, c.buffers.query.found.List)
+		default:
+			c.exchange.sendPrepared(slot, auto, m, raw, pos+m.off)
 		}
 		if m.received < m.n {
 			c.input.body.left, c.input.body.to = m.n-m.received, slot

@@ -53,14 +53,14 @@
 //     (client.go) and sends them (dispatch.go).
 //   - router chooses the server (route.go, place.go). It decides how much WAL a standby must have replayed
 //     (read_position.go), which commits must be visible on the primary (monotonic_read.go), and whether a
-//     transaction stays on its standby (standby_tx.go, until_write.go).
+//     transaction stays on its standby (standby_tx.go, until_write.go) or needs no server (unopened_tx.go).
 //   - exchange tracks the messages in flight. It sends them (send.go), interprets the responses
 //     (responses.go) and handles the loss of a server (lost_statements.go). After a loss, a statement either
 //     runs again (replay.go) or fails, which may leave the client in a failed transaction (lost_tx.go).
 //   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
 //     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
 //     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
-//     the core has prepared (auto_prepare.go).
+//     the core has prepared (auto_prepare.go), and so does a simple query (constants.go).
 //   - settings tracks the client's settings (settings.go) and applies them to other connections
 //     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
 //     (reported_params.go) and pins (pins.go, state_query.go).

@@ -1,6 +1,8 @@
 package session
 
 import (
+	"slices"
+
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
@@ -65,7 +67,19 @@ func (c *Core) Queued() bool {
 func (c *Core) FailQueued(raw []byte) {
 	if c.Queued() {
 		c.router.waitForSample(false)
+		c.exchange.failDeferredTx()
 		c.exchange.failBatch(raw)
+	}
+}
+
+// failDeferredTx gives up a transaction whose BEGIN the core holds back, because its queued batch is about to fail. No
+// server knows of that error, so the client's later statements would otherwise run.
+func (x *exchange) failDeferredTx() {
+	if !x.txOnStandby.deferred {
+		return
+	}
+	if x.forgetTransaction(Standby); !onlyEndsTx(slices.Clone(x.input.queued)) {
+		x.writableCold().lostTx.set(txFailed, nil)
 	}
 }
 

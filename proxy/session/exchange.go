@@ -34,9 +34,12 @@ type exchange struct {
 
 // coldState holds the fields of exchange that few sessions need. It is allocated on first write.
 type coldState struct {
-	lostTx  lostTx
-	retimed retimedTx
-	long    *longStatement // long statement being streamed to the server, or nil
+	unopened unopenedTx
+	lostTx   lostTx
+	retimed  retimedTx
+	long     *longStatement // long statement being streamed to the server, or nil
+	// suspect is the prepared statement in whose place the client's simple query is running, or nil (constants.go).
+	suspect *autoStatement
 	// deferred holds messages for the client that must wait until a partly forwarded server message is
 	// complete.
 	deferred []byte
@@ -81,8 +84,8 @@ func (x *exchange) conn(slot Slot) *server { return x.server[slot] }
 // output returns the output for the server in slot, or for the client if slot is None.
 func (x *exchange) output(slot Slot) *Output { return &x.out[slot] }
 
-// inStandbyTx reports whether the client is in a transaction that has not needed the primary. standbyHasTx is the
-// same, but false while the core holds back the transaction's BEGIN.
+// inStandbyTx reports whether the client is in an opened transaction that has not needed the primary. standbyHasTx is
+// the same, but false while the core holds back the transaction's BEGIN.
 func (x *exchange) inStandbyTx() bool  { return x.txOnStandby.open }
 func (x *exchange) standbyHasTx() bool { return x.txOnStandby.open && !x.txOnStandby.deferred }
 
@@ -125,10 +128,11 @@ func (x *exchange) busy() Slot {
 
 // txSlot returns the slot whose server is inside a transaction block, or None.
 func (x *exchange) txSlot() Slot {
-	for _, slot := range []Slot{Primary, Standby} {
-		if s := x.server[slot]; s.attached() && s.tx != pgwire.TxIdle && !s.rollingBack {
-			return slot
-		}
+	switch {
+	case x.server[Primary].inTx():
+		return Primary
+	case x.server[Standby].inTx():
+		return Standby
 	}
 	return None
 }
@@ -144,6 +148,9 @@ func (x *exchange) toClient(from Slot, b []byte) {
 	x.out[None].write(b)
 }
 
+// outsideServerTx reports whether the next statement runs outside a transaction block on its server.
+func (x *exchange) outsideServerTx() bool { return x.hasUnopenedTx() || x.status() == pgwire.TxIdle }
+
 // status returns the transaction status to use in a ReadyForQuery that the core generates.
 func (x *exchange) status() byte {
 	if x.cold.lostTx.failed() {
@@ -155,11 +162,15 @@ func (x *exchange) status() byte {
 	if x.txOnStandby.mayWrite || x.txOnStandby.parked || x.txMoving() { // no server has confirmed the BEGIN yet
 		return pgwire.TxInTransaction
 	}
-	return pgwire.TxIdle
+	return x.cold.unopened.status()
 }
 
 // sendReady sends the client a ReadyForQuery, to end a response that the core generated.
-func (x *exchange) sendReady() { x.toClient(None, pgwire.AppendReadyForQuery(nil, x.status())) }
+func (x *exchange) sendReady() {
+	x.cold.unopened.abortRead()
+	x.judgeSuspect(true)
+	x.toClient(None, pgwire.AppendReadyForQuery(make([]byte, 0, 8), x.status()))
+}
 
 // pooled reports whether the session is in transaction mode.
 func (x *exchange) pooled() bool { return x.statements.hasStore() }

@@ -74,6 +74,7 @@ func compareFeeds(t *testing.T, pooled bool, client, primary, standby, order []b
 	for i := range fed {
 		fed[i] = &feed{play: newPlay(t), client: client, server: [...][]byte{Primary: primary, Standby: standby}}
 		fed[i].env.choose, fed[i].env.untilWrite = "h2", true
+		fed[i].env.readsAlone = true
 		if pooled {
 			fed[i].core.Begin(Start{Statements: NewStatements(), MaxStatements: 2})
 			continue

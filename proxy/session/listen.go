@@ -144,7 +144,7 @@ func (c *Core) deferReady(slot Slot) bool {
 		l.want(channels, !c.InTransaction())
 		c.listenOnOwnConn()
 		if l.joining {
-			l.deferredStatus = c.exchange.conn(Primary).tx
+			l.deferredStatus = c.exchange.status()
 			return true
 		}
 	}

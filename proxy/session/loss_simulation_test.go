@@ -31,7 +31,7 @@ func simulateLosses(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 1))
 	s := &simulation{play: newPlay(t), t: t, r: r, replayed: new(int), data: &modelData{history: []int{0}}}
 	s.env.choose = []string{"", "h2"}[r.IntN(2)]
-	s.env.untilWrite = seed%2 == 1
+	s.env.untilWrite, s.env.readsAlone = seed%2 == 1, seed%8 > 3
 	if seed%3 == 2 {
 		s.core.Begin(Start{Statements: NewStatements(), MaxStatements: 4})
 	}

@@ -67,6 +67,7 @@ func (l *lostTx) end(v *lb.Verdict) (answer []byte, ok bool) {
 // sent to a server instead. b is the message, or the start of a large message of n bytes.
 func (x *exchange) answerLostTx(typ byte, b []byte, n int) bool {
 	l := &x.cold.lostTx
+	x.cold.unopened.forget()
 	taken := typ == pgwire.Sync || typ == pgwire.Flush
 	switch {
 	case l.state == lostTxFailed:

@@ -122,8 +122,10 @@ func (s *modelServer) take(typ byte, body []byte) {
 	switch typ {
 	case pgwire.Query:
 		delete(s.statements, "")
-		if code = s.check(string(first)); code == "" {
-			code = s.run(&modelPortal{sql: string(first), row: s.answer(string(first))}, true)
+		for sql := range strings.SplitSeq(string(first), nextStatement) {
+			if code = s.run(&modelPortal{sql: sql, row: s.answer(sql)}, true); code != "" {
+				break
+			}
 		}
 		if closes && (code != "" || s.refuses != nil && s.refuses()) {
 			s.out = pgwire.AppendError(s.out, "FATAL", "57014", "text", "", "")
@@ -435,6 +437,8 @@ func (s *modelServer) run(p *modelPortal, describe bool) (code string) {
 	case "SET":
 		s.setting = strings.Trim(strings.TrimPrefix(p.sql, "SET DateStyle = "), "'")
 		tag = "SET"
+	case "SHOW":
+		s.send(pgwire.DataRow, "read committed")
 	case "RESET":
 		s.setting = "ISO"
 	case "BEGIN":

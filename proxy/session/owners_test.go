@@ -20,6 +20,7 @@ var owners = map[string][]string{
 	"sequences":    {"sequences.go"},
 	"listenState":  {"listen.go", "requests.go"},
 	"lostTx":       {"lost_tx.go"},
+	"unopenedTx":   {"unopened_tx.go"},
 	"routeFacts":   {"place.go"},
 }
 

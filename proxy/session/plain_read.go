@@ -2,15 +2,16 @@ package session
 
 import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/lb"
 )
 
 // A plain read is a batch that the core may run in another form than the client sent it (auto_prepare.go):
 //
 //  1. The queue holds the whole batch, and the batch has this shape: an optional Parse of the unnamed
 //     statement, a Bind of it to the unnamed portal, an optional Describe of that portal, an Execute without a
-//     row limit, and Sync. So no portal is suspended or outlives the batch.
-//  2. No client message is in flight, no transaction is open or lost, and the session has none of pinReads. So
-//     an error undoes nothing, there is no snapshot or SET LOCAL, and no temporary table hides another table.
+//     row limit, and Sync. So no portal is suspended or outlives the batch. A lone Query qualifies too (constants.go).
+//  2. No client message is in flight, any transaction is unopened (unopened_tx.go), and the session has none of
+//     pinReads. So an error undoes nothing, there is no snapshot or SET LOCAL, and no temporary table hides a table.
 //  3. The statement is proven to change nothing, so it may run twice. It does not use the clock, because Parse
 //     turns 'now' into a constant. It calls no function whose result a plan would keep (lb.Verdict.Folds).
 
@@ -53,13 +54,16 @@ func (in *input) hasPlainShape(base []byte) bool {
 
 // atRest reports whether the exchange meets condition 2, and can keep the queued messages for a second try.
 func (x *exchange) atRest() bool {
-	return x.busy() == None && x.status() == pgwire.TxIdle && !x.txOnStandby.open && !x.inLostTx() && !x.settings.pinned(pinReads) &&
+	return x.busy() == None && x.outsideServerTx() && !x.txOnStandby.open && !x.inLostTx() && !x.settings.pinned(pinReads) &&
 		len(x.replay.messages) == 0 && x.replayComplete() && !x.input.batch.large && !x.tooLarge(x.input.queuedLen)
 }
 
-// isPlainRead reports whether the statement meets condition 3.
+// isPlainRead reports whether the statement meets condition 3 and is short enough.
 func (st *statement) isPlainRead() bool {
-	v := st.verdict
-	return v.Quiet && v.Clean && v.Statements == 1 && v.Effects == 0 && !v.Asks && !v.MovesMeaning && !v.Clock && !v.Folds &&
-		v.Show == "" && st.parse != nil && len(st.parse) <= maxPlainRead
+	return isPlainRead(st.verdict) && st.parse != nil && len(st.parse) <= maxPlainRead
+}
+
+// isPlainRead reports whether a statement with the verdict v meets condition 3.
+func isPlainRead(v *lb.Verdict) bool {
+	return v.Quiet && v.Clean && v.Statements == 1 && v.Effects == 0 && !v.Asks && !v.MovesMeaning && !v.Clock && !v.Folds && v.Show == ""
 }

@@ -68,7 +68,7 @@ func simulatePooled(t *testing.T, seed uint64, extend func(s *simulation, script
 		s := &simulation{play: newPlay(t), t: t, losses: -1, r: r, data: data, faults: seed%2 == 1, pool: pool, replayed: replayed}
 		s.core.Begin(Start{Statements: statements, MaxStatements: 1 + r.IntN(4)})
 		s.env.choose, s.env.confirms = "h2", seed%5 < 2
-		s.env.untilWrite = seed%4 > 1
+		s.env.untilWrite, s.env.readsAlone = seed%4 > 1, seed%8 > 3
 		s.env.suspects, s.env.awaited = seed%3 > 0, seed%3 > 1
 		for scripts[i] == nil || slices.ContainsFunc(scripts[i], weakerWhenPooled) || needsPortalMoved(scripts[i]) {
 			scripts[i] = randomScript(r)

@@ -125,6 +125,10 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	switch typ {
 	case pgwire.DataRow, pgwire.CopyData:
 		if internal {
+			if e.purpose == purposeResume && slot == Primary && c.exchange.refusesLevel(body) {
+				c.abandonResume()
+				return false
+			}
 			c.exchange.handleInternalRow(slot, e.purpose, body)
 		}
 		if e != nil && e.verdict != nil && e.verdict.Effects&lb.EffectSetConfig != 0 {
@@ -136,6 +140,11 @@ func (c *Core) handleReply(slot Slot, typ byte, body []byte) bool {
 	case pgwire.ErrorResponse:
 		return c.handleError(slot, e, body)
 	case pgwire.NoticeResponse:
+		if internal && e.auto != nil && c.exchange.runsParameterized() && !isShutdownNotice(body) {
+			c.exchange.suspectStatement(e.auto)
+			c.runAgain(s, e.auto)
+			return false
+		}
 		s.commitUnconfirmed = s.commitUnconfirmed || slot == Primary && !internal && cancelledWait(body)
 		forward := !internal && !s.hidesNotice(body) && (slot == Primary && !isShutdownNotice(body) || slot == Standby && e != nil)
 		return forward && (e == nil || c.exchange.shouldForwardNotice(slot))
@@ -211,7 +220,12 @@ func (c *Core) handleReady(slot Slot, body []byte) bool {
 		c.input.skipsToSync = done.failed
 		return false
 	}
-	return !c.deferReady(slot)
+	forward := !c.deferReady(slot)
+	if forward && c.exchange.hasUnopenedTx() { // the server does not know the transaction
+		c.exchange.sendReady()
+		return false
+	}
+	return forward
 }
 
 // mayBeOutage reports whether an SQLSTATE can mean that the server accepts no writes at all. PostgreSQL
@@ -271,8 +285,7 @@ func (c *Core) handleError(slot Slot, e *pendingResponse, body []byte) bool {
 	}
 	// Without the transaction's BEGIN or savepoints, the client's next statements would have another meaning.
 	if slot == Primary && e.purpose == purposeResume {
-		c.exchange.abandonReplay()
-		c.closeConn(slot, "the transaction could not begin on the primary")
+		c.abandonResume()
 		return false
 	}
 	if e.purpose == purposeWarnings && code == pgerrcode.QueryCanceled {

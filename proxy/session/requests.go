@@ -76,6 +76,9 @@ func (c *Core) Requests() Requests {
 	return r
 }
 
+// RequestedSlot returns Requests().Conn.Slot, at a lower cost.
+func (c *Core) RequestedSlot() Slot { return c.router.requestedSlot() }
+
 // fillRequests adds the router's requests to r: a connection, a WAL position sample or a visibility check.
 func (pl *router) fillRequests(r *Requests) {
 	r.Sample = pl.readPosition.waiting

@@ -234,6 +234,11 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 // endBatch is called when the server in slot has completed a client batch. done is the pending response for
 // the batch's last message.
 func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
+	if x.cold != noColdState {
+		failed := done.failed || x.replay.toSkip.refused
+		x.cold.unopened.noteServerReady(slot, failed)
+		x.judgeSuspect(failed)
+	}
 	x.replay.toSkip = responseCount{}
 	if done.kind == pgwire.Query {
 		x.statements.confirm(done.changeSeq)

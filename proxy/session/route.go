@@ -170,7 +170,7 @@ func (pl *router) chooseRead() Slot {
 	if name == "" || pl.clockSkewed(name) {
 		return pl.toPrimary()
 	}
-	if tx := pl.exchange.standbyTx(); pl.readPosition.firstTx && tx.deferred && tx.mayWrite {
+	if tx := pl.exchange.standbyTx(); pl.readPosition.firstTx && (tx.deferred && tx.mayWrite || pl.exchange.hasUnopenedTx()) {
 		pl.readPosition.firstTx, pl.readPosition.firstRead = false, true
 	}
 	run := uint64(0)

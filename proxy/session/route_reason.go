@@ -195,13 +195,22 @@ func (pl *router) preparation(m *message, v *lb.Verdict, prepared bool) routing.
 		return routing.ByProxy
 	case m.typ == pgwire.Bind && m.name != "", v.Effects == lb.EffectExecute:
 		return routing.ByClient
-	case m.typ == pgwire.Query:
-		return routing.SimpleQuery
-	case pl.exchange.status() != pgwire.TxIdle:
+	case pl.exchange.outsideServerTx():
+	case pl.cause.reason != routing.Transaction || !isIndependentRead(v):
 		return routing.InTransaction
+	case m.typ == pgwire.Query:
+		return routing.SimpleBeforeWrite
+	default:
+		return routing.BeforeWrite
+	}
+	switch {
 	case v.Unknown:
 		return routing.SchemaUnknown
-	case m.st == nil || m.st.verdict == nil || !m.st.isPlainRead() || pl.settings.pinned(pinReads):
+	case pl.settings.pinned(pinReads):
+		return routing.Ineligible
+	case m.typ == pgwire.Query && isPlainRead(v):
+		return routing.SimpleQuery
+	case m.st == nil || m.st.verdict == nil || !m.st.isPlainRead():
 		return routing.Ineligible
 	}
 	return routing.None

@@ -34,6 +34,7 @@ import (
 //	refuse SLOT          fail the connection request
 //	lost SLOT            close the server connection
 //	linger               call StopLingering
+//	fail-queued          cancel a batch that waits for the end of a drain
 //	give-up              call StopWaiting
 //	shown [lacks|never]  answer the visibility check: success, one failure, or failure until the limit
 //	shutdown-checked [administrator]
@@ -47,6 +48,8 @@ import (
 //	    long-wait          the primary's pool has a long queue
 //	    isolation          the role's default isolation level
 //	    until-write        balance.transactions is until_write
+//	    reads-alone        the same, and reads need no transaction on a server
+//	    constants          pool.prepare covers simple queries
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
 //	initial-params       begin the session with TimeZone UTC and DateStyle ISO
@@ -188,6 +191,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.take(nil)
 	case "linger":
 		p.core.StopLingering()
+	case "fail-queued":
+		p.core.FailQueued(proxyError("57014", "canceled"))
+		p.take(nil)
 	case "give-up":
 		p.core.StopWaiting()
 	case "drain":
@@ -379,7 +385,9 @@ type fakeEnv struct {
 	events     []string
 
 	untilWrite    bool
-	stayed, moved int // transactions that may write, by how they left the standby
+	readsAlone    bool // DefaultsToReadCommitted
+	unopened      int  // transactions that ended unopened
+	stayed, moved int  // transactions that may write, by how they left the standby
 }
 
 func (e *fakeEnv) wrote([]lb.Tables) { e.event("wrote") }
@@ -406,6 +414,10 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 	switch key {
 	case "until-write":
 		e.untilWrite = true
+	case "reads-alone":
+		e.untilWrite, e.readsAlone = true, true
+	case "constants":
+		e.constants = true
 	case "confirms":
 		e.confirms = true
 	case "reading":

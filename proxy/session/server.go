@@ -123,6 +123,9 @@ func (s *server) markDirty(what cleanliness) { s.cleanliness = max(s.cleanliness
 // attached reports whether the connection is currently in one of the session's slots.
 func (s *server) attached() bool { return s.status != serverGone }
 
+// inTx reports whether the connection is attached and inside a transaction block that has not been given up.
+func (s *server) inTx() bool { return s.attached() && s.tx != pgwire.TxIdle && !s.rollingBack }
+
 // inputMode describes how the server treats the messages that it receives.
 type inputMode uint8
 

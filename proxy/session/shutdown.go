@@ -41,7 +41,8 @@ func (c *Core) ShutdownChecked(administrator bool) {
 // forwarded to the client.
 func (c *Core) handlePrimaryFatal(severity, code string, body []byte) bool {
 	switch {
-	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow, code == idleTimeout && c.router.activeOnStandby():
+	case severity == pgwire.SeverityPanic, code == pgerrcode.CrashShutdown, code == pgerrcode.CannotConnectNow,
+		code == idleTimeout && (c.router.activeOnStandby() || c.exchange.activeWithoutServer()):
 		// Hide the error. When the server closes the connection, the core handles it like any other lost
 		// connection.
 		return false
@@ -73,7 +74,8 @@ func isShutdownNotice(body []byte) bool {
 // for idle clients. But a client that reads from a standby leaves its primary connection idle, and vice
 // versa. If the session has been working on its other server and can do without the connection, the core
 // therefore hides the error. It treats the connection as lost and reopens it when needed. The same applies if
-// an administrator terminates such an idle primary connection with pg_terminate_backend.
+// an administrator terminates such an idle primary connection with pg_terminate_backend. The timeout is also
+// hidden during and after an unopened transaction, in which the servers take the session for idle.
 const idleTimeout = pgerrcode.IdleSessionTimeout
 
 // activeOnStandby reports whether the session is working on a standby and can do without its primary
@@ -96,7 +98,7 @@ func (c *Core) handleStandbyFatal(code string) bool {
 	timedOut := false
 	switch code {
 	case idleTimeout:
-		timedOut = !c.exchange.pooled() && c.Idle() && s.pending() == 0 && c.router.answeredLast(s)
+		timedOut = !c.exchange.pooled() && c.Idle() && s.pending() == 0 && c.router.answeredLast(s) && !c.exchange.activeWithoutServer()
 	case pgerrcode.IdleInTransactionSessionTimeout:
 		timedOut = c.exchange.standbyHasTx() && c.allAnswered()
 	case transactionTimeout:

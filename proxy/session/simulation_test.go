@@ -56,6 +56,7 @@ func simulate(t *testing.T, seed uint64) {
 	r := rand.New(rand.NewPCG(seed, 0))
 	s := &simulation{play: newPlay(t), t: t, replayed: new(int), losses: -1, r: r, data: &modelData{history: []int{0}}, faults: seed%2 == 1}
 	s.env.choose, s.env.untilWrite = "h2", seed%4 > 1
+	s.env.readsAlone = seed%8 > 3
 	s.attach(Primary, "h1")
 
 	script := randomScript(r)

@@ -23,11 +23,13 @@ type standbyTransaction struct {
 
 	deferred bool // the client's BEGIN has been answered, but no server has the transaction
 	parked   bool // the transaction has been parked at least once (park.go)
-	hasState bool // it was parked with savepoints or settings, which only a move restores
+	hasState bool // it was parked with savepoints or settings, or opened after an error; only a move restores these
 
 	// The remaining fields describe a transaction that may write (until_write.go).
 	mayWrite bool
-	failed   bool // the standby has reported the transaction as failed
+	failed   bool // the client knows that the transaction has failed
+	// readOnStandby is true if a standby has run one of its reads while it was unopened.
+	readOnStandby bool
 }
 
 // note updates the transaction's state for a message that was sent to the standby.
@@ -140,7 +142,7 @@ type retimedTx struct {
 // startMayMove reports whether the next message belongs to a transaction whose start time can change, or has changed,
 // because the transaction begins again on another server.
 func (x *exchange) startMayMove() bool {
-	return x.txOnStandby.open || x.input.batch.kind == batchBegins || x.cold.retimed.open
+	return x.txOnStandby.open || x.input.batch.kind == batchBegins || x.cold.retimed.open || x.hasUnopenedTx()
 }
 
 // bindsRelativeTime reports whether a parameter in the body of a Bind message may be a time such as 'now'. Binary

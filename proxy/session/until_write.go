@@ -1,7 +1,6 @@
 package session
 
 import (
-	"bytes"
 	"slices"
 	"strings"
 
@@ -15,8 +14,8 @@ import (
 // READ COMMITTED transaction, so the move must always be possible:
 //
 //  1. The transaction is READ COMMITTED, so each of its statements takes a new snapshot on any server.
-//  2. The core answers a BEGIN that arrives alone, and sends it with the next batch (deferBegin). The first
-//     statement therefore chooses the server, and a transaction that writes first never uses a standby.
+//  2. The core answers BEGIN, and sends it with the first batch that needs a transaction (unopened_tx.go). That batch
+//     chooses the server, so a transaction that writes first never uses a standby.
 //  3. The transaction moves before a batch that would tie it to the standby (restrictToMovable).
 //  4. After an error on the standby, or its loss, the transaction moves and the batch runs again, unless the
 //     client has received a row of that batch.
@@ -25,8 +24,8 @@ import (
 
 // TxBalancer is an optional part of an Env. Without it, transactions that may write run on the primary.
 type TxBalancer interface {
-	// BalancesTx reports whether the transaction that begins now may read from a standby. namesLevel is true if
-	// its BEGIN asks for READ COMMITTED, so that the session's default isolation level does not matter.
+	// BalancesTx reports whether the transaction that begins now may read before it begins on the primary. namesLevel
+	// is true if its BEGIN asks for READ COMMITTED, so that the session's default isolation level does not matter.
 	BalancesTx(namesLevel bool) bool
 	// TxLeftStandby is called when such a transaction has ended on its standby, or moves to the primary.
 	TxLeftStandby(moved bool)
@@ -133,75 +132,6 @@ func unmovable(queued []message) routing.Reason {
 	return routing.None
 }
 
-// deferBegin answers the queued batch and returns true if it only begins a transaction that may read from a standby
-// (rule 2). The BEGIN stays in the replay buffer, as if a standby had run it. base is the buffer of client input
-// that starts with the queued messages.
-func (x *exchange) deferBegin(base []byte) bool {
-	queued := x.input.queued
-	at := slices.IndexFunc(queued, func(m message) bool { return m.beginsBalanced })
-	if at < 0 || x.input.batch.kind != batchBegins || len(x.replay.messages) > 0 {
-		return false
-	}
-	answer, ok := answerBegin(queued, base)
-	if !ok {
-		return false
-	}
-	for i := range queued {
-		x.statements.confirm(queued[i].changeSeq)
-	}
-	raw := pgwire.AppendQuery(nil, string(queued[at].sqlText(base)))
-	x.recordOnStandby(&message{typ: pgwire.Query, n: len(raw), received: len(raw), verdict: queued[at].verdict, beginsBalanced: true}, raw)
-	x.replay.batchAnswered()
-	x.txOnStandby.deferred = true
-	x.input.batch = batch{}
-	x.toClient(None, answer)
-	x.sendReady()
-	return true
-}
-
-// answerBegin returns PostgreSQL's responses to a batch that runs one plain BEGIN, up to its ReadyForQuery. It
-// returns false if the batch does anything else, or has a form that a server might reject.
-func answerBegin(queued []message, base []byte) (answer []byte, ok bool) {
-	shape := make([]byte, 0, 8)
-	for i := range queued {
-		m := &queued[i]
-		body := m.bytes(base)[pgwire.HeaderLen:]
-		_, rest, _ := pgwire.CString(body)
-		_, tail, _ := pgwire.CString(rest)
-		tag, _ := plainBegin(m.verdict)
-		switch m.typ {
-		case pgwire.Parse: // of the unnamed statement, without parameter types
-			ok, answer = tag != "" && m.name == "" && string(tail) == "\x00\x00", pgwire.AppendEmpty(answer, pgwire.ParseComplete)
-		case pgwire.Bind: // without parameters, and with at most one result format
-			formats, none := bytes.CutPrefix(tail, []byte{0, 0, 0, 0})
-			ok = none && slices.Contains([]string{"\x00\x00", "\x00\x01\x00\x00", "\x00\x01\x00\x01"}, string(formats)) && m.st.declaresNoTypes()
-			answer = pgwire.AppendEmpty(answer, pgwire.BindComplete)
-		case pgwire.Describe:
-			ok, answer = string(body) == "P\x00", pgwire.AppendEmpty(answer, pgwire.NoData)
-		case pgwire.Execute:
-			ok, answer = tag != "" && len(body) == 5 && len(rest) == 4, pgwire.AppendCommandComplete(answer, tag)
-		case pgwire.Query:
-			ok, answer = tag != "" && len(rest) == 0, pgwire.AppendCommandComplete(answer, tag)
-		default:
-			ok = len(body) == 0
-		}
-		if shape = append(shape, m.typ); !ok {
-			return nil, false
-		}
-	}
-	return answer, slices.Contains([]string{"Q", "PBDES", "PBES", "BDES", "BES"}, string(shape))
-}
-
-// declaresNoTypes reports whether the statement's Parse message is known and lists no parameter types.
-func (st *statement) declaresNoTypes() bool {
-	if st == nil || st.parse == nil {
-		return false
-	}
-	_, rest, _ := pgwire.CString(st.parse[pgwire.HeaderLen:])
-	_, types, _ := pgwire.CString(rest)
-	return string(types) == "\x00\x00"
-}
-
 // sendDeferredBegin sends the standby the BEGIN that the core has answered, if there is one.
 func (x *exchange) sendDeferredBegin() {
 	if !x.txOnStandby.deferred {
@@ -235,9 +165,15 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	}
 	// The replay buffer does not hold these two queries, so it could not repeat the move on another connection.
 	x.replay.incomplete = x.replay.incomplete || r.answered
-	if r.mayWrite && (!r.deferred || r.parked) {
+	if r.mayWrite && (!r.deferred || r.parked || r.readOnStandby) {
 		x.noteLeftStandby(true)
 	}
+}
+
+// abandonResume closes the primary connection, because the transaction has not begun there as it should have.
+func (c *Core) abandonResume() {
+	c.exchange.abandonReplay()
+	c.closeConn(Primary, "the transaction could not begin on the primary")
 }
 
 // endBalancedBatch is called when the standby has completed a batch of a transaction that may write. tx is the

@@ -11,6 +11,9 @@ func (e *fakeEnv) BalancesTx(namesLevel bool) bool {
 	return e.untilWrite && (namesLevel || e.isolation == "")
 }
 
+func (e *fakeEnv) DefaultsToReadCommitted() bool { return e.readsAlone }
+func (e *fakeEnv) TxEndedUnopened()              { e.unopened++ }
+
 func (e *fakeEnv) TxLeftStandby(moved bool) {
 	if moved {
 		e.moved++
@@ -42,6 +45,30 @@ func TestUntilWriteSimulation(t *testing.T) {
 	}
 }
 
+// TestUnopenedSimulation is TestUntilWriteSimulation for transactions whose reads run alone, with and without a standby
+// and pool.prepare.
+func TestUnopenedSimulation(t *testing.T) {
+	const runs = 4000
+	unopened, prepared := 0, 0
+	for seed := range uint64(runs) {
+		r := rand.New(rand.NewPCG(seed, 4))
+		s := &simulation{
+			play: newPlay(t), t: t, replayed: new(int), losses: -1, r: r, data: &modelData{history: []int{0}},
+			faults: seed%2 == 1, alwaysMovable: true, batchwise: r.IntN(2) == 0,
+		}
+		s.env.choose, s.env.untilWrite, s.env.readsAlone = []string{"h2", ""}[r.IntN(2)], true, true
+		if seed%4 > 1 {
+			s.core.Begin(Start{Statements: NewStatements(), MaxStatements: 4})
+			s.env.prepareMode, s.env.terms, s.env.constants = PrepareOn, PrepareTerms{Proof: 1}, true
+		}
+		s.run(seed, transactionScript(r))
+		unopened, prepared = unopened+s.env.unopened, prepared+s.env.runs[RunPrepared]
+	}
+	if unopened < runs/4 || prepared < runs/4 {
+		t.Errorf("%d transactions ended unopened and %d reads were prepared, want at least %d of each", unopened, prepared, runs/4)
+	}
+}
+
 // transactionScript returns random read-write transactions in the notation of clientMessage. Their batches have
 // the forms that drivers send, and some that no driver sends.
 func transactionScript(r *rand.Rand) (lines []string) {
@@ -62,7 +89,7 @@ func transactionScript(r *rand.Rand) (lines []string) {
 		case form == 7 && strings.HasPrefix(sql, "SELECT"):
 			lines = append(lines, "P - "+sql, "C P p", "B p -", "S", "Q INSERT INTO t VALUES (1)", "E p")
 		case form == 8 && strings.HasPrefix(sql, "SELECT"):
-			lines = append(lines, "P - "+sql, "B - -", "S", "C S s1", "P s1 INSERT INTO t VALUES (1)", "S", "E -")
+			lines = append(lines, "C P -", "P - "+sql, "B - -", "S", "C S s1", "P s1 INSERT INTO t VALUES (1)", "S", "E -")
 		default:
 			lines = append(lines, "P - "+sql, "B - -", "D P -", "E -")
 		}

@@ -26,7 +26,7 @@ const (
 	// patience limits each wait for the cluster or an application.
 	patience = 3 * time.Minute
 
-	recommended = "pool: {mode: transaction, prepare: [{}]}\nbalance: {transactions: until_write}\n"
+	recommended = "pool: {mode: transaction, prepare: [{constants: true}]}\nbalance: {transactions: until_write}\n"
 	// These settings keep a busy machine from causing a failover or from cutting a transaction short.
 	patientSections = "health: {timeout: 10s, retries: 2}\nhold: {drain: 20s, timeout: 2m}\n"
 	patientWatchdog = "lease: 5s\nheartbeat: 3s\nleader_lease: 3s\n"

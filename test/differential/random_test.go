@@ -83,9 +83,9 @@ func TestRandom(t *testing.T) {
 // prepared reads.
 func (s *stage) checkTuningUsed(t *testing.T, prepares bool) {
 	t.Helper()
-	series := []string{`pgproxy_balanced_transactions_total{route="standby"}`, `pgproxy_balanced_transactions_total{route="primary"}`}
+	series := []string{`pgproxy_balanced_transactions_total{route="standby"}`, `pgproxy_balanced_transactions_total{route="primary"}`, "pgproxy_unopened_transactions_total"}
 	if prepares {
-		series = append(series, `pgproxy_prepare_reads_total{run="prepared"}`)
+		series = append(series, `pgproxy_prepare_reads_total{run="prepared"}`, "pgproxy_prepare_constants_total")
 	}
 	for _, name := range series {
 		n := s.proxy.Metric(t, name)

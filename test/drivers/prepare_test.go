@@ -77,7 +77,7 @@ func TestPrepare(t *testing.T) {
 	must(t, err)
 	must(t, c.Primary().Exec(t.Context(), pgtest.AppDatabase, "SET ROLE app; CREATE TABLE squares AS SELECT n, n * n AS square FROM generate_series(1, 200) n"))
 	start := func(t *testing.T, balance, pool string) (*proxytest.Proxy, target) {
-		p := proxytest.StartWith(t, binary, c, proxytest.Options{Tuned: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction" + pool + "}\n"})
+		p := proxytest.StartWith(t, binary, c, proxytest.Options{Tuned: true, Repeats: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction" + pool + "}\n"})
 		return p, target{port: p.Port, cluster: c, bin: bin}
 	}
 	status := func(t *testing.T, p *proxytest.Proxy, to target) string {

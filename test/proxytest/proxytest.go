@@ -111,9 +111,12 @@ type Options struct {
 	// changes there.
 	Watched bool
 	// Tuned switches on the two features that are off by default because a client can notice them:
-	// balance.transactions: until_write and, if Sections has "pool: {mode: transaction", pool.prepare. It implies
-	// Watched and Metrics. See also TunedVariable.
+	// balance.transactions: until_write and, if Sections has "pool: {mode: transaction", pool.prepare with constants.
+	// It implies Watched and Metrics, and AtOnce unless Sections has its own pool.prepare. See also TunedVariable.
 	Tuned bool
+	// AtOnce makes pool.prepare prepare each read and replace each constant at first sight. Repeats keeps Tuned from
+	// setting it.
+	AtOnce, Repeats bool
 	// Without is an optional server to leave out of the configuration.
 	Without *pgtest.Server
 	// Address returns the address at which pgproxy reaches a server. If Address is nil, the server's own
@@ -153,7 +156,11 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 		p.Socket = filepath.Join(dir, "s")
 	}
 	p.Config = p.writeConfig(t, c, port.Address(), metrics, o)
-	p.start(t, exec.Command(binary, "run", "-c", p.Config))
+	cmd := exec.Command(binary, "run", "-c", p.Config)
+	if o.AtOnce {
+		cmd.Env = append(os.Environ(), "PGPROXY_TEST_PREPARE_AT_ONCE=1")
+	}
+	p.start(t, cmd)
 	servers := len(c.Servers)
 	if o.Without != nil {
 		servers--
@@ -295,7 +302,7 @@ func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
 	p.cmd = cmd
 	p.cmd.Stdout, p.cmd.Stderr = p.log, p.log
 	// pgproxy must ignore libpq's environment variables, which a container may set for psql.
-	p.cmd.Env = append(os.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none")
+	p.cmd.Env = append(cmd.Environ(), "PGSERVICE=none", "PGPASSWORD=wrong", "PGTARGETSESSIONATTRS=read-write", "PGOPTIONS=--none")
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := p.cmd.Start(); err != nil {
 		t.Fatalf("run pgproxy: %v", err)

@@ -22,7 +22,8 @@ func (o Options) tuned() Options {
 		o.Balance = strings.TrimSuffix("transactions: until_write, "+o.Balance, ", ")
 	}
 	if !strings.Contains(o.Sections, "prepare:") {
-		o.Sections = strings.Replace(o.Sections, "pool: {mode: transaction", "pool: {prepare: [{}], mode: transaction", 1)
+		o.Sections = strings.Replace(o.Sections, "pool: {mode: transaction", "pool: {prepare: [{constants: true}], mode: transaction", 1)
+		o.AtOnce = !o.Repeats
 	}
 	return o
 }

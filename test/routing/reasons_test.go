@@ -59,6 +59,11 @@ func TestReasons(t *testing.T) {
 		p.checkHint(t, "set balance.transactions: until_write", false)
 		p.check(t, conn, simple, "BEGIN", "")
 		p.check(t, conn, simple, "EXECUTE p", "transaction client")
+		p.check(t, conn, extended, "TABLE fixed", "transaction before_write")
+		p.check(t, conn, simple, "TABLE fixed", "transaction simple_before_write")
+		if out := strings.Join(strings.Fields(p.command(t, "routing")), " "); !strings.Contains(out, "Set both balance.transactions: until_write and constants: true") {
+			t.Errorf("pgproxy routing printed\n%s\nwant the advice to set until_write and constants", out)
+		}
 		for range 100 + p.report(t).Reads {
 			must(t, conn.Exec(t.Context(), "TABLE fixed").Close())
 		}
@@ -81,6 +86,9 @@ func TestReasons(t *testing.T) {
 		p.check(t, conn, simple, "SELECT v FROM fixed", "standby simple_query")
 		p.check(t, conn, extended, "SELECT v FROM n FOR UPDATE", "lock ineligible")
 		p.check(t, conn, simple, "BEGIN", "")
+		p.check(t, conn, extended, "SELECT v + 2 FROM fixed", "standby infrequent")
+		p.check(t, conn, simple, "SELECT v FROM fixed", "standby simple_query")
+		p.check(t, conn, simple, "SET LOCAL work_mem = 999", "")
 		p.check(t, conn, extended, "SELECT v FROM fixed", "standby in_transaction")
 		const pinned = "are pinned to their server connection (advisory lock)"
 		p.checkHint(t, pinned, false)
@@ -88,6 +96,17 @@ func TestReasons(t *testing.T) {
 			must(t, connect(t, p.Proxy).Exec(t.Context(), "SELECT pg_advisory_lock_shared(2)").Close())
 		}
 		await(t, "a hint about pins", func(context.Context) bool { return strings.Contains(p.command(t, "status"), pinned) })
+	})
+	t.Run("constants", func(t *testing.T) {
+		p := start(t, "transactions: primary, consistency: eventual", "transaction, prepare: [{constants: true}]", nil)
+		conn := connect(t, p.Proxy)
+		await(t, "a prepared read", func(context.Context) bool { return p.run(t, conn, simple, "TABLE fixed") == "standby pgproxy" })
+		p.check(t, conn, simple, "SELECT v + 1 FROM fixed", "standby infrequent")
+		p.check(t, conn, simple, "TABLE fixed; TABLE fixed", "standby ineligible")
+		p.check(t, conn, simple, "BEGIN", "")
+		p.check(t, conn, simple, "TABLE fixed", "transaction before_write")
+		p.check(t, conn, simple, "UPDATE n SET v = 0", "")
+		p.check(t, conn, simple, "TABLE fixed", "after_write in_transaction")
 	})
 	t.Run("weight", func(t *testing.T) {
 		p := start(t, "transactions: until_write, consistency: eventual", "session", map[string]int{"h1": 1, "h2": 1, "h3": 0})
@@ -117,7 +136,7 @@ func TestReasons(t *testing.T) {
 		}
 		await(t, "a read without a standby", func(context.Context) bool { return p.run(t, conn, simple, "TABLE n") == "no_standby simple_query" })
 		p.check(t, conn, simple, "BEGIN", "")
-		p.check(t, conn, simple, "TABLE n", "no_standby simple_query")
+		p.check(t, conn, simple, "TABLE n", "no_standby simple_before_write")
 	})
 }
 

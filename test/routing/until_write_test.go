@@ -171,7 +171,7 @@ func (f *fixture) bindTime(t *testing.T, conn *pgconn.PgConn) {
 func (f *fixture) loseStandbyInTransaction(t *testing.T, conn *pgconn.PgConn) {
 	// On a slow machine, the idle transaction may leave its standby first.
 	await(t, "the loss of one standby's transaction", func(context.Context) bool {
-		f.runTransactions(t, conn, simple, "ROLLBACK; BEGIN; SAVEPOINT a; SELECT v FROM fixed -> standby")
+		f.runTransactions(t, conn, simple, "ROLLBACK; BEGIN; SAVEPOINT a; SET LOCAL work_mem = 999; SELECT v FROM fixed -> standby")
 		ended := 0
 		for _, s := range f.Servers[1:] {
 			const open = "FROM pg_stat_activity WHERE state = 'idle in transaction' AND usename = '" + pgtest.AppUser + "'"

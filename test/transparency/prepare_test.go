@@ -28,7 +28,7 @@ func TestPrepare(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1})
 	start := func(t *testing.T, balance, pool string) *proxytest.Proxy {
 		return proxytest.StartWith(t, binary, c, proxytest.Options{
-			Tuned: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction, " + pool + "}\nroutes: [{database: replica, dbname: app, read_only: true}]\n",
+			Tuned: true, Repeats: true, Operator: true, Balance: balance, Sections: "pool: {mode: transaction, " + pool + "}\nroutes: [{database: replica, dbname: app, read_only: true}]\n",
 		})
 	}
 	run := func(t *testing.T, proxy *proxytest.Proxy, name string, f func(*pair)) {
@@ -72,7 +72,10 @@ func testShapes(p *pair) {
 	p.unnamed(batch{parse, bind("1"), &pgproto3.Flush{}, &pgproto3.Execute{}, sync})
 	p.unnamed(batch{parse, &pgproto3.Bind{DestinationPortal: "p", Parameters: bind("1").Parameters}, &pgproto3.Execute{Portal: "p"}, sync})
 	p.unnamed(slices.Concat(read(byKey, "1"), read(byKey, "x"), read(byKey, "2")))
-	p.unnamed(simple("BEGIN"), read(byKey, "1"), simple("COMMIT"))
+	p.prepared(simple("BEGIN"), read(byKey, "1"), simple("COMMIT"))
+	p.unnamed(simple("BEGIN ISOLATION LEVEL REPEATABLE READ"), read(byKey, "1"), simple("COMMIT"))
+	p.unnamed(simple("BEGIN"), simple("LOCK goods IN ACCESS SHARE MODE"), read(byKey, "1"), simple("COMMIT"))
+	p.unnamed(simple("SELECT * FROM goods WHERE id = 1")) // the rule lacks constants: true
 	p.unnamed(read("UPDATE goods SET name = name WHERE id = $1", "1"))
 	p.unnamed(read("SELECT 'now'::timestamptz = now()"))
 	for _, times := range []string{"'[now,)'::tstzrange", "'{today}'::date[]", "'{" + strings.Repeat("2020-01-01,", 20) + "today}'::date[]"} {

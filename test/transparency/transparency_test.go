@@ -104,7 +104,7 @@ func TestTransparency(t *testing.T) {
 			}
 			ran := 0
 			for _, s := range all {
-				differs := mode.pool == "transaction" && bySession[s.Name] != "" || proxy.Tuned && mode.balance != "off" && byPrimary[s.Name] != ""
+				differs := mode.pool == "transaction" && bySession[s.Name] != "" || proxy.Tuned && byPrimary[s.Name] != ""
 				if differs || mode.tuned && testing.Short() && !hasPlainReads(s) {
 					continue
 				}

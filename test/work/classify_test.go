@@ -149,6 +149,27 @@ func TestClassificationIsLinear(t *testing.T) {
 	}
 }
 
+func TestFindingConstantsIsLinear(t *testing.T) {
+	const where = "SELECT 1 FROM t WHERE "
+	all := []shape{
+		{start: where, open: "a.", middle: "b = 1"},
+		{start: where + "a ", open: "=-", middle: "1"},
+		{start: where + "a IN (", open: "'#', -#, ", middle: "1)"},
+		{start: where, open: "a IN (SELECT 1 FROM t WHERE b = # AND ", middle: "true", close: ")"},
+	}
+	for r := newRand(t); len(all) < *shapes; {
+		s := randomShape(r)
+		s.start = where + s.start
+		all = append(all, s)
+	}
+	for _, s := range all {
+		wantLinear(t, fmt.Sprintf("%+q", s), 200, func(n int) func() {
+			sql := s.text(n)
+			return func() { new(lb.Constants).Find(sql, lexSettings) }
+		})
+	}
+}
+
 // TestClassificationIsBounded checks the steps, heap and stack needed to classify query strings of 1 MB, the
 // longest that a session buffers.
 func TestClassificationIsBounded(t *testing.T) {

@@ -1,5 +1,5 @@
 // Package prepare holds the parts of pool.prepare that sessions share: the compiled rules, and the counters that
-// tell which statements repeat. Package session prepares the statements.
+// tell which statements repeat and which constants vary. Package session prepares the statements.
 package prepare
 
 import (
@@ -18,14 +18,18 @@ type Rules struct{ list []Rule }
 // Rule is one entry of pool.prepare.
 type Rule struct {
 	// ID is equal for rules that have the same exceptions.
-	ID             uint32
+	ID uint32
+	// Constants is nil unless the rule also prepares simple queries.
+	Constants *Constants
+	// AtOnce is true if statements need not repeat, and constants need not vary. Only tests set it.
+	AtOnce         bool
 	user, database *regexp.Regexp // nil matches every name
 	except         []*regexp.Regexp
 }
 
 // NewRules compiles the entries. It returns nil if there are none. The error lists every pattern that is not a
-// valid regular expression.
-func NewRules(entries []pool.PrepareRule) (*Rules, error) {
+// valid regular expression. atOnce is the value of Rule.AtOnce.
+func NewRules(entries []pool.PrepareRule, atOnce bool) (*Rules, error) {
 	if len(entries) == 0 {
 		return nil, nil
 	}
@@ -44,7 +48,10 @@ func NewRules(entries []pool.PrepareRule) (*Rules, error) {
 	}
 	r := &Rules{}
 	for _, e := range entries {
-		rule := Rule{ID: crc32.ChecksumIEEE(fmt.Appendf(nil, "%q", e.Except)), user: whole(e.User), database: whole(e.Database)}
+		rule := Rule{ID: crc32.ChecksumIEEE(fmt.Appendf(nil, "%q", e.Except)), user: whole(e.User), database: whole(e.Database), AtOnce: atOnce}
+		if e.Constants {
+			rule.Constants = NewConstants()
+		}
 		for _, pattern := range e.Except {
 			rule.except = append(rule.except, compile(pattern))
 		}

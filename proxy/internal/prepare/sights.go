@@ -19,6 +19,8 @@ const (
 	countMask = 1<<countBits - 1
 )
 
+const golden = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
+
 // Sights counts how often statements were seen recently. The counts are approximate: a statement replaces any
 // other in its slot, and concurrent sights may count as one. The zero value is ready, and safe for concurrent use.
 type Sights struct {
@@ -28,7 +30,6 @@ type Sights struct {
 // slot returns the slot and the tag of a statement. Both depend on the window, so two statements that share a
 // slot are separated in the next one.
 func (s *Sights) slot(hash uint32, now int64) (slot *atomic.Uint64, tag uint64) {
-	const golden = 0x9e3779b97f4a7c15 // 2^64 divided by the golden ratio
 	mixed := (uint64(now/int64(window))<<32 | uint64(hash)) * golden
 	mixed = (mixed ^ mixed>>32) * golden
 	return &s.slots[mixed>>(64-slotBits)], mixed &^ countMask

@@ -29,8 +29,10 @@ const (
 	RetriedReads  // prepared reads that ran again as the client sent them
 	// PreparableReads estimates the plain reads that would have been prepared if pool.prepare had applied.
 	PreparableReads
-	firstReason // see Reads
-	numCounters = firstReason + maxReasons
+	ReplacedConstants    // constants of simple queries that ran as parameters
+	UnopenedTransactions // transactions that ended without having begun on a server
+	firstReason          // see Reads
+	numCounters          = firstReason + maxReasons
 )
 
 // DatabaseTotals holds a database's counters, summed over all shards.

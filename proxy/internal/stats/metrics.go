@@ -115,7 +115,7 @@ var (
 	statementDuration = prometheus.NewDesc("pgproxy_statement_duration_seconds",
 		"Time from sending a simple query or a pipeline up to Sync to a server until its ReadyForQuery.", []string{"route"}, nil)
 	balancedTransactions = prometheus.NewDesc("pgproxy_balanced_transactions_total",
-		"Read-write transactions that started on a standby (balance.transactions: until_write), by the route on which they ended.", []string{"route"}, nil)
+		"Read-write transactions that read from a standby (balance.transactions: until_write), by the route on which they ended.", []string{"route"}, nil)
 	poolWaits = prometheus.NewDesc("pgproxy_pool_wait_seconds",
 		"Time that a session waited in the pool's queue when no idle server connection was immediately available.", nil, nil)
 )

@@ -8,7 +8,7 @@ import (
 )
 
 // maxReasons is the number of counters that are reserved for reasons.
-const maxReasons = 32
+const maxReasons = 30
 
 var _ [maxReasons - routing.NumReasons]struct{} // does not compile if there are too many
 

@@ -272,10 +272,10 @@ func (c *Cluster) NoteTransactionMode() {
 }
 
 // needsSchema reports whether unnoticed DDL could cause wrong results. That is the case if sessions share
-// server connections or if reads can go to standbys.
+// server connections, if reads can leave their transaction, or if reads can go to standbys.
 func (c *Cluster) needsSchema() bool {
 	s := c.Settings()
-	return s.Pools.Mode == pool.Transaction || c.sharesConnections.Load() ||
+	return s.Pools.Mode == pool.Transaction || c.sharesConnections.Load() || s.Balance.Transactions == lb.TransactionsUntilWrite ||
 		s.Balance.Mode != lb.ModeOff && s.Balance.Consistency != lb.ConsistencyPrimary && len(c.State().Backends) > 1
 }
 

@@ -13,6 +13,9 @@ func (d *Database) PrepareProof() (proof, round uint64, roles uint32) {
 	return known.Version, max(known.Round, round), roles
 }
 
+// NameHash returns a checksum of the database's name.
+func (d *Database) NameHash() uint32 { return d.nameHash }
+
 // Repeats counts a sight of a statement in this database, and reports whether the statement repeats.
 func (d *Database) Repeats(hash uint32, now int64) bool {
 	return d.cluster.sights.Repeats(hash^d.nameHash, now)

@@ -49,8 +49,9 @@ func TestRegressionSuite(t *testing.T) {
 	compareAll(t, results)
 }
 
-// TestTunedRegressionSuite runs the suite with a standby, pool.prepare and balance.transactions: until_write. psql
-// sends only simple queries, which pgproxy does not prepare, so both runs go through a repeater.
+// TestTunedRegressionSuite runs the suite with a standby, pool.prepare and balance.transactions: until_write. Each read
+// is prepared, and each constant replaced, at first sight. psql sends each query once and as a simple query, so both
+// runs go through a repeater.
 func TestTunedRegressionSuite(t *testing.T) {
 	suite, program := copySuite(t), proxytest.Build(t)
 	start := func(t *testing.T) *pgtest.Cluster {
@@ -69,7 +70,7 @@ func TestTunedRegressionSuite(t *testing.T) {
 		p := proxytest.StartWith(t, program, start(t), proxytest.Options{Tuned: true, Sections: "pool: {mode: transaction}\n"})
 		results[1] = runSuite(t, suite, startRepeater(t, p.Port), "--use-existing")
 		for _, series := range []string{
-			`pgproxy_prepare_reads_total{run="prepared"}`,
+			`pgproxy_prepare_reads_total{run="prepared"}`, "pgproxy_prepare_constants_total", "pgproxy_unopened_transactions_total",
 			`pgproxy_balanced_transactions_total{route="standby"}`, `pgproxy_balanced_transactions_total{route="primary"}`,
 		} {
 			n := p.Metric(t, series)

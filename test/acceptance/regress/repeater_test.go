@@ -15,7 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 )
 
-// repeats is how often the repeater runs a query. pgproxy prepares a read when it has seen it five times.
+// repeats is how often the repeater runs a query. PostgreSQL considers a generic plan after five executions.
 const repeats = 7
 
 var (
@@ -27,8 +27,8 @@ var (
 )
 
 // startRepeater starts a relay to a port on 127.0.0.1, and returns its own port. Outside a transaction, the relay
-// runs each simple SELECT several times through the unnamed statement, as an application would. For every second
-// query, the last run is inside a transaction. The client receives the result of the last run.
+// runs each simple SELECT several times, as an application would. Half of the queries use the unnamed statement. For
+// every second query, the last run is inside a transaction. The client receives the result of the last run.
 func startRepeater(t *testing.T, port int) int {
 	t.Helper()
 	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
@@ -79,6 +79,9 @@ type plan struct {
 func (r *repeater) planFor(sql string) *plan {
 	run := pgwire.AppendMessage(pgwire.AppendParse(nil, "", sql, nil), pgwire.Bind, make([]byte, 8))
 	run = pgwire.AppendSync(pgwire.AppendMessage(pgwire.AppendDescribe(run, 'P', ""), pgwire.Execute, make([]byte, 5)))
+	if r.queries%4 > 1 {
+		run = pgwire.AppendQuery(nil, sql)
+	}
 	before := slices.Repeat([][]byte{run}, repeats-1)
 	if r.queries++; r.queries%2 == 1 {
 		return &plan{batches: append(before, run), shown: repeats - 1}

@@ -1,0 +1,96 @@
+package prepare
+
+import (
+	"hash/maphash"
+	"math/bits"
+	"math/rand/v2"
+	"sync/atomic"
+
+	"github.com/pgproxy/pgproxy/lb"
+)
+
+// fewValues is the number of values up to which a constant stays in the query string. Such a constant is often a status,
+// whose values need different plans.
+const fewValues = 8
+
+const (
+	valueSets = 1 << 12
+	valueWays = 4
+	valueBits = 40 // each value of a constant sets one of the lowest bits of its slot; the others hold a tag
+	valueMask = 1<<valueBits - 1
+
+	unfitSlots = 1 << 10
+)
+
+// Constants remembers which constants of simple queries vary, and which statements fail with parameters. It forgets
+// entries at random if there are too many. It may count two values as one, but never one value twice. It is safe for
+// concurrent use.
+type Constants struct {
+	seed   maphash.Seed
+	values [valueSets][valueWays]atomic.Uint64
+	unfit  [unfitSlots]atomic.Uint64
+}
+
+// NewConstants returns a Constants that has seen nothing.
+func NewConstants() *Constants { return &Constants{seed: maphash.MakeSeed()} }
+
+// KeepVarying counts the values of the constants of sql, and returns those that have shown more than fewValues. A constant
+// is identified by scope, its number, and the text around all the constants. The result reuses the memory of constants.
+func (c *Constants) KeepVarying(scope uint32, sql []byte, constants []lb.Constant) []lb.Constant {
+	shape, from := uint64(scope), 0
+	for _, constant := range constants {
+		shape, from = mix(shape^maphash.Bytes(c.seed, sql[from:constant.Start])), constant.End
+	}
+	shape ^= maphash.Bytes(c.seed, sql[from:])
+	kept := constants[:0]
+	for i, constant := range constants {
+		if c.varies(mix(shape+uint64(i)), sql[constant.Start:constant.End]) {
+			kept = append(kept, constant)
+		}
+	}
+	return kept
+}
+
+// varies counts a value of the constant with the given key, and reports whether the constant has shown enough values.
+func (c *Constants) varies(key uint64, value []byte) bool {
+	set, tag := &c.values[key%valueSets], key&^valueMask
+	slot, seen := &set[rand.IntN(valueWays)], tag
+	for i := range set {
+		have := set[i].Load()
+		if have != 0 && have&^valueMask == tag {
+			slot, seen = &set[i], have
+			break
+		}
+		if have == 0 {
+			slot = &set[i]
+		}
+	}
+	if bits.OnesCount64(seen&valueMask) > fewValues {
+		return true
+	}
+	now := seen | 1<<(maphash.Bytes(c.seed, value)%valueBits)
+	if now != seen {
+		slot.Store(now)
+	}
+	return bits.OnesCount64(now&valueMask) > fewValues
+}
+
+// NoteUnfit records that the statement with the given checksum has failed where the client's query has not. version is
+// that of the schema.
+func (c *Constants) NoteUnfit(hash uint32, version uint64) {
+	key := mix(version<<32 | uint64(hash))
+	c.unfit[key%unfitSlots].Store(key)
+}
+
+// IsUnfit reports whether NoteUnfit was called with these arguments.
+func (c *Constants) IsUnfit(hash uint32, version uint64) bool {
+	key := mix(version<<32 | uint64(hash))
+	return c.unfit[key%unfitSlots].Load() == key
+}
+
+// mix spreads each bit of n over the result. Different arguments give different results.
+func mix(n uint64) uint64 {
+	n *= golden
+	n = (n ^ n>>32) * golden
+	return n ^ n>>32
+}
