@@ -33,6 +33,11 @@ const (
 	joinCase         = "join extended, c=16"
 	scalingCase      = "join extended, c=16, a quarter of a CPU per server"
 	transactionsCase = "reads in a transaction, extended, c=16"
+	simpleJoinCase   = "join simple, c=16"
+	pageCase         = "page extended, c=16"
+	simplePageCase   = "page simple, c=16"
+	formCase         = "form extended, c=16"
+	slowPageCase     = "page with waits of 10 ms, 200 clients on 10 servers"
 )
 
 func isProxy(s *system) bool       { return s.name != direct }
@@ -58,6 +63,9 @@ func stages(o options) []stage {
 			{idleName, sessionUnit, sharesConnections, idle(o.idle, ""), nil},
 			{idleName + ", TLS", sessionUnit, sharesConnections, idle(o.idle, "sslmode=require"), nil},
 		}},
+		{systems: systems(10, 220), cases: []benchCase{
+			{slowPageCase, "tx", sharesConnections, pgbench{args: "-c 200 -f slow-page.sql -M extended", params: "user=trusted"}.run, nil},
+		}},
 		{systems: systems(defaultSize, 80), cases: loadCases()},
 		{systems: systems(o.crowdServers, o.crowd+20), cases: crowdCases(o)},
 	}
@@ -77,6 +85,9 @@ func loadCases() []benchCase {
 	// The join comes before the writes, which leave dead rows in its tables.
 	join := pgbench{args: "-c 16 -f join.sql -M extended"}
 	add(joinCase, join, nil)
+	add(simpleJoinCase, pgbench{args: "-c 16 -f join.sql -M simple"}, nil)
+	add(pageCase, pgbench{args: "-c 16 -f page.sql -M extended"}, nil)
+	add(simplePageCase, pgbench{args: "-c 16 -f page.sql -M simple"}, nil)
 	all = append(all,
 		benchCase{scalingCase, readsUnit, nil, withStandbyShare(join.run), []setup{countStatements, limitServers}},
 		benchCase{
@@ -84,6 +95,7 @@ func loadCases() []benchCase {
 			withStandbyShare(pgbench{args: "-c 16 -f transaction.sql -M extended"}.run),
 			[]setup{countStatements},
 		})
+	add(formCase, pgbench{args: "-c 16 -f form.sql -M extended"}, nil)
 	add("tpc-b, c=16", pgbench{args: "-c 16 -b tpcb-like"}, nil)
 	add("tpc-b, c=64", pgbench{args: "-c 64 -b tpcb-like"}, nil)
 	for _, mode := range []string{"extended", "prepared"} {

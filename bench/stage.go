@@ -19,12 +19,17 @@ type stage struct {
 }
 
 // manualTable returns the systems that run each case of the table in docs/benchmarks.md. A system in a case costs
-// 35 seconds, or 100 with many clients. The whole table must take less than 20 minutes.
+// 35 seconds, or 100 with many clients. The whole table must take less than 30 minutes.
 func manualTable(o options) map[string][]string {
 	return map[string][]string{
 		"select simple, c=64":                  {pgbouncer, pgproxy, equalPools},
 		"select extended, c=16":                {direct, pgbouncer, pgproxy, pgproxyP, preparing},
 		joinCase:                               {direct, pgbouncer, preparing},
+		simpleJoinCase:                         {direct, pgbouncer, frameworks},
+		pageCase:                               {direct, pgbouncer, frameworks},
+		simplePageCase:                         {pgbouncer, frameworks},
+		formCase:                               {pgbouncer, frameworks},
+		slowPageCase:                           {pgbouncer, frameworks},
 		scalingCase:                            {pgbouncer, pgpool, pgproxy},
 		transactionsCase:                       {pgbouncer, pgpool, untilWrite},
 		"tpc-b, c=16":                          {pgbouncer, pgproxy},

@@ -33,6 +33,7 @@ const (
 	pgproxyE   = "pgproxy-epoll"
 	preparing  = "pgproxy-prepare"
 	untilWrite = "pgproxy-until-write"
+	frameworks = "pgproxy-frameworks"
 	equalPools = "pgproxy-equal"
 	other      = "pgproxy-other"
 )
@@ -57,6 +58,7 @@ type system struct {
 	Clients int    // maximum number of clients
 
 	Prepare    bool // true if pool.prepare applies to all clients
+	Constants  bool // true if it also applies to simple queries
 	UntilWrite bool // true for balance.transactions: until_write
 
 	// The remaining fields are set when the system starts.
@@ -81,6 +83,7 @@ func systems(size, clients int) []*system {
 		{name: pgproxyP, Mode: "transaction", Size: size, Balance: "off"}, // primary only, like PgBouncer
 		{name: preparing, Mode: "transaction", Size: size, Balance: "off", Prepare: true},
 		{name: untilWrite, Mode: "transaction", Size: size, Balance: "statement", UntilWrite: true},
+		{name: frameworks, Mode: "transaction", Size: size, Balance: "off", Prepare: true, Constants: true, UntilWrite: true},
 		// The three pools together have as many connections as PgBouncer's one, rounded up.
 		{name: equalPools, Mode: "transaction", Size: (size + 2) / 3, Balance: "statement"},
 		{name: pgproxy1, Mode: "transaction", Size: size, Balance: "statement", Loops: 1},

@@ -10,7 +10,7 @@ listen:
 auth: {hba_file: hba, password_file: pgproxy.passwords}
 monitor: {user: pgproxy, password_file: monitor.password, database: postgres}
 balance: {mode: "{{.Balance}}"{{if .UntilWrite}}, transactions: until_write{{end}}}
-pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{}]{{end}}}
+pool: {mode: {{.Mode}}, size: {{.Size}}, wait: 1m{{if .Prepare}}, prepare: [{ {{- if .Constants}}constants: true{{end -}} }]{{end}}}
 log: {connections: false}
 metrics: {listen: "127.0.0.1:0"}
 pcp: {listen: "", unix_socket: pcp.sock}

@@ -1,0 +1,4 @@
+-- A page that also saves a form.
+{{template "page reads" ""}}
+{{template "write.sql"}}
+COMMIT;
