@@ -3,6 +3,7 @@ package proxy
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"log/slog"
 	"strings"
 	"testing"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
 
@@ -93,6 +95,12 @@ func TestSlowStatementsAreLogged(t *testing.T) {
 	run(other, "ROLLBACK")
 
 	l.lease(0)
+	eventually(t, "the proxy notices the lost lease", func() error {
+		if l.cluster.Routing.Load().Primary == upstream.PrimaryOpen {
+			return errors.New("the primary is open, want it closed")
+		}
+		return nil
+	})
 	l.hold(2 * slow)
 	_, err = conn.Exec(t.Context(), "TRUNCATE t")
 	wantCode(t, err, "57P03")
