@@ -199,7 +199,7 @@ func (f *File) addWarnings(from origins) {
 			f.AddWarning(from.path(i, "agent"), "%q is not in watchdog.members; the server is not managed until that host becomes a member", b.Agent)
 		}
 	}
-	if complete && len(c.Watchdog.Members) == 2 && c.Watchdog.TwoHosts == watchdog.TwoHostsWait {
+	if complete && len(c.Watchdog.Members) == 2 && (c.Watchdog.TwoHosts == watchdog.TwoHostsWait || !c.ListsTwoHosts()) {
 		f.AddWarning("watchdog.members", "with two members, an unplanned loss of either one stops writes; add a witness, or see watchdog.two_hosts")
 	}
 }

@@ -562,7 +562,8 @@ unrouted: allow
   # What one of exactly two members does when the other stops responding. Both must use the same
   # value. With `wait`, writes stop until you run `pgproxy takeover`. With `primary_continues`, the
   # primary's host continues alone. With `fence`, a member switches off the other host and then
-  # takes over. A witness is better than any of these.
+  # takes over. A witness is better than any of these. The key is ignored with a witness, with any
+  # other number of members, and unless `failover.mode` is `managed`.
   #two_hosts: wait
   # The devices and timers for `two_hosts: fence`.
   #fence:

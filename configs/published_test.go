@@ -99,3 +99,19 @@ func TestReloadChangesMembers(t *testing.T) {
 		t.Error("the member has become a witness without a restart")
 	}
 }
+
+// TestTwoHostsIsAcceptedEverywhere checks the files in which watchdog.two_hosts has no effect.
+func TestTwoHostsIsAcceptedEverywhere(t *testing.T) {
+	const h1, h2 = `{name: h1, address: "a:1"}`, `, {name: h2, address: "b:1"}`
+	for _, tc := range []struct{ members, mode string }{
+		{h1, "managed"}, {h1 + h2 + `, {name: h3, address: "c:1"}`, "managed"}, {h1 + `, {name: w, address: "c:1", witness: true}`, "managed"}, {h1 + h2, "external"},
+	} {
+		for _, value := range []string{"primary_continues", "fence"} {
+			f := Parse("pgproxy.yaml", []byte("name: h1\nbackends: [{name: h1, address: \"a:5432\"}]\nfailover: {mode: "+tc.mode+
+				"}\nwatchdog: {listen: \"*:1\", secret_file: s, two_hosts: "+value+", members: ["+tc.members+"]}"))
+			if len(f.Faults) > 0 || f.Config.ListsTwoHosts() {
+				t.Errorf("%s with %+v: got the errors %v, want the key to be ignored", value, tc, f.Faults)
+			}
+		}
+	}
+}

@@ -3,7 +3,6 @@ package configs
 import (
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -15,16 +14,16 @@ import (
 func (v validator) twoHosts() {
 	w := v.Watchdog
 	oneOf(v, "watchdog.two_hosts", w.TwoHosts, watchdog.TwoHostsWait, watchdog.TwoHostsPrimaryContinues, watchdog.TwoHostsFence)
-	switch {
-	case w.TwoHosts == watchdog.TwoHostsWait:
-		return
-	case len(w.Members) > 2 || len(w.Members) < 2 && !v.Partial() || slices.ContainsFunc(w.Members, func(m watchdog.Member) bool { return m.Witness }):
-		v.fault("watchdog.two_hosts", "%s needs exactly two members and no witness", w.TwoHosts)
-	case v.Failover.Mode != failover.ModeManaged:
-		v.fault("watchdog.two_hosts", "%s needs failover.mode: managed", w.TwoHosts)
-	case w.TwoHosts == watchdog.TwoHostsFence:
+	if w.TwoHosts == watchdog.TwoHostsFence {
 		v.fence()
 	}
+}
+
+// ListsTwoHosts reports whether the file alone shows that watchdog.two_hosts applies. That key is ignored unless
+// there are exactly two members, neither is a witness, and pgproxy manages the servers.
+func (c *Config) ListsTwoHosts() bool {
+	w := c.Watchdog
+	return w != nil && c.Failover.Mode == failover.ModeManaged && len(w.Members) == 2 && !w.Members[0].Witness && !w.Members[1].Witness
 }
 
 func (v validator) fence() {
@@ -32,7 +31,7 @@ func (v validator) fence() {
 	v.duration("watchdog.fence.delay", w.Fence.Delay, time.Second, 10*time.Minute)
 	v.duration("watchdog.fence.timeout", w.Fence.Timeout, time.Second, 10*time.Minute)
 	for _, m := range w.Members {
-		if w.Fence.Device(m.Name) == nil {
+		if w.Fence.Device(m.Name) == nil && v.ListsTwoHosts() {
 			v.fault("watchdog.fence.devices", "missing an entry for member %s", m.Name)
 		}
 	}
@@ -40,7 +39,7 @@ func (v validator) fence() {
 	for i, d := range w.Fence.Devices {
 		path := fmt.Sprintf("watchdog.fence.devices[%d]", i)
 		v.unique(path+".member", d.Member, members)
-		if !v.Partial() && !isMember(w.Members, d.Member) {
+		if !v.Partial() && v.ListsTwoHosts() && !isMember(w.Members, d.Member) {
 			v.fault(path+".member", "%q is not in watchdog.members", d.Member)
 		}
 		if !filepath.IsAbs(d.Agent) {

@@ -159,7 +159,10 @@ func (w *Watchdog) report() cluster.Report {
 	}
 	r.Member, r.Witness, r.Format, r.Epoch = w.deps.Name, w.deps.Witness, cluster.Format, epoch
 	r.MemberLinks = w.Links()
-	keys := map[string]string{"watchdog.lease": w.cfg.Lease.String(), "watchdog.two_hosts": string(w.cfg.twoHosts())}
+	keys := map[string]string{"watchdog.lease": w.cfg.Lease.String()}
+	if w.config().partnerOf(w.deps.Name) != nil {
+		keys["watchdog.two_hosts"] = string(w.cfg.twoHosts())
+	}
 	maps.Copy(keys, r.Keys)
 	r.Keys = keys
 	r.TwoHostsFault = w.twoHostsFault()

@@ -57,6 +57,9 @@ func (c *Config) partnerOf(name string) *Member {
 
 // twoHostsFault returns the reason why watchdog.two_hosts would not work, or "".
 func (w *Watchdog) twoHostsFault() string {
+	if w.config().partnerOf(w.deps.Name) == nil {
+		return ""
+	}
 	if mode := valueOf(&w.partner.mode); mode != "" && mode != w.cfg.twoHosts() {
 		return fmt.Sprintf("it is %s on this member, but %s on the other", w.cfg.twoHosts(), mode)
 	}

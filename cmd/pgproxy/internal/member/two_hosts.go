@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/failover"
 	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/watchdog"
 )
@@ -21,7 +22,7 @@ func (s *stack) lossNotes() []string {
 // the file already warns about the value wait.
 func CheckTwoHosts(cfg *configs.Config) (warnings, notes []string) {
 	switch w := cfg.Watchdog; {
-	case w == nil || w.TwoHosts == watchdog.TwoHostsWait:
+	case !cfg.ListsTwoHosts() || w.TwoHosts == watchdog.TwoHostsWait:
 	case cfg.Failover.Synchronous == "strict":
 		notes = []string{diagnosis.HostNeeded("either host")}
 	case w.TwoHosts == watchdog.TwoHostsPrimaryContinues:
@@ -49,7 +50,9 @@ func checkFenceDevice(ctx context.Context, cfg *configs.Config, timeout time.Dur
 }
 
 func fenceDevices(cfg *configs.Config) []watchdog.FenceDevice {
-	if cfg.Watchdog == nil || cfg.Watchdog.TwoHosts != watchdog.TwoHostsFence {
+	// A file that lists only its own host does not show how many members there are.
+	mayApply := cfg.ListsTwoHosts() || cfg.Partial() && len(cfg.Watchdog.Members) == 1 && !cfg.Witness() && cfg.Failover.Mode == failover.ModeManaged
+	if !mayApply || cfg.Watchdog.TwoHosts != watchdog.TwoHostsFence {
 		return nil
 	}
 	return cfg.Watchdog.Fence.Devices

@@ -58,7 +58,7 @@ func (s Site) contradiction() string {
 	case s[Difference] == "two_hosts-differs" && !s.TwoMembers():
 		return "watchdog.two_hosts applies only to two members"
 	case s[Difference] == "mode-differs" && s.TwoMembers() && s[Hosts] != "wait":
-		return "pgproxy refuses this value of watchdog.two_hosts in external mode"
+		return "pgproxy ignores watchdog.two_hosts in external mode"
 	case s[Priorities] == "excluded" && s.Servers() == 2 && s[Synchronous] != "off":
 		return "the only standby is excluded, so it cannot be synchronous"
 	}
