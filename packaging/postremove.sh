@@ -7,6 +7,11 @@ if [ "$1" = purge ]; then
 	for unit in pgproxy.service pgproxy-disk.service; do
 		rm -f /etc/systemd/system/*.wants/"$unit" /etc/systemd/system/*.requires/"$unit"
 	done
+	# pgproxy init and join have written these drop-ins.
+	for file in /etc/systemd/system/pgproxy.service.d/pg_hba.conf /etc/systemd/system/postgresql.service.d/pgproxy.conf; do
+		rm -f "$file"
+		rmdir "${file%/*}" 2>/dev/null || true
+	done
 fi
 if [ -d /run/systemd/system ]; then
 	systemctl daemon-reload || true

@@ -1,6 +1,7 @@
 package pcp
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -93,17 +94,36 @@ func (s *Server) reload(ctx context.Context, r *request) error {
 // describePendingBackends describes a change of the backends that is not in effect yet, and names the members
 // whose files do not contain it.
 func (s *Server) describePendingBackends(ctx context.Context, done Reloaded) string {
-	reports, err := s.deps.reports(ctx)
-	var other []string
-	for _, member := range slices.Sorted(maps.Keys(reports)) {
-		if member != s.deps.Member && reports[member].Config != done.Config {
-			other = append(other, member)
+	other, err := s.membersWithout(ctx, done.Config)
+	// A member whose file does not list a backend learns of its change from the cluster state.
+	for deadline := time.Now().Add(publishWait); err == nil && s.deps.Cluster.State().PublishesHosts() && time.Now().Before(deadline); {
+		if len(other) == 0 {
+			return done.Differs + ": all members have accepted this change"
 		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(publishWait / 20):
+		}
+		other, err = s.membersWithout(ctx, done.Config)
 	}
 	if err != nil || len(other) == 0 {
 		return done.Differs + ": this takes effect as soon as the files of all members agree"
 	}
 	return fmt.Sprintf("%s: this takes effect after the same change is made on %s", done.Differs, strings.Join(other, " and "))
+}
+
+// publishWait is how long the other members may need to apply a backend that this member has published.
+const publishWait = 2 * time.Second
+
+// membersWithout returns the other members whose backends do not have the given fingerprint.
+func (s *Server) membersWithout(ctx context.Context, fingerprint string) (other []string, err error) {
+	reports, err := s.deps.reports(ctx)
+	for _, member := range slices.Sorted(maps.Keys(reports)) {
+		if member != s.deps.Member && reports[member].Config != fingerprint {
+			other = append(other, member)
+		}
+	}
+	return other, cmp.Or(err, ctx.Err())
 }
 
 // Reload makes the member reload its configuration file.

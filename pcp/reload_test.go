@@ -33,6 +33,28 @@ func TestReloadSaysWhatItWaitsFor(t *testing.T) {
 	}
 }
 
+// TestReloadOfPublishedBackend checks that reload asks for no change on members that learn of it by themselves.
+func TestReloadOfPublishedBackend(t *testing.T) {
+	asked := 0
+	f := newFixture(t)
+	f.deps.Cluster = withHosts{f.deps.Cluster}
+	f.deps.Reports = func(context.Context) (map[string]cluster.Reported, error) {
+		if asked++; asked < 3 {
+			return map[string]cluster.Reported{"h2": {}}, nil
+		}
+		return map[string]cluster.Reported{"h2": {Report: cluster.Report{Config: "new"}}}, nil
+	}
+	got := (&Server{deps: f.deps}).describePendingBackends(t.Context(), Reloaded{Differs: "weight", Config: "new"})
+	if want := "weight: all members have accepted this change"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// withHosts is a cluster whose members publish their hosts.
+type withHosts struct{ Cluster }
+
+func (withHosts) State() *cluster.State { return &cluster.State{Hosts: []cluster.Host{{Name: "h1"}}} }
+
 // TestSlowReload checks that a reload that outlasts the request is not reported as one that has failed.
 func TestSlowReload(t *testing.T) {
 	s := &Server{deps: Deps{Member: "h1", Reload: func(ctx context.Context) (Reloaded, error) {

@@ -6,6 +6,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +33,22 @@ func (w *Watchdog) NewToken(ctx context.Context, ttl time.Duration) (t invite.To
 	if err := w.awaitClaims(ctx); err != nil {
 		return t, "", err
 	}
-	return invite.NewToken(w.deps.Identity.TokenKeys()[0], time.Now().Add(ttl)), w.config().member(w.deps.Name).Address, nil
+	return invite.NewToken(w.deps.Identity.TokenKeys()[0], time.Now().Add(ttl)), w.addressForGuests(), nil
+}
+
+// addressForGuests returns this member's address on the servers' network, which every host must reach. It returns the
+// first address if the member has no server.
+func (w *Watchdog) addressForGuests() string {
+	own := w.config().member(w.deps.Name)
+	for _, b := range w.State().Backends {
+		for _, address := range own.Addresses() {
+			host, _, _ := net.SplitHostPort(address)
+			if server, _, _ := net.SplitHostPort(b.Address); b.Agent == own.Name && host == server {
+				return address
+			}
+		}
+	}
+	return own.Address
 }
 
 // awaitClaims waits until the cluster state can record claims.

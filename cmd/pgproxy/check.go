@@ -20,6 +20,7 @@ import (
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/diagnosis"
 	"github.com/pgproxy/pgproxy/pcp"
 )
 
@@ -112,6 +113,9 @@ func (c *checkCommand) Run(ctx context.Context) error {
 	case running != nil:
 		text += describeDifferences(running, f.Config)
 		notices, notes = versionsFirst(append(notices, running.Notices...)), running.Notes
+	}
+	if open := member.EarlierSetUp(f.Config, c.ConfigFile); open != "" {
+		notes = append(notes, diagnosis.EarlierInit(open))
 	}
 	if c.Servers {
 		notices = versionsFirst(append(notices, member.CheckServers(ctx, f.Config, running != nil, c.Timeout)...))

@@ -1,13 +1,18 @@
 package main
 
 import (
+	"fmt"
+	"slices"
+
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/setup"
 )
 
 func newInitCommand() *cobra.Command {
 	var c setup.Init
+	var update bool
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "Set up this host as the first host of a new cluster",
@@ -16,25 +21,40 @@ Run the command as root, on a host with systemd:
 
     sudo pgproxy init --vip 10.77.0.100/24
 
-The command creates two roles with random passwords, installs the event triggers, adds lines to
-pg_hba.conf, and raises the settings that replication needs. It restarts PostgreSQL only if a
-setting requires that. It then writes the files in /etc/pgproxy, starts the service, and prints
-the commands for the next hosts.
+Clients get the same access through pgproxy as on the server. The command derives pgproxy's
+rules for clients from pg_hba.conf, and offers TLS with the server's certificate. Its plan names
+each rule that cannot be carried over. If pg_hba.conf is the package's default, every role with a
+password, except superusers, can log in through pgproxy from any address.
+
+The command creates two roles with random passwords, installs the event triggers, adds a block for
+the members to pg_hba.conf, and raises the settings that replication needs. It restarts PostgreSQL
+only if a setting requires that. It then writes the files in /etc/pgproxy, starts the service, and
+prints the commands for the next hosts.
 
 The command shows its plan and asks before it changes anything. After an interruption, run it
-again. It refuses a standby, and a host that was set up in another way.
+again. It refuses a standby, a virtual IP that is in use, and a host that was set up in another way.
 
-PostgreSQL will accept logins with a password from this host's subnet. If later hosts will be in
-other subnets, name those with --allow.`,
+Later hosts can join from this host's subnet. If they will be in other subnets, name those with
+--allow. For further keys of pgproxy.yaml, such as the port, more networks or fence devices, write
+them to a file and pass it with --config. The hosts that join inherit them.
+
+If "pgproxy status" notes that an earlier release has set up the cluster, run the command with
+--update on each host that has a server.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdin, c.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()
+			if update {
+				return runUpdate(cmd, c.Dialog)
+			}
+			c.VIPs = slices.DeleteFunc(c.VIPs, func(address string) bool { return address == "" })
 			c.RolesSQL = setupSQL(c.MonitorUser) + replicationSQL(c.ReplicationUser)
 			c.TriggerSQL, c.Secret = triggerSQL(c.MonitorUser), newSecret()
 			return c.Run(cmd.Context())
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&c.VIP, "vip", "", "virtual IP for clients: an unused address in this host's subnet, such as 10.77.0.100/24")
+	flags.StringArrayVar(&c.VIPs, "vip", nil, "virtual IP for clients: an unused address in this host's subnet, such as 10.77.0.100/24; can be repeated")
+	flags.StringVarP(&c.ConfigFile, "config", "c", "", "file with further keys for pgproxy.yaml")
+	flags.BoolVar(&update, "update", false, "give this host of a cluster from an earlier pgproxy init the server's rules and TLS")
 	flags.StringVar(&c.Name, "name", "", "name of this host in the cluster; the default is the host name without its domain")
 	flags.StringVar(&c.Address, "address", "", "IP address at which the other hosts reach this one; the default is the one in the subnet of --vip, or the only one")
 	flags.StringVar(&c.Interface, "interface", "", "network interface for the virtual IP; the default is the one in its subnet")
@@ -45,4 +65,17 @@ other subnets, name those with --allow.`,
 	c.Server.AddFlags(flags)
 	c.AddFlags(flags)
 	return cmd
+}
+
+// runUpdate runs pgproxy init --update, which takes everything else from pgproxy.yaml.
+func runUpdate(cmd *cobra.Command, dialog setup.Dialog) (err error) {
+	cmd.Flags().Visit(func(f *pflag.Flag) {
+		if !slices.Contains([]string{"update", "yes", "dry-run"}, f.Name) {
+			err = usageError{fmt.Errorf("--%s cannot be combined with --update", f.Name)}
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return (&setup.Update{Dialog: dialog}).Run(cmd.Context())
 }

@@ -22,7 +22,11 @@ command as root. "pgproxy init" prints the first token, and "pgproxy token" make
 The command first checks the version of PostgreSQL, the name and address of this host, the
 servers' HBA rules, the disk space, the locales and the preloaded libraries. It then shows its
 plan and asks for confirmation. It fetches the configuration and the secrets over TLS, takes over
-the primary's settings and HBA rules, starts the service, and copies the primary.
+the primary's settings and HBA rules, starts the service, and copies the primary. It finds this
+host's address on each of the cluster's networks, and says which losses the cluster survives.
+
+If the local server already streams from the primary, the command adopts it without a copy. Such
+a standby keeps its own settings and HBA rules.
 
 It never deletes a data directory. It stops and renames the unused cluster that PostgreSQL's
 package has created, and refuses a cluster that may contain user data. A witness needs no
@@ -54,7 +58,7 @@ again. A host outside the subnet of a virtual IP never holds that address.`,
 	f := cmd.Flags()
 	f.StringVar(&c.Token, "token", "", "token from pgproxy init or pgproxy token")
 	f.StringVar(&c.Role.Name, "name", "", "name of this member and its server (default: the host name)")
-	f.StringVar(&c.Role.Address, "address", "", "IP address at which the other hosts reach this one (default: the address that leads to ADDRESS)")
+	f.StringVar(&c.Role.Address, "address", "", "IP address at which the other hosts reach this one (default: the address that leads to the cluster's servers)")
 	f.BoolVar(&c.Role.Witness, "witness", false, "join as a witness, which votes but has no server and no clients")
 	f.IntVar(&c.Role.Weight, "weight", 1, "the server's share of the reads (backends[].weight)")
 	f.IntVar(&c.Role.FailoverPriority, "failover-priority", 1, "preference for promotion; 0 means never automatically (backends[].failover_priority)")

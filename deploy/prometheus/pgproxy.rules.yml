@@ -213,6 +213,13 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} rejects the login of its own agent"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyMembersNotAdmitted
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="members_not_admitted"}) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.member }} cannot update the members in pg_hba.conf"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyNotStreaming
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="not_streaming"}) == 1
         for: 1m

@@ -160,6 +160,9 @@ type Deps struct {
 	// are not compared.
 	Digest func(text string) string
 
+	// BeforeServing is called before the agent starts or promotes the server. It must return promptly. It may be nil.
+	BeforeServing func(ctx context.Context)
+
 	// Shared returns the shared configuration, or nil if there is none. Reversed is called with the shared settings
 	// whose local change the agent has reversed. Login logs in to the local server as pgproxy's health checks do.
 	// All three may be nil.

@@ -53,6 +53,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 	}
+	a.beforeServing(ctx)
 	// Ask the leader for confirmation only after the slow preparations, so that it is still fresh at the
 	// promotion.
 	if err := a.confirm(ctx, t); err != nil {

@@ -84,6 +84,7 @@ func (a *Agent) startOnce(ctx context.Context, dir string) error {
 		}
 		return err
 	}
+	a.beforeServing(ctx)
 	ended, err := a.launch(ctx)
 	if err != nil {
 		return failed(err)
@@ -128,6 +129,13 @@ func (a *Agent) startOnce(ctx context.Context, dir string) error {
 		}
 		return stateOf(err) == cluster.ServerUnknown, nil
 	})
+}
+
+// beforeServing lets the member update the server's HBA file.
+func (a *Agent) beforeServing(ctx context.Context) {
+	if a.deps.BeforeServing != nil {
+		a.deps.BeforeServing(ctx)
+	}
 }
 
 // processesIn lists the server's processes with their command lines, for an error message.

@@ -11,6 +11,9 @@ import (
 // Configuration returns the configuration files of the local server, for a host that joins the cluster.
 func (a *Agent) Configuration() (*invite.Postgres, error) { return a.savedLayout.Load().share() }
 
+// HBAFile returns the path of the server's pg_hba.conf, or "" if the agent has never connected to the server.
+func (a *Agent) HBAFile() string { return a.savedLayout.Load().HBAFile }
+
 func (l *layout) share() (*invite.Postgres, error) {
 	if l.ConfigFile == "" {
 		return nil, errors.New("the agent has not connected to its server yet")

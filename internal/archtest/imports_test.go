@@ -62,6 +62,7 @@ var imports = map[string]struct {
 	"proxy/pool":                   {[]string{"internal/cluster", "internal/pgwire", "proxy/session"}, "pools must not depend on clients, event loops or login; from package session they use only the values that describe a connection's state, to match connections to transactions"},
 	"proxy/session":                {[]string{"internal/cluster", "internal/pgwire", "lb"}, "package proxy drives the session core, never the reverse"},
 	"internal/certfile":            {[]string{"internal/inputlimit"}, "it only needs to limit the size of the files that it reads"},
+	"internal/hbablock":            {[]string{"internal/atomicfile", "internal/inputlimit"}, "it only needs to read and replace one file"},
 	"internal/pgconf":              {[]string{"internal/inputlimit"}, "it only needs to limit the files that it reads"},
 	"internal/invite":              {[]string{"internal/inputlimit", "internal/pgconf", "internal/shellquote"}, "both ends of the join protocol use it, and it only needs to read files and to quote a command line"},
 	"internal/identity":            {nil, "certificates are derived from the secret alone"},
@@ -94,7 +95,7 @@ var imports = map[string]struct {
 // module unless the imports table allows it.
 var shared = []string{
 	"internal/atomicfile", "internal/cause", "internal/certfile", "internal/cleantext", "internal/exhaustion", "internal/halfopen", "internal/diskowner", "internal/libpq", "internal/logthrottle", "internal/manpage", "internal/notify", "internal/osuser", "internal/pgaddr", "internal/pgconf", "internal/pgdata", "internal/pgprobe", "internal/pgproc", "internal/secretfile", "internal/shellquote", "internal/sqlquote", "internal/textfile", "internal/unixsocket",
-	"internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/version",
+	"internal/hbablock", "internal/inputlimit", "internal/invite", "internal/loginlog", "internal/routing", "internal/run", "internal/suspend", "internal/version",
 }
 
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link

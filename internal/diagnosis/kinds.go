@@ -209,6 +209,13 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend rejects the login of its own agent"},
 	},
 	{
+		Name:    "members_not_admitted",
+		Text:    "the members' lines in pg_hba.conf cannot be updated, so this host's server may reject the clients of a new member: %s",
+		Meaning: "A member cannot update [pgproxy's block](existing-server.md#the-block-in-pg_hbaconf) in its server's `pg_hba.conf`.",
+		Remedy:  "Repair the block, or let the service write to the file's directory.",
+		Alert:   Alert{Level: "warning", For: "1m", Summary: "$member cannot update the members in pg_hba.conf"},
+	},
+	{
 		Name: "not_streaming", Public: public.Name,
 		Meaning: "A standby has received no WAL for two minutes. With `failover.synchronous`, it is also reported if it has confirmed none for 13 s.",
 		Remedy:  "Read that standby's server log.",
@@ -336,6 +343,12 @@ var Kinds = []Kind{
 		Text:    "an unplanned loss of %s would stop writes until it returns or an operator acts; see docs/two-hosts.md",
 		Meaning: "The loss of the named one of [two hosts](two-hosts.md#choices-for-two-hosts) would stop writes.",
 		Remedy:  "Add a witness or use fencing if that risk is not acceptable.",
+	},
+	{
+		Name: "earlier_init", Severity: Note,
+		Text:    "the set-up by pgproxy init needs an update: %s; run pgproxy init --update on this host (docs/existing-server.md)",
+		Meaning: "An earlier `pgproxy init` has admitted more clients than the server did, or offers them no TLS.",
+		Remedy:  "Follow [these steps](existing-server.md#clusters-from-an-earlier-init).",
 	},
 	{
 		Name: "fence_slow", Severity: Note, Public: unchanged,

@@ -47,6 +47,12 @@ func memberFaults(s *Snapshot) (all []Finding) {
 		if r.TwoHostsFault != "" {
 			all = append(all, found(Finding{Kind: "two_hosts_unready", Member: member, Since: s.Now}, r.TwoHostsFault))
 		}
+		if r.HBAFault != "" {
+			all = append(all, found(Finding{Kind: "members_not_admitted", Member: member, Since: s.Now}, r.HBAFault))
+		}
+		if r.EarlierSetUp != "" {
+			all = append(all, found(Finding{Kind: "earlier_init", Member: member, Since: before(r, r.Up)}, r.EarlierSetUp))
+		}
 		if r.FailingHooks != "" {
 			all = append(all, found(Finding{Kind: "hook_failing", Member: member, Since: before(r, r.FailingHooksFor)}, r.FailingHooks))
 		}
@@ -162,3 +168,6 @@ func twoHosts(s *Snapshot) (all []Finding) {
 func HostNeeded(hosts ...string) string {
 	return found(Finding{Kind: "host_needed"}, strings.Join(hosts, " or ")).Text
 }
+
+// EarlierInit returns the text of the note that the earlier pgproxy init has left the described access open.
+func EarlierInit(open string) string { return found(Finding{Kind: "earlier_init"}, open).Text }

@@ -29,6 +29,8 @@ type Host struct {
 	Key     string `json:"key,omitempty"`
 	Address string `json:"address,omitempty"` // host:port of the host's watchdog; only Admit requires it
 	Witness bool   `json:"witness,omitempty"`
+	// KeepsHBABlock is true if the host's release maintains pgproxy's block in pg_hba.conf.
+	KeepsHBABlock bool `json:"keeps_hba_block,omitempty"`
 }
 
 // NewHostKey returns a random value for Host.Key.
@@ -70,6 +72,16 @@ type Preview struct {
 	Expires  time.Time `json:"expires"`            // expiry of the token
 	Resumed  bool      `json:"resumed,omitempty"`  // this host has already claimed the token
 	Replaces bool      `json:"replaces,omitempty"` // a member with the host's name exists, and is not running
+
+	// Earlier releases do not send the remaining fields.
+	MemberAddresses []string `json:"member_addresses,omitempty"` // all addresses of Member, in its order of preference
+	ClientVIPs      []string `json:"client_vips,omitempty"`      // those of Member's virtual IPs at which clients reach pgproxy
+	TwoHosts        string   `json:"two_hosts,omitempty"`        // value of watchdog.two_hosts
+	Strict          bool     `json:"strict,omitempty"`           // failover.synchronous is strict
+	HBABlock        bool     `json:"hba_block,omitempty"`        // the primary's pg_hba.conf has pgproxy's block
+	// ServerFiles maps each key of listen.tls that names a file of Member's server to the server's setting for that
+	// file. These files are not sent. The new host uses those of its own server.
+	ServerFiles map[string]string `json:"server_files,omitempty"`
 }
 
 // Member is a member of the cluster.
@@ -82,10 +94,11 @@ type Member struct {
 
 // Backend is a server of the cluster.
 type Backend struct {
-	Name    string `json:"name"`
-	Address string `json:"address"`
-	Agent   string `json:"agent,omitempty"`
-	Storage string `json:"storage,omitempty"`
+	Name               string `json:"name"`
+	Address            string `json:"address"`
+	Agent              string `json:"agent,omitempty"`
+	Storage            string `json:"storage,omitempty"`
+	ReplicationAddress string `json:"replication_address,omitempty"`
 }
 
 // Offer is what a host receives for a token. It contains secrets.

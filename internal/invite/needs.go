@@ -12,6 +12,7 @@ type Needs struct {
 	Tablespaces map[string]uint64 `json:"tablespaces,omitempty"` // sizes of the other tablespaces, by directory
 	Locales     []string          `json:"locales,omitempty"`     // locales of the C library that are in use
 	Libraries   []string          `json:"libraries,omitempty"`   // entries of shared_preload_libraries
+	Standbys    []string          `json:"standbys,omitempty"`    // IP addresses from which physical standbys stream
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
 }

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -162,6 +163,12 @@ func nodesTable(nodes []pcp.Node, v view) string {
 			n.Name, n.Address, n.Status, role, strconv.Itoa(n.Weight), optional(n.Timeline, decimal),
 			optional(n.LagBytes, size), optional(n.LagSeconds, seconds),
 			orDash(n.ReplicationState), orDash(syncState(n, v)), shortTime(n.Since, v.now),
+		}
+	}
+	if slices.ContainsFunc(nodes, func(n pcp.Node) bool { return n.FailoverPriority != nil }) {
+		columns = append(columns, column{name: "PRIO", alignRight: true})
+		for i, n := range nodes {
+			rows[i] = append(rows[i], strconv.Itoa(*cmp.Or(n.FailoverPriority, new(1))))
 		}
 	}
 	return v.table(columns, rows)

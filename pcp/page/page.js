@@ -143,9 +143,11 @@ function verdict() {
     return {tone: 'info', sign: 'info', since: seconds(task.since), head: `${task.name} is rejoining: ${status.tasks[task.name]}.`, more: state.notes,
       progress: percent && percent[1] / 100, text: cost || 'Reads and writes continue without this server.', act: 'No action is needed.'};
   }
-  const ready = standbys.length ? `${list(standbys.map(n => n.name), 'or')} can take over if it fails.` : 'no standby is available.';
+  const heirs = standbys.filter(n => n.failover_priority !== 0), needed = state.notes.some(p => p.kind === 'host_needed');
+  const ready = heirs.length ? `${list(heirs.map(n => n.name), 'or')} can take over if ${needed ? 'its server' : 'it'} fails.` :
+    standbys.length ? 'no standby is promoted automatically.' : 'no standby is available.';
   return {tone: 'ok', sign: 'ok', since: Math.max(...status.nodes.map(n => seconds(n.since))), head: 'The cluster is healthy.', more: state.notes,
-    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: 'No action is needed.'};
+    text: cost || (p ? `${p.name} is the primary, and ${ready}` : ''), act: needed ? 'The loss of a host can stop writes.' : 'No action is needed.'};
 }
 
 // ---- Top bar and summary banner ----

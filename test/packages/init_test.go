@@ -162,8 +162,8 @@ func TestInitKilled(t *testing.T) {
 				if got := m.wait("a client writes", "CREATE TEMP TABLE t AS TABLE kept; TABLE t", psql); got != "42\n" {
 					t.Errorf("the table has %q", got)
 				}
-				if got := m.run("grep -c 'pgproxy init' /etc/postgresql/15/main/pg_hba.conf; grep -x manual /etc/postgresql/15/main/start.conf"); got != "4\nmanual\n" {
-					t.Errorf("the number of HBA lines and the start mode are %q", got)
+				if got := m.run("grep -c ' # member$' /etc/postgresql/15/main/pg_hba.conf; grep -x manual /etc/postgresql/15/main/start.conf"); got != "1\nmanual\n" {
+					t.Errorf("the number of lines for members and the start mode are %q", got)
 				}
 				m.run(`PGPASSWORD=$(cat /etc/pgproxy/repl.password) psql 'host=10.77.0.11 user=repl replication=true' -c IDENTIFY_SYSTEM`)
 			})
@@ -182,7 +182,7 @@ func TestInitOnUsedServer(t *testing.T) {
 	m.sql("postgres", `CREATE ROLE repl LOGIN PASSWORD 'old'; CREATE DATABASE "it's host=odd"; ALTER DATABASE app SET default_transaction_read_only = on;
 		ALTER SYSTEM SET wal_level = logical; ALTER SYSTEM SET max_wal_senders = 30; ALTER SYSTEM SET wal_log_hints = on;
 		ALTER SYSTEM SET listen_addresses = '*'; ALTER SYSTEM SET log_statement = 'all'`)
-	m.run("echo 'host all all all reject' >>/etc/postgresql/15/main/pg_hba.conf; systemctl restart postgresql@15-main")
+	m.run("printf 'host app app 10.77.0.11/32 scram-sha-256\\nhost all all all reject\\n' >>/etc/postgresql/15/main/pg_hba.conf; systemctl restart postgresql@15-main")
 	const (
 		kept       = "SELECT pg_postmaster_start_time(), current_setting('wal_level'), current_setting('max_wal_senders'), rolpassword FROM pg_authid WHERE rolname = 'repl'"
 		initialize = "pgproxy init --replication-user standbys "
@@ -214,9 +214,9 @@ func TestInitOnUsedServer(t *testing.T) {
 		t.Errorf("the server's start time, settings and old role were %q, and are %q", server, now)
 	}
 	m.wait("a client logs in", "SELECT 1", "psql -h 10.77.0.11 -p 9999 -U app app")
-	for _, database := range []string{"app", "template1", `"dbname='it\\'s host=odd'"`} {
-		if got := m.sql(database, "SELECT count(*) FROM pg_event_trigger"); got != "2\n" {
-			t.Errorf("%s has %q event triggers", database, got)
+	for database, want := range map[string]string{"app": "2\n", "template1": "0\n", `"dbname='it\\'s host=odd'"`: "2\n"} {
+		if got := m.sql(database, "SELECT count(*) FROM pg_event_trigger"); got != want {
+			t.Errorf("%s has %q event triggers, want %q", database, got, want)
 		}
 	}
 	if out, _ := m.try("", "cd /etc/pgproxy; grep -r -F -f monitor.password -f repl.password -e 'SCRAM-SHA-256$' /var/log/postgresql"); out != "" {

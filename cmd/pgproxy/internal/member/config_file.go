@@ -30,13 +30,17 @@ func ReadConfig(path string) (*ConfigFile, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	return parseConfig(path, data, nil), nil
+	return ParseConfig(path, data), nil
 }
+
+// ParseConfig is like ReadConfig for a file whose content is data.
+func ParseConfig(path string, data []byte) *ConfigFile { return parseConfig(path, data, nil) }
 
 // parseConfig is like ReadConfig for the content of a file and the values of the shared configuration.
 func parseConfig(path string, data []byte, shared map[string]string) *ConfigFile {
 	f := &ConfigFile{File: configs.ParseShared(path, data, shared), data: data}
 	if f.Config != nil {
+		useSavedServerFiles(f.File)
 		checkFiles(f.File, fromFirstRelease(f.Config.DataDir))
 		f.EachCluster(func(view *configs.File) { checkFiles(view, false) })
 		warnOfUnusedClusters(f.File)

@@ -29,6 +29,7 @@ func (m *member) completeReport(r *cluster.Report) {
 		r.Differs = cluster.DiffersByFault + *fault
 	}
 	if m.agent != nil {
+		r.HBAFault, r.EarlierSetUp = m.block.findings()
 		r.Local = m.agent.Local()
 		r.Local.Disk = m.localDisk()
 	}
@@ -70,6 +71,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 	if m.cfg.Agent == nil {
 		return nil
 	}
+	m.block.m, m.block.requests = m, make(chan chan struct{})
 	backend := m.ownBackend()
 	var disk func() bool
 	if m.keeper = m.newKeeper(); m.keeper != nil {
@@ -85,6 +87,7 @@ func (m *member) newAgent(registry prometheus.Registerer) (err error) {
 		LossUnknown:        func(why *cause.Cause) { m.reportLoss(nil, why) },
 		Reports:            m.main.watchdog.AllReports,
 		ReplicationAddress: m.replicationAddress,
+		BeforeServing:      m.block.updateNow,
 		Digest:             m.digest,
 		Shared:             m.sharedDocument, Reversed: m.reportReversal, Login: m.logInToOwnServer,
 		Managed: m.cfg.Failover.Mode == failover.ModeManaged,

@@ -71,6 +71,7 @@ type member struct {
 	proxyServer *proxy.Server // exists even on a witness
 	server      *proxy.Server // same as proxyServer, or nil on a witness, which has no clients
 	agent       *agent.Agent  // nil if the configuration has no agent section
+	block       blockKeeper   // runs only if there is an agent
 	keeper      *drbd.Keeper  // nil unless the server uses a DRBD disk
 	reach       *outcome.Reach
 	addresses   *vip.Group
@@ -226,6 +227,7 @@ func (m *member) run(ctx context.Context) error {
 	}
 	if m.agent != nil {
 		start("agent", m.agent.Run)
+		start("hba", m.block.run)
 	}
 	if m.keeper != nil {
 		start("disk", m.keeper.Run)

@@ -15,7 +15,9 @@ import (
 
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/certfile"
+	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
 // postgresVerb is the request with which a member asks another for the configuration files of its server.
@@ -29,6 +31,7 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 	if err := offerConfig(m.reloader.path, h, o); err != nil {
 		return fmt.Errorf("%s: %w", m.cfg.Name, err)
 	}
+	m.offerPlace(&o.Preview)
 	if err := m.offerNeeds(ctx, h, &o.Preview); err != nil || h.Witness {
 		return err
 	}
@@ -36,10 +39,32 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 	if o.Postgres, err = m.primaryConfiguration(ctx, o.Primary); err != nil {
 		return fmt.Errorf("%w: %w", invite.ErrUnavailable, err)
 	}
-	if o.Postgres != nil {
-		o.Major = o.Postgres.Major
+	if o.Postgres == nil {
+		return nil
+	}
+	o.Major = o.Postgres.Major
+	o.HBABlock = slices.ContainsFunc(o.Postgres.Files, func(f invite.File) bool {
+		_, block, _, _ := hbablock.Cut(string(f.Content)) // The primary's agent reports a damaged block.
+		return f.Path == o.Postgres.HBAFile && block != ""
+	})
+	if o.HBABlock && !h.KeepsHBABlock {
+		return errors.New("the joining host has an earlier release of pgproxy, which would not keep the members in pg_hba.conf current: upgrade it first")
 	}
 	return nil
+}
+
+// offerPlace describes the networks of this member, and what the cluster does when it loses a host.
+func (m *member) offerPlace(p *invite.Preview) {
+	c := m.running()
+	p.MemberAddresses, p.TwoHosts, p.Strict = c.Member().Addresses(), m.cfg.Watchdog.TwoHosts, c.Failover.Synchronous == "strict"
+	for i, b := range p.Backends {
+		p.Backends[i].ReplicationAddress = m.replicationAddress(b.Name)
+	}
+	for _, v := range c.VIP {
+		if v.Role != vip.RoleReplication {
+			p.ClientVIPs = append(p.ClientVIPs, v.Address)
+		}
+	}
 }
 
 // offerConfig adds the configuration file at path, and the files that it refers to.
@@ -66,6 +91,10 @@ func offerConfig(path string, h invite.Host, o *invite.Offer) error {
 // offerFiles adds the files that the configuration c refers to.
 func offerFiles(c *configs.Config, h invite.Host, o *invite.Offer) error {
 	paths := offeredFiles(c)
+	o.ServerFiles = serverFileKeys(c)
+	for key := range o.ServerFiles {
+		delete(paths, key)
+	}
 	own := ownKeyPairs(paths, c, h)
 	var files invite.Collector
 	keys := map[string]string{} // by path

@@ -20,6 +20,8 @@ SELECT json_build_object(
 	'tablespaces', (SELECT json_object_agg(dir, bytes) FROM spaces WHERE dir LIKE '/%'),
 	'locales', ARRAY(SELECT datcollate::text FROM pg_database UNION SELECT datctype::text FROM pg_database
 		UNION SELECT setting FROM pg_settings WHERE name IN ('lc_messages', 'lc_monetary', 'lc_numeric', 'lc_time')),
+	'standbys', ARRAY(SELECT host(client_addr) FROM pg_stat_replication r WHERE client_addr IS NOT NULL AND replay_lsn IS NOT NULL
+		AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical')),
 	'libraries', ARRAY(SELECT trim(' "' FROM entry) FROM pg_settings, unnest(string_to_array(setting, ',')) AS entry
 		WHERE name = 'shared_preload_libraries'))`
 

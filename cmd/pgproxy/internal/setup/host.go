@@ -13,7 +13,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
@@ -22,6 +21,7 @@ import (
 const (
 	ConfigDirectory         = "/etc/pgproxy"
 	ConfigFile              = ConfigDirectory + "/pgproxy.yaml"
+	ClientRulesFile         = ConfigDirectory + "/hba.conf"
 	SecretFile              = ConfigDirectory + "/secret"
 	MonitorPasswordFile     = ConfigDirectory + "/monitor.password"
 	ReplicationPasswordFile = ConfigDirectory + "/repl.password"
@@ -151,25 +151,4 @@ func exists(path string) bool {
 // Systemctl runs systemctl and returns its output.
 func Systemctl(ctx context.Context, args ...string) (string, error) {
 	return execute(exec.CommandContext(ctx, "systemctl", args...))
-}
-
-// Await calls check until it returns nil. After the timeout, it returns the last error of check.
-func Await(ctx context.Context, timeout time.Duration, check func(ctx context.Context) error) error {
-	deadline := time.Now().Add(timeout)
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 10*time.Second)
-		err := check(attempt)
-		cancel()
-		if err == nil {
-			return nil
-		}
-		if time.Now().After(deadline) {
-			return fmt.Errorf("still not ready after %s: %w", timeout, err)
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
 }

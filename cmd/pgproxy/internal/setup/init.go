@@ -4,14 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/watchdog"
+	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
 // Init implements pgproxy init, which makes this host the first member of a new cluster.
@@ -22,9 +26,10 @@ type Init struct {
 	Dialog
 	Server          ServerFlags
 	Name            string   // name of the member and the backend; empty for the host name
-	VIP             string   // virtual IP, with or without a prefix length; empty for none
+	VIPs            []string // virtual IPs, with or without a prefix length
+	ConfigFile      string   // file with further keys of pgproxy.yaml; empty for none
 	Address         string   // this host's address; empty to derive it
-	Interface       string   // interface of the virtual IP; empty to derive it
+	Interface       string   // interface of VIPs; empty to derive it
 	Allow           []string // further networks of later hosts
 	Synchronous     bool
 	MonitorUser     string
@@ -37,6 +42,7 @@ type Init struct {
 
 // Run sets up the host and prints the commands for the next hosts.
 func (c *Init) Run(ctx context.Context) error {
+	ctx = c.ReportingWaits(ctx)
 	unlock, err := Lock()
 	if err != nil {
 		return err
@@ -54,19 +60,23 @@ func (c *Init) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	host, err := c.describeHost(networks)
+	given, err := c.readKeys()
 	if err != nil {
 		return err
 	}
-	config, err := c.configuration(host, server)
+	host, err := c.describeHost(networks, given.keys)
+	if err != nil {
+		return err
+	}
+	file, cfg, err := c.configuration(host, server, given)
 	if err != nil {
 		return err
 	}
 	var plan Plan
 	if written != "" {
-		plan, err = resumedPlan(ctx, host, server, written == config)
+		plan, err = resumedPlan(ctx, host, server, cfg, given.keys)
 	} else {
-		plan, err = c.plan(ctx, host, server, config)
+		plan, err = c.plan(ctx, host, server, draft{file, cfg, given})
 	}
 	if err != nil {
 		return err
@@ -75,15 +85,20 @@ func (c *Init) Run(ctx context.Context) error {
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
-	return c.printNext(ctx, host)
+	return c.printNext(ctx, host, cfg)
 }
 
 // resumedPlan returns the empty plan for a host whose configuration file an earlier run has written. It fails if
 // the options ask for a change, because that change would be lost without notice.
-func resumedPlan(ctx context.Context, host firstHost, server *Server, sameConfig bool) (Plan, error) {
-	if !sameConfig {
-		return Plan{}, fmt.Errorf("pgproxy init has already set up this host, with other options or before %s was edited; "+
-			"to change the set-up, edit that file; to add a host, run pgproxy token", ConfigFile)
+func resumedPlan(ctx context.Context, host firstHost, server *Server, wanted *configs.Config, given mapping) (Plan, error) {
+	written, err := readOwnConfig(ConfigFile)
+	if err != nil {
+		return Plan{}, err
+	}
+	changed, _ := configs.Differ(configs.KeysOf(written), configs.KeysOf(wanted))
+	if changed = slices.DeleteFunc(changed, func(key string) bool { return slices.Contains(derivedKeys, key) && given.get(key) == nil }); len(changed) > 0 {
+		return Plan{}, fmt.Errorf("pgproxy init has already set up this host, with other options or before %s was edited (%s); "+
+			"to change the set-up, edit that file; to add a host, run pgproxy token", ConfigFile, strings.Join(changed, ", "))
 	}
 	if file, err := server.Setting(ctx, "hba_file"); err == nil {
 		for _, network := range host.allowed {
@@ -96,30 +111,44 @@ func resumedPlan(ctx context.Context, host firstHost, server *Server, sameConfig
 }
 
 // plan inspects a host that has no configuration file, and returns the steps up to writing that file.
-func (c *Init) plan(ctx context.Context, host firstHost, server *Server, config string) (Plan, error) {
-	if err := errors.Join(checkNoMember(), host.checkFree(), checkOwnPrimary(server)); err != nil {
+func (c *Init) plan(ctx context.Context, host firstHost, server *Server, d draft) (Plan, error) {
+	if err := errors.Join(checkNoMember(), host.checkFree(ctx, d.cfg), checkOwnPrimary(server)); err != nil {
 		return Plan{}, err
 	}
 	if err := c.ensureRunning(ctx, server); err != nil {
 		return Plan{}, err
 	}
-	found, err := inspectPrimary(ctx, server)
+	found, err := inspectServer(ctx, server)
 	if err != nil {
 		return Plan{}, err
 	}
-	roles, err := c.roleStep(server, found)
+	if found.Standby {
+		return Plan{}, errStandby
+	}
+	a, err := inspectAccess(server, found, d.cfg)
 	if err != nil {
 		return Plan{}, err
 	}
-	settings, err := settingSteps(ctx, server, found)
-	if err != nil {
+	config := render(initHeader, a.addKeys(d.file))
+	warnings, filesErr := checkFiles(server.Owner, config, d.given)
+	roles, rolesErr := c.roleStep(server, found)
+	clients, clientsErr := a.clientStep()
+	block, blockErr := a.blockStep(ctx, a.firstBlock(host.allowed))
+	settings, settingsErr := settingSteps(ctx, server, found)
+	if err := errors.Join(filesErr, rolesErr, clientsErr, blockErr, settingsErr); err != nil {
 		return Plan{}, err
 	}
 	plan := Plan{Heading: fmt.Sprintf("pgproxy init will make %s (%s) the first host of a new cluster.\nIts primary is PostgreSQL %d in %s, which keeps its data.",
 		host.name, host.address, server.Version, server.DataDirectory)}
-	plan.Add(roles, c.triggerStep(server, found), c.hbaStep(server, found, host.allowed))
+	// The block rejects the new roles where an existing rule would admit them, so it precedes them.
+	plan.Add(clients, block, roles, c.triggerStep(server, found))
 	plan.Add(settings...)
-	plan.Add(server.DisableAtBoot(), c.configStep(server.Owner, config))
+	write := c.configStep(server.Owner, config, d.given.mode)
+	write.Details = append(write.Details, warnings...)
+	if d.cfg.Failover.Synchronous == "strict" {
+		write.Details = append(write.Details, "WARNING: with failover.synchronous: strict, all commits wait until a standby has joined")
+	}
+	plan.Add(server.HandOver(a.file), write)
 	return plan, nil
 }
 
@@ -176,7 +205,7 @@ func (c *Init) ensureRunning(ctx context.Context, s *Server) error {
 }
 
 // configStep returns the step that writes the secret, the permission to create the cluster, and the configuration.
-func (c *Init) configStep(owner Owner, config string) Step {
+func (c *Init) configStep(owner Owner, config string, mode fs.FileMode) Step {
 	return Step{
 		Title:   "Write a new " + SecretFile + ", and " + ConfigFile,
 		Details: strings.Split(strings.TrimSpace(strings.TrimPrefix(config, initHeader)), "\n"),
@@ -195,7 +224,7 @@ func (c *Init) configStep(owner Owner, config string) Step {
 			if err := errors.Join(atomicfile.SyncDir(StateDirectory), atomicfile.SyncDir(filepath.Dir(StateDirectory))); err != nil {
 				return err
 			}
-			return WriteFile(ConfigFile, []byte(config), Owner{}, 0o644)
+			return WriteFile(ConfigFile, []byte(config), Owner{GID: owner.GID}, mode)
 		},
 	}
 }
@@ -213,7 +242,7 @@ func awaitPrimary(ctx context.Context, local *pcp.Client) error {
 }
 
 // printNext prints the commands for the two hosts that a failover needs.
-func (c *Init) printNext(ctx context.Context, host firstHost) error {
+func (c *Init) printNext(ctx context.Context, host firstHost, cfg *configs.Config) error {
 	local, err := LocalMember()
 	if err != nil {
 		return err
@@ -231,12 +260,13 @@ func (c *Init) printNext(ctx context.Context, host firstHost) error {
 			return fmt.Errorf("the cluster is running, but pgproxy token is %w", err)
 		}
 	}
-	entry := host.address
-	if host.vip.IsValid() {
-		entry = host.vip.Addr()
+	entry := host.address.String()
+	if i := slices.IndexFunc(cfg.VIP, func(v vip.Config) bool { return v.Role == "" || v.Role == vip.RolePrimary }); i >= 0 {
+		entry, _, _ = strings.Cut(cfg.VIP[i].Address, "/")
 	}
-	c.Printf("\nThe cluster is running. Clients connect to %s, port %d.\n"+
-		"A failover needs two more hosts. Install PostgreSQL and pgproxy on them, and run:\n\n%s\n"+
-		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", entry, clientPort, commands)
+	_, port, _ := net.SplitHostPort(cfg.Listen.Address)
+	c.Printf("\nThe cluster is running. Clients connect to %s, port %s.\n"+
+		"To survive the loss of any host, it needs two more. Install PostgreSQL and pgproxy on them, and run:\n\n%s\n"+
+		"Each token admits one host within an hour. \"sudo pgproxy token\" prints another.\n", entry, port, commands)
 	return nil
 }

@@ -1,9 +1,9 @@
 package setup
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"net/netip"
 	"os"
@@ -12,185 +12,190 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
-)
-
-// These are the default ports, on which a member that init has set up listens.
-const (
-	clientPort   = 9999
-	memberPort   = 9000
-	operatorPort = 9898
-	metricsPort  = 9719
+	"github.com/pgproxy/pgproxy/internal/inputlimit"
+	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // initHeader is the first line of a configuration file that init has written.
-const initHeader = "# Written by pgproxy init. This file describes only this host; the other hosts describe themselves.\n"
+const initHeader = member.WrittenBy + "init. This file describes only this host; the other hosts describe themselves.\n"
 
-// A firstHost is the place of this host in the network.
-type firstHost struct {
-	name    string
-	address netip.Addr
-	vip     netip.Prefix // invalid if there is no virtual IP
-	device  string       // interface of the virtual IP
-	hasVIP  bool         // the virtual IP is already an address of this host
-	allowed []netip.Prefix
+// derivedKeys lists the keys that init chooses unless the operator has set them. A repeated init does not compare
+// them, because they depend on the running server or on the release.
+var derivedKeys = []string{"auth.hba_file", "listen.tls.cert_file", "listen.tls.key_file", "listen.tls.client_ca_file", "watchdog.two_hosts"}
+
+// reservedKeys lists the keys that the operator's file must not have, with the advice for each.
+var reservedKeys = [][2]string{
+	{"data_dir", "the service uses " + StateDirectory},
+	{"monitor.user", "use --monitor-user"},
+	{"monitor.password_file", "pgproxy init writes that file"},
+	{"monitor.database", "pgproxy init sets up the database postgres"},
+	{"agent.data_directory", "use --data-directory"},
+	{"agent.config_file", "use --postgresql-conf"},
+	{"agent.bin_directory", "use --bin-directory"},
+	{"agent.connect", "pgproxy init finds the server's socket"},
+	{"agent.storage", "set up a DRBD disk by hand, as drbd.md describes"},
+	{"agent.replication.user", "use --replication-user"},
+	{"agent.replication.password_file", "pgproxy init writes that file"},
+	{"watchdog.secret_file", "pgproxy init writes that file"},
+	{"watchdog.bootstrap", "the file describes only this host"},
+	{"pcp.unix_socket", "pgproxy init, join and leave use " + OperatorSocket},
 }
 
-// describeHost derives the host's name and addresses from the options and the host's networks.
-func (c *Init) describeHost(networks []network) (h firstHost, err error) {
-	if h.name = c.Name; h.name == "" {
-		name, _ := os.Hostname() // The validation of the configuration reports an empty name.
-		if h.name, _, _ = strings.Cut(name, "."); h.name == "localhost" {
-			return h, errors.New("the host name is localhost; give this host a unique name with --name")
-		}
-	}
-	networks = slices.DeleteFunc(slices.Clone(networks), func(n network) bool { return !n.prefix.Addr().IsGlobalUnicast() })
-	candidates := networks
-	if c.VIP != "" {
-		if candidates, err = h.placeVIP(c.VIP, networks); err != nil {
-			return h, err
-		}
-	}
-	if c.Address != "" {
-		wanted, _ := netip.ParseAddr(c.Address) // An invalid address matches no network.
-		i := slices.IndexFunc(networks, func(n network) bool { return n.prefix.Addr() == wanted })
-		if i < 0 || wanted == h.vip.Addr() {
-			return h, fmt.Errorf("--address %s is not one of this host's own IP addresses (%s)", c.Address, listAddresses(networks))
-		}
-		if h.device == "" || h.vip.Contains(wanted) {
-			h.device = networks[i].device
-		}
-		candidates = networks[i : i+1]
-	}
-	if v4 := slices.DeleteFunc(slices.Clone(candidates), func(n network) bool { return !n.prefix.Addr().Is4() }); len(v4) > 0 {
-		candidates = v4
-	}
-	if len(candidates) != 1 {
-		return h, fmt.Errorf("use --address to choose the address at which the other hosts reach this one (%s)", listAddresses(candidates))
-	}
-	h.address, h.device = candidates[0].prefix.Addr(), cmp.Or(c.Interface, h.device)
-	if c.Interface != "" && (c.VIP == "" || !slices.ContainsFunc(networks, func(n network) bool { return n.device == c.Interface })) {
-		return h, fmt.Errorf("--interface %s needs --vip, and an interface of that name with an address", c.Interface)
-	}
-	h.allowed, err = allowedNetworks(candidates[0].prefix, c.Allow)
-	return h, err
+// givenKeys is the file of the option --config.
+type givenKeys struct {
+	keys   mapping
+	parsed *configs.File // has the positions of errors; nil without a file
+	mode   fs.FileMode   // mode for pgproxy.yaml
 }
 
-// placeVIP sets the virtual IP and its interface, and returns this host's other addresses in its subnet.
-func (h *firstHost) placeVIP(text string, networks []network) (neighbors []network, err error) {
-	address, err := netip.ParseAddr(text)
-	if prefix, prefixErr := netip.ParsePrefix(text); prefixErr == nil {
-		address, h.vip = prefix.Addr(), prefix
-	} else if err != nil {
-		return nil, fmt.Errorf("--vip %s: want an IP address such as 10.77.0.100/24", text)
-	}
-	for _, n := range networks {
-		switch own := n.prefix.Addr(); {
-		case own == address:
-			h.hasVIP = true
-		case n.prefix.Contains(address):
-			neighbors = append(neighbors, n)
-		}
-	}
-	if len(neighbors) == 0 {
-		return nil, fmt.Errorf("--vip %s: want an unused address in one of this host's subnets (%s)", text, listAddresses(networks))
-	}
-	subnet := neighbors[0].prefix
-	if address == subnet.Masked().Addr() || address.Is4() && !subnet.Contains(address.Next()) {
-		return nil, fmt.Errorf("--vip %s is the network or broadcast address of %s", text, subnet.Masked())
-	}
-	if !h.vip.IsValid() {
-		h.vip = netip.PrefixFrom(address, subnet.Bits())
-	}
-	h.device = neighbors[0].device
-	return neighbors, nil
+// A draft is the configuration that follows from the options, before the server has been inspected.
+type draft struct {
+	file  mapping
+	cfg   *configs.Config
+	given givenKeys
 }
 
-// allowedNetworks returns the networks from which the hosts of the cluster connect to PostgreSQL.
-func allowedNetworks(own netip.Prefix, allow []string) ([]netip.Prefix, error) {
-	if own.IsSingleIP() && len(allow) == 0 {
-		return nil, fmt.Errorf("the subnet of %s has no room for other hosts; name their network with --allow", own)
+// readKeys reads the operator's file, if there is one.
+func (c *Init) readKeys() (g givenKeys, err error) {
+	if g.mode = 0o644; c.ConfigFile == "" {
+		return g, nil
 	}
-	all := []netip.Prefix{own.Masked()}
-	for _, text := range allow {
-		p, err := netip.ParsePrefix(text)
-		if err != nil {
-			return nil, fmt.Errorf("--allow %s: want a network such as 10.78.0.0/24", text)
-		}
-		if !slices.Contains(all, p.Masked()) {
-			all = append(all, p.Masked())
+	text, err := inputlimit.ReadFile(c.ConfigFile, inputlimit.MaxFile)
+	if err != nil {
+		return g, fmt.Errorf("read --config: %w", err)
+	}
+	if info, err := os.Stat(c.ConfigFile); err != nil || info.Mode()&0o004 == 0 {
+		g.mode = 0o640
+	}
+	if g.parsed = configs.Parse(c.ConfigFile, text); g.parsed.Config == nil {
+		return g, g.parsed.Faults
+	}
+	if g.keys, err = parseMapping(text); err != nil {
+		return g, g.parsed.Faults // The parser's own message would quote the file.
+	}
+	var faults []error
+	refuse := func(wrong bool, key, advice string) {
+		if wrong {
+			faults = append(faults, fmt.Errorf("%s: %s: %s", c.ConfigFile, key, advice))
 		}
 	}
-	return all, nil
+	for _, reserved := range reservedKeys {
+		refuse(g.keys.get(reserved[0]) != nil, reserved[0], "remove this key; "+reserved[1])
+	}
+	for _, list := range []string{"backends", "watchdog.members"} {
+		entry := g.keys.first(list)
+		refuse(len(g.keys.list(list)) > 1 || g.keys.get(list) != nil && entry == nil, list, "want a list with one entry, for this host; the other hosts use pgproxy join")
+		for _, key := range []string{"name", "agent", "storage", "hosts", "witness"} {
+			refuse(entry.get(key) != nil, list+"[0]."+key, "remove this key; the entry describes this host")
+		}
+	}
+	refuse(g.keys.get("vip") != nil && g.keys.list("vip") == nil, "vip", "want a list with at least one entry")
+	refuse(g.keys.get("failover.mode") != nil && g.keys.text("failover.mode") != "managed", "failover.mode", "pgproxy init sets up only the mode managed")
+	refuse(c.Name != "" && g.keys.get("name") != nil, "name", "cannot be combined with --name")
+	refuse(c.Address != "" && g.keys.first("backends").get("address") != nil, "backends[0].address", "cannot be combined with --address")
+	refuse(c.Synchronous && g.keys.get("failover.synchronous") != nil, "failover.synchronous", "cannot be combined with --synchronous")
+	return g, errors.Join(faults...)
 }
 
-func listAddresses(networks []network) string {
-	var all []string
-	for _, n := range networks {
-		all = append(all, n.prefix.String()+" on "+n.device)
+// describe returns the text of a fault in the generated file. It has a position only if the operator's file has the fault.
+func (g givenKeys) describe(f configs.Fault) string {
+	if g.parsed != nil {
+		if i := slices.IndexFunc(g.parsed.Faults, func(own configs.Fault) bool { return own.Path == f.Path && own.Message == f.Message }); i >= 0 {
+			return g.parsed.Faults[i].Error()
+		}
 	}
-	return cmp.Or(strings.Join(all, ", "), "there are none")
+	return f.Path + ": " + f.Message
 }
 
-// checkFree returns an error if the service could not open its ports, or would take one of the host's addresses.
-func (h firstHost) checkFree() error {
-	if h.hasVIP {
-		return fmt.Errorf("--vip %s is already an address of this host; choose an unused one", h.vip.Addr())
+// invalid returns the error for the faults of the generated file, or nil if there are none.
+func (g givenKeys) invalid(faults configs.Faults) error {
+	text := ""
+	for _, f := range faults {
+		text += "\n" + g.describe(f)
 	}
-	for _, port := range []int{clientPort, memberPort, operatorPort, metricsPort} {
-		l, err := net.Listen("tcp", ":"+strconv.Itoa(port))
-		if err != nil {
-			return fmt.Errorf("pgproxy needs port %d: %w; stop the program that uses it, or set up this host by hand", port, err)
-		}
-		l.Close()
+	if text == "" {
+		return nil
 	}
-	return nil
+	return errors.New("the configuration would be invalid; check --name, --vip and --config:" + text)
 }
 
 // plainRole matches the role names that need no quotes in pg_hba.conf.
 var plainRole = regexp.MustCompile(`^[a-z_][a-z0-9_]{0,62}$`)
 
-// configuration returns the validated text of pgproxy.yaml.
-func (c *Init) configuration(h firstHost, s *Server) (string, error) {
+// configuration returns the validated keys that follow from the options.
+func (c *Init) configuration(h firstHost, s *Server, given givenKeys) (mapping, *configs.Config, error) {
 	for _, role := range []string{c.MonitorUser, c.ReplicationUser} {
 		if !plainRole.MatchString(role) || role == "all" || c.MonitorUser == c.ReplicationUser {
-			return "", fmt.Errorf("--monitor-user and --replication-user need two different names of lowercase letters, digits and underscores, not %q", role)
+			return nil, nil, fmt.Errorf("--monitor-user and --replication-user need two different names of lowercase letters, digits and underscores, not %q", role)
 		}
 	}
-	var b strings.Builder
-	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
-	at := func(port int) string { return netip.AddrPortFrom(h.address, uint16(port)).String() }
-	name := yamlScalar(h.name)
-	line(initHeader+"name: %s", name)
-	line(`listen: {address: "*:%d"}`, clientPort)
-	line("backends:\n  - {name: %s, address: %q, agent: %[1]s}", name, at(s.Port))
-	line("monitor: {user: %s, password_file: %s}", yamlScalar(c.MonitorUser), MonitorPasswordFile)
+	address := net.JoinHostPort(h.address.String(), strconv.Itoa(s.Port))
+	backend := mapping{}.with("name", h.name).with("address", address).with("agent", h.name).merge(given.keys.first("backends"))
+	for _, key := range []string{"address", "replication_address"} {
+		if _, port, err := net.SplitHostPort(backend.text(key)); err == nil && port != strconv.Itoa(s.Port) {
+			return nil, nil, fmt.Errorf("%s: backends[0].%s has the port %s, but the server runs on port %d", c.ConfigFile, key, port, s.Port)
+		}
+	}
+	_, port, err := net.SplitHostPort(given.keys.text("watchdog.listen"))
+	if err != nil {
+		port = invite.DefaultPort
+	}
+	own := memberEntry(h.name, withSource([]netip.Addr{h.address}, address), port).merge(given.keys.first("watchdog.members"))
+	listen := own.text("address")
+	if _, port, _ := net.SplitHostPort(listen); len(own.addresses()) > 1 {
+		listen = "*:" + port
+	}
+	file := mapping{}.with("name", h.name).with("listen.address", "*:9999").with("backends", nil).
+		with("monitor.user", c.MonitorUser).with("monitor.password_file", MonitorPasswordFile)
 	if c.Synchronous {
-		line(`failover: {synchronous: "on"}`)
+		file = file.with("failover.synchronous", "on")
 	}
-	line("agent:\n  data_directory: %s", yamlScalar(s.DataDirectory))
-	line("  config_file: %s\n  bin_directory: %s\n  connect: %q", yamlScalar(s.ConfigFile), yamlScalar(s.BinDirectory), s.Connect())
-	line("  replication: {user: %s, password_file: %s}", yamlScalar(c.ReplicationUser), ReplicationPasswordFile)
-	line("watchdog:\n  listen: %q\n  secret_file: %s\n  bootstrap: false", at(memberPort), SecretFile)
-	line("  members:\n    - {name: %s, address: %q}", name, at(memberPort))
-	if h.vip.IsValid() {
-		line("vip:\n  - {address: %q, interface: %s}", h.vip, yamlScalar(h.device))
+	file = file.with("agent", s.agentKeys()).with("agent.replication.user", c.ReplicationUser).with("agent.replication.password_file", ReplicationPasswordFile).
+		with("watchdog.listen", listen).with("watchdog.secret_file", SecretFile).with("watchdog.bootstrap", false).
+		with("watchdog.two_hosts", watchdog.TwoHostsPrimaryContinues).
+		merge(given.keys).with("backends", []mapping{backend}).with("watchdog.members", []mapping{own})
+	if len(h.vips) > 0 {
+		file = file.with("vip", h.vips)
 	}
-	if faults := configs.Parse(ConfigFile, []byte(b.String())).Faults; len(faults) > 0 {
-		return "", fmt.Errorf("the options give an invalid configuration; check --name and --vip:\n%s", faults.Error())
-	}
-	return b.String(), nil
+	f := configs.Parse(ConfigFile, []byte(render(initHeader, file)))
+	return file, f.Config, given.invalid(f.Faults)
 }
 
-var (
-	plainScalar = regexp.MustCompile(`^[A-Za-z/][\w./-]*$`)
-	yamlKeyword = regexp.MustCompile(`(?i)^(null|true|false)$`)
-)
+// agentKeys returns the keys of the section agent that describe the server.
+func (s *Server) agentKeys() mapping {
+	return mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
+}
 
-// yamlScalar returns text as a YAML string, with quotes only if it may need them.
-func yamlScalar(text string) string {
-	if plainScalar.MatchString(text) && !yamlKeyword.MatchString(text) {
-		return text
+// checkFiles checks the files that a configuration refers to with the rights of the service, and returns the warnings
+// for the plan. It ignores the files that the plan is going to write.
+func checkFiles(owner Owner, config string, given givenKeys) (warnings []string, err error) {
+	var f *member.ConfigFile
+	if err := owner.As(func() error { f = member.ParseConfig(ConfigFile, []byte(config)); return nil }); err != nil {
+		return nil, err
 	}
-	return strconv.Quote(text)
+	planned := func(fault configs.Fault) bool {
+		return slices.Contains([]string{"monitor.password_file", "agent.replication.password_file", "watchdog.secret_file"}, fault.Path) ||
+			fault.Path == "auth.hba_file" && given.keys.get(fault.Path) == nil
+	}
+	for _, w := range slices.DeleteFunc(f.Warnings, planned) {
+		warnings = append(warnings, "WARNING: "+given.describe(w))
+	}
+	faults := slices.DeleteFunc(f.Faults, planned)
+	err = given.invalid(faults)
+	if slices.ContainsFunc(faults, func(f configs.Fault) bool { return strings.HasPrefix(f.Path, "listen.tls.") }) && given.keys.get("listen.tls.cert_file") == nil {
+		err = fmt.Errorf("%w\npgproxy cannot use the server's certificate, perhaps because its key has a passphrase; set listen.tls yourself", err)
+	}
+	return warnings, err
+}
+
+// ownHosts returns the addresses from which this host connects to the servers.
+func ownHosts(cfg *configs.Config) []string {
+	all := []string{hostOf(ownBackend(cfg).Address)}
+	for _, address := range cfg.Member().Addresses() {
+		all = append(all, hostOf(address))
+	}
+	return all
 }

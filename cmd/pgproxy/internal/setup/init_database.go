@@ -9,7 +9,6 @@ import (
 	"encoding/base64"
 	"fmt"
 	"os"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -20,30 +19,40 @@ import (
 // roleComment marks the roles that init has created, and whose passwords it may therefore replace.
 const roleComment = "Created by pgproxy init"
 
-// A primaryState is the part of a running server's state that the plan of init depends on.
-type primaryState struct {
+// A serverState is the part of a running server's state that the plans of init and join depend on.
+type serverState struct {
 	Standby   bool              `json:"standby"`
 	Settings  map[string]string `json:"settings"`  // current values
 	Fixed     []string          `json:"fixed"`     // settings from the postmaster's command line
 	Pending   []string          `json:"pending"`   // settings that wait for a restart
 	Roles     map[string]string `json:"roles"`     // comment of each role
 	MD5Roles  []string          `json:"md5_roles"` // roles that can log in, but have no SCRAM verifier
-	Databases []string          `json:"databases"` // databases that accept connections
+	Databases []string          `json:"databases"` // databases that accept connections, without templates
 	Slots     int               `json:"slots"`
+	HBARules  []string          `json:"hba_rules"` // type and method of each rule in the HBA file
+	HBAErrors []string          `json:"hba_errors"`
+	HBAEdited bool              `json:"hba_edited"` // the HBA file has changed since the server last read it
+	Streams   bool              `json:"streams"`    // the server is a standby and receives WAL
+	SystemID  int64             `json:"system_id"`
 }
 
-const primaryStateQuery = `SELECT json_build_object(
+const serverStateQuery = `SELECT json_build_object(
   'standby', pg_is_in_recovery(),
   'settings', (SELECT json_object_agg(name, setting) FROM pg_settings),
   'fixed', ARRAY(SELECT name FROM pg_settings WHERE source = 'command line'),
   'pending', ARRAY(SELECT name FROM pg_settings WHERE pending_restart),
   'roles', (SELECT json_object_agg(rolname, coalesce(shobj_description(oid, 'pg_authid'), '')) FROM pg_roles),
   'md5_roles', ARRAY(SELECT rolname FROM pg_authid WHERE rolcanlogin AND rolpassword LIKE 'md5%' ORDER BY 1),
-  'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1),
-  'slots', (SELECT count(*) FROM pg_replication_slots))`
+  'databases', ARRAY(SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datname <> 'template1' AND datconnlimit <> -2 ORDER BY 1),
+  'slots', (SELECT count(*) FROM pg_replication_slots),
+  'hba_rules', ARRAY(SELECT type || ' ' || auth_method FROM pg_hba_file_rules WHERE type IS NOT NULL),
+  'hba_errors', ARRAY(SELECT format('line %s: %s', line_number, error) FROM pg_hba_file_rules WHERE type IS NULL),
+  'hba_edited', (pg_stat_file(current_setting('hba_file'))).modification > pg_conf_load_time(),
+  'streams', EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
+  'system_id', (SELECT system_identifier FROM pg_control_system()))`
 
-func inspectPrimary(ctx context.Context, s *Server) (found primaryState, err error) {
-	if err := s.Query(ctx, "postgres", primaryStateQuery, &found); err != nil {
+func inspectServer(ctx context.Context, s *Server) (found serverState, err error) {
+	if err := s.Query(ctx, "postgres", serverStateQuery, &found); err != nil {
 		return found, fmt.Errorf("connect to PostgreSQL: %w\npgproxy needs the superuser postgres, the database postgres, and the line \"local all postgres peer\" in pg_hba.conf", err)
 	}
 	if other := found.Settings["data_directory"]; !pgproc.SameFile(other, s.DataDirectory) {
@@ -52,15 +61,12 @@ func inspectPrimary(ctx context.Context, s *Server) (found primaryState, err err
 	if other := found.Settings["config_file"]; !pgproc.SameFile(other, s.ConfigFile) {
 		return found, fmt.Errorf("the server does not use %s; add --postgresql-conf %s", s.ConfigFile, other)
 	}
-	if found.Standby {
-		return found, errStandby
-	}
 	return found, nil
 }
 
 // roleStep returns the step that creates pgproxy's roles. A repeated step chooses new passwords, which is safe
 // because no configuration refers to them yet.
-func (c *Init) roleStep(s *Server, found primaryState) (Step, error) {
+func (c *Init) roleStep(s *Server, found serverState) (Step, error) {
 	roles := []struct{ name, flag, options, file string }{
 		{c.MonitorUser, "--monitor-user", "LOGIN", MonitorPasswordFile},
 		{c.ReplicationUser, "--replication-user", "LOGIN REPLICATION", ReplicationPasswordFile},
@@ -117,11 +123,17 @@ func scramVerifier(password string) (string, error) {
 	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", iterations, encode(salt), encode(stored[:]), encode(key("Server Key"))), nil
 }
 
-// triggerStep returns the step that installs the event triggers. New databases inherit them from template1.
-func (c *Init) triggerStep(s *Server, found primaryState) Step {
+// triggerStep returns the step that installs the event triggers. It leaves out the templates, because a dump with
+// the triggers cannot be restored into a database that has inherited them.
+func (c *Init) triggerStep(s *Server, found serverState) Step {
 	return Step{
-		Title:   "Install the event triggers that report schema changes, in every database",
-		Details: []string{fmt.Sprintf("%q", found.Databases), "PostgreSQL then rejects PREPARE TRANSACTION after a schema change"},
+		Title: "Install the event triggers that report schema changes, in every database except templates",
+		Details: []string{
+			fmt.Sprintf("%q", found.Databases),
+			"PostgreSQL then rejects PREPARE TRANSACTION after a schema change",
+			"a dump includes the triggers, which only a superuser can restore",
+			"a later database works without them; pgproxy setup-sql --trigger-only adds them",
+		},
 		Do: func(ctx context.Context) error {
 			for _, database := range found.Databases {
 				if _, err := s.SQL(ctx, database, c.TriggerSQL); err != nil {
@@ -131,12 +143,4 @@ func (c *Init) triggerStep(s *Server, found primaryState) Step {
 			return nil
 		},
 	}
-}
-
-// md5Note returns a line for the plan if some roles could not log in through pgproxy.
-func md5Note(roles []string) []string {
-	if len(roles) == 0 {
-		return nil
-	}
-	return []string{"these roles have md5 passwords, which must be set again before they can log in through pgproxy: " + strings.Join(roles, ", ")}
 }

@@ -27,7 +27,7 @@ func (r requirement) metBy(value string) bool {
 
 // requirements returns the settings that a server needs. wal_level comes before the settings that depend on it,
 // so that the server can start after any number of the changes.
-func requirements(found primaryState) []requirement {
+func requirements(found serverState) []requirement {
 	all := []requirement{
 		{"listen_addresses", "*", true}, // The other hosts copy the value, so it cannot name an address.
 		{"wal_level", "replica", true},
@@ -58,7 +58,7 @@ func (r requirement) decide(running, configured string) (value string, restart b
 
 // settingSteps returns the steps that raise the server's settings and restart it, as far as either is needed.
 // ALTER SYSTEM works in every layout, overrides the other files, and reaches the standbys with the base backup.
-func settingSteps(ctx context.Context, s *Server, found primaryState) (steps []Step, err error) {
+func settingSteps(ctx context.Context, s *Server, found serverState) (steps []Step, err error) {
 	var script string
 	var changes, waiting []string
 	for _, r := range requirements(found) {
@@ -100,7 +100,7 @@ func settingSteps(ctx context.Context, s *Server, found primaryState) (steps []S
 // restart restarts the server. It prefers systemd, which finishes the restart even if this process is killed.
 func (s *Server) restart(ctx context.Context) (err error) {
 	if _, inactive := Systemctl(ctx, "is-active", s.Unit); s.Unit != "" && inactive == nil {
-		_, err = Systemctl(ctx, "restart", s.Unit)
+		err = during(ctx, "systemd is restarting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	} else {
 		err = s.Stop(ctx)
 	}

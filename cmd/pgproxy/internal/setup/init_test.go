@@ -28,27 +28,32 @@ func TestDescribeHost(t *testing.T) {
 		networks []network
 		want     string // part of the result or of the error
 	}{
-		{Init{VIP: "10.77.0.100/24"}, two, "10.77.0.11 10.77.0.100/24 eth1 [10.77.0.0/24]"},
-		{Init{VIP: "10.77.0.100", Allow: []string{"10.78.0.9/16"}}, two, "10.77.0.100/24 eth1 [10.77.0.0/24 10.78.0.0/16]"},
-		{Init{VIP: "10.77.0.100", Address: "192.168.1.5"}, two, "192.168.1.5 10.77.0.100/24 eth1 [192.168.1.0/24]"},
-		{Init{VIP: "10.77.0.100"}, on("10.77.0.11/24", "10.77.0.100/24"), "10.77.0.11 10.77.0.100/24 eth0"},
-		{Init{VIP: "fd00::100"}, on("10.77.0.11/24", "fd00::11/64"), "fd00::11 fd00::100/64 eth1 [fd00::/64]"},
-		{Init{}, on("fd00::11/64", "10.77.0.11/24"), "10.77.0.11 invalid"},
+		{Init{VIPs: []string{"10.77.0.100/24"}}, two, "10.77.0.11 10.77.0.100/24 eth1 [10.77.0.0/24]"},
+		{Init{VIPs: []string{"10.77.0.100"}, Allow: []string{"10.78.0.9/16"}}, two, "10.77.0.100/24 eth1 [10.77.0.0/24 10.78.0.0/16]"},
+		{Init{VIPs: []string{"10.77.0.100"}, Address: "192.168.1.5"}, two, "192.168.1.5 10.77.0.100/24 eth1 [192.168.1.0/24]"},
+		{Init{VIPs: []string{"10.77.0.100"}}, on("10.77.0.11/24", "10.77.0.100/24"), "10.77.0.11 10.77.0.100/24 eth0"},
+		{Init{VIPs: []string{"fd00::100"}}, on("10.77.0.11/24", "fd00::11/64"), "fd00::11 fd00::100/64 eth1 [fd00::/64]"},
+		{Init{}, on("fd00::11/64", "10.77.0.11/24"), "10.77.0.11 [10.77.0.0/24]"},
+		{Init{VIPs: []string{"10.77.0.100", "192.168.1.9"}}, two, "10.77.0.11 10.77.0.100/24 eth1 192.168.1.9/24 eth0 [10.77.0.0/24]"},
 		{Init{}, two, "use --address"},
 		{Init{}, on("10.77.0.11/32"), "with --allow"},
 		{Init{Address: "127.0.0.1"}, two, "not one of this host's"},
-		{Init{VIP: "10.77.0.11"}, two, "want an unused address"},
-		{Init{VIP: "10.9.0.1/24"}, two, "want an unused address"},
-		{Init{VIP: "10.77.0.0/24"}, two, "network or broadcast"},
-		{Init{VIP: "10.77.0.255"}, two, "network or broadcast"},
-		{Init{VIP: "db"}, two, "want an IP address"},
-		{Init{VIP: "10.77.0.100", Interface: "eth7"}, two, "--interface eth7"},
+		{Init{VIPs: []string{"10.77.0.11"}}, two, "want an unused address"},
+		{Init{VIPs: []string{"10.9.0.1/24"}}, two, "want an unused address"},
+		{Init{VIPs: []string{"10.77.0.0/24"}}, two, "network or broadcast"},
+		{Init{VIPs: []string{"10.77.0.255"}}, two, "network or broadcast"},
+		{Init{VIPs: []string{"db"}}, two, "want an IP address"},
+		{Init{VIPs: []string{"10.77.0.100"}, Interface: "eth7"}, two, "--interface eth7"},
 	} {
 		tc.options.Name = "h1"
-		h, err := tc.options.describeHost(tc.networks)
+		h, err := tc.options.describeHost(tc.networks, nil)
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprintf("%s %s %s %s", h.address, h.vip, h.device, h.allowed)
+			got = h.address.String()
+			for _, v := range h.vips {
+				got += " " + v.text("address") + " " + v.text("interface")
+			}
+			got += fmt.Sprint(" ", h.allowed)
 		}
 		if !strings.Contains(got, tc.want) {
 			t.Errorf("%+v: got %q, want %q", tc.options, got, tc.want)
@@ -60,13 +65,14 @@ func TestInitConfigurationKeepsValues(t *testing.T) {
 	server := &Server{DataDirectory: "/srv/my data: #1", ConfigFile: "/srv/pg.conf", BinDirectory: "/opt/bin", SocketDirectory: "/run/a b", Port: 5433}
 	for _, name := range []string{"h1", "007", "null", "1e3", "True"} {
 		c := Init{MonitorUser: "pgproxy", ReplicationUser: "repl", Synchronous: true}
-		text, err := c.configuration(firstHost{name: name, address: netip.MustParseAddr("fd00::11")}, server)
+		file, _, err := c.configuration(firstHost{name: name, address: netip.MustParseAddr("::1")}, server, givenKeys{})
 		if err != nil {
 			t.Fatal(err)
 		}
+		text := render(initHeader, file)
 		f := configs.Parse(ConfigFile, []byte(text))
 		if got := f.Config; len(f.Warnings) > 0 || got.Name != name || got.Agent.DataDirectory != server.DataDirectory ||
-			got.Backends[0].Address != "[fd00::11]:5433" || got.Watchdog.Bootstrap || got.Failover.Rule() == nil {
+			got.Backends[0].Address != "[::1]:5433" || got.Watchdog.TwoHosts != "primary_continues" || got.Watchdog.Bootstrap || got.Failover.Rule() == nil {
 			t.Errorf("warnings %v for:\n%s", f.Warnings, text)
 		}
 	}
@@ -90,31 +96,61 @@ func TestSettingsAreNeverLowered(t *testing.T) {
 	}
 }
 
-func TestHBAPlacement(t *testing.T) {
-	e := hbaEdit{monitor: "m", replication: "r", networks: []netip.Prefix{netip.MustParsePrefix("10.77.0.0/24")}, tls: true}
-	for _, tc := range []struct{ before, after, kind string }{ // the old lines before and after the line for all roles
-		{"local all postgres peer\n", "", "host"},
-		{"host all bob all reject\nhost all all 10.77.0.66/32 reject\nhost all all ::/0 reject\n", "", "host"},
-		{"# host all all all reject\nhost all all 10.77.0.0/25 reject\n", "host all all 0.0.0.0/0 reject # the rest\n", "host"},
-		{"", "host all all 10.0.0.0 255.0.0.0 reject\nhost all all all reject\n", "host"},
-		{"hostnossl all all all reject\n", "", "hostssl"},
-		{"hostssl app app 10.1.0.0/16 cert\n", "host all all all reject\n", "hostssl"},
+// TestInitWithKeys checks that the operator's keys arrive unchanged, and that errors name their place.
+func TestInitWithKeys(t *testing.T) {
+	networks := []network{{netip.MustParsePrefix("10.77.0.11/24"), "eth0"}, {netip.MustParsePrefix("10.78.0.11/24"), "eth1"}, {netip.MustParsePrefix("10.79.0.11/24"), "eth2"}}
+	const good = `listen: {address: "*:5433", drain: 90s}
+backends: [{replication_address: "10.78.0.11:5432", weight: 3}]
+failover: {synchronous: on, slot_keep: 2GB}
+monitor:
+watchdog:
+  members: [{address: "10.79.0.11:9001", other_addresses: ["10.77.0.11:9001"]}]
+  two_hosts: fence
+  fence: {devices: [{member: h2, agent: /bin/fence, options: ["ip=a, b", 'note="x" #1']}]}
+vip: [{address: 10.78.0.100, role: replication}, {address: 10.77.0.100, check: [10.77.0.1]}]
+`
+	for text, want := range map[string]string{
+		good:                                 "",
+		good + "pool: {sise: 3}":             "keys.yaml:10:8: pool.sise",
+		good + "pool: {size: -3}":            "keys.yaml:10:8: pool.size",
+		good + "pool: [":                     "keys.yaml:10:",
+		good + "agent: {data_directory: /x}": "use --data-directory",
+		"backends: [{}, {}]":                 "one entry",
+		"backends: [{name: x}]":              "backends[0].name: remove",
+		"failover: {mode: external}":         "only the mode managed",
+		"vip: 10.77.0.100":                   "want a list",
+		"- a":                                "keys.yaml:1:",
+		strings.Replace(good, "10.78.0.11:5432", "10.78.0.11:5", 1): "runs on port 5432",
+		strings.Replace(good, "10.79.0.11", "10.79.0.12", 1):        "not one of this host's",
 	} {
-		rule := func(login string) string {
-			return tc.kind + " " + login + " 10.77.0.0/24 scram-sha-256  # pgproxy init\n"
+		c := Init{Name: "h1", MonitorUser: "pgproxy", ReplicationUser: "repl", ConfigFile: filepath.Join(t.TempDir(), "keys.yaml")}
+		if err := os.WriteFile(c.ConfigFile, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
 		}
-		want := rule("replication r") + rule("postgres r") + rule("all m") + tc.before + rule("all all") + tc.after
-		got, _ := e.apply(strings.TrimSuffix(tc.before+tc.after, "\n"))
-		if got != want {
-			t.Errorf("got\n%swant\n%s", got, want)
+		var host firstHost
+		var cfg *configs.Config
+		given, err := c.readKeys()
+		if err == nil {
+			host, err = c.describeHost(networks, given.keys)
 		}
-		if again, plan := e.apply(got); again != got || plan != nil {
-			t.Errorf("a second edit adds %q", plan)
+		if err == nil {
+			_, cfg, err = c.configuration(host, &Server{DataDirectory: "/d", ConfigFile: "/c", BinDirectory: "/b", SocketDirectory: "/s", Port: 5432}, given)
+		}
+		if wantError(t, text, err, want); err != nil || want != "" {
+			continue
+		}
+		got := fmt.Sprintln(cfg.Listen.Address, cfg.Listen.Drain, cfg.Backends[0].Address, cfg.Backends[0].Weight, cfg.Monitor.User, cfg.Watchdog.Listen, cfg.Member().Addresses(),
+			cfg.Watchdog.Fence.Devices, cfg.VIP[0].Address, cfg.VIP[0].Interface, host.allowed, given.mode)
+		if want := `*:5433 1m30s 10.77.0.11:5432 3 pgproxy *:9001 [10.79.0.11:9001 10.77.0.11:9001] [{h2 /bin/fence [ip=a, b note="x" #1]}] ` +
+			"10.78.0.100/24 eth1 [10.77.0.0/24 10.78.0.0/24] -rw-r-----\n"; got != want {
+			t.Errorf("got  %swant %s", got, want)
 		}
 	}
-	if notes := trustNotes("local all all trust\nhost all all ::1/128 trust\nhost all all 0.0.0.0/0 trust\n"); len(notes) != 1 {
-		t.Errorf("want one warning, got %q", notes)
-	}
+}
+
+// movedData stands for a host on which a drop-in has moved the data of PostgreSQL 14.
+func movedData(unit string) string {
+	return map[string]string{"postgresql-14.service": "/srv/moved"}[unit]
 }
 
 func TestChooseServer(t *testing.T) {
@@ -132,6 +168,8 @@ func TestChooseServer(t *testing.T) {
 		{debian + " " + pgdg, "var/lib/pgsql/17/data", "postgresql-17.service"},
 		{pgdg, "srv/db", "/srv/db /usr/pgsql-17/bin "},
 		{pgdg + " " + unused, "srv/db", "use --bin-directory"},
+		{"usr/pgsql-14/bin/postgres var/lib/pgsql/14/data/x srv/moved/postgresql.conf", "", "/srv/moved /usr/pgsql-14/bin postgresql-14.service"},
+		{"usr/pgsql-14/bin/postgres srv/moved/postgresql.conf", "srv/moved", "postgresql-14.service"},
 		{"", "", "no PostgreSQL server was found"},
 	} {
 		root := t.TempDir()
@@ -148,7 +186,7 @@ func TestChooseServer(t *testing.T) {
 		if tc.flag != "" {
 			flags.DataDirectory = filepath.Join(root, tc.flag)
 		}
-		s, err := flags.choose(root)
+		s, err := flags.choose(root, movedData)
 		got := fmt.Sprint(err)
 		if err == nil {
 			got = s.DataDirectory + " " + s.BinDirectory + " " + s.Unit
@@ -170,7 +208,7 @@ func TestDataDirectoryInIncludedFile(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s, err := (ServerFlags{}).choose(root); err != nil || s.DataDirectory != "/srv/db" {
+	if s, err := (ServerFlags{}).choose(root, movedData); err != nil || s.DataDirectory != "/srv/db" {
 		t.Errorf("choose = %+v, %v, want the data directory /srv/db", s, err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -34,7 +35,7 @@ type Join struct {
 // Role holds the options of pgproxy join that end up in the configuration file.
 type Role struct {
 	Name             string
-	Address          string // empty for the address that leads to the member
+	Address          string // empty for the address that leads to the member's server
 	Witness          bool
 	Weight           int
 	FailoverPriority int
@@ -56,12 +57,9 @@ func (r Role) entry(address string) mapping {
 // Validate returns an error if a configuration file could not have these values.
 func (r Role) Validate() error {
 	member := mapping{}.with("name", r.Name).with("address", "192.0.2.1:9000")
-	text, err := render(mapping{}.with("name", r.Name).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
+	text := render(joinHeader, mapping{}.with("name", r.Name).with("backends", []mapping{r.entry("192.0.2.1:5432")}).with("agent.data_directory", "/data").
 		with("watchdog.listen", "*:9000").with("watchdog.secret_file", SecretFile).with("watchdog.members", []mapping{member}))
-	if err != nil {
-		return err
-	}
-	if faults := configs.Parse(ConfigFile, text).Faults; len(faults) > 0 {
+	if faults := configs.Parse(ConfigFile, []byte(text)).Faults; len(faults) > 0 {
 		return fmt.Errorf("invalid option: %s: %s", faults[0].Path, faults[0].Message)
 	}
 	return nil
@@ -77,6 +75,9 @@ type joinProgress struct {
 	Settings  map[string]string
 	Renamed   string   // new name of that directory
 	Delivered []string // the files from the cluster in ConfigDirectory, which pgproxy leave deletes
+	Adopted   bool     // the local server was a standby already, and needs no copy
+	InPlace   bool     // the copy goes directly into the empty directories
+	Survival  string   // result of survival
 	Prepared  bool     // all files have been written, so the data directory now belongs to the cluster
 }
 
@@ -94,13 +95,15 @@ type joining struct {
 	client   *invite.Client
 	progress joinProgress
 	host     newcomer
-	server   *Server // nil for a witness
+	server   *Server   // nil for a witness
+	adopted  *adoption // nil unless the local server is a standby already
 	owner    Owner
 	files    delivery
 }
 
 // Run adds this host to the cluster, or continues an interrupted attempt.
 func (c *Join) Run(ctx context.Context) error {
+	ctx = c.ReportingWaits(ctx)
 	client, err := invite.NewClient(c.Member, c.Token)
 	if err != nil {
 		return err
@@ -121,13 +124,18 @@ func (c *Join) Run(ctx context.Context) error {
 		}
 	}
 	plan.Add(StartService(responds), Step{Title: "Become a member of the cluster", Do: j.enter})
-	if !c.Role.Witness {
-		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.copyPrimary})
+	if j.progress.Adopted {
+		plan.Add(Step{Title: "Wait until the cluster uses the standby", Do: j.awaitStandby})
+	} else if !c.Role.Witness {
+		plan.Add(Step{Title: "Copy the primary, and wait until the new standby streams", Do: j.awaitStandby})
 	}
 	if err := c.Dialog.Run(ctx, plan); err != nil || c.DryRun {
 		return err
 	}
 	c.Printf("\n%s has joined the cluster. To see the cluster, run: sudo pgproxy status\n", c.Role.Name)
+	if j.progress.Survival != "" {
+		c.Printf("%s\n", j.progress.Survival)
+	}
 	return nil
 }
 
@@ -159,21 +167,18 @@ func (j *joining) loadProgress() error {
 
 // identity describes this host to the cluster.
 func (j *joining) identity() invite.Host {
-	h := invite.Host{Name: j.Role.Name, Key: j.progress.Key, Witness: j.Role.Witness}
-	if j.host.address.IsValid() {
-		h.Address = j.host.withPortOf(j.client.Address())
+	h := invite.Host{Name: j.Role.Name, Key: j.progress.Key, Witness: j.Role.Witness, KeepsHBABlock: true}
+	if _, port, _ := net.SplitHostPort(j.client.Address()); len(j.host.members) > 0 {
+		h.Address = net.JoinHostPort(j.host.members[0].String(), port)
 	}
 	return h
 }
 
-// inspectHost finds this host's address and server.
+// inspectHost finds this host's networks and server.
 func (j *joining) inspectHost(ctx context.Context) (err error) {
-	h, r := &j.host, j.Role
-	h.name = r.Name
-	if h.networks, err = localNetworks(); err != nil {
-		return err
-	}
-	if h.address, err = joiningAddress(r.Address, j.client.Address(), h.networks); err != nil || r.Witness {
+	h := &j.host
+	h.name, h.witness = j.Role.Name, j.Role.Witness
+	if h.networks, err = localNetworks(); err != nil || h.witness {
 		return err
 	}
 	if j.server, err = FindServer(ctx, j.Server); err != nil {
@@ -185,10 +190,13 @@ func (j *joining) inspectHost(ctx context.Context) (err error) {
 		first, _, _ := strings.Cut(j.progress.Settings["unix_socket_directories"], ",")
 		s.Port, s.SocketDirectory = port, strings.TrimSpace(first)
 	}
-	h.backend = r.entry(net.JoinHostPort(h.address.String(), strconv.Itoa(s.Port)))
-	h.agent = mapping{}.with("data_directory", s.DataDirectory).with("config_file", s.ConfigFile).with("bin_directory", s.BinDirectory).with("connect", s.Connect())
-	if s.LogFile != "" {
+	if h.agent = s.agentKeys(); s.LogFile != "" {
 		h.agent = h.agent.with("log_file", s.LogFile)
+	}
+	if j.progress.Adopted = s.isStandby(); j.progress.Adopted {
+		j.progress.Unused, j.progress.Settings = "", ownSettings(ctx, s)
+		awaitStreaming(ctx, s)
+		return nil
 	}
 	if j.progress.Unused == s.DataDirectory && !s.Running(ctx) {
 		return j.checkStillUnused()
@@ -210,12 +218,20 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 	if p, err = whenAvailable(ctx, func() (*invite.Preview, error) { return j.client.Preview(ctx, j.identity()) }); err != nil {
 		return nil, nil, err
 	}
-	major := 0
-	if j.server != nil {
-		major = j.server.Version
-	}
-	if err := checkPlace(p, j.host.name, j.host.address, major); err != nil {
+	h, major := &j.host, 0
+	if err := h.findAddresses(j.Role.Address, j.client.Address(), p, sourceFor); err != nil {
 		return nil, nil, err
+	}
+	if s := j.server; s != nil {
+		at := func(ip netip.Addr) string { return net.JoinHostPort(ip.String(), strconv.Itoa(s.Port)) }
+		if major, h.backend = s.Version, j.Role.entry(at(h.address)); h.replication.IsValid() {
+			h.backend = h.backend.with("replication_address", at(h.replication))
+		}
+	}
+	for _, address := range append([]netip.Addr{h.address}, h.members...) {
+		if err := checkPlace(p, h.name, address, major); err != nil {
+			return nil, nil, err
+		}
 	}
 	for _, f := range p.Withheld {
 		if !exists(f.Path) {
@@ -230,7 +246,31 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 			notes = append(notes, "This host is not in the subnet of the virtual IP "+address+", and will never announce it.")
 		}
 	}
-	return p, notes, checkCapacity(ctx, j.server, p.Needs)
+	if cert := j.progress.Settings["ssl_cert_file"]; cert != "" && p.ServerFiles["listen.tls.cert_file"] != "" {
+		notes = append(notes, uncoveredNotes(j.owner, absoluteFrom(j.server.DataDirectory, cert), p.ClientVIPs)...)
+	}
+	if file := j.blockFile(p); file != "" && !isWithin(file, j.server.DataDirectory) {
+		if err := checkEditable(ctx, j.server, file); err != nil {
+			return nil, nil, err
+		}
+	}
+	if j.progress.Adopted {
+		j.adopted, err = j.inspectStandby(ctx, p)
+	} else if j.progress.InPlace, err = checkRoom(ctx, j.server, p.Needs); j.progress.InPlace {
+		notes = append(notes, "The copy goes directly into the empty directories, because none can be made next to them. A later rebuild will need pgproxy recover --in-place.")
+	}
+	return p, notes, errors.Join(err, checkLocales(ctx, p.Needs.Locales...), checkLibraries(j.server, p.Needs.Libraries), checkExtensions(j.server, p.Needs.Extensions))
+}
+
+// blockFile returns the path of the local server's HBA file if that is going to have pgproxy's block, and otherwise "".
+func (j *joining) blockFile(p *invite.Preview) string {
+	if !p.HBABlock {
+		return ""
+	}
+	if file := j.progress.Settings["hba_file"]; file != "" {
+		return absoluteFrom(j.server.DataDirectory, file)
+	}
+	return filepath.Join(filepath.Dir(j.server.ConfigFile), "pg_hba.conf")
 }
 
 // preparation checks the host and the cluster, and returns the steps that precede the start of the service.
@@ -242,10 +282,19 @@ func (j *joining) preparation(ctx context.Context) (Plan, error) {
 	if err != nil {
 		return Plan{}, err
 	}
+	if j.progress.Survival = survival(p, j.host.name, j.host.witness); j.progress.Survival != "" {
+		notes = append(notes, j.progress.Survival)
+	}
 	plan := Plan{Heading: strings.Join(slices.Concat([]string{j.summary(p)}, notes), "\n")}
 	plan.Add(Step{Title: "Use the token to fetch the configuration and the secrets from " + p.Member, Do: j.claim})
-	if j.server != nil {
-		plan.Add(j.serverSteps()...)
+	if j.adopted != nil {
+		steps, err := j.adoptionSteps(ctx, p)
+		if err != nil {
+			return Plan{}, err
+		}
+		plan.Add(steps...)
+	} else if j.server != nil {
+		plan.Add(j.serverSteps(p)...)
 	} else if _, err := ServiceOwner(ctx); err != nil {
 		plan.Add(Step{Title: "Create the system user postgres, as which the service runs", Do: func(ctx context.Context) error {
 			_, err := execute(exec.CommandContext(ctx, "useradd", "--system", "--user-group", "--home-dir", "/var/lib/postgresql", "--no-create-home", serviceUser))
@@ -266,13 +315,22 @@ func (j *joining) summary(p *invite.Preview) string {
 		role = fmt.Sprintf("a standby of %s (PostgreSQL %d, %d MB)", p.Primary, p.Major, p.Needs.Bytes>>20)
 	}
 	text := fmt.Sprintf("%s (%s) will join the cluster of %s as %s.", j.host.name, j.host.address, strings.Join(names, ", "), role)
+	if j.adopted != nil {
+		text += "\nIts server streams from the primary already, and is adopted without a copy."
+	}
+	if members := j.host.members; len(members) > 1 || members[0] != j.host.address {
+		text += fmt.Sprintf("\nThe other members reach it at %v.", members)
+	}
+	if j.host.replication.IsValid() {
+		text += fmt.Sprintf("\nIts address for replication is %s.", j.host.replication)
+	}
 	if p.Replaces {
 		text += "\nIt replaces the member " + j.host.name + ", which is not running. Never start pgproxy on the old host again."
 	}
 	return text
 }
 
-func (j *joining) serverSteps() []Step {
+func (j *joining) serverSteps(p *invite.Preview) []Step {
 	s := j.server
 	data := resolved(s.DataDirectory)
 	stop := Step{Title: "Stop the local PostgreSQL server, which has no user data", Do: func(ctx context.Context) error {
@@ -306,7 +364,7 @@ func (j *joining) serverSteps() []Step {
 		"write them to " + filepath.Dir(s.ConfigFile) + "; a replaced file is kept as FILE" + beforeJoin,
 		"keep this host's paths, port and certificate",
 	}}
-	return []Step{s.DisableAtBoot(), stop, rename, settings}
+	return []Step{s.HandOver(j.blockFile(p)), stop, rename, settings}
 }
 
 // claim binds the token to this host, and converts the files that it receives.

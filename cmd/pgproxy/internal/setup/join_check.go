@@ -16,24 +16,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
-// joiningAddress returns the address at which the other hosts reach this one: the given address, or else the one
-// from which this host reaches the member.
-func joiningAddress(given, member string, networks []network) (netip.Addr, error) {
-	if given != "" {
-		address, err := netip.ParseAddr(given)
-		if err != nil || !slices.ContainsFunc(networks, func(n network) bool { return n.prefix.Addr() == address }) {
-			return address, fmt.Errorf("--address %s is not an IP address of this host", given)
-		}
-		return address, nil
-	}
-	conn, err := net.Dial("udp", member) // This only chooses a route. It sends nothing.
-	if err != nil {
-		return netip.Addr{}, fmt.Errorf("find a route to %s: %w", member, err)
-	}
-	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
-}
-
 // checkPlace returns an error if the cluster has no place for the host. major is 0 for a witness.
 func checkPlace(p *invite.Preview, name string, address netip.Addr, major int) error {
 	isOurs := func(hostPort string) bool {
@@ -89,8 +71,13 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 			continue
 		}
 		var err error
+		from := j.host.address
 		for _, l := range logins {
-			if err = l.probe(ctx, b.Address); err != nil {
+			address := b.Address
+			if l.user == p.Needs.ReplicationUser && b.ReplicationAddress != "" && j.host.replication.IsValid() {
+				address, from = b.ReplicationAddress, j.host.replication
+			}
+			if err = during(ctx, "the server "+b.Name+" at "+address+" does not respond", func() error { return l.probe(ctx, address) }); err != nil {
 				break
 			}
 		}
@@ -98,9 +85,13 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 		case errors.Is(err, errNotAdmitted):
 			lines := ""
 			for _, l := range logins {
-				lines += "\n  " + l.hbaLine(netip.PrefixFrom(j.host.address, j.host.address.BitLen()).String())
+				lines += "\n  " + l.hbaLine(netip.PrefixFrom(from, from.BitLen()).String())
 			}
-			return nil, fmt.Errorf("server %s: %w\nAdd these lines, and one for your applications, on every server, and reload PostgreSQL:%s", b.Name, err, lines)
+			advice := "Add these lines, and one for your applications, on every server"
+			if p.HBABlock {
+				advice = `Add these lines after "# BEGIN pgproxy" on every server`
+			}
+			return nil, fmt.Errorf("server %s: %w\n%s, and reload PostgreSQL:%s", b.Name, err, advice, lines)
 		case err != nil && b.Name == p.Primary:
 			return nil, fmt.Errorf("this host cannot reach the primary %s: %w", b.Name, err)
 		case err != nil:
@@ -110,24 +101,29 @@ func (j *joining) checkLogins(ctx context.Context, p *invite.Preview) (notes []s
 	return notes, nil
 }
 
-// checkCapacity checks that this host can hold and run a copy of the primary.
-func checkCapacity(ctx context.Context, s *Server, needs invite.Needs) error {
-	data := resolved(s.DataDirectory)
-	if isMountPoint(data) {
-		return fmt.Errorf("%s is a mount point, which cannot be renamed; use a directory below it as the data directory", data)
-	}
-	parent := filepath.Dir(data)
-	if _, err := execute(s.Owner.Command(ctx, "test", "-w", parent)); err != nil {
-		return fmt.Errorf("the user postgres cannot write to %s, where the copy of the primary is made", parent)
-	}
-	sizes := map[string]uint64{parent: needs.Bytes}
-	for dir, size := range needs.Tablespaces {
-		if _, err := execute(s.Owner.Command(ctx, "test", "-w", filepath.Dir(dir))); err != nil || !isEmptyDirectory(dir) {
-			return fmt.Errorf("the primary has a tablespace in %s; on this host, that directory must be empty or missing, and the user postgres must be able to write to %s", dir, filepath.Dir(dir))
+// checkRoom checks that this host can hold a copy of the primary. A copy is normally made next to each directory, and
+// then renamed. inPlace is true if that is impossible for one of them.
+func checkRoom(ctx context.Context, s *Server, needs invite.Needs) (inPlace bool, err error) {
+	data, sizes := resolved(s.DataDirectory), map[string]uint64{}
+	add := func(dir string, size uint64) {
+		if isMountPoint(dir) || !s.canWrite(ctx, filepath.Dir(dir)) {
+			inPlace = true
 		}
-		sizes[filepath.Dir(dir)] += size
+		for !exists(dir) {
+			dir = filepath.Dir(dir)
+		}
+		sizes[dir] += size
 	}
-	return errors.Join(checkSpace(sizes), checkLocales(ctx, needs.Locales...), checkLibraries(s, needs.Libraries), checkExtensions(s, needs.Extensions))
+	if add(data, needs.Bytes); isMountPoint(data) && !isEmptyDirectory(data) {
+		return false, fmt.Errorf("%s is a mount point, so its unused cluster cannot be renamed; stop the server, and empty the directory yourself", data)
+	}
+	for dir, size := range needs.Tablespaces {
+		if dir = resolved(dir); !isEmptyDirectory(dir) || !s.canWrite(ctx, dir) && (exists(dir) || !s.canWrite(ctx, filepath.Dir(dir))) {
+			return false, fmt.Errorf("the primary has a tablespace in %s; on this host, that must be an empty directory that belongs to the user postgres", dir)
+		}
+		add(dir, size)
+	}
+	return inPlace, checkSpace(sizes)
 }
 
 // checkSpace returns an error if the file systems of the directories lack room for the given numbers of bytes.

@@ -7,64 +7,23 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/goccy/go-yaml"
-
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
-const joinHeader = "# Written by pgproxy join. This file describes only this host; the other hosts describe themselves.\n"
-
-// A mapping is a section of pgproxy.yaml, with its keys in the order of the file.
-type mapping yaml.MapSlice
-
-// MarshalYAML implements yaml.InterfaceMarshaler.
-func (m mapping) MarshalYAML() (any, error) { return yaml.MapSlice(m), nil }
-
-func asMapping(value any) mapping {
-	if m, ok := value.(yaml.MapSlice); ok {
-		return mapping(m)
-	}
-	m, _ := value.(mapping)
-	return m
-}
-
-func (m mapping) get(key string) any {
-	if i := m.index(key); i >= 0 {
-		return m[i].Value
-	}
-	return nil
-}
-
-func (m mapping) index(key string) int {
-	return slices.IndexFunc(m, func(item yaml.MapItem) bool { return item.Key == key })
-}
-
-// with returns a copy of m that has the value at path, which is a list of keys separated by dots.
-func (m mapping) with(path string, value any) mapping {
-	key, rest, nested := strings.Cut(path, ".")
-	if nested {
-		value = asMapping(m.get(key)).with(rest, value)
-	}
-	m = slices.Clone(m)
-	if i := m.index(key); i >= 0 {
-		m[i].Value = value
-		return m
-	}
-	return append(m, yaml.MapItem{Key: key, Value: value})
-}
-
-func (m mapping) without(keys ...string) mapping {
-	return slices.DeleteFunc(slices.Clone(m), func(item yaml.MapItem) bool { return slices.Contains(keys, fmt.Sprint(item.Key)) })
-}
+const joinHeader = member.WrittenBy + "join. This file describes only this host; the other hosts describe themselves.\n"
 
 // A newcomer describes the joining host for its configuration file.
 type newcomer struct {
-	name     string
-	address  netip.Addr
-	backend  mapping // the host's entry in backends; nil for a witness
-	agent    mapping // the keys of the agent section that describe the local server
-	networks []network
+	name        string
+	witness     bool
+	address     netip.Addr   // address of the server, or of a witness on the servers' network
+	members     []netip.Addr // addresses of the member, in the order of preference
+	replication netip.Addr   // address on the network for replication; invalid if there is none
+	backend     mapping      // the host's entry in backends; nil for a witness
+	agent       mapping      // the keys of the agent section that describe the local server
+	networks    []network
 }
 
 // A network is an address of this host, with the interface that has it.
@@ -113,12 +72,11 @@ func (n newcomer) deviceFor(v vip.Config) string {
 
 // configuration returns the pgproxy.yaml of the joining host. text is the file of a member, and theirs is the
 // same file in parsed form. The result has that member's shared sections, and describes only the joining host.
-func (n newcomer) configuration(text []byte, theirs *configs.Config) ([]byte, error) {
-	var file yaml.MapSlice
-	if err := yaml.UnmarshalWithOptions(text, &file, yaml.UseOrderedMap()); err != nil {
+func (n newcomer) configuration(text []byte, theirs *configs.Config) (mapping, error) {
+	shared, err := parseMapping(text)
+	if err != nil {
 		return nil, fmt.Errorf("read the configuration of %s: %w", theirs.Name, err)
 	}
-	shared := mapping(file)
 	own := mapping{{Key: "name", Value: n.name}}
 	if n.backend != nil {
 		own = own.with("backends", []mapping{n.backend})
@@ -131,21 +89,39 @@ func (n newcomer) configuration(text []byte, theirs *configs.Config) ([]byte, er
 			own = own.with(l.Key, n.withPortOf(l.Address))
 		}
 	}
-	member := mapping{{Key: "name", Value: n.name}, {Key: "address", Value: n.withPortOf(theirs.Watchdog.Listen)}}
+	_, port, _ := net.SplitHostPort(theirs.Watchdog.Listen)
+	entry := memberEntry(n.name, n.members, port)
+	if len(n.members) > 1 {
+		own = own.with("watchdog.listen", "*:"+port)
+	} else if isHostAddress(theirs.Watchdog.Listen, theirs) {
+		own = own.with("watchdog.listen", entry.text("address"))
+	}
 	if n.backend == nil {
-		member = member.with("witness", true)
+		entry = entry.with("witness", true)
 	} else if addresses := n.virtualIPs(shared, theirs); len(addresses) > 0 {
 		own = own.with("vip", addresses)
 	}
-	return render(own.with("watchdog.bootstrap", false).with("watchdog.members", []mapping{member}))
+	return own.with("watchdog.bootstrap", false).with("watchdog.members", []mapping{entry}), nil
+}
+
+// memberEntry returns an entry of watchdog.members.
+func memberEntry(name string, addresses []netip.Addr, port string) mapping {
+	var all []any
+	for _, a := range addresses {
+		all = append(all, net.JoinHostPort(a.String(), port))
+	}
+	entry := mapping{}.with("name", name).with("address", all[0])
+	if len(all) > 1 {
+		entry = entry.with("other_addresses", all[1:])
+	}
+	return entry
 }
 
 // virtualIPs returns the entries of the vip section that this host can hold, with its own interfaces.
 func (n newcomer) virtualIPs(shared mapping, theirs *configs.Config) (all []mapping) {
-	entries, _ := shared.get("vip").([]any)
-	for i, entry := range entries {
+	for i, entry := range shared.list("vip") {
 		if device := n.deviceFor(theirs.VIP[i]); device != "" {
-			all = append(all, asMapping(entry).with("interface", device))
+			all = append(all, entry.with("interface", device))
 		}
 	}
 	return all
@@ -166,12 +142,4 @@ func isHostAddress(address string, cfg *configs.Config) bool {
 	}
 	return !ip.IsLoopback() && !ip.IsUnspecified() &&
 		!slices.ContainsFunc(cfg.VIP, func(v vip.Config) bool { return strings.HasPrefix(v.Address, ip.String()+"/") })
-}
-
-func render(file mapping) ([]byte, error) {
-	text, err := yaml.MarshalWithOptions(file, yaml.IndentSequence(true))
-	if err != nil {
-		return nil, fmt.Errorf("format the configuration: %w", err)
-	}
-	return append([]byte(joinHeader), text...), nil
 }

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/pgdata"
 )
@@ -31,9 +33,12 @@ const userObjectsQuery = `SELECT coalesce((SELECT * FROM (
 // singleUserRow matches a value in the output of a server in single-user mode.
 var singleUserRow = regexp.MustCompile(`(?s) = "(.*?)"\s+\(typeid`)
 
-// isEmptyDirectory reports whether a directory is empty or missing.
+// isEmptyDirectory reports whether a directory is empty or missing. A new file system counts as empty.
 func isEmptyDirectory(path string) bool {
 	entries, err := os.ReadDir(path)
+	if len(entries) == 1 && entries[0].Name() == "lost+found" {
+		return isEmptyDirectory(filepath.Join(path, "lost+found"))
+	}
 	return len(entries) == 0 && (err == nil || errors.Is(err, fs.ErrNotExist))
 }
 
@@ -49,7 +54,7 @@ func checkUnused(ctx context.Context, s *Server) error {
 	case s.Running(ctx):
 		err = checkUnusedCatalogs(func(database string) (string, error) { return s.SQL(ctx, database, userObjectsQuery) })
 	default:
-		err = checkUnusedCopy(ctx, s)
+		err = during(ctx, "examining a copy of "+s.DataDirectory, func() error { return checkUnusedCopy(ctx, s) })
 	}
 	return refuseData(s, err)
 }
@@ -92,6 +97,9 @@ func checkUnusedCatalogs(query func(database string) (string, error)) error {
 // cluster itself stays as it is.
 func checkUnusedCopy(ctx context.Context, s *Server) error {
 	dir := resolved(s.DataDirectory) + ".pgproxy-inspect"
+	if !s.canWrite(ctx, filepath.Dir(dir)) {
+		return errors.New("it cannot be examined while its server is stopped, because the user postgres cannot make a copy next to it")
+	}
 	defer os.RemoveAll(dir)
 	const script = `rm -rf "$2" && cp -RL "$1" "$2" && cd "$2" && rm -f postmaster.pid postgresql.conf postgresql.auto.conf && touch postgresql.conf && chmod 700 .`
 	if _, err := execute(s.Owner.Command(ctx, "sh", "-c", script, "sh", resolved(s.DataDirectory), dir)); err != nil {
@@ -127,6 +135,10 @@ func absoluteFrom(dir, path string) string {
 }
 
 func isMountPoint(dir string) bool {
+	var info unix.Statx_t // Only this attribute shows a bind mount within one file system.
+	if unix.Statx(unix.AT_FDCWD, dir, 0, 0, &info) == nil && info.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0 {
+		return true
+	}
 	var own, parent syscall.Stat_t
 	return syscall.Stat(dir, &own) == nil && syscall.Stat(filepath.Dir(dir), &parent) == nil && own.Dev != parent.Dev
 }
@@ -152,7 +164,7 @@ func setAside(dir, suffix string, owner Owner) error {
 		if err := makeOwnedDirectory(dir, owner, 0o700); err != nil {
 			return err
 		}
-		return errors.Join(os.Chown(dir, owner.UID, owner.GID), atomicfile.SyncDir(filepath.Dir(dir)))
+		return errors.Join(os.Chown(dir, owner.UID, owner.GID), os.Chmod(dir, 0o700), atomicfile.SyncDir(filepath.Dir(dir)))
 	})
 }
 

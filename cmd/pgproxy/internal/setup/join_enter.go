@@ -1,12 +1,14 @@
 package setup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/configs"
@@ -25,12 +27,14 @@ const (
 
 // whenAvailable repeats a request for as long as the cluster cannot handle it, up to unavailableTimeout.
 func whenAvailable[T any](ctx context.Context, request func() (T, error)) (T, error) {
-	deadline := time.Now().Add(unavailableTimeout)
+	deadline, w := time.Now().Add(unavailableTimeout), newWaiter(ctx)
 	for {
-		result, err := request()
+		var result T
+		err := during(ctx, "the member has not responded yet", func() (err error) { result, err = request(); return err })
 		if !errors.Is(err, invite.ErrUnavailable) || time.Now().After(deadline) || pause(ctx) != nil {
 			return result, err
 		}
+		w.because(err)
 	}
 }
 
@@ -109,9 +113,9 @@ func (j *joining) enter(ctx context.Context) error {
 	return Await(ctx, clusterTimeout, votes)
 }
 
-// copyPrimary builds the local server with pgproxy recover, and waits until it streams. It never starts a rebuild
-// if the data directory holds a server, because the command may be repeated long after it has succeeded.
-func (j *joining) copyPrimary(ctx context.Context) error {
+// awaitStandby waits until the local server streams. If its data directory is empty, it first builds the server with
+// pgproxy recover. It never rebuilds a server, because the command may be repeated long after it has succeeded.
+func (j *joining) awaitStandby(ctx context.Context) error {
 	cfg, err := readOwnConfig(ConfigFile)
 	if err != nil {
 		return err
@@ -133,29 +137,56 @@ func (j *joining) copyPrimary(ctx context.Context) error {
 		case err != nil:
 		case node.Status == "up" && (node.Role == "primary" || isStreaming(node)) && exists(filepath.Join(cfg.Agent.DataDirectory, "PG_VERSION")):
 			return end()
-		case node.Status == "recovering":
-			if err = showRebuild(ctx, local, own.Name, show); err == nil {
-				deadline = time.Now().Add(clusterTimeout)
-			}
-		case isEmptyDirectory(cfg.Agent.DataDirectory):
+		case node.Status != "recovering" && isEmptyDirectory(cfg.Agent.DataDirectory) && !j.progress.Adopted:
 			started := false
-			_, err = local.Recover(ctx, own.Name, false, func(p pcp.Progress) error { started = true; return show(p) })
+			if err = j.checkStillEmpty(ctx, cfg); err == nil {
+				_, err = local.Recover(ctx, own.Name, j.progress.InPlace, func(p pcp.Progress) error {
+					if started = true; p.Task == "stream" {
+						return errCopied
+					}
+					return show(p)
+				})
+			}
+			if errors.Is(err, errCopied) {
+				err = nil
+			}
 			if started && err != nil {
 				return errors.Join(end(), err)
 			}
-			if started {
-				deadline = time.Now().Add(clusterTimeout)
-			}
 		default:
-			err = fmt.Errorf("the server has the status %s and does not stream; see pgproxy status", node.Status)
+			err = showServer(ctx, local, node, show)
 		}
-		if err != nil && time.Now().After(deadline) {
+		if err == nil {
+			deadline = time.Now().Add(clusterTimeout)
+		} else if time.Now().After(deadline) {
 			return errors.Join(end(), err)
+		} else if time.Until(deadline) < clusterTimeout-quietWait {
+			_ = show(pcp.Progress{Detail: "waiting: " + err.Error()}) // A closed terminal must not interrupt the plan.
 		}
 		if err := pause(ctx); err != nil {
 			return errors.Join(end(), err)
 		}
 	}
+}
+
+// errCopied ends the request for a rebuild, which continues. The request does not report why a server does not stream.
+var errCopied = errors.New("the copy is complete")
+
+// checkStillEmpty returns an error if a copy in place would remove files from the directory of a tablespace.
+func (j *joining) checkStillEmpty(ctx context.Context, cfg *configs.Config) error {
+	if !j.progress.InPlace {
+		return nil
+	}
+	p, err := j.client.Preview(ctx, j.identity())
+	if err != nil {
+		return err
+	}
+	for dir := range p.Needs.Tablespaces {
+		if dir = cmp.Or(cfg.Agent.Tablespaces[dir], dir); !isEmptyDirectory(dir) {
+			return fmt.Errorf("the primary has a tablespace in %s, which is not empty on this host", dir)
+		}
+	}
+	return nil
 }
 
 // findNode returns the cluster's entry for a server, once it has the given address.
@@ -172,21 +203,28 @@ func findNode(ctx context.Context, local *pcp.Client, name, address string) (pcp
 	return pcp.Node{}, fmt.Errorf("the cluster has not accepted the server %s at %s; pgproxy watchdog shows whose configuration differs", name, address)
 }
 
-// showRebuild shows the progress of a rebuild that this process has not started. It returns the agent's error.
-func showRebuild(ctx context.Context, local *pcp.Client, name string, show func(pcp.Progress) error) error {
+// showServer shows what the local server is doing before it streams. It returns nil while the server or its agent
+// is at work, and otherwise the reason why the cluster does not use the server.
+func showServer(ctx context.Context, local *pcp.Client, node pcp.Node, show func(pcp.Progress) error) error {
 	all, err := local.Health(ctx)
 	if err != nil {
 		return err
 	}
-	i := slices.IndexFunc(all, func(h pcp.Health) bool { return h.Name == name })
+	i := slices.IndexFunc(all, func(h pcp.Health) bool { return h.Name == node.Name })
 	if i < 0 || all[i].Agent == nil {
 		return errors.New("the agent does not report")
 	}
-	switch a := all[i].Agent; {
+	switch h, a := all[i], all[i].Agent; {
 	case a.Task != "":
 		return show(pcp.Progress{Task: a.Task, Progress: a.Progress, Detail: a.Detail})
 	case a.Trouble != "":
-		return errors.New("the copy has failed: " + a.Trouble)
+		return errors.New("the agent reports: " + a.Trouble)
+	case a.Server == "starting":
+		return show(pcp.Progress{Detail: "waiting: the server is replaying WAL before it accepts connections"})
+	case h.Error != "":
+		return fmt.Errorf("the health check of %s fails: %s", node.Address, h.Error)
+	case node.Status == "recovering" && a.Server == "standby":
+		return show(pcp.Progress{Detail: "waiting: the server replays its WAL, and does not stream yet; if this lasts, read its log"})
 	}
-	return nil
+	return fmt.Errorf("the server has the status %s and does not stream; see pgproxy status", strings.TrimSpace(node.Status+" "+node.Reason))
 }

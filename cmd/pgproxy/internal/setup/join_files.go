@@ -2,10 +2,12 @@ package setup
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,9 +17,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/failover/agent"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/secretfile"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
@@ -46,29 +50,50 @@ func (j *joining) prepareFiles(ctx context.Context, o *invite.Offer) error {
 	if err := j.checkSource(o, theirs.Config); err != nil {
 		return err
 	}
-	config, err := j.host.configuration(text, theirs.Config)
+	file, err := j.host.configuration(text, theirs.Config)
 	if err != nil {
 		return err
 	}
-	own := configs.Parse(ConfigFile, config)
-	if len(own.Faults) > 0 {
-		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
-	}
-	j.files = delivery{config: config, configMode: o.Config.Mode&0o004 | 0o640, secrets: map[string][]byte{}}
+	j.files = delivery{configMode: o.Config.Mode&0o004 | 0o640, secrets: map[string][]byte{}}
 	for _, f := range o.Files {
 		if j.server != nil || !strings.HasPrefix(f.Key, "agent.") {
 			j.files.secrets[relocate(f.Path)] = f.Content
 		}
 	}
-	for _, l := range own.Config.Listeners() {
-		if err := checkListenable(l.Address); err != nil {
-			return fmt.Errorf("%s: %w", l.Key, err)
+	var tls map[string]string // the paths in this server's settings for TLS
+	switch {
+	case j.adopted != nil:
+		tls, err = pgconf.TLSFiles(j.adopted.found.Settings, j.server.DataDirectory), j.prepareAdoption(o)
+	case j.server != nil:
+		tls, err = j.preparePostgres(ctx, o, theirs.Config.Agent.Replication)
+	}
+	if err != nil {
+		return err
+	}
+	if file, err = withServerFiles(file, o.ServerFiles, tls, j.server == nil); err != nil {
+		return err
+	}
+	j.files.config = []byte(render(joinHeader, file))
+	own := configs.Parse(ConfigFile, j.files.config)
+	if len(own.Faults) > 0 {
+		return fmt.Errorf("the configuration for this host would be invalid: %s", own.Faults.Error())
+	}
+	return checkListeners(own.Config)
+}
+
+// withServerFiles replaces the paths of the other server's files in listen.tls with those of this host's server.
+// keys is invite.Preview.ServerFiles, and own has the paths by setting. A witness has neither a server nor clients.
+func withServerFiles(file mapping, keys, own map[string]string, witness bool) (mapping, error) {
+	if witness && len(keys) > 0 {
+		return file.with("listen", asMapping(file.get("listen")).without("tls")), nil
+	}
+	for _, key := range slices.Sorted(maps.Keys(keys)) {
+		if own[keys[key]] == "" {
+			return nil, fmt.Errorf("the cluster uses each server's %s as %s, but this host's server would have none", keys[key], key)
 		}
+		file = file.with(key, own[keys[key]])
 	}
-	if j.server == nil {
-		return nil
-	}
-	return j.preparePostgres(ctx, o, own.Config.Agent.Replication)
+	return file, nil
 }
 
 // checkSource returns an error if the configuration of the responding member lacks something that this host needs.
@@ -88,58 +113,64 @@ func (j *joining) checkSource(o *invite.Offer, theirs *configs.Config) error {
 	return nil
 }
 
-// checkListenable returns an error if another program listens on address.
-func checkListenable(address string) error {
-	l, err := net.Listen("tcp", strings.TrimPrefix(address, "*"))
-	if errors.Is(err, syscall.EADDRINUSE) {
-		return fmt.Errorf("another program already listens on %s", address)
+// checkListeners returns an error if another program listens on a port that the member needs.
+func checkListeners(cfg *configs.Config) error {
+	for _, wanted := range cfg.Listeners() {
+		// Any other error is no obstacle. For example, the address may be a virtual IP.
+		if l, err := net.Listen("tcp", strings.TrimPrefix(wanted.Address, "*")); err == nil {
+			l.Close()
+		} else if errors.Is(err, syscall.EADDRINUSE) {
+			return fmt.Errorf("%s: another program already listens on %s; stop it, or choose another port", wanted.Key, wanted.Address)
+		}
 	}
-	if err != nil { // For example, the address is a virtual IP.
-		return nil
-	}
-	return l.Close()
+	return nil
 }
 
 // preparePostgres converts the primary's configuration. It logs in as the replication role to read the files in
-// the primary's data directory, which also proves that the standby will be able to log in.
-func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.ReplicationConfig) error {
+// the primary's data directory, which also proves that the standby will be able to log in. It returns the
+// result of pgconf.TLSFiles.
+func (j *joining) preparePostgres(ctx context.Context, o *invite.Offer, r agent.ReplicationConfig) (tls map[string]string, err error) {
 	l := login{user: r.User, database: "postgres", options: r.Options}
 	if content, sent := j.files.secrets[r.PasswordFile]; sent {
-		var err error
 		if l.password, err = secretfile.Parse(bytes.NewReader(content), r.PasswordFile); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	conn, err := l.connect(ctx, o.PrimaryAddress)
+	address := o.PrimaryAddress
+	if i := slices.IndexFunc(o.Backends, func(b invite.Backend) bool { return b.Name == o.Primary }); i >= 0 {
+		address = cmp.Or(o.Backends[i].ReplicationAddress, address)
+	}
+	conn, err := l.connect(ctx, address)
 	if err != nil {
-		return fmt.Errorf("log in to the primary: %w", err)
+		return nil, fmt.Errorf("log in to the primary: %w", err)
 	}
 	defer conn.Close(ctx)
 	auto, err := readServerFile(ctx, conn, autoConf)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	t := translation{primary: o.Postgres, server: j.server, own: j.progress.Settings, address: j.host.address}
 	if j.files.postgres, err = t.convert(auto); err != nil {
-		return fmt.Errorf("convert the primary's configuration: %w", err)
+		return nil, fmt.Errorf("convert the primary's configuration: %w", err)
 	}
 	for _, dir := range o.Postgres.Directories {
 		j.files.directories = append(j.files.directories, t.localPath(dir))
 	}
-	for name, path := range t.neededFiles() {
+	tls = pgconf.TLSFiles(t.values, j.server.DataDirectory)
+	for name, path := range tls {
 		content, err := j.readOwnFile(path)
 		inData := isWithin(path, j.server.DataDirectory)
 		if err != nil && inData { // A base backup would bring the primary's file too.
 			content, err = readServerFile(ctx, conn, strings.TrimPrefix(path, j.server.DataDirectory+"/"))
 		}
 		if err != nil {
-			return fmt.Errorf("the primary's setting %s needs the file %s on this host; install it, and repeat the command", name, path)
+			return nil, fmt.Errorf("the primary's setting %s needs the file %s on this host; install it, and repeat the command", name, path)
 		}
 		if inData {
 			j.files.postgres[path] = invite.File{Mode: 0o600, Content: content}
 		}
 	}
-	return nil
+	return tls, nil
 }
 
 // readOwnFile returns a file of the local server, even if an earlier run has renamed its data directory.
@@ -265,8 +296,14 @@ func (j *joining) writeConfig(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if _, err := execute(j.owner.Command(ctx, program, "check", "-c", ConfigFile)); err != nil {
-		return err
+	out, err := j.owner.Command(ctx, program, "check", "-c", ConfigFile).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("pgproxy check: %w: %s", err, bytes.TrimSpace(out))
+	}
+	for line := range strings.Lines(string(out)) {
+		if strings.HasPrefix(line, "warning: ") && !strings.Contains(line, member.UsesSavedCopy) {
+			j.Printf("      %s", line)
+		}
 	}
 	j.progress.Prepared = true
 	return j.progress.save()

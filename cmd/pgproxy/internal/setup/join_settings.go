@@ -21,11 +21,6 @@ var hostSettings = []string{
 	"stats_temp_directory", "ssl_cert_file", "ssl_key_file",
 }
 
-// tlsFiles maps the settings that name a file that the server needs if ssl is on to their defaults.
-var tlsFiles = map[string]string{
-	"ssl_cert_file": "server.crt", "ssl_key_file": "server.key", "ssl_ca_file": "", "ssl_crl_file": "", "ssl_dh_params_file": "",
-}
-
 // ownSettings returns this host's values of hostSettings. It omits a certificate that does not exist.
 func ownSettings(ctx context.Context, s *Server) map[string]string {
 	own := map[string]string{}
@@ -193,21 +188,4 @@ func (t *translation) localValue(value string) string {
 		t.primary.DataDirectory+"/", t.server.DataDirectory+"/",
 		filepath.Dir(t.primary.ConfigFile)+"/", filepath.Dir(t.server.ConfigFile)+"/",
 	).Replace(value)
-}
-
-// neededFiles returns the paths of the TLS files that the converted configuration requires, by setting.
-func (t *translation) neededFiles() map[string]string {
-	needed := map[string]string{}
-	if !pgconf.IsOn(t.values["ssl"]) {
-		return needed
-	}
-	for name, path := range tlsFiles {
-		if value, set := t.values[name]; set {
-			path = value
-		}
-		if path != "" {
-			needed[name] = absoluteFrom(t.server.DataDirectory, path)
-		}
-	}
-	return needed
 }

@@ -1,6 +1,8 @@
 package setup
 
 import (
+	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"os"
@@ -43,11 +45,12 @@ func TestJoinConfiguration(t *testing.T) {
 		for _, address := range []string{"10.77.0.12", "10.78.0.12", "fd00::12"} {
 			for _, witness := range []bool{false, true} {
 				ip := netip.MustParseAddr(address)
-				n := newcomer{name: name, address: ip, networks: []network{{netip.PrefixFrom(ip, 24), "ens3"}}}
+				n := newcomer{name: name, address: ip, members: []netip.Addr{ip}, networks: []network{{netip.PrefixFrom(ip, 24), "ens3"}}}
 				if !witness {
 					n.backend, n.agent = Role{Name: name}.entry(n.withPortOf(":5432")), mapping{}.with("data_directory", "/ours")
 				}
-				text, err := n.configuration([]byte(memberFile), theirs)
+				file, err := n.configuration([]byte(memberFile), theirs)
+				text := []byte(render(joinHeader, file))
 				f := configs.Parse(ConfigFile, text)
 				if err != nil || len(f.Faults) > 0 {
 					t.Fatalf("%v %v\n%s", err, f.Faults, text)
@@ -66,6 +69,72 @@ func TestJoinConfiguration(t *testing.T) {
 					}
 				}
 			}
+		}
+	}
+}
+
+func TestFindAddresses(t *testing.T) {
+	for _, tc := range []struct {
+		own, given       string
+		witness, earlier bool
+		want             string
+	}{
+		{own: "10.77.0.12 10.78.0.12 10.79.0.12", want: "10.77.0.12 [10.79.0.12 10.77.0.12] 10.78.0.12"},
+		{own: "10.77.0.12 10.78.0.12", want: "10.77.0.12 [10.77.0.12] 10.78.0.12"},
+		{own: "10.77.0.12 10.77.0.22 10.78.0.12", given: "10.77.0.22", want: "10.77.0.22 [10.77.0.22 10.77.0.12] 10.78.0.12"},
+		{own: "10.77.0.12 10.79.0.12", earlier: true, want: "10.77.0.12 [10.79.0.12] invalid IP"},
+		{own: "10.77.0.13", witness: true, want: "10.77.0.13 [10.77.0.13] invalid IP"},
+		{own: "10.77.0.12", want: "network for replication"},
+		{own: "10.77.0.12", given: "10.77.0.9", want: "not an IP address of this host"},
+	} {
+		p := &invite.Preview{
+			Member: "h1", Members: []invite.Member{{Name: "h1", Address: "10.79.0.11:9000"}}, Backends: []invite.Backend{{Name: "h1", Agent: "h1", Address: "10.77.0.11:5432"}},
+		}
+		if !tc.earlier {
+			p.MemberAddresses, p.Backends[0].ReplicationAddress = []string{"10.79.0.11:9000", "10.77.0.11:9000"}, "10.78.0.11:5432"
+		}
+		n := newcomer{witness: tc.witness}
+		for address := range strings.FieldsSeq(tc.own) {
+			n.networks = append(n.networks, network{prefix: netip.MustParsePrefix(address + "/24")})
+		}
+		err := n.findAddresses(tc.given, "10.79.0.11:9000", p, func(to string) (netip.Addr, error) {
+			if own := (&newcomer{networks: n.networks}).neighborOf(to); own.IsValid() {
+				return own, nil
+			}
+			return netip.Addr{}, errors.New("no route")
+		})
+		got := fmt.Sprint(n.address, n.members, n.replication)
+		if err != nil {
+			got = err.Error()
+		}
+		if !strings.Contains(got, tc.want) {
+			t.Errorf("%+v: got %q", tc, got)
+		}
+	}
+}
+
+func TestSurvival(t *testing.T) {
+	for _, tc := range []struct {
+		members, twoHosts string
+		witness, strict   bool
+		want              string
+	}{
+		{"h1", "primary_continues", false, false, "takeover --accept-loss"},
+		{"h1 new", "primary_continues", false, false, "takeover --accept-loss"},
+		{"h1", "wait", false, false, "EITHER host"},
+		{"h1", "fence", false, false, "switches one of them off"},
+		{"h1", "fence", false, true, "commits wait"},
+		{"h1", "primary_continues", true, false, "one server and a witness"},
+		{"h1 h2", "wait", true, false, "any 1 of its hosts"},
+		{"h1 h2", "wait", true, true, "commits then wait"},
+		{"h1 h2 h3 h4", "wait", false, false, "any 2 of its hosts"},
+	} {
+		p := &invite.Preview{FailoverMode: "managed", TwoHosts: tc.twoHosts, Strict: tc.strict}
+		for name := range strings.FieldsSeq(tc.members) {
+			p.Members, p.Backends = append(p.Members, invite.Member{Name: name}), append(p.Backends, invite.Backend{Agent: name})
+		}
+		if got := survival(p, "new", tc.witness); !strings.Contains(got, tc.want) {
+			t.Errorf("%+v: got %q", tc, got)
 		}
 	}
 }
@@ -114,7 +183,7 @@ func TestTranslateBetweenLayouts(t *testing.T) {
 			if !maps.Equal(got, want) || string(files[to.conf+"/pg_hba.conf"].Content) != "local all\n" || len(files) != 4 {
 				t.Errorf("%v to %v: %d files with\n%v, want\n%v", from, to, len(files), got, want)
 			}
-			if needed := tr.neededFiles(); len(needed) != 3 || needed["ssl_ca_file"] != to.data+"/root.crt" {
+			if needed := pgconf.TLSFiles(tr.values, to.data); len(needed) != 3 || needed["ssl_ca_file"] != to.data+"/root.crt" {
 				t.Errorf("%v to %v needs %v", from, to, needed)
 			}
 		}

@@ -47,6 +47,7 @@ func ownBackend(cfg *configs.Config) proxy.BackendConfig {
 
 // Run removes this host from its cluster, or continues an interrupted attempt.
 func (c *Leave) Run(ctx context.Context) error {
+	ctx = c.ReportingWaits(ctx)
 	unlock, err := Lock()
 	if err != nil {
 		return err
@@ -126,7 +127,7 @@ func (l *leaving) hostSteps() []Step {
 		if _, err := Systemctl(ctx, "disable", "--now", "pgproxy.service"); err != nil || l.server == nil {
 			return err
 		}
-		return l.server.DisableAtBoot().Do(ctx)
+		return errors.Join(l.server.DisableAtBoot().Do(ctx), removeDropIns(ctx))
 	}}}
 	if l.server != nil {
 		steps = append(steps, l.retireData())

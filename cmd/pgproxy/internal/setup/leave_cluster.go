@@ -85,7 +85,7 @@ func (l *leaving) clusterPlan(ctx context.Context) (Plan, error) {
 		}
 		plan.Add(l.handOverSteps(d)...)
 		if len(d.otherMembers()) == 2 {
-			plan.Heading += " Two members will remain, so the loss of either one will stop writes unless watchdog.two_hosts is set."
+			plan.Heading += " Two members will remain, so the loss of one can stop writes (watchdog.two_hosts: " + l.cfg.Watchdog.TwoHosts + "; see two-hosts.md)."
 		}
 	}
 	if l.server != nil {

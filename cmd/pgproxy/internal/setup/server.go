@@ -86,8 +86,18 @@ func (s *Server) Running(ctx context.Context) bool {
 	return err == nil
 }
 
+// canWrite reports whether the user postgres can create files in a directory.
+func (s *Server) canWrite(ctx context.Context, dir string) bool {
+	_, err := execute(s.Owner.Command(ctx, "test", "-w", dir))
+	return err == nil
+}
+
 // Stop shuts the server down if it is running.
 func (s *Server) Stop(ctx context.Context) error {
+	return during(ctx, "PostgreSQL is shutting down", func() error { return s.stop(ctx) })
+}
+
+func (s *Server) stop(ctx context.Context) error {
 	if s.Unit != "" {
 		if _, err := Systemctl(ctx, "stop", s.Unit); err != nil {
 			return err
@@ -104,7 +114,8 @@ func (s *Server) Stop(ctx context.Context) error {
 func (s *Server) Start(ctx context.Context) (err error) {
 	switch {
 	case s.Unit != "" && !s.Running(ctx):
-		_, err = Systemctl(ctx, "restart", s.Unit) // The unit can be active although its server has stopped.
+		// The unit can be active although its server has stopped.
+		err = during(ctx, "systemd is starting "+s.Unit, func() error { _, err := Systemctl(ctx, "restart", s.Unit); return err })
 	case !s.Running(ctx):
 		_, err = s.Program(ctx, "pg_ctl", "start", "-D", s.DataDirectory, "-W", "-o", "-c config_file="+shellquote.Word(s.ConfigFile),
 			"-l", filepath.Join(s.DataDirectory, "startup.log"))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,7 +34,7 @@ func (f *ServerFlags) AddFlags(flags *pflag.FlagSet) {
 
 // FindServer returns the server on this host. It does not need a running server or an initialized data directory.
 func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
-	s, err := f.choose("/")
+	s, err := f.choose("/", func(unit string) string { return unitDataDirectory(ctx, unit) })
 	if err != nil {
 		return nil, err
 	}
@@ -48,7 +49,34 @@ func FindServer(ctx context.Context, f ServerFlags) (*Server, error) {
 		return nil, fmt.Errorf("%s has %q, but pgproxy needs PostgreSQL 13 or later", s.BinDirectory, version)
 	}
 	s.findSocket(ctx)
+	if s.unitRunsOtherServer(ctx) {
+		s.Unit = ""
+	}
 	return s, nil
+}
+
+// unitRunsOtherServer reports whether the main process of Unit is not the postmaster of DataDirectory. The unit's
+// files may have changed since it was started, or may name the directory in a way that FindServer does not follow.
+func (s *Server) unitRunsOtherServer(ctx context.Context) bool {
+	if s.Unit == "" {
+		return false
+	}
+	text, _ := Systemctl(ctx, "show", "--property=MainPID", "--value", s.Unit) // An unknown unit runs nothing.
+	pid, _ := strconv.Atoi(text)
+	lock, _ := pgproc.ReadLockFile(pgproc.PIDFile(s.DataDirectory))
+	return pid != 0 && pid != lock.PID
+}
+
+// dataVariable matches PGDATA in systemd's list of variables, which quotes an entry with special characters.
+var dataVariable = regexp.MustCompile(`(?:^| )(?:PGDATA=(\S+)|"PGDATA=([^"]+)")`)
+
+// unitDataDirectory returns the value of PGDATA in a unit and its drop-ins, or "" if it has none.
+func unitDataDirectory(ctx context.Context, unit string) string {
+	variables, _ := Systemctl(ctx, "show", "--property=Environment", "--value", unit) // An unknown unit has none.
+	if m := dataVariable.FindStringSubmatch(variables); m != nil {
+		return filepath.Clean(m[1] + m[2])
+	}
+	return ""
 }
 
 // findSocket sets the port and the socket directory. A running server has them in postmaster.pid. Without a data
@@ -68,14 +96,14 @@ func (s *Server) findSocket(ctx context.Context) {
 	s.Port, s.SocketDirectory = cmp.Or(number, 5432), cmp.Or(strings.TrimSpace(first), "/var/run/postgresql")
 }
 
-// choose returns the one server below root that matches the flags.
-func (f ServerFlags) choose(root string) (*Server, error) {
+// choose returns the one server below root that matches the flags. pgdata is like unitDataDirectory.
+func (f ServerFlags) choose(root string, pgdata func(unit string) string) (*Server, error) {
 	for _, path := range []string{f.DataDirectory, f.ConfigFile, f.BinDirectory} {
 		if path != "" && !filepath.IsAbs(path) {
 			return nil, fmt.Errorf("%s is not an absolute path", path)
 		}
 	}
-	found := slices.Concat(debianServers(root), rpmServers(root))
+	found := slices.Concat(debianServers(root), rpmServers(root, pgdata))
 	if f.DataDirectory != "" {
 		wanted := filepath.Clean(f.DataDirectory)
 		found = slices.DeleteFunc(found, func(s *Server) bool { return s.DataDirectory != wanted && !pgproc.SameFile(s.DataDirectory, wanted) })
@@ -122,10 +150,13 @@ func debianServers(root string) (all []*Server) {
 	return all
 }
 
-// rpmServers returns the default data directories of PGDG's and Red Hat's rpm packages.
-func rpmServers(root string) (all []*Server) {
+// rpmServers returns the servers of the units in PGDG's and Red Hat's rpm packages.
+func rpmServers(root string, pgdata func(unit string) string) (all []*Server) {
 	add := func(data, programs, unit string) {
-		if data = filepath.Join(root, data); exists(filepath.Join(programs, "postgres")) && exists(filepath.Dir(data)) {
+		if !exists(filepath.Join(programs, "postgres")) {
+			return
+		}
+		if data = filepath.Join(root, cmp.Or(pgdata(unit), data)); exists(filepath.Dir(data)) {
 			all = append(all, &Server{DataDirectory: data, ConfigFile: filepath.Join(data, "postgresql.conf"), BinDirectory: programs, Unit: unit})
 		}
 	}

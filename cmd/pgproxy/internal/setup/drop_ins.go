@@ -1,0 +1,81 @@
+package setup
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// packaging/postremove.sh removes these files too.
+const (
+	serviceDropIn = "/etc/systemd/system/pgproxy.service.d/pg_hba.conf"
+	reloadDropIn  = "/etc/systemd/system/postgresql.service.d/pgproxy.conf"
+)
+
+// reloadAll makes Debian's postgresql.service reload every running cluster. By itself, it reaches only those that
+// run in their own unit. The command names no version, so that it outlasts a major upgrade.
+const reloadAll = `# Written by pgproxy. A server that pgproxy has started does not run in the unit postgresql@.service.
+[Service]
+ExecReload=/bin/sh -ec 'pg_lsclusters -h | while read -r version name port status rest; do ` +
+	`case $$status in online*) pg_ctlcluster --skip-systemctl-redirect "$$version" "$$name" reload ;; esac; done'
+`
+
+// writableDirectory returns the directory that the service must be allowed to write to, so that the agent can edit
+// hbaFile. It returns "" if ProtectSystem does not cover that file.
+func writableDirectory(hbaFile string) string {
+	dir := filepath.Dir(resolved(hbaFile))
+	switch {
+	case isWithin(dir, "/etc/postgresql"): // A major upgrade moves the file within this directory.
+		return "/etc/postgresql"
+	case isWithin(dir, "/etc") || isWithin(dir, "/usr"):
+		return dir
+	}
+	return ""
+}
+
+// HandOver returns the step after which pgproxy starts the server. hbaFile is the server's HBA file if that has
+// pgproxy's block, and otherwise "".
+func (s *Server) HandOver(hbaFile string) Step {
+	step, files := s.DisableAtBoot(), map[string]string{}
+	if dir := writableDirectory(hbaFile); hbaFile != "" && dir != "" {
+		files[serviceDropIn] = "# Written by pgproxy. The agent keeps the members' addresses in pg_hba.conf current.\n" +
+			"[Service]\nReadWritePaths=" + strconv.Quote("-"+strings.ReplaceAll(dir, "%", "%%")) + "\n"
+		step.Details = append(step.Details, "let the service write to "+dir+" ("+serviceDropIn+")")
+	}
+	if s.StartFile != "" {
+		files[reloadDropIn] = reloadAll
+		step.Details = append(step.Details, "keep \"systemctl reload postgresql\" working ("+reloadDropIn+")")
+	}
+	step.Details = slices.Concat(step.Details, []string{
+		"once pgproxy has started the server, systemctl does not stop or restart it, and neither does a minor upgrade; use pgproxy restart",
+	})
+	disable := step.Do
+	step.Do = func(ctx context.Context) error {
+		for path, text := range files {
+			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), WriteFile(path, []byte(text), Owner{}, 0o644)); err != nil {
+				return err
+			}
+		}
+		if _, err := Systemctl(ctx, "daemon-reload"); err != nil {
+			return err
+		}
+		return disable(ctx)
+	}
+	return step
+}
+
+// removeDropIns removes the files that HandOver has written.
+func removeDropIns(ctx context.Context) error {
+	for _, path := range []string{serviceDropIn, reloadDropIn} {
+		if err := ignoreMissing(os.Remove(path)); err != nil {
+			return err
+		}
+		_ = os.Remove(filepath.Dir(path)) // The directory stays if it has other files.
+	}
+	_, err := Systemctl(ctx, "daemon-reload")
+	return err
+}

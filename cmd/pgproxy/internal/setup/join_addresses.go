@@ -1,0 +1,89 @@
+package setup
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+)
+
+// sourceFor returns the address from which this host reaches host:port.
+func sourceFor(address string) (netip.Addr, error) {
+	conn, err := net.Dial("udp", address) // This only chooses a route. It sends nothing.
+	if err != nil {
+		return netip.Addr{}, fmt.Errorf("find a route to %s: %w", address, err)
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(), nil
+}
+
+// withSource adds the address from which this host reaches a server to a member's addresses. It can differ from
+// all of them if the host has several in one subnet, and the servers admit only a member's addresses.
+func withSource(addresses []netip.Addr, server string) []netip.Addr {
+	if source, err := sourceFor(server); err == nil && !source.IsLoopback() && !slices.Contains(addresses, source) {
+		return append(addresses, source)
+	}
+	return addresses
+}
+
+// neighborOf returns this host's address in the subnet of host:port, or the zero value.
+func (n *newcomer) neighborOf(address string) (own netip.Addr) {
+	peer, _ := netip.ParseAddr(hostOf(address)) // A host name is in no subnet.
+	for _, l := range n.networks {
+		if l.prefix.Contains(peer) && (!own.IsValid() || l.prefix.Addr() == n.address) {
+			own = l.prefix.Addr()
+		}
+	}
+	return own
+}
+
+// findAddresses chooses this host's address on each network of the member that has sent p. given is the value of
+// --address, dialed is the address of that member, and source is like sourceFor.
+func (n *newcomer) findAddresses(given, dialed string, p *invite.Preview, source func(string) (netip.Addr, error)) (err error) {
+	var theirs invite.Backend // the server of that member, or else the primary
+	for _, b := range p.Backends {
+		if b.Agent == p.Member || b.Name == p.Primary && theirs.Name == "" {
+			theirs = b
+		}
+	}
+	if given == "" {
+		if n.address, err = source(cmp.Or(theirs.Address, dialed)); err != nil || n.address.IsLoopback() {
+			n.address, err = source(dialed) // The servers may have addresses that only their own hosts can use.
+		}
+	} else if n.address, err = netip.ParseAddr(given); err != nil || !slices.ContainsFunc(n.networks, func(l network) bool { return l.prefix.Addr() == n.address }) {
+		err = fmt.Errorf("--address %s is not an IP address of this host", given)
+	}
+	if err != nil {
+		return err
+	}
+	addresses := p.MemberAddresses
+	if i := slices.IndexFunc(p.Members, func(m invite.Member) bool { return m.Name == p.Member }); i >= 0 && addresses == nil {
+		addresses = []string{p.Members[i].Address} // An earlier release sends only the first one.
+	}
+	n.members = nil
+	for _, address := range addresses {
+		own := n.neighborOf(address)
+		if hostOf(address) == hostOf(theirs.Address) {
+			own = n.address
+		}
+		if own.IsValid() && !slices.Contains(n.members, own) {
+			n.members = append(n.members, own)
+		}
+	}
+	if len(n.members) == 0 {
+		n.members = []netip.Addr{n.address}
+	}
+	if from, err := source(theirs.Address); err == nil && given != "" && from != n.address && !from.IsLoopback() && !slices.Contains(n.members, from) {
+		n.members = append(n.members, from) // The servers admit only a member's addresses.
+	}
+	if theirs.ReplicationAddress == "" || n.witness {
+		return nil
+	}
+	if n.replication, err = source(theirs.ReplicationAddress); err != nil {
+		return fmt.Errorf("the cluster has a network for replication, and this host needs an address that reaches it: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package setup
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/watchdog"
+)
+
+// survival describes which loss of a host the cluster survives once the named host has joined, and at what price.
+func survival(p *invite.Preview, name string, witness bool) string {
+	members, servers, witnesses := 1, 0, 0
+	if witness {
+		witnesses++
+	} else {
+		servers++
+	}
+	for _, m := range p.Members {
+		if m.Name == name || m.State == string(watchdog.StateNoMember) {
+			continue
+		}
+		members++
+		if m.Witness {
+			witnesses++
+		} else if slices.ContainsFunc(p.Backends, func(b invite.Backend) bool { return b.Agent == m.Name }) {
+			servers++
+		}
+	}
+	const third = " Add a third host or a witness to survive the loss of any host."
+	switch {
+	case p.FailoverMode != "managed" || p.TwoHosts == "": // An earlier release does not send the value.
+		return ""
+	case members > 2 && servers < 2:
+		return "The cluster has only one server, so the loss of its host stops writes."
+	case members > 2 && p.Strict && servers == 2:
+		return "The cluster fails over when a host is lost, but commits then wait until it returns, because failover.synchronous is strict."
+	case members > 2:
+		return fmt.Sprintf("With %d members, the cluster survives the loss of any %d of its hosts, as long as a server remains.", members, (members-1)/2)
+	case witnesses > 0:
+		return "With one server and a witness, the loss of either host stops writes. Add a host with a standby."
+	case p.TwoHosts == watchdog.TwoHostsWait:
+		return "With two hosts and two_hosts: wait, the loss of EITHER host stops writes until you run pgproxy takeover on the other." + third
+	case p.Strict:
+		return "With two hosts and failover.synchronous: strict, commits wait while either host is lost." + third
+	case p.TwoHosts == watchdog.TwoHostsFence:
+		return "With two hosts and two_hosts: fence, the cluster survives the loss of either host, once its fence device has switched it off.\n" +
+			"The price is that a broken link between the hosts also switches one of them off."
+	}
+	return "With two hosts and two_hosts: primary_continues, the cluster survives the loss of the standby's host, and a crash of either server.\n" +
+		"The price is that after the loss of the primary's host, writes stop until you run pgproxy takeover --accept-loss on the other,\n" +
+		"because the standby cannot know whether the primary has continued without it." + third
+}
