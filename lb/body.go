@@ -153,6 +153,8 @@ func (b *body) command(i int) {
 		if !next.self(':') && !next.self('=') {
 			b.u.facts |= factEscapesReadOnly
 		}
+	case "open":
+		b.u.facts |= factNeedsTx
 	case "show":
 		b.u.facts |= factSetting | factPrimary
 	case "reset":

@@ -139,6 +139,7 @@ func (g *graph) follow(from []int32, overrideOf func(name string) override) walk
 				// A function listed in read_functions may still read any table or the clock, so keep those
 				// facts.
 				v.mask &^= factsNotOfRead
+				f |= factNeedsTx
 			case overrideSession:
 				v.mask &^= factsOfSession
 			case overrideWrite:

@@ -68,6 +68,9 @@ const (
 	// factFolds means that a function is declared IMMUTABLE although it may read a table, the clock or the
 	// state of its server.
 	factFolds
+	// factNeedsTx means that the code may leave something in its transaction although it counts as a read: it opens
+	// a cursor, or only read_functions says that it changes nothing.
+	factNeedsTx
 )
 
 // factsOfSession are the facts about session state that outlasts the transaction. They are ignored for

@@ -148,6 +148,9 @@ type Verdict struct {
 	// Folds is true if the query may call a function that is declared IMMUTABLE although it reads a table,
 	// the clock or the state of its server. A cached plan may contain an outdated result of that function.
 	Folds bool
+	// NeedsTx is true if the query may open a cursor through a function, or calls one in balance.read_functions. Its
+	// effect inside a transaction is then not proven to be the same as outside.
+	NeedsTx bool
 	// Reads and Writes are the tables that the query reads and writes, directly or indirectly.
 	Reads, Writes Tables
 }

@@ -80,7 +80,7 @@ func (p *classification) follow(u *uses, direct bool) proof {
 			unseen &^= factsOfSession
 		}
 		if p.c.override(name) == overrideRead {
-			unseen &^= factsNotOfRead
+			unseen = unseen&^factsNotOfRead | factNeedsTx
 		}
 		out.facts |= unseen
 		for _, n := range called {
@@ -124,7 +124,7 @@ func (v *Verdict) conclude(p *proof) {
 	if v.Asks {
 		v.AskedSettings = sorted(p.settings)
 	}
-	v.Clock, v.Folds = f&factClock != 0, f&factFolds != 0
+	v.Clock, v.Folds, v.NeedsTx = f&factClock != 0, f&factFolds != 0, f&factNeedsTx != 0
 	v.OtherPath, v.MovesPath = f&factOwnPath != 0, f&factMovesPath != 0
 	v.MovesMeaning = f&factMovesMeaning != 0
 	v.Writes.Shared = f&factShared != 0

@@ -15,7 +15,7 @@ import (
 func TestUnopenedTransactions(t *testing.T) {
 	binary, c := proxytest.Build(t), pgtest.StartCluster(t, pgtest.Options{Standbys: 1})
 	start := func(t *testing.T, sections string, without *pgtest.Server) *proxytest.Proxy {
-		return proxytest.StartWith(t, binary, c, proxytest.Options{Tuned: true, Balance: "mode: off", Sections: sections, Without: without})
+		return proxytest.StartWith(t, binary, c, proxytest.Options{Tuned: true, Balance: "mode: off, read_functions: [listed]", Sections: sections, Without: without})
 	}
 	run := func(t *testing.T, proxy *proxytest.Proxy, name string, f func(*pair)) {
 		t.Run(name, func(t *testing.T) {
@@ -24,7 +24,7 @@ func TestUnopenedTransactions(t *testing.T) {
 			f(p)
 		})
 	}
-	if err := c.Primary().Exec(t.Context(), pgtest.AppDatabase, "SET ROLE app; CREATE TABLE notes (n int); "+goodsSchema); err != nil {
+	if err := c.Primary().Exec(t.Context(), pgtest.AppDatabase, "SET ROLE app; CREATE TABLE notes (n int); "+lastingSchema+goodsSchema); err != nil {
 		t.Fatal(err)
 	}
 	t.Run("transaction mode", func(t *testing.T) {
@@ -32,6 +32,7 @@ func TestUnopenedTransactions(t *testing.T) {
 		run(t, proxy, "pool", testSharedConnection)
 		run(t, proxy, "scripts", testTransactionScripts)
 		run(t, proxy, "cancel", testCanceledRead)
+		run(t, proxy, "lasting effects", testLastingEffects)
 		run(t, proxy, "notifications", testHeldNotification)
 		run(t, proxy, "default level", testDefaultLevel)
 	})
@@ -48,6 +49,20 @@ func TestUnopenedTransactions(t *testing.T) {
 	t.Run("failover", func(t *testing.T) {
 		run(t, start(t, "pool: {mode: transaction}\nfailover: {mode: external}\n", nil), "write", testFailover)
 	})
+}
+
+// lastingSchema has functions that count as reads, but whose effects last until the end of the transaction.
+const lastingSchema = `CREATE TABLE misses (n int);
+	CREATE FUNCTION listed() RETURNS int LANGUAGE sql AS 'INSERT INTO misses VALUES (1) RETURNING n';
+	CREATE FUNCTION opens() RETURNS refcursor STABLE LANGUAGE plpgsql
+		AS $$DECLARE c refcursor := 'c'; BEGIN OPEN c FOR SELECT 7; RETURN c; END$$;`
+
+func testLastingEffects(p *pair) {
+	for _, script := range [][]string{{"BEGIN", "SELECT listed()", "ROLLBACK"}, {"BEGIN", "SELECT opens()", "FETCH ALL FROM c", "COMMIT"}} {
+		if p.unopened(script...) {
+			p.t.Errorf("%q ran without a transaction on the server, want one", script)
+		}
+	}
 }
 
 // unopened runs simple queries on both sessions, and reports whether a transaction ended without a server.
