@@ -167,7 +167,7 @@ func (f *farm) countStale(t *testing.T, reads int) map[string]int {
 // setting, each kind of read must miss one. Without -short, it makes 10,000 reads through 20 pgproxies.
 func TestReadYourWritesAcrossProxies(t *testing.T) {
 	t.Parallel()
-	proxies, reads := 20, 10_000
+	proxies, reads := farmProxies, farmReads
 	if testing.Short() {
 		proxies, reads = 3, 90
 	}
