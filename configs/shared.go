@@ -119,6 +119,9 @@ var (
 // settingFloors has the lowest value of each number with which a cluster works.
 var settingFloors = map[string]float64{"max_wal_senders": 10, "max_replication_slots": 10, "max_connections": 20}
 
+// maxReserved is the highest number of reserved connections of each kind that can be shared.
+const maxReserved = 10
+
 // checkSetting returns an error if a PostgreSQL setting must not be shared with this value. PostgreSQL itself checks
 // the rest.
 func checkSetting(name, value string) error {
@@ -131,6 +134,10 @@ func checkSetting(name, value string) error {
 	case "default_transaction_read_only":
 		if !pgconf.IsOff(value) {
 			needs = "off; to stop writes, run pgproxy pause"
+		}
+	case "superuser_reserved_connections", "reserved_connections": // a server would start with them, but refuse logins
+		if n, err := strconv.ParseFloat(strings.TrimSpace(value), 64); err != nil || n > maxReserved {
+			needs = fmt.Sprint("a number up to ", maxReserved, "; set a higher one in the files")
 		}
 	case "wal_level":
 		if strings.EqualFold(value, "minimal") {

@@ -114,10 +114,14 @@ func switchoverTarget(primary *restartServer, standbys []*restartServer) *restar
 }
 
 // lacksPending returns the name of a setting that waits for a restart on the primary, and that would have another
-// value on s after a restart. It returns "" if there is none. An agent of an earlier release reports only its limits.
+// value on s after a restart. It returns "" if there is none.
 func (s *restartServer) lacksPending(primary *restartServer) string {
 	for _, name := range primary.Pending {
-		same := s.Files != nil && primary.Files != nil && cluster.SameValue(s.Files[name], primary.Files[name])
+		same := cluster.SameValue(inBytes(s.Files[name]), inBytes(primary.Files[name]))
+		// An agent of an earlier release reports no values, and no agent reports those for huge pages.
+		if s.Files == nil || primary.Files == nil || strings.HasPrefix(name, "huge_page") {
+			same = slices.Contains(s.Pending, name)
+		}
 		if i := slices.IndexFunc(primary.Limits, func(l cluster.Limit) bool { return l.Name == name }); i >= 0 && i < len(s.Limits) {
 			same = s.Limits[i].Configured == primary.Limits[i].Configured
 		}
@@ -126,6 +130,18 @@ func (s *restartServer) lacksPending(primary *restartServer) string {
 		}
 	}
 	return ""
+}
+
+var sizeValue = regexp.MustCompile(`^(\d{1,7}) *([kMGT])B$`)
+
+// inBytes returns a size such as 1GB with the unit B, and any other value unchanged.
+func inBytes(value string) string {
+	m := sizeValue.FindStringSubmatch(value)
+	if m == nil {
+		return value
+	}
+	n, _ := strconv.ParseUint(m[1], 10, 64) // it has at most seven digits
+	return fmt.Sprint(n<<(10*strings.Index(" kMGT", m[2])), "B")
 }
 
 // describePending lists the settings that a restart would change on s, or returns "" if there are none.

@@ -139,3 +139,27 @@ func TestRestartOrder(t *testing.T) {
 		t.Errorf("the generated cases cover only %v", seen)
 	}
 }
+
+func TestLacksPending(t *testing.T) {
+	for _, c := range []struct {
+		name             string
+		primary, standby cluster.Values
+		pending, lacks   bool // on the standby
+	}{
+		{"shared_buffers", cluster.Values{"shared_buffers": "1GB"}, cluster.Values{"shared_buffers": "1024MB"}, false, false},
+		{"shared_buffers", cluster.Values{"shared_buffers": "1GB"}, cluster.Values{"shared_buffers": "1MB"}, true, true},
+		{"shared_buffers", cluster.Values{"shared_buffers": "1GB"}, nil, true, false},
+		{"shared_buffers", nil, cluster.Values{}, false, true},
+		{"huge_pages", cluster.Values{}, cluster.Values{}, false, true},
+		{"huge_pages", cluster.Values{}, cluster.Values{}, true, false},
+	} {
+		var primary, standby restartServer
+		primary.Files, primary.Pending, standby.Files = c.primary, []string{c.name}, c.standby
+		if c.pending {
+			standby.Pending = primary.Pending
+		}
+		if got := standby.lacksPending(&primary) != ""; got != c.lacks {
+			t.Errorf("%+v: lacks the value: %t", c, got)
+		}
+	}
+}

@@ -32,8 +32,8 @@ const lookupStall = 500 * time.Millisecond
 // routeClient chooses the cluster for a startup packet, and replaces the database with its name on the servers.
 func (s *Server) routeClient(c *admission.ClientInfo) (admission.Gate, error) {
 	g := &gate{requested: route.Login{Database: c.Database, User: c.User, ServerName: c.ServerName}, period: s.loginPeriod.Load()}
-	if g.period != nil && g.period.closed {
-		return nil, errClosed
+	if g.period != nil && g.period.refusal != nil {
+		return nil, g.period.refusal
 	}
 	g.route, c.Route = s.routes.Load().find(g.requested), g
 	name := auth.AccountName{User: c.User, Database: c.Database}

@@ -197,8 +197,8 @@ func TestSharedFatalValues(tt *testing.T) {
 		t.run(h1, "config apply "+t.file("postgresql: {max_connections: 80}"), true)
 		t.run(h1, "status", true)
 	}
-	t.run(h1, "config set postgresql.superuser_reserved_connections=90", true)
-	t.run(h1, "restart --pending", false, "step 2 of 3 failed", "does not start with the shared value of superuser_reserved_connections")
+	t.run(h1, "config set postgresql.huge_pages=on postgresql.shared_buffers=64GB", true)
+	t.run(h1, "restart --pending", false, "step 2 of 3 failed", "does not start with the shared value of huge_pages")
 }
 
 // TestSharedRulesFailClosed checks that the client rules survive a reset of the cluster state, and that a member that

@@ -50,10 +50,7 @@ func Run(ctx context.Context, f *ConfigFile, o Options) error {
 	if err != nil {
 		return err
 	}
-	if m.shared = shared; shared.current().err != nil {
-		logClosed(log, shared.current().err)
-		m.proxyServer.RestartLogins(true)
-	}
+	m.startShared(shared)
 	m.reloader = newReloader(m, f, o.Hangup)
 	return m.run(ctx)
 }

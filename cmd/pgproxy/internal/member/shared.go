@@ -29,13 +29,16 @@ const sharedRetry = 5 * time.Second
 // sharing is a member's state of the shared configuration. After the start, only the reloader's goroutine changes it.
 type sharing struct {
 	kept     atomic.Pointer[cluster.Shared] // this member's copy, or nil
-	damaged  error                          // why the copy could not be read at the start, or nil
+	damaged  error                          // why the copy could not be read, or nil
 	overlaid atomic.Pointer[overlay]        // never nil
 	// caughtUp is true once the member has handled the shared configuration that the leader has.
 	caughtUp atomic.Bool
 	changed  notify.Notifier // notified when caughtUp changes
 
-	saved    bool // this process has written kept to the disk
+	// uninformed is true while the member refuses logins because it cannot know whether there are shared client rules.
+	uninformed bool
+
+	savedFor string // the owner for which this process has written kept to the disk, or ""
 	failures logthrottle.Throttle
 }
 
@@ -63,7 +66,7 @@ func (f *ConfigFile) withShared(doc *cluster.Shared) *ConfigFile {
 // firstOverlay returns the configuration with which a member starts, and the state of its shared configuration.
 func firstOverlay(f *ConfigFile) (*ConfigFile, *sharing) {
 	s := new(sharing)
-	doc, err := readSharedCopy(f.Config.DataDir)
+	doc, err := readSharedCopy(f.Config)
 	s.damaged = err
 	s.kept.Store(doc)
 	merged := f.withShared(doc)
@@ -137,13 +140,26 @@ func (m *member) useOverlay(o *overlay) {
 	o.at = time.Now()
 	old := m.shared.overlaid.Swap(o)
 	// Logins that have waited for the member to catch up were matched with the rules of an earlier revision.
-	if (o.err == nil) != (old.err == nil) || !m.shared.caughtUp.Load() && !sameShared(o.doc, old.doc) {
+	if !m.shared.uninformed && ((o.err == nil) != (old.err == nil) || !m.shared.caughtUp.Load() && !sameShared(o.doc, old.doc)) {
 		m.proxyServer.RestartLogins(o.err != nil)
 	}
 	if o.err != nil && (old.err == nil || o.err.Error() != old.err.Error()) {
 		logClosed(m.log, o.err)
 	}
 	m.main.watchdog.Nudge()
+}
+
+// startShared refuses logins from the start if the member cannot apply the shared configuration. It also does if the
+// member is new to an existing cluster, until it has caught up with the leader.
+func (m *member) startShared(s *sharing) {
+	m.shared = s
+	if o := s.current(); o.err != nil {
+		logClosed(m.log, o.err)
+		m.proxyServer.RestartLogins(true)
+	} else if o.doc == nil && m.cfg.Partial() && m.main.watchdog.LastKnownState().Epoch == 0 {
+		s.uninformed = true
+		m.proxyServer.AwaitCluster()
+	}
 }
 
 func logClosed(log *slog.Logger, err error) {
@@ -154,17 +170,28 @@ func logClosed(log *slog.Logger, err error) {
 func (r *reloader) followShared(ctx context.Context) {
 	m := r.member
 	ready := m.isCaughtUp()
-	doc, old := m.sharedDocument(), m.shared.current()
-	if !sameShared(doc, old.doc) || old.err != nil && doc != nil && time.Since(old.at) >= sharedRetry {
+	old := m.shared.current()
+	retry := old.err != nil && time.Since(old.at) >= sharedRetry
+	if retry && m.shared.damaged != nil && m.shared.kept.Load() == nil { // an operator may have repaired or deleted it
+		repaired, err := readSharedCopy(old.file.Config)
+		m.shared.damaged = err
+		m.shared.kept.Store(repaired)
+	}
+	doc := m.sharedDocument()
+	if !sameShared(doc, old.doc) || retry {
 		if done, err := r.activate(old.file, doc); err != nil {
 			m.useOverlay(&overlay{file: old.file, doc: doc, overridden: old.overridden, err: err})
-		} else {
+		} else if m.shared.current().err == nil {
 			revision, _ := doc.Current()
 			r.log.Info("shared configuration applied", "revision", revision, "changed", strings.Join(done.Changed, ", "))
 		}
 	}
 	if !ready {
 		return
+	}
+	if m.shared.uninformed {
+		m.shared.uninformed = false
+		m.proxyServer.RestartLogins(m.shared.current().err != nil)
 	}
 	if !m.shared.caughtUp.Swap(true) {
 		m.shared.changed.Notify()
@@ -177,10 +204,12 @@ func (r *reloader) followShared(ctx context.Context) {
 // keepShared stores doc as this member's copy. If the cluster state was reset, it proposes the copy.
 func (m *member) keepShared(ctx context.Context, doc *cluster.Shared) {
 	s := m.shared
-	// Also write an unchanged copy once after the start, because one of its two files may be missing.
-	if old := s.kept.Swap(doc); !sameShared(old, doc) || !s.saved {
-		err := writeSharedCopy(m.cfg.DataDir, doc)
-		if s.saved = err == nil; err != nil && s.failures.Count("") > 0 {
+	// Also write an unchanged copy after the secret has changed, and once after the start, because a file may be missing.
+	if old, owner := s.kept.Swap(doc), copyOwners(m.secrets.members)[0]; !sameShared(old, doc) || s.savedFor != owner {
+		s.savedFor = ""
+		if err := writeSharedCopy(m.cfg.DataDir, owner, doc); err == nil {
+			s.savedFor = owner
+		} else if s.failures.Count("") > 0 {
 			m.log.Warn("cannot write the copy of the shared configuration; retrying", "err", err)
 		}
 	}

@@ -1,11 +1,15 @@
 package member
 
 import (
+	"crypto/hmac"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -20,18 +24,42 @@ import (
 // before it has reached the leader, and after the cluster state was reset. A reset removes data_dir, so the member
 // writes the copy both there and next to it.
 
-// copyHeader is the first line of a copy.
-const copyHeader = "# Revision %d of the shared configuration. To change it, use pgproxy config.\n"
+// copyHeader is the first line of a copy. It has the revision and the result of copyOwner.
+const copyHeader = "# Revision %d of the shared configuration of the cluster %s (to change it, use pgproxy config)\n"
 
-// readSharedCopy returns the newest copy, or nil if there is none. It returns an error if one exists, but none can be read.
-func readSharedCopy(dataDir string) (newest *cluster.Shared, err error) {
-	inside, outside := configs.SharedCopies(dataDir)
+// copyOwner identifies a cluster by its secret, which unlike its state survives a reset.
+func copyOwner(secret string) string {
+	h := hmac.New(sha256.New, []byte(secret))
+	h.Write([]byte("pgproxy shared configuration"))
+	return hex.EncodeToString(h.Sum(nil)[:8])
+}
+
+// copyOwners returns the owners of the copies that a member with these secrets accepts. It writes the first.
+func copyOwners(secrets []string) (owners []string) {
+	if len(secrets) == 0 { // no watchdog section
+		secrets = []string{""}
+	}
+	for _, secret := range secrets {
+		owners = append(owners, copyOwner(secret))
+	}
+	return owners
+}
+
+// readSharedCopy returns the newest copy, or nil if there is none. It returns an error if one exists, but none is both
+// readable and from this cluster.
+func readSharedCopy(c *configs.Config) (newest *cluster.Shared, err error) {
+	var secrets []string
+	if c.Watchdog != nil {
+		secrets, _ = readMemberKeys(c.Watchdog.SecretFile) // readSecrets reports an error
+	} else if unix.Access(c.DataDir, unix.X_OK) == unix.EACCES { // the directory is that of another pgproxy
+		return nil, nil
+	}
+	inside, outside := configs.SharedCopies(c.DataDir)
 	for _, path := range []string{inside, outside} {
-		switch doc, readErr := readSharedFile(path); {
-		case errors.Is(readErr, fs.ErrNotExist):
+		switch doc, readErr := readSharedFile(path, copyOwners(secrets)); {
 		case readErr != nil:
 			err = readErr
-		case newest == nil || doc.Revision > newest.Revision:
+		case doc != nil && (newest == nil || doc.Revision > newest.Revision):
 			newest = doc
 		}
 	}
@@ -41,17 +69,21 @@ func readSharedCopy(dataDir string) (newest *cluster.Shared, err error) {
 	return nil, fmt.Errorf("read the copy of the shared configuration: %w", err)
 }
 
-func readSharedFile(path string) (*cluster.Shared, error) {
-	if _, err := os.Lstat(path); err != nil { // also if the directory belongs to another user
-		return nil, fs.ErrNotExist
+// readSharedFile returns nil if the file does not exist.
+func readSharedFile(path string, owners []string) (*cluster.Shared, error) {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+		return nil, nil
 	}
 	data, err := inputlimit.ReadFile(path, inputlimit.MaxFile)
 	if err != nil {
 		return nil, err
 	}
-	doc := new(cluster.Shared)
-	if _, err := fmt.Fscanf(strings.NewReader(string(data)), copyHeader, &doc.Revision); err != nil || doc.Revision == 0 {
+	doc, owner := new(cluster.Shared), ""
+	if _, err := fmt.Fscanf(strings.NewReader(string(data)), copyHeader, &doc.Revision, &owner); err != nil || doc.Revision == 0 {
 		return nil, fmt.Errorf("%s: the first line has no revision", path)
+	}
+	if !slices.Contains(owners, owner) {
+		return nil, fmt.Errorf("%s was written with another cluster secret; delete it, or pass it to pgproxy config apply if it belongs to this cluster", path)
 	}
 	doc.Values, err = configs.SharedValues(path, string(data))
 	return doc, err
@@ -59,8 +91,8 @@ func readSharedFile(path string) (*cluster.Shared, error) {
 
 // writeSharedCopy writes both copies. It succeeds without the outer one if its directory cannot be created, which
 // copyWarning tells the operator.
-func writeSharedCopy(dataDir string, doc *cluster.Shared) error {
-	text := fmt.Appendf(nil, copyHeader+"%s", doc.Revision, configs.SharedText(doc.Values))
+func writeSharedCopy(dataDir, owner string, doc *cluster.Shared) error {
+	text := fmt.Appendf(nil, copyHeader+"%s", doc.Revision, owner, configs.SharedText(doc.Values))
 	inside, outside := configs.SharedCopies(dataDir)
 	err := atomicfile.Write(inside, text, 0o600)
 	if makeSharedDirectory(dataDir) == nil {
@@ -92,6 +124,6 @@ func (f *ConfigFile) WithSharedCopy() *ConfigFile {
 	if len(f.Faults) > 0 {
 		return f
 	}
-	doc, _ := readSharedCopy(f.Config.DataDir) // the running member reports a damaged copy
+	doc, _ := readSharedCopy(f.Config) // the running member reports a damaged copy
 	return f.withShared(doc)
 }
