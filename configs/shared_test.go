@@ -42,7 +42,7 @@ func TestParseShared(t *testing.T) {
 // TestSharedErrors checks the message for each kind of bad assignment. A mistyped key or value has that of a file.
 func TestSharedErrors(t *testing.T) {
 	for assignment, want := range map[string]string{
-		"postgresql.reserved_connections=99": "pgproxy needs a number up to 10",
+		"postgresql.reserved_connections=99":  "pgproxy needs a number up to 10",
 		"pool.sise=3":                         "shared configuration: pool.sise: unknown key; did you mean size?",
 		"pol.size=3":                          "shared configuration: pol: unknown key; did you mean pool?",
 		"pool.size=many":                      `shared configuration: pool.size: want a whole number, got the string "many"`,

@@ -2,7 +2,10 @@ package pcp
 
 import (
 	"cmp"
+	"fmt"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"

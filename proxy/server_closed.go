@@ -7,7 +7,7 @@ type loginPeriod struct{ refusal *pgError } // refusal is nil while logins are a
 
 var (
 	errClosed       = &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: this member admits no client, because it cannot apply the shared configuration"}
-	errUninformed = &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: this member is new, and has not reached its cluster yet"}
+	errUninformed   = &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: this member is new, and has not reached its cluster yet"}
 	errRulesChanged = &pgError{Code: pgerrcode.CannotConnectNow, Message: "pgproxy: the configuration has changed during the login; connect again"}
 )
 

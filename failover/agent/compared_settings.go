@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -39,11 +40,18 @@ UNION ALL SELECT coalesce(s.name, lower(f.name)), f.setting, coalesce(vartype, '
 	WHERE applied AND (s.name IS NULL OR source NOT IN ('configuration file', 'command line', 'default', 'override'))
 	AND lower(f.setting) IS DISTINCT FROM lower(boot_val)`
 
-// comparedSettings holds the values of cluster.Local.Settings and MoreSettings, and the HBA rules that the second
-// has a digest of.
-type comparedSettings struct {
-	earlier, more cluster.Values
-	rules         []string
+// comparedSettings holds the values of cluster.Local.Settings and MoreSettings.
+type comparedSettings struct{ earlier, more cluster.Values }
+
+// rulesInterval is how often the agent reads the HBA rules for its report, unless the server has reloaded.
+const rulesInterval = time.Minute
+
+// comparedRules holds the server's HBA rules, and the entries of MoreSettings for them and for the user name maps.
+type comparedRules struct {
+	rules   []string
+	digests cluster.Values
+	loaded  string // pg_conf_load_time before they were read
+	at      time.Time
 }
 
 func (a *Agent) readComparedSettings(ctx context.Context, conn execer) (c comparedSettings, err error) {
@@ -62,17 +70,43 @@ func (a *Agent) readComparedSettings(ctx context.Context, conn execer) (c compar
 			c.more[name] = a.comparedValue(name, value, text)
 		}
 	}
+	return c, nil
+}
+
+// readComparedRules reads the HBA rules and the user name maps. conn must not be localConn: the server resolves the
+// names of RADIUS servers while it parses the rules, which would block a promotion while DNS is down.
+func (a *Agent) readComparedRules(ctx context.Context, conn execer) (c comparedRules, err error) {
 	if c.rules, err = a.hbaRules(ctx, conn); err != nil {
 		return c, err
 	}
-	c.more[cluster.ServerRules] = a.digest(strings.Join(c.rules, "\n"))
+	c.digests = cluster.Values{cluster.ServerRules: a.digest(strings.Join(c.rules, "\n"))}
 	if a.savedLayout.Load().Version >= 150000 {
-		if rows, err = queryRows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings"); err != nil {
+		rows, err := queryRows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings")
+		if err != nil {
 			return c, fmt.Errorf("read the server's user name maps: %w", err)
 		}
-		c.more[cluster.ServerMaps] = a.digest(fmt.Sprintf("%q", rows))
+		c.digests[cluster.ServerMaps] = a.digest(fmt.Sprintf("%q", rows))
 	}
 	return c, nil
+}
+
+// updateRules reads the rules for the report if they are old, or if the server has reloaded.
+func (f *problemFinder) updateRules(ctx context.Context) error {
+	row, err := query(ctx, &f.a.localConn, "SELECT extract(epoch FROM pg_conf_load_time())")
+	if last := f.rules.Load(); err != nil || last != nil && last.loaded == row[0] && time.Since(last.at) < rulesInterval {
+		return err
+	}
+	conn, err := f.a.connect(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeConn(conn)
+	rules, err := f.a.readComparedRules(ctx, conn)
+	if err == nil {
+		rules.loaded, rules.at = row[0], time.Now()
+		f.rules.Store(&rules)
+	}
+	return err
 }
 
 // comparedValue returns the form in which the value of a setting leaves this host. A text may name this host's
@@ -134,7 +168,11 @@ func (a *Agent) Describe(ctx context.Context) (*cluster.ServerConfiguration, err
 	if last := a.problems.settings.Load(); last != nil && last.more != nil && a.emptiesSettings() {
 		c.more = last.more
 	}
-	d := &cluster.ServerConfiguration{Backend: a.deps.Backend, Settings: c.earlier.With(c.more), Rules: c.rules}
+	rules, err := a.readComparedRules(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	d := &cluster.ServerConfiguration{Backend: a.deps.Backend, Settings: c.earlier.With(c.more).With(rules.digests), Rules: rules.rules}
 	if d.Pending, err = pendingSettings(ctx, conn, nil); err != nil {
 		return nil, err
 	}

@@ -63,6 +63,12 @@ func (c *extensionChecker) run(ctx context.Context) {
 				c.a.log.Debug("could not check the extensions", "err", err) // housekeeping warns if queries fail
 			}
 			cancel()
+			// This goroutine also reads the rules, because nothing waits for it.
+			bounded, cancel = context.WithTimeout(ctx, housekeepingInterval)
+			if err := c.a.problems.updateRules(bounded); err != nil {
+				c.a.log.Debug("could not read the HBA rules", "err", err)
+			}
+			cancel()
 		}
 	}
 }

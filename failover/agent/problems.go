@@ -57,6 +57,8 @@ type problemFinder struct {
 	found atomic.Pointer[[]cluster.LocalProblem]
 	// settings holds the compared settings as of the last check. It is nil until then.
 	settings atomic.Pointer[comparedSettings]
+	// rules holds the server's rules. It is nil until extensionChecker.run has first read them.
+	rules atomic.Pointer[comparedRules]
 	// restarted is true if the server has been restarted since the last housekeeping run.
 	restarted atomic.Bool
 	// readOnly and remoteApply cache the values that the agent reports to the leader as
@@ -81,7 +83,10 @@ type problemFinder struct {
 func (f *problemFinder) report(l *cluster.Local) {
 	l.RemoteApply, l.ReadOnly = f.remoteApply.Load(), l.Server == cluster.ServerPrimary && f.readOnly.Load()
 	if settings := f.settings.Load(); settings != nil {
-		l.Settings, l.MoreSettings = settings.earlier, settings.more
+		l.Settings = settings.earlier
+		if rules := f.rules.Load(); rules != nil && settings.more != nil {
+			l.MoreSettings = settings.more.With(rules.digests)
+		}
 	}
 	if missing := f.a.extensions.missing.Load(); missing != nil {
 		l.MissingExtensions = *missing

@@ -104,8 +104,11 @@ func (k *sharedKeeper) observe(doc *cluster.Shared, file entries) entries {
 	r.Rejected = r.standing(doc)
 	for name, value := range shared {
 		want := savedSetting{true, value}
-		if _, known := r.Own[name]; !known && sameEntry(name, file[name], want) {
-			// The value has come with a copy of another server's file, so the server may never have started with it.
+		_, known := r.Own[name]
+		applied, written := r.Applied[name]
+		if sameEntry(name, file[name], want) && (!known || written && !sameEntry(name, applied, want)) {
+			// The value has come with a copy of another server's file or with a DRBD disk, so the server may never have
+			// started with it.
 			k.noteChange(entries{name: {}}, entries{name: want})
 		}
 	}

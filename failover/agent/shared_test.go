@@ -151,3 +151,13 @@ func TestElements(t *testing.T) {
 		}
 	}
 }
+
+// TestObserveMovedDisk checks that the agent can undo a value that the agent of the other DRBD host has written.
+func TestObserveMovedDisk(t *testing.T) {
+	before, now := savedSetting{true, "1GB"}, savedSetting{true, "64GB"}
+	k := sharedKeeper{a: new(Agent), record: sharedRecord{Own: entries{"shared_buffers": {}}, Applied: entries{"shared_buffers": before}, Started: entries{}}}
+	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.shared_buffers": now.Value}}, entries{"shared_buffers": now})
+	if got := k.record.Started["shared_buffers"]; got != before {
+		t.Errorf("the value to fall back to is %v, want %v", got, before)
+	}
+}

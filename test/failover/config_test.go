@@ -72,6 +72,7 @@ func testConfigDiff(t configTest) {
 	const rule = "host app billing 10.1.0.0 255.255.0.0 scram-sha-256"
 	out := t.run(t.in.Host("w1"), "config diff", false, "pool.size 3 (default)", "postgresql.archive_command (text 1) (text 2)", "pg_hba.conf on h1 has: "+rule)
 	t.await(h2, "status", "archive_command is not the same as on h1")
+	t.await(h2, "status", "pg_hba.conf is not the same as on h1")
 	out += t.run(h2, "status", true, "pg_hba.conf is not the same as on h1", "pool.size is 3, but the default on h2")
 	t.run(h2, "watchdog", true, "see pgproxy config diff")
 

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -156,7 +158,7 @@ func (m *member) startShared(s *sharing) {
 	if o := s.current(); o.err != nil {
 		logClosed(m.log, o.err)
 		m.proxyServer.RestartLogins(true)
-	} else if o.doc == nil && m.cfg.Partial() && m.main.watchdog.LastKnownState().Epoch == 0 {
+	} else if _, err := os.Stat(filepath.Join(m.cfg.DataDir, "raft.db")); err != nil && o.doc == nil && m.cfg.Partial() {
 		s.uninformed = true
 		m.proxyServer.AwaitCluster()
 	}

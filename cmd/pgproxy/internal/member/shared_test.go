@@ -20,7 +20,7 @@ func TestUnusableCopy(t *testing.T) {
 		"another cluster secret": func(dataDir string) error { return writeSharedCopy(dataDir, copyOwner("other"), doc) },
 		"symbolic links":         func(dataDir string) error { return os.Symlink("data-shared", dataDir+"-shared") },
 	} {
-		m, dir, _ := newReloadedMember(t, map[string]string{"pgproxy.yaml": "data_dir: data\nbackends: [{name: h1, address: \"127.0.0.1:1\"}]\n"})
+		m, dir, _ := newTestMember(t, map[string]string{"pgproxy.yaml": "data_dir: data\nbackends: [{name: h1, address: \"127.0.0.1:1\"}]\n"})
 		f, dataDir := m.shared.current().file, filepath.Join(dir, "data")
 		if err := os.MkdirAll(dataDir, 0o700); err != nil {
 			t.Fatal(err)
@@ -47,6 +47,24 @@ func TestUnusableCopy(t *testing.T) {
 		}
 		if got, err := readSharedCopy(f.Config); !sameShared(got, doc) {
 			t.Errorf("the member's own copy is %v, %v; want %v", got, err, doc)
+		}
+	}
+}
+
+// TestNewMemberAwaitsCluster checks which members refuse logins until they have reached the leader.
+func TestNewMemberAwaitsCluster(t *testing.T) {
+	for _, c := range []struct{ bootstrap, state, want bool }{{false, false, true}, {false, true, false}, {true, false, false}} {
+		files := map[string]string{"secret": clusterSecret, "pgproxy.yaml": fmt.Sprintf(`name: h1
+data_dir: .
+backends: [{name: h1, address: "127.0.0.1:1"}]
+watchdog: {listen: "127.0.0.1:2", secret_file: secret, bootstrap: %t, members: [{name: h1, address: "127.0.0.1:2"}]}
+`, c.bootstrap)}
+		if c.state {
+			files["raft.db"] = ""
+		}
+		m, _, _ := newTestMember(t, files)
+		if m.startShared(m.shared); m.shared.uninformed != c.want {
+			t.Errorf("%+v: the member refuses logins: %t", c, m.shared.uninformed)
 		}
 	}
 }
