@@ -46,6 +46,13 @@ func New(before []string, template string, addresses, after []string) string {
 	return strings.Join(lines, "\n") + "\n"
 }
 
+const example = templatePrefix + "host all all " + Address + " scram-sha-256"
+
+// validTemplate matches the templates whose lines every server accepts. The server would not start with an invalid line.
+var validTemplate = regexp.MustCompile(`^(host(ssl|nossl)?` + templateFields + `|hostssl` + templateFields + ` clientcert=verify-(ca|full))$`)
+
+const templateFields = ` \w+(,\w+)* \+?\w+(,\+?\w+)* ` + Address + ` (scram-sha-256|md5|password|trust|reject)`
+
 var hostName = regexp.MustCompile(`^\w[\w.-]*$`)
 
 // memberLines returns the sorted lines for addresses, each of which is an IP address, a network or a host name. It
@@ -102,7 +109,10 @@ func WithMembers(text string, addresses []string) (string, error) {
 			continue
 		}
 		b.WriteString(line)
-		if template, ok := strings.CutPrefix(strings.TrimSpace(line), templatePrefix); ok && slices.Contains(strings.Fields(template), Address) {
+		if template, ok := strings.CutPrefix(strings.TrimSpace(line), templatePrefix); ok {
+			if template = strings.Join(strings.Fields(template), " "); !validTemplate.MatchString(template) {
+				return text, fmt.Errorf("the line %q is invalid; want one such as %q", templatePrefix+"...", example)
+			}
 			templates++
 			for _, member := range memberLines(template, addresses) {
 				b.WriteString(member + "\n")
@@ -110,21 +120,9 @@ func WithMembers(text string, addresses []string) (string, error) {
 		}
 	}
 	if templates == 0 {
-		return text, fmt.Errorf("pgproxy's block lacks a line such as %q", templatePrefix+"host all all "+Address+" scram-sha-256")
+		return text, fmt.Errorf("pgproxy's block lacks a line such as %q", example)
 	}
 	return before + b.String() + after, nil
-}
-
-// Admits reports whether the block in text has the lines for an address.
-func Admits(text, address string) bool {
-	_, block, _, _ := Cut(text) // A damaged block admits nobody.
-	only, err := WithMembers(block, []string{address})
-	for line := range strings.Lines(only) {
-		if !strings.Contains(block, line) {
-			return false
-		}
-	}
-	return block != "" && err == nil
 }
 
 // Update applies WithMembers to the file at path, and keeps its mode. If the file has to change, Update first calls
@@ -163,6 +161,9 @@ type Earlier struct {
 	Own      []string // rules for pgproxy's roles
 	Networks []string // networks from which all roles may log in
 }
+
+// Found reports whether the file has any line of the earlier pgproxy init.
+func (e Earlier) Found() bool { return len(e.Own)+len(e.Networks) > 0 }
 
 // CutEarlier returns text without the lines of the earlier pgproxy init, and those lines.
 func CutEarlier(text string) (rest string, e Earlier) {

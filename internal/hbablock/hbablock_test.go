@@ -20,9 +20,6 @@ func TestWithMembersChangesOnlyTheirLines(t *testing.T) {
 	if want := file("all", "10.0.0.2", "fe80::1"); err != nil || got != want || !strings.Contains(got, lines) {
 		t.Errorf("got %v and\n%s\nwant\n%s", err, got, want)
 	}
-	if !Admits(got, "10.0.0.2") || Admits(got, "10.0.0.1") || Admits(before, "10.0.0.9") {
-		t.Errorf("Admits is wrong for\n%s", got)
-	}
 }
 
 func TestDamagedBlockIsKept(t *testing.T) {
@@ -30,6 +27,8 @@ func TestDamagedBlockIsKept(t *testing.T) {
 	for name, text := range map[string]string{
 		"no end":      strings.Replace(block, end, "", 1),
 		"no begin":    strings.Replace(block, begin, "", 1),
+		"bad method":  strings.Replace(block, "md5", "scram-sha256", 1),
+		"bad option":  strings.Replace(block, template, "host all all ADDRESS md5 clientcert=verify-ca", 1),
 		"two blocks":  block + block,
 		"no template": strings.Replace(block, Address, "10.0.0.1/32", 1),
 	} {

@@ -13,6 +13,7 @@ type Needs struct {
 	Locales     []string          `json:"locales,omitempty"`     // locales of the C library that are in use
 	Libraries   []string          `json:"libraries,omitempty"`   // entries of shared_preload_libraries
 	Standbys    []string          `json:"standbys,omitempty"`    // IP addresses from which physical standbys stream
+	SyncNames   string            `json:"sync_names,omitempty"`  // synchronous_standby_names, unless pgproxy manages it
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
 }

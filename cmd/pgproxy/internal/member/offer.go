@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/certfile"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/watchdog/vip"
 )
 
@@ -36,6 +37,9 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 		return err
 	}
 	var err error
+	if m.running().Failover.Rule() != nil {
+		o.Needs.SyncNames = "" // pgproxy manages that setting.
+	}
 	if o.Postgres, err = m.primaryConfiguration(ctx, o.Primary); err != nil {
 		return fmt.Errorf("%w: %w", invite.ErrUnavailable, err)
 	}
@@ -43,14 +47,25 @@ func (m *member) offer(ctx context.Context, h invite.Host, o *invite.Offer) erro
 		return nil
 	}
 	o.Major = o.Postgres.Major
-	o.HBABlock = slices.ContainsFunc(o.Postgres.Files, func(f invite.File) bool {
-		_, block, _, _ := hbablock.Cut(string(f.Content)) // The primary's agent reports a damaged block.
-		return f.Path == o.Postgres.HBAFile && block != ""
-	})
+	if i := slices.IndexFunc(o.Postgres.Files, func(f invite.File) bool { return f.Path == o.Postgres.HBAFile }); i >= 0 {
+		describeRules(o.Postgres.Files[i], &o.Preview)
+	}
 	if o.HBABlock && !h.KeepsHBABlock {
 		return errors.New("the joining host has an earlier release of pgproxy, which would not keep the members in pg_hba.conf current: upgrade it first")
 	}
 	return nil
+}
+
+// describeRules describes the primary's HBA file.
+func describeRules(f invite.File, p *invite.Preview) {
+	before, block, after, _ := hbablock.Cut(string(f.Content)) // The primary's member reports a damaged block.
+	p.HBABlock, p.BlockNeedsTLS = block != "", strings.Contains(block, "\nhostssl ")
+	own, _ := hbablock.CutEarlier(before + after)
+	// If this host lacks an included file, the plan of the joining host shows its rules as a difference.
+	lines, _ := auth.ReadLines(strings.NewReader(own), f.Path)
+	for _, l := range lines {
+		p.HBARules = append(p.HBARules, PublicRule(l))
+	}
 }
 
 // offerPlace describes the networks of this member, and what the cluster does when it loses a host.

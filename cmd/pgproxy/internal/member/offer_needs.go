@@ -22,6 +22,7 @@ SELECT json_build_object(
 		UNION SELECT setting FROM pg_settings WHERE name IN ('lc_messages', 'lc_monetary', 'lc_numeric', 'lc_time')),
 	'standbys', ARRAY(SELECT host(client_addr) FROM pg_stat_replication r WHERE client_addr IS NOT NULL AND replay_lsn IS NOT NULL
 		AND NOT EXISTS (SELECT FROM pg_replication_slots WHERE active_pid = r.pid AND slot_type = 'logical')),
+	'sync_names', current_setting('synchronous_standby_names'),
 	'libraries', ARRAY(SELECT trim(' "' FROM entry) FROM pg_settings, unnest(string_to_array(setting, ',')) AS entry
 		WHERE name = 'shared_preload_libraries'))`
 

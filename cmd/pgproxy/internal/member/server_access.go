@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/configs"
@@ -13,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/inputlimit"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/proxy/admission"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // WrittenBy begins a configuration file that pgproxy init or join has written.
@@ -76,14 +78,20 @@ func EarlierSetUp(c *configs.Config, path string) string {
 	var open []string
 	if len(earlier.Networks) > 0 {
 		open = append(open, "the server admits every role from "+strings.Join(earlier.Networks, ", "))
-		if c.Auth.HBAFile == "" && c.Auth.SharedRules == "" {
-			open = append(open, "pgproxy applies none of the server's rules to its clients")
-		}
+	}
+	if earlier.Found() && c.Auth.HBAFile == "" && c.Auth.SharedRules == "" {
+		open = append(open, "pgproxy applies none of the server's rules to its clients")
 	}
 	config, _ := readConfigText(path) // The reload reports a file that cannot be read.
-	byInit := len(earlier.Networks) > 0 || strings.HasPrefix(string(config), WrittenBy)
+	byInit := earlier.Found() || strings.HasPrefix(string(config), WrittenBy)
 	if t := c.Listen.TLS; byInit && t.CertFile == "" && t.Mode != admission.TLSDisable && pgconf.IsOn(settings["ssl"]) {
 		open = append(open, "pgproxy offers no TLS although the server does")
 	}
 	return strings.Join(open, ", and ")
+}
+
+// PublicRule returns a rule without the options that may contain passwords.
+func PublicRule(l auth.Line) string {
+	l.Options = slices.DeleteFunc(slices.Clone(l.Options), func(o string) bool { return !strings.HasPrefix(o, "clientcert=") })
+	return l.String()
 }

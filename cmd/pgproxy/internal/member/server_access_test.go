@@ -62,6 +62,7 @@ func TestEarlierSetUp(t *testing.T) {
 	for _, tc := range []struct{ keys, ssl, hba, want string }{
 		{WrittenBy, "on", wide, "10.0.0.0/24, rules, TLS"},
 		{"auth: {hba_file: own}\nlisten: {tls: {mode: disable}}", "on", wide, "10.0.0.0/24"},
+		{WrittenBy, "off", "host all pgproxy 10.0.0.0/24 scram-sha-256  # pgproxy init\n", "rules"},
 		{WrittenBy, "on", "", "TLS"},
 		{WrittenBy, "off", "", ""},
 		{"", "on", "host all all 10.0.0.0/24 scram-sha-256\n", ""},

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/configs"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -116,7 +117,7 @@ func (a *access) clientStep() (Step, error) {
 		case r.why == "":
 			details = append(details, "  "+r.to.String())
 		default:
-			details = append(details, "  "+r.to.String(), fmt.Sprintf("    NOT CARRIED OVER: %q, because %s", shown(r.from), r.why))
+			details = append(details, "  "+r.to.String(), fmt.Sprintf("    NOT CARRIED OVER: %q, because %s", member.PublicRule(r.from), r.why))
 		}
 	}
 	if !slices.ContainsFunc(carried, func(r carriedRule) bool { return admitsOtherHosts(r.to) }) {
@@ -234,7 +235,7 @@ func (a *access) exposureNotes() (notes []string) {
 	}
 	for _, l := range a.rules {
 		if admitsOtherHosts(l) {
-			note := fmt.Sprintf("the server listens only on '%s' so far; %q will apply on all addresses", listens, shown(l))
+			note := fmt.Sprintf("the server listens only on '%s' so far; %q will apply on all addresses", listens, member.PublicRule(l))
 			if l.Method == "trust" {
 				note = "WARNING: " + note + ", and asks for no password"
 			}

@@ -135,9 +135,3 @@ func admitsOtherHosts(l auth.Line) bool {
 func distinguishesTLS(l auth.Line) bool {
 	return l.Type == "hostssl" || l.Type == "hostnossl" && l.Method == "reject"
 }
-
-// shown returns a rule for the plan. It omits the options, which may contain passwords.
-func shown(l auth.Line) string {
-	l.Options = nil
-	return l.String()
-}

@@ -21,19 +21,20 @@ const roleComment = "Created by pgproxy init"
 
 // A serverState is the part of a running server's state that the plans of init and join depend on.
 type serverState struct {
-	Standby   bool              `json:"standby"`
-	Settings  map[string]string `json:"settings"`  // current values
-	Fixed     []string          `json:"fixed"`     // settings from the postmaster's command line
-	Pending   []string          `json:"pending"`   // settings that wait for a restart
-	Roles     map[string]string `json:"roles"`     // comment of each role
-	MD5Roles  []string          `json:"md5_roles"` // roles that can log in, but have no SCRAM verifier
-	Databases []string          `json:"databases"` // databases that accept connections, without templates
-	Slots     int               `json:"slots"`
-	HBARules  []string          `json:"hba_rules"` // type and method of each rule in the HBA file
-	HBAErrors []string          `json:"hba_errors"`
-	HBAEdited bool              `json:"hba_edited"` // the HBA file has changed since the server last read it
-	Streams   bool              `json:"streams"`    // the server is a standby and receives WAL
-	SystemID  int64             `json:"system_id"`
+	Standby    bool              `json:"standby"`
+	Settings   map[string]string `json:"settings"`  // current values
+	Fixed      []string          `json:"fixed"`     // settings from the postmaster's command line
+	Pending    []string          `json:"pending"`   // settings that wait for a restart
+	Roles      map[string]string `json:"roles"`     // comment of each role
+	MD5Roles   []string          `json:"md5_roles"` // roles that can log in, but have no SCRAM verifier
+	Databases  []string          `json:"databases"` // databases that accept connections, without templates
+	Slots      int               `json:"slots"`
+	HBARules   []string          `json:"hba_rules"` // type and method of each rule in the HBA file
+	HBAErrors  []string          `json:"hba_errors"`
+	HBAEdited  bool              `json:"hba_edited"`  // the HBA file has changed since the server last read it
+	Streams    bool              `json:"streams"`     // the server is a standby and receives WAL
+	SenderHost string            `json:"sender_host"` // host from which a standby streams
+	SystemID   int64             `json:"system_id"`
 }
 
 const serverStateQuery = `SELECT json_build_object(
@@ -49,6 +50,7 @@ const serverStateQuery = `SELECT json_build_object(
   'hba_errors', ARRAY(SELECT format('line %s: %s', line_number, error) FROM pg_hba_file_rules WHERE type IS NULL),
   'hba_edited', (pg_stat_file(current_setting('hba_file'))).modification > pg_conf_load_time(),
   'streams', EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
+  'sender_host', (SELECT sender_host FROM pg_stat_wal_receiver),
   'system_id', (SELECT system_identifier FROM pg_control_system()))`
 
 func inspectServer(ctx context.Context, s *Server) (found serverState, err error) {

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
 
 	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
+	"github.com/pgproxy/pgproxy/pcp"
+	"github.com/pgproxy/pgproxy/watchdog"
 )
 
 // beforeUpdate is the suffix of the copies that Update keeps.
@@ -49,8 +52,8 @@ func (c *Update) Run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if len(a.earlier.Networks) == 0 && !(a.usesServerCertificate() && strings.HasPrefix(readText(ConfigFile), member.WrittenBy)) {
-		c.Printf("%s has no line of the earlier pgproxy init that admits a whole network, so there is nothing to update.\n", a.file)
+	if !a.earlier.Found() && !(a.usesServerCertificate() && strings.HasPrefix(readText(ConfigFile), member.WrittenBy)) {
+		c.Printf("%s has no line of the earlier pgproxy init, so there is nothing to update.\n", a.file)
 		return nil
 	}
 	plan, err := updatePlan(ctx, a)
@@ -91,23 +94,63 @@ func updatePlan(ctx context.Context, a *access) (Plan, error) {
 		}
 		return StartService(awaitPrimary).Do(ctx)
 	}})
-	if len(a.earlier.Networks) == 0 {
+	if !a.earlier.Found() {
 		return plan, nil
 	}
-	// The networks stay admitted until the agent replaces them with the members' addresses, so that no member is
-	// refused meanwhile. pgproxy's roles may be in use from other places, so the block does not reject them.
-	block, err := a.blockStep(ctx, hbablock.New(a.earlier.Own, a.memberTemplate(), a.earlier.Networks, nil))
-	block.Details = append(block.Details, "the agent replaces "+strings.Join(a.earlier.Networks, ", ")+
-		" in the lines marked \"member\" with the members' addresses; other direct clients then need a rule of their own")
-	plan.Add(block, Step{Title: "Wait until only the members have such lines", Do: func(ctx context.Context) error {
-		return Await(ctx, clusterTimeout, func(context.Context) error {
-			if slices.ContainsFunc(ownHosts(a.cfg), func(host string) bool { return !hbablock.Admits(readText(a.file), host) }) {
-				return errors.New("the agent has not updated " + a.file + "; see pgproxy status")
-			}
-			return nil
-		})
-	}})
+	if err := checkSource(ownHosts(a.cfg), ownBackend(a.cfg).Address, sourceFor); err != nil {
+		return plan, err
+	}
+	// pgproxy's roles may be in use from other places, so the block does not reject them.
+	blockFor := func(hosts []string) (Step, error) {
+		return a.blockStep(ctx, hbablock.New(a.earlier.Own, a.memberTemplate(), hosts, nil))
+	}
+	block, err := blockFor(ownHosts(a.cfg))
+	block.Details = append(block.Details, `remove the lines marked "pgproxy init"; a direct client that relied on them needs a rule of its own`)
+	block.Do = func(ctx context.Context) error {
+		others, err := memberAddresses(ctx)
+		if err != nil {
+			return err
+		}
+		step, err := blockFor(append(ownHosts(a.cfg), others...))
+		if err != nil {
+			return err
+		}
+		return step.Do(ctx)
+	}
+	plan.Add(block)
 	return plan, err
+}
+
+// checkSource returns an error if this host connects to a server from an IP address that is not among its own hosts.
+// source is like sourceFor.
+func checkSource(hosts []string, server string, source func(string) (netip.Addr, error)) error {
+	isName := func(host string) bool { _, err := netip.ParseAddr(host); return err != nil }
+	if from, err := source(server); err == nil && !slices.Contains(hosts, from.String()) && !slices.ContainsFunc(hosts, isName) {
+		return fmt.Errorf("this host connects to the servers from %s, which they would no longer admit; add that address to other_addresses "+
+			"in its entry of watchdog.members, set watchdog.listen to all addresses, and restart pgproxy", from)
+	}
+	return nil
+}
+
+// memberAddresses returns the main addresses of the members that have clients, and of their servers. The member adds
+// any other addresses to the block within seconds.
+func memberAddresses(ctx context.Context) (hosts []string, err error) {
+	local, err := LocalMember()
+	if err != nil {
+		return nil, err
+	}
+	defer local.Close()
+	w, err := local.Watchdog(ctx)
+	nodes, nodesErr := local.Nodes(ctx)
+	for _, m := range w.Members {
+		if !m.Witness && m.State != string(watchdog.StateNoMember) {
+			hosts = append(hosts, hostOf(m.Address))
+		}
+		if i := slices.IndexFunc(nodes, func(n pcp.Node) bool { return n.Name == m.Name }); i >= 0 {
+			hosts = append(hosts, hostOf(nodes[i].Address))
+		}
+	}
+	return hosts, errors.Join(err, nodesErr)
 }
 
 // keysStep returns the step that adds the derived keys to pgproxy.yaml.

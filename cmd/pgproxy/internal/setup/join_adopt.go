@@ -4,19 +4,24 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/cmd/pgproxy/internal/member"
 	"github.com/pgproxy/pgproxy/internal/hbablock"
 	"github.com/pgproxy/pgproxy/internal/invite"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // An adoption makes a standby of the cluster's primary a member without a copy. The standby keeps its data, its
 // settings and its HBA rules.
 type adoption struct {
-	found serverState
-	block string // pgproxy's block in the primary's HBA file; empty if it has none
+	found  serverState
+	access *access
+	block  string // pgproxy's block in the primary's HBA file; empty if it has none
 }
 
 // isStandby reports whether the data directory belongs to a standby.
@@ -51,7 +56,7 @@ func (j *joining) inspectStandby(ctx context.Context, p *invite.Preview) (*adopt
 		return nil, err
 	}
 	isOurs := func(client string) bool {
-		return slices.ContainsFunc(j.host.networks, func(n network) bool { return n.prefix.Addr().String() == client })
+		return slices.ContainsFunc(j.host.networks, func(n network) bool { return !n.prefix.Addr().IsLoopback() && n.prefix.Addr().String() == client })
 	}
 	switch {
 	case uint64(found.SystemID) != p.SystemID:
@@ -62,13 +67,55 @@ func (j *joining) inspectStandby(ctx context.Context, p *invite.Preview) (*adopt
 		return nil, refuse("%s runs an earlier release of pgproxy, which cannot confirm that; upgrade it", p.Member)
 	case !slices.ContainsFunc(p.Needs.Standbys, isOurs):
 		return nil, refuse("pg_stat_replication on the primary shows no standby with an address of this host")
-	case len(p.ServerFiles) > 0 && found.Settings["ssl"] != "on":
-		return nil, errors.New("pgproxy offers TLS with each server's own certificate, but this standby has none; set ssl = on")
+	case !leadsToPrimary(ctx, found.SenderHost, p):
+		return nil, refuse("it streams from %s, which is none of the primary's known addresses; set primary_conninfo to %s", found.SenderHost, p.PrimaryAddress)
+	case (len(p.ServerFiles) > 0 || p.BlockNeedsTLS) && found.Settings["ssl"] != "on":
+		return nil, errors.New("the cluster needs TLS on each server, but this standby has none; set ssl = on")
 	}
-	if _, err := inspectAccess(s, found, nil); err != nil { // A restart would fail with an invalid file.
-		return nil, err
+	a, err := inspectAccess(s, found, nil)
+	return &adoption{found: found, access: a}, err
+}
+
+// leadsToPrimary reports whether a host name or IP address is one of the primary's, or a virtual IP.
+func leadsToPrimary(ctx context.Context, host string, p *invite.Preview) bool {
+	known := []string{hostOf(p.PrimaryAddress)}
+	if i := slices.IndexFunc(p.Backends, func(b invite.Backend) bool { return b.Name == p.Primary }); i >= 0 && p.Backends[i].ReplicationAddress != "" {
+		known = append(known, hostOf(p.Backends[i].ReplicationAddress))
 	}
-	return &adoption{found: found}, nil
+	for _, v := range p.VIPs {
+		address, _, _ := strings.Cut(v, "/")
+		known = append(known, address)
+	}
+	resolve := func(name string) []string {
+		addresses, _ := net.DefaultResolver.LookupHost(ctx, name) // An unknown name matches nothing.
+		return addresses
+	}
+	theirs := resolve(host)
+	return slices.ContainsFunc(known, func(name string) bool {
+		return slices.ContainsFunc(resolve(name), func(address string) bool { return slices.Contains(theirs, address) })
+	})
+}
+
+// ruleDifferences returns lines for the plan if a standby has other HBA rules than the primary.
+func ruleDifferences(rules []auth.Line, primary []string) (notes []string) {
+	var own []string
+	for _, l := range rules {
+		own = append(own, member.PublicRule(l))
+	}
+	if slices.Equal(own, primary) {
+		return nil
+	}
+	notes = []string{"WARNING: after a failover, direct clients get this server's rules, which differ from the primary's in their order or in these lines:"}
+	only := func(where string, these, others []string) {
+		for _, rule := range these {
+			if !slices.Contains(others, rule) {
+				notes = append(notes, "  only "+where+": "+rule)
+			}
+		}
+	}
+	only("here", own, primary)
+	only("on the primary", primary, own)
+	return notes
 }
 
 // adoptionSteps returns the steps that prepare the standby for the cluster.
@@ -95,15 +142,11 @@ func (j *joining) adoptionSteps(ctx context.Context, p *invite.Preview) ([]Step,
 		}
 		return err
 	}}
+	rules.Details = []string{"the primary's pg_hba.conf has no block of pgproxy, so " + file + " must admit the members already"}
 	if p.HBABlock {
-		a, err := inspectAccess(s, j.adopted.found, nil)
-		if err != nil {
-			return nil, err
-		}
-		rules.Details = slices.Concat([]string{"copy pgproxy's block from the primary to the top of " + file, membersNote}, a.exposureNotes())
-	} else {
-		rules.Details = []string{"the primary's pg_hba.conf has no block of pgproxy, so " + file + " must admit the members already"}
+		rules.Details = []string{"copy pgproxy's block from the primary to the top of " + file, membersNote}
 	}
+	rules.Details = slices.Concat(rules.Details, j.adopted.access.exposureNotes(), ruleDifferences(j.adopted.access.rules, p.HBARules))
 	return slices.Concat([]Step{rules}, settings, []Step{s.HandOver(j.blockFile(p))}), nil
 }
 

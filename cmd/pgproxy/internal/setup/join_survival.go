@@ -31,6 +31,9 @@ func survival(p *invite.Preview, name string, witness bool) string {
 	switch {
 	case p.FailoverMode != "managed" || p.TwoHosts == "": // An earlier release does not send the value.
 		return ""
+	case p.Needs.SyncNames != "":
+		return "The primary has synchronous_standby_names = '" + p.Needs.SyncNames + "', so commits wait while a standby that it requires is lost.\n" +
+			"Set failover.synchronous: on to let pgproxy manage that setting."
 	case members > 2 && servers < 2:
 		return "The cluster has only one server, so the loss of its host stops writes."
 	case members > 2 && p.Strict && servers == 2:

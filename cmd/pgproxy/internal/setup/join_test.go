@@ -139,6 +139,39 @@ func TestSurvival(t *testing.T) {
 	}
 }
 
+func TestSurvivalWithOwnSynchronousStandbys(t *testing.T) {
+	p := &invite.Preview{FailoverMode: "managed", TwoHosts: "primary_continues", Members: []invite.Member{{Name: "h1"}}, Needs: invite.Needs{SyncNames: "*"}}
+	if got := survival(p, "h2", false); !strings.Contains(got, "commits wait") || strings.Contains(got, "survives") {
+		t.Errorf("got %q, want a warning that commits wait", got)
+	}
+}
+
+func TestAdoptionChecks(t *testing.T) {
+	p := &invite.Preview{
+		Primary: "h1", PrimaryAddress: "10.77.0.11:5432", VIPs: []string{"10.78.0.100/24"},
+		Backends: []invite.Backend{{Name: "h1", ReplicationAddress: "10.78.0.11:5432"}, {Name: "h2", Address: "10.77.0.12:5432"}},
+	}
+	for host, want := range map[string]bool{"10.77.0.11": true, "10.78.0.11": true, "10.78.0.100": true, "10.77.0.12": false, "127.0.0.1": false, "": false} {
+		if got := leadsToPrimary(t.Context(), host, p); got != want {
+			t.Errorf("leadsToPrimary(%q) = %v, want %v", host, got, want)
+		}
+	}
+	own := readRules(t, "host all all all ldap ldapbindpasswd=hunter2\n")
+	got := ruleDifferences(own, []string{"host all all all reject"})
+	if want := []string{"  only here: host all all all ldap", "  only on the primary: host all all all reject"}; len(got) == 0 || !reflect.DeepEqual(got[1:], want) {
+		t.Errorf("got %q, want a warning and %q", got, want)
+	}
+	if got := ruleDifferences(own, []string{"host all all all ldap"}); got != nil {
+		t.Errorf("equal rules: got %q, want nothing", got)
+	}
+}
+
+func TestUpdateChecksSource(t *testing.T) {
+	source := func(string) (netip.Addr, error) { return netip.MustParseAddr("10.77.0.11"), nil }
+	wantError(t, "listed", checkSource([]string{"10.77.0.21", "10.77.0.11"}, "", source), "")
+	wantError(t, "secondary address", checkSource([]string{"10.77.0.21"}, "", source), "other_addresses")
+}
+
 func TestRoleValidate(t *testing.T) {
 	wantError(t, "defaults", Role{Name: "h2", Weight: 1, FailoverPriority: 1, Synchronous: true}.Validate(), "")
 	wantError(t, "no name", Role{}.Validate(), "name")
