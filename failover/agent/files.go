@@ -49,7 +49,14 @@ type marker struct {
 
 const markerInData = "pgproxy.rewind"
 
-func (f files) path(name string) string  { return filepath.Join(f.dir, name) }
+// path returns the path of one of the agent's files. Without a directory, as in Missing, it returns "", which names no file.
+func (f files) path(name string) string {
+	if f.dir == "" {
+		return ""
+	}
+	return filepath.Join(f.dir, name)
+}
+
 func (f files) passfile() string         { return f.path("pgpass") }
 func (f files) syncListNameFile() string { return f.path("application_name") }
 
