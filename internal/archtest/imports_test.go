@@ -54,7 +54,7 @@ var imports = map[string]struct {
 	"proxy/internal/catalog":       {[]string{"internal/cluster", "lb", "proxy/backend", "proxy/internal/monotonic"}, "it reaches sessions only through its own interface"},
 	"proxy/internal/consistency":   {[]string{"internal/cluster", "lb", "proxy/backend", "proxy/pool", "proxy/session", "proxy/internal/monotonic"}, "it only records writes and compares servers"},
 	"proxy/internal/listen":        {[]string{"internal/cluster", "internal/pgwire", "proxy/backend", "proxy/session"}, "it reaches sessions only through its own interface"},
-	"proxy/internal/prepare":       {[]string{"proxy/pool"}, "it only matches and counts"},
+	"proxy/internal/prepare":       {[]string{"lb", "proxy/pool"}, "it only matches statements, and counts them and the constants that lb has found"},
 	"proxy/internal/route":         {[]string{"proxy/auth", "proxy/pool"}, "it only matches names"},
 	"proxy/internal/stats":         {[]string{"internal/cluster", "proxy/session"}, "it only counts"},
 	"proxy/internal/upstream":      {[]string{"internal/cluster", "lb", "proxy/auth", "proxy/backend", "proxy/pool", "proxy/session", "proxy/internal/..."}, "a cluster must not depend on clients, event loops or other clusters"},
