@@ -279,10 +279,10 @@ balance:
   # limit.
   max_lag: 10s
   # Where the reads inside a read-write transaction run. With `primary`, the whole transaction runs
-  # on the primary. With `until_write`, a READ COMMITTED transaction begins on the primary only at its
-  # first statement that needs the primary. Its earlier reads run like those outside a transaction:
-  # they are balanced and prepared, and need no server connection in between. They keep no table
-  # locks, and now() is the time at which the transaction begins on the primary.
+  # on the primary. With `until_write`, a READ COMMITTED transaction begins on the primary only at
+  # its first statement that needs the primary. Its earlier reads run like those outside a
+  # transaction: they are balanced and prepared, and need no server connection in between. They keep
+  # no table locks, and now() is the time at which the transaction begins on the primary.
   transactions: primary
   # Functions to treat as read-only even though they are declared volatile. Give the names without
   # a schema. Everything that such a function calls must also be read-only.
