@@ -77,7 +77,9 @@ func TestThreeCommands(t *testing.T) {
 	// A client's connection ends with the host that holds the virtual IP, so another host leaves.
 	leaving := "h1"
 	if h1.hasVirtualIP() {
-		leaving = strings.TrimSpace(h4.run(`sudo pgproxy nodes | awk '/^h[23] .* standby /{ print $1 }'`))
+		leaving = strings.TrimSpace(h4.wait("one of h2 and h3 is a standby", "", `nodes=$(sudo pgproxy nodes 2>&1)
+			name=$(echo "$nodes" | awk '/^h[23] .* standby /{ print $1 }')
+			case $name in h2 | h3) echo "$name" ;; *) echo "$nodes"; exit 1 ;; esac`))
 	}
 	c.hosts[leaving].run("sudo pgproxy leave --yes")
 	h4.awaitHealthy("h[23]")
