@@ -38,11 +38,11 @@ func TestDescribe(t *testing.T) {
 	}
 
 	// The agent's own session overrides statement_timeout and search_path.
-	for _, change := range []string{"statement_timeout = '7s'", "search_path = public", "restore_command = 'false hunter2'", "hot_standby_feedback = on", "work_mem = '7MB'"} {
+	for _, change := range []string{"statement_timeout = '7s'", "search_path = public", "archive_cleanup_command = 'false hunter2'", "hot_standby_feedback = on", "work_mem = '7MB'"} {
 		w.exec("h1", "ALTER SYSTEM SET "+change)
 	}
 	h1.setHBA(t, "local all all trust\nhost all nobody ::1/128 ldap ldapserver=x ldapbasedn=y ldapbinddn=z ldapbindpasswd=hunter2\nhost all,replication all 127.0.0.1/32 scram-sha-256\n")
-	want := []string{"hot_standby_feedback", cluster.ServerRules, "restore_command", "search_path", "statement_timeout", "work_mem"}
+	want := []string{"archive_cleanup_command", "hot_standby_feedback", cluster.ServerRules, "search_path", "statement_timeout", "work_mem"}
 	if got := describe(h1).Settings.Differing(describe(h2).Settings); !slices.Equal(got, want) {
 		t.Errorf("the servers differ in %v, want %v", got, want)
 	}
