@@ -151,13 +151,15 @@ func TestSharedReachesEveryHost(tt *testing.T) {
 
 	for i, delay := range []time.Duration{0, 150 * time.Millisecond, 400 * time.Millisecond} {
 		leader, before := t.in.Leader(t.Context()), t.awaitRevision()
+		// A leader that dies while it tries a value leaves that value in its server until its agent runs again.
+		previous := t.values("current_setting('work_mem')")[0]
 		at := t.in.Hosts[i]
 		time.AfterFunc(delay, func() { _ = leader.KillMember() }) // the wait below fails if it has not ended
 		out, _ := at.PCP(t.Context(), "config", "set", fmt.Sprintf("postgresql.work_mem=%dMB", 20+i))
 		t.Logf("%s was killed after %v, and %s printed: %s", leader.Name, delay, at.Name, out)
 		<-leader.MemberEnded()
 		t.must(leader.StartMember())
-		expected := map[bool]string{true: fmt.Sprint(20+i, "MB"), false: t.values("current_setting('work_mem')")[0]}[t.awaitRevision() > before]
+		expected := map[bool]string{true: fmt.Sprint(20+i, "MB"), false: previous}[t.awaitRevision() > before]
 		until(tt, "all servers have "+expected, func() bool {
 			return strings.Join(t.values("current_setting('work_mem')"), " ") == strings.Repeat(expected+" ", 2)+expected
 		})
