@@ -32,6 +32,7 @@ func TestPrimarysHostShutsDown(t *testing.T) {
 			t.Fatalf("the log lacks %q (%v):\n%s", reason, err, log)
 		}
 		p.must(p.h1.StartMember())
+		p.says(p.h1, "watchdog", " follower ") // writes can return through h2 before h1 accepts commands
 		p.writes()
 	}
 	p.whole(p.h1)
