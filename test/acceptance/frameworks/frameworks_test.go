@@ -60,7 +60,8 @@ func program(interpreter string, args ...string) func(context.Context, target, i
 // TestFrameworks runs each application directly and through pgproxy in both pool modes, and compares the
 // output. The tuned mode is transaction mode with pool.prepare and balance.transactions: until_write.
 func TestFrameworks(t *testing.T) {
-	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_connections": "on"}})
+	// Three proxies keep the idle connections of all applications. A full server would refuse logins, and those count too.
+	c := pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"log_connections": "on", "max_connections": "300"}})
 	binary := proxytest.Build(t)
 	proxies := map[string]*proxytest.Proxy{}
 	modes := []string{"session", "transaction", "tuned"}
