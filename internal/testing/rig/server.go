@@ -313,8 +313,14 @@ func (h *Host) StopProcesses(ctx context.Context, title *regexp.Regexp) error {
 // ThawServer resumes the processes that FreezeServer, FreezePostmaster or StopProcesses stopped.
 func (h *Host) ThawServer() error { return pgserver.Signal(h.ServerProcesses(), syscall.SIGCONT) }
 
-// DeleteData kills the server and removes its data directory and tablespace.
-func (h *Host) DeleteData() error {
+// DeleteData kills the server and removes its data directory and tablespace. A running pgproxy is suspended
+// meanwhile, because its agent would start the server again and create files in the directory.
+func (h *Host) DeleteData() (err error) {
+	member := slices.DeleteFunc(h.MemberProcesses(), frozen) // a frozen member stays frozen
+	if err := pgserver.Signal(member, syscall.SIGSTOP); err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, pgserver.Signal(member, syscall.SIGCONT)) }()
 	if err := pgserver.Signal(h.ServerProcesses(), syscall.SIGKILL); err != nil {
 		return err
 	}

@@ -198,10 +198,7 @@ func loseUnarchived(t target) injection {
 	s := t.work("WAL waits for the archive on "+lost.Name, func(context.Context) error { return nil }, nil)
 	s.then = []injection{t.troubleArchive(rig.ArchiveFails, lost), {
 		what: "the server of " + lost.Name + " is killed, and its data directory is lost", part: "server of " + lost.Name, mayReplace: lost.Name,
-		// The agent is suspended so that it cannot save or create files while the directory is being removed.
-		begin: func(context.Context) error {
-			return errors.Join(lost.FreezeMember(), lost.DeleteData(), lost.ThawMember())
-		},
+		begin: func(context.Context) error { return lost.DeleteData() },
 		operate: func(ctx context.Context) error {
 			if err := t.awaitAcked(ctx, time.Now(), 1); err != nil {
 				return err
