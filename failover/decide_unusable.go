@@ -129,7 +129,17 @@ func storageCause(l *cluster.Local, f *cluster.Failure) *cause.Cause {
 // returns the members that can serve clients if none of them has reached the primary for the duration wait,
 // and nil otherwise. A majority must also reach a standby, so that a network failure of all hosts does not
 // cause a failover.
-func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []string) {
+func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) []string {
+	cut := p.membersCutFrom(old, wait)
+	if !slices.ContainsFunc(p.standbysReachedBy(cut), p.reachedByMajority) {
+		return nil
+	}
+	return cut
+}
+
+// membersCutFrom returns the members that can serve clients if none of them has reached the running primary for
+// the duration wait, and nil otherwise.
+func (p *pass) membersCutFrom(old *cluster.Backend, wait time.Duration) (cut []string) {
 	e := p.evidence(old, p.views[old.Name].probes)
 	fails := func(v *memberView) bool {
 		return !v.answers && (v.unacknowledged >= wait || v.refused && v.unanswered >= wait && v.probeAge < e.runningFor)
@@ -155,17 +165,18 @@ func (p *pass) cutFromClients(old *cluster.Backend, wait time.Duration) (cut []s
 			cut = append(cut, m)
 		}
 	}
-	if !slices.ContainsFunc(p.activeBackends(), func(b *cluster.Backend) bool { return b.Name != old.Name && p.reachableStandby(b, cut) }) {
-		return nil
-	}
 	return cut
 }
 
-// reachableStandby reports whether b is a promotable standby that a majority reaches, including one of the
-// given members.
-func (p *pass) reachableStandby(b *cluster.Backend, members []string) bool {
-	return p.mayBecomePrimary(b) && p.reachedByMajority(b) &&
-		slices.ContainsFunc(p.views[b.Name].probes, func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) })
+// standbysReachedBy returns the promotable standbys that one of the given members reaches.
+func (p *pass) standbysReachedBy(members []string) (standbys []*cluster.Backend) {
+	reaches := func(s *memberProbe) bool { return s.Alive && slices.Contains(members, s.member) }
+	for _, b := range p.activeBackends() {
+		if b.Name != p.state.Primary && p.mayBecomePrimary(b) && slices.ContainsFunc(p.views[b.Name].probes, reaches) {
+			standbys = append(standbys, b)
+		}
+	}
+	return standbys
 }
 
 // reachedByMajority reports whether a majority of the voters reaches b. Of two voters, one is enough if the other
@@ -247,6 +258,12 @@ func (p *pass) aboutToBeReplaced(primary *cluster.Backend) bool {
 	}
 	// A new leader has not yet observed the primary for long enough to find it cut off from the clients.
 	if v := p.views[primary.Name]; v.reached < p.majority() && p.evidence(primary, v.probes).runningFor < goneAfter {
+		return true
+	}
+	// A leader on the primary's host may have lost a voter with the clients' network. It then cannot see that a
+	// majority reaches the standby, but the next leader will.
+	unheard := slices.ContainsFunc(p.in.Voters, func(m string) bool { return !p.in.present(m) })
+	if unheard && p.standbysReachedBy(p.membersCutFrom(primary, goneAfter)) != nil {
 		return true
 	}
 	return p.cutFromClients(primary, goneAfter) != nil || p.in.DiskWait > 0 && p.whyCannotWrite(primary, 0) != nil
