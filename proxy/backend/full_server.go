@@ -82,13 +82,14 @@ func awaitsUpgradedPrimary(s *cluster.State, err error) bool {
 }
 
 // onAnyForLogin is like onAnyIn, but waits up to fullServerWait for a free connection slot, as the client would in
-// its pool. It also waits that long for the primary of a committed upgrade.
+// its pool. It also waits that long for the primary of a committed upgrade, and briefly for a lease.
 func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func(context.Context, *MonitorConn) error) error {
 	for began := time.Now(); ; {
 		attempt, cancel := context.WithTimeout(ctx, authQueryTimeout)
 		err := m.onAnyIn(attempt, database, query)
 		cancel()
-		if !isServerFull(err) && !awaitsUpgradedPrimary(m.connector.deps.State(), err) || time.Since(began) >= fullServerWait {
+		temporary := isServerFull(err) || awaitsLease(err) || awaitsUpgradedPrimary(m.connector.deps.State(), err)
+		if !temporary || time.Since(began) >= fullServerWait {
 			return err
 		}
 		select {

@@ -46,6 +46,8 @@ type monitor struct {
 	// (SQLSTATE class 28). Otherwise it is nil.
 	refusal atomic.Pointer[string]
 	major   atomic.Int64 // major version of the server at the last login
+	// noTermSince is when Deps.Term first failed after it had last returned a term. Otherwise it is nil.
+	noTermSince atomic.Pointer[time.Time]
 
 	mu struct {
 		sync.Mutex
@@ -146,7 +148,7 @@ func (m *monitor) runOnWithTimeout(ctx context.Context, b cluster.Backend, datab
 // runOn runs query on b. It uses an idle connection if there is one, and retries on a new connection if that
 // one is broken.
 func (m *monitor) runOn(ctx context.Context, b cluster.Backend, database string, query func(context.Context, *MonitorConn) error) error {
-	t, err := m.connector.deps.Term(b)
+	t, err := m.term(b)
 	if err != nil {
 		return err
 	}
