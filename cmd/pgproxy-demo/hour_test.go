@@ -123,8 +123,8 @@ var varying = []struct {
 	{regexp.MustCompile(`\b[\d.]+[sm]\b`), "0s"},
 	{regexp.MustCompile(`/24 on h\d`), "/24 on hN"}, // any member may hold the virtual IP
 	{regexp.MustCompile(`(^|[^h\d])\d+`), "${1}0"},  // numbers such as times, ports and timelines, but not host names
-	{regexp.MustCompile(`/tmp/\S+/`), ""},
-	{regexp.MustCompile(` +`), " "}, // column widths depend on their content
+	{regexp.MustCompile(`/\S*demo\S*/`), ""},        // the directory of the demo, wherever TMPDIR is
+	{regexp.MustCompile(` +`), " "},                 // column widths depend on their content
 }
 
 // normalizeOutput masks the parts of an output that vary between runs. A line that is only a number is kept.
