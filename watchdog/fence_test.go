@@ -26,8 +26,9 @@ type fencedPair struct {
 	off       sync.Map    // names of the hosts that a device was told to switch off
 }
 
-// newFencedPair starts the members. Each run of an agent first calls reach, unless that is nil.
-func newFencedPair(t *testing.T, mode string, reach func(ctx context.Context, action string) error) *fencedPair {
+// newFencedPair starts the members. Each run of an agent first calls reach, unless that is nil. Each function in
+// edits can change the configuration of a member.
+func newFencedPair(t *testing.T, mode string, reach func(ctx context.Context, action string) error, edits ...func(member string, c *Config)) *fencedPair {
 	p := &fencedPair{}
 	agent := func(ctx context.Context, member, action string) (err error) {
 		if reach != nil {
@@ -43,6 +44,11 @@ func newFencedPair(t *testing.T, mode string, reach func(ctx context.Context, ac
 	withServers(t, func(g *group) {
 		g.cfg.TwoHosts, p.group, p.disks, p.h1, p.h2 = mode, g, g.slowDisks(), g.members["h1"], g.members["h2"]
 		for _, m := range g.members {
+			m.tune = func(c *Config) {
+				for _, edit := range edits {
+					edit(m.name, c)
+				}
+			}
 			addDisk, dial := m.before, g.network.dialer(m.name)
 			m.before = func(w *Watchdog) {
 				addDisk(w)
@@ -102,6 +108,37 @@ func TestFencingOrderHoldsWhenTheDevicesReturn(t *testing.T) {
 		p.h1.continuesAlone()
 		p.wantOff("h2")
 	})
+}
+
+func TestFencingOrderHoldsWhenTheFilesDiffer(t *testing.T) {
+	for name, edit := range map[string]func(string, *Config){
+		"longer lease on the primary's host": func(member string, c *Config) {
+			if member == "h1" {
+				c.Lease = 8 * time.Second
+			}
+		},
+		"shorter delay on the standby's host": func(member string, c *Config) {
+			if member == "h2" {
+				c.Fence.Delay = time.Second
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				slowDevice := func(_ context.Context, action string) error {
+					if action == "off" {
+						time.Sleep(2 * time.Second)
+					}
+					return nil // the order is carried out even if its sender is switched off meanwhile
+				}
+				p := newFencedPair(t, TwoHostsFence, slowDevice, edit)
+				p.unplug()
+				time.Sleep(time.Minute)
+				p.wantOff("h2")
+				p.h1.continuesAlone()
+			})
+		})
+	}
 }
 
 func TestFencingEndsWhenThePartnerReturns(t *testing.T) {

@@ -41,6 +41,7 @@ type memberInfo struct {
 	Identity *takeover.Identity `json:"identity,omitempty"` // nil if Empty is true
 	Boot     string             `json:"boot,omitempty"`     // random ID of the member's process
 	TwoHosts takeover.Mode      `json:"two_hosts,omitempty"`
+	Timers   takeover.Timers    `json:"timers,omitzero"`
 	Health   takeover.Health    `json:"health,omitzero"`
 	Starting bool               `json:"starting,omitempty"` // the member does not vote yet
 	Rivals   []string           `json:"rivals,omitempty"`   // members of the other part of a split cluster
@@ -62,7 +63,7 @@ func (w *Watchdog) info() (memberInfo, error) {
 		id := w.identity(n)
 		h.Cluster, h.Identity = id.Cluster, &id
 	}
-	h.Boot, h.TwoHosts, h.Health = w.bootID, w.cfg.twoHosts(), w.health()
+	h.Boot, h.TwoHosts, h.Timers, h.Health = w.bootID, w.cfg.twoHosts(), w.cfg.partnerTimers(), w.health()
 	h.Starting, h.Rivals = !w.peers.mayVote(), valueOf(&w.peers.rivals)
 	if w.Split() != "" {
 		h.Leader = "" // no member may join this cluster, or rely on it to postpone fencing

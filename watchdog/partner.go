@@ -44,6 +44,11 @@ func (c *Config) twoHosts() takeover.Mode {
 	return takeover.Mode(cmp.Or(c.TwoHosts, string(takeover.Wait)))
 }
 
+// partnerTimers returns the periods that this member's file gives to watchdog.two_hosts.
+func (c *Config) partnerTimers() takeover.Timers {
+	return takeover.Timers{Wait: max(minSilence, c.Lease), Delay: c.Fence.Delay}
+}
+
 // partnerOf returns the other member of a configuration of two members without a witness, or nil.
 func (c *Config) partnerOf(name string) *Member {
 	switch {
@@ -148,7 +153,7 @@ func (w *Watchdog) watchPartner(ctx context.Context) {
 	if w.cfg.twoHosts() == takeover.Wait {
 		return
 	}
-	p := &partnerWatch{w: w, fence: fencer{w: w}}
+	p := &partnerWatch{w: w, rules: takeover.Watch{Timers: w.cfg.partnerTimers()}, fence: fencer{w: w}}
 	defer p.fence.cancel()
 	for {
 		other := w.config().partnerOf(w.deps.Name)
@@ -176,7 +181,7 @@ func (w *Watchdog) watchPartner(ctx context.Context) {
 // reset discards the evidence against the partner.
 func (p *partnerWatch) reset() {
 	p.fence.cancel()
-	p.rules = takeover.Watch{Wait: max(minSilence, p.w.cfg.Lease), Delay: p.w.cfg.Fence.Delay}
+	p.rules = takeover.Watch{Timers: p.rules.Timers}
 	p.fence = fencer{w: p.w, member: p.name, rules: &p.rules}
 }
 
@@ -204,6 +209,9 @@ func (p *partnerWatch) observe(ctx context.Context, other *Member) {
 	if responded {
 		p.boot = h.Boot
 		w.partner.mode.Store(new(cmp.Or(h.TwoHosts, takeover.Wait)))
+		if w.cfg.twoHosts() == takeover.Fence {
+			p.rules.Timers = w.cfg.partnerTimers().Agreed(h.Timers)
+		}
 	}
 	c.Ended, c.Responds, c.Listens, c.Empty, c.Health = time.Now(), responded, listens.Load(), h.Empty && !n.votes(h.ID), h.Health
 	c.Late = w.cfg.twoHosts() == takeover.Fence && c.Ended.Sub(c.Began) > discoverTimeout+maxLateness

@@ -12,7 +12,7 @@ const wait, delay = 2 * time.Second, 5 * time.Second
 
 // fencesAt returns when a member fences a silent partner, or 0 if it does not within a minute.
 func fencesAt(s Situation, listens bool) time.Duration {
-	w := Watch{Wait: wait, Delay: delay}
+	w := Watch{Timers: Timers{Wait: wait, Delay: delay}}
 	for silent := time.Duration(0); silent < time.Minute; silent += time.Second {
 		now := time.Unix(1e9, 0).Add(silent)
 		w.Observe(Contact{Began: now, Ended: now, Listens: listens}, false)
@@ -64,7 +64,7 @@ func TestOnlyAMemberThatCouldServeFences(t *testing.T) {
 
 func TestGapsBetweenLeasesAddUp(t *testing.T) {
 	for period, want := range map[int64]bool{2: true, 10: false} {
-		w, got := Watch{Wait: wait}, false
+		w, got := Watch{Timers: Timers{Wait: wait}}, false
 		for second := range int64(600) {
 			w.Observe(Contact{Ended: time.Unix(second, 0), Responds: true}, second%period != 0)
 			got = got || w.Next(pairOf("h1", PrimaryContinues)) == Continue
@@ -100,7 +100,7 @@ func TestFencingOrder(t *testing.T) {
 func TestDelayBeginsAgain(t *testing.T) {
 	for _, noCarrier := range []bool{false, true} {
 		const returns = 12 * time.Second
-		s, w, got := pairOf("h2", Fence), Watch{Wait: wait, Delay: delay}, time.Duration(0)
+		s, w, got := pairOf("h2", Fence), Watch{Timers: Timers{Wait: wait, Delay: delay}}, time.Duration(0)
 		for ; got < time.Minute; got += time.Second {
 			now, down := time.Unix(1e9, 0).Add(got), got > wait && got < returns
 			s.Unreachable, s.NoCarrier = down, down && noCarrier

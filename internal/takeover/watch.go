@@ -38,10 +38,20 @@ const (
 	FenceFirst         // switch the other host off, and take over if that is confirmed
 )
 
+// Timers holds the periods after which a member acts by itself.
+type Timers struct {
+	Wait  time.Duration `json:"wait"`  // how long a failure of the partner must last
+	Delay time.Duration `json:"delay"` // time between two places in the fencing order
+}
+
+// Agreed returns the longer of each period. The fencing order holds only if both members use the same periods.
+func (t Timers) Agreed(partner Timers) Timers {
+	return Timers{Wait: max(t.Wait, partner.Wait), Delay: max(t.Delay, partner.Delay)}
+}
+
 // Watch decides from a series of contacts when a member continues without its partner (S12).
 type Watch struct {
-	Wait  time.Duration // how long a failure of the partner must last
-	Delay time.Duration // time between two places in the fencing order
+	Timers
 
 	last   Contact
 	leased bool
