@@ -307,15 +307,17 @@ func (c *Cluster) StartServers(ctx context.Context) error {
 		if err := primary.makeTablespace(ctx); err != nil {
 			return err
 		}
+		// The copies run in turn. pg_basebackup creates its slot only after its checkpoint, so the checkpoint of
+		// another copy could remove WAL that it needs.
+		for _, h := range c.Servers()[1:] {
+			if err := h.copyFrom(ctx, primary); err != nil {
+				return err
+			}
+		}
 	}
 	g, gctx := errgroup.WithContext(ctx)
 	for _, h := range c.Servers()[1:] {
 		g.Go(func() error {
-			if c.o.Space {
-				if err := h.copyFrom(gctx, primary); err != nil {
-					return err
-				}
-			}
 			if err := h.MakeStandby(primary); err != nil {
 				return err
 			}
