@@ -103,6 +103,8 @@ func (c *walComparer) compare(ctx context.Context) error {
 		probes := a.deps.Observations()
 		if own, err := a.ownWALExtent(ctx); err == nil {
 			result = plan.Compare(s, own, reports, probes)
+			// After a power failure, the member of a standby that is recorded as down may be about to report.
+			result.Pending = result.Pending || result.Blind
 		} else if ctx.Err() != nil {
 			return ctx.Err()
 		} else {
