@@ -97,7 +97,7 @@ func TestAllowedWaits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, w := range []wait{waitMajority, waitTwoHosts, waitPrimaryHost, waitSlowDevice, waitHang, waitExcluded, waitStrict, waitRepeated, waitKey, waitLease} {
+	for _, w := range []wait{waitMajority, waitTwoHosts, waitPrimaryHost, waitSlowDevice, waitHang, waitIsolated, waitExcluded, waitStrict, waitRepeated, waitKey, waitLease} {
 		if !strings.Contains(string(manual), "\n| "+string(w)) {
 			t.Errorf("outages.md has no row that begins with %q, want one", w)
 		}

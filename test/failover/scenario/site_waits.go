@@ -24,6 +24,7 @@ const (
 	waitPrimaryHost wait = "With `two_hosts: primary_continues`"
 	waitSlowDevice  wait = "With `two_hosts: fence`, the device"
 	waitHang        wait = "With `two_hosts: fence`, a host is overloaded, its pgproxy or its disk hangs, or the link loses packets"
+	waitIsolated    wait = "With `two_hosts: fence` and no `vip.check`"
 	waitExcluded    wait = "The primary fails, and every remaining standby has `failover_priority: 0`"
 	waitStrict      wait = "No standby confirms commits"
 	waitRepeated    wait = "A primary was replaced because it could not write or was unreachable"
@@ -63,6 +64,8 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 		return waitPrimaryHost
 	case in[site.Hosts] == "fence" && slices.Contains([]string{"pgproxy-frozen", "host-frozen", "disk-stalled", "packet-loss"}, s.name):
 		return waitHang
+	case s.name == "slow-fence" && s.host == primary && in[site.Networks] == "one-network": // which has no vip.check
+		return waitIsolated
 	case usable == 0:
 		return waitExcluded
 	case usable == 1 && in[site.Synchronous] == "strict":
