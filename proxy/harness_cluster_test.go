@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -31,6 +32,8 @@ type fakeLeasedCluster struct {
 		changed chan struct{} // closed and replaced on each change
 	}
 	nudged notify.Signal
+	// afterLeft is called once, when the next call of Left has determined its result.
+	afterLeft atomic.Pointer[func()]
 }
 
 func newFakeLeasedCluster(state cluster.State) *fakeLeasedCluster {
@@ -53,6 +56,9 @@ func (st *fakeLeasedCluster) Changed() <-chan struct{} {
 }
 
 func (st *fakeLeasedCluster) Left(backend string) time.Duration {
+	if f := st.afterLeft.Swap(nil); f != nil {
+		defer (*f)()
+	}
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if backend != st.mu.state.Primary {

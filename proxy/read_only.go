@@ -186,8 +186,8 @@ func (s *clientSession) firstReadOnlyServer(ctx context.Context) (first startSta
 // recheckReadOnlyServer makes the session core release a server that should no longer serve this read-only
 // session, as soon as nothing is running there. It also handles a pause and the promotion of the session's
 // standby. s.mu must be held.
-func (s *clientSession) recheckReadOnlyServer() {
-	state, core := s.cluster.State(), s.mu.core
+func (s *clientSession) recheckReadOnlyServer(state *cluster.State) {
+	core := s.mu.core
 	blocked := false
 	if sv := s.mu.servers[session.Primary]; sv != nil {
 		standbys := s.readOnlyStandbys(s.cluster.Routing.Load())

@@ -78,7 +78,7 @@ func (s *clientSession) emit(o *outputs, input []byte) {
 	} else if s.mu.rerouted {
 		s.mu.core.Shutdown(errRouteChanged.Encode(pgwire.SeverityFatal))
 	}
-	s.applyPrimaryBlock()
+	s.applyPrimaryBlock(s.cluster.State())
 	s.releasePromotedStandby()
 	// Call the state machine's Settle method before collecting the output, because it may produce a query
 	// that has to be sent before a connection is released.

@@ -35,21 +35,23 @@ func (s *clientSession) checkShutdown(ctx context.Context, from session.ServerRu
 // The process could be suspended after this check, so the write checks the lease again. If that later check
 // fails, the statement's outcome is reported as unknown. s.mu must be held.
 func (s *clientSession) enforceLease() {
+	// Read the state first. The barrier ends both the drain and the lease, so a later state could release a
+	// queued statement to a connection that has just passed the check.
+	state := s.cluster.State()
 	if sv := s.mu.servers[session.Primary]; sv != nil && !sv.sock.leaseValid() {
 		s.serverLost(session.Primary, sv)
 	}
-	s.applyPrimaryBlock()
+	s.applyPrimaryBlock(state)
 }
 
 // applyPrimaryBlock passes the start or end of a pause or switchover drain on to the session core. While the
 // primary is blocked, the core starts no new work there and releases its connection if it can. s.mu must be
 // held.
-func (s *clientSession) applyPrimaryBlock() {
+func (s *clientSession) applyPrimaryBlock(state *cluster.State) {
 	if s.client.readOnly {
-		s.recheckReadOnlyServer()
+		s.recheckReadOnlyServer(state)
 		return
 	}
-	state := s.cluster.State()
 	blocked := state.PrimaryBlocked()
 	if !blocked && !s.mu.draining {
 		return

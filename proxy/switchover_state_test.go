@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -90,4 +91,24 @@ func testDrainAwaitsSessionState(t *testing.T, mode pool.Mode) {
 	run(conn, "SELECT pg_advisory_lock(5)")
 	drain()
 	l.awaitNudge("drained despite an old lock", func() bool { return l.Drained() == id })
+}
+
+// TestBarrierAfterLeaseCheck begins the barrier immediately after a session has checked the lease. The barrier ends the
+// drain, but the queued statement must not be sent to the old primary and then be reported with an unknown outcome.
+func TestBarrierAfterLeaseCheck(t *testing.T) {
+	l := newLeased(t, 0, nil)
+	conn := l.client()
+	if err := l.end(l.run(conn, "CREATE TEMPORARY TABLE keeps_the_connection ()")); err != nil {
+		t.Fatal(err)
+	}
+	l.begin(1, cluster.Switchover, cluster.PhaseDrain)
+	l.awaitNudge("drained", func() bool { return l.Drained() == 1 })
+	queued := l.run(conn, "DELETE FROM t")
+	l.awaitQueued(1)
+
+	l.afterLeft.Store(new(func() { l.begin(1, cluster.Switchover, cluster.PhaseBarrier) }))
+	for _, s := range l.all() {
+		s.recheck()
+	}
+	wantCode(t, l.end(queued), pgerrcode.AdminShutdown)
 }
