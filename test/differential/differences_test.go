@@ -1,6 +1,9 @@
 package differential
 
-import "regexp"
+import (
+	"regexp"
+	"strings"
+)
 
 // documented reports whether got is one of the deviations from PostgreSQL that docs/session-state.md and
 // docs/compatibility.md describe.
@@ -25,6 +28,9 @@ type clientState struct {
 	// for example, survives a ROLLBACK.
 	anything bool
 	lost     bool // the transaction was lost, and the client has not ended it yet
+	// failedAndLost is true if the transaction had already failed when the primary restarted. The client notices the
+	// loss only if it returns to a savepoint.
+	failedAndLost bool
 }
 
 // excused reports whether got is an acceptable substitute for PostgreSQL's response to a step of a random
@@ -34,7 +40,7 @@ func excused(s step, got reply, k *clientState) bool {
 	case "55000":
 		return lastValue.MatchString(s.sql)
 	case "40001":
-		return k.restarted && k.status == 'T' || k.lost
+		return k.restarted && k.status == 'T' || k.lost || k.failedAndLost && strings.HasPrefix(s.sql, "ROLLBACK TO ")
 	case "57P01":
 		// A statement that ran while pgproxy had no catalog may have changed the session. pgproxy checks that
 		// after it has loaded the catalog, but never inside the client's transaction.

@@ -267,7 +267,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 			}
 		case restarts:
 			for c := range known {
-				known[c].restarted = true
+				known[c].restarted, known[c].failedAndLost = true, known[c].status == 'E'
 				if known[c].state {
 					direct.unlock(ctx, c)
 				}
@@ -286,6 +286,7 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 			k.state = step.verb != leaves && (k.state || stateful.MatchString(step.sql))
 			k.anything = want.status == 'T' && (k.anything || strings.Contains(step.sql, "dynamic("))
 			k.lost = k.lost && want.status == 'E'
+			k.failedAndLost = k.failedAndLost && want.status == 'E'
 		}
 		fmt.Fprintf(&transcript, "   -> %s\n", got[i])
 		if got[i] != want {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 // scripts holds minimized versions of failures that TestRandom has found.
@@ -68,6 +70,25 @@ func TestScripts(t *testing.T) {
 				t.Error(why)
 			}
 		})
+	}
+}
+
+// TestFailedTransactionIsLost checks that a transaction that failed before a restart gets PostgreSQL's responses,
+// except that it may have lost its savepoint.
+func TestFailedTransactionIsLost(t *testing.T) {
+	pgtest.Long(t)
+	s := newStage(t, "mode: transaction, size: 2", false)
+	if _, why := s.differs(t, parse(`
+		a: BEGIN
+		a: INSERT INTO items (who) VALUES ('a')
+		a: SAVEPOINT s
+		a: SELECT 1 / 0
+		the primary restarts
+		a: SELECT 1
+		a: ROLLBACK TO s
+		a: COMMIT
+		a: SELECT count(*) FROM items`)); why != "" {
+		t.Error(why)
 	}
 }
 
