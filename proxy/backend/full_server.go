@@ -99,3 +99,19 @@ func (m *monitor) onAnyForLogin(ctx context.Context, database string, query func
 		}
 	}
 }
+
+// AwaitAccess returns the result of lookUp for a client's login. An upgrade invalidates the cached results and leaves
+// no standby to ask, so a lookup that finds nothing is then repeated for up to fullServerWait.
+func (c *Connector) AwaitAccess(ctx context.Context, lookUp func() *auth.Access) *auth.Access {
+	for began := time.Now(); ; {
+		access := lookUp()
+		if access != nil || !awaitsUpgradedPrimary(c.deps.State(), auth.ErrNoServer) || time.Since(began) >= fullServerWait {
+			return access
+		}
+		select {
+		case <-time.After(fullServerPause):
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}

@@ -230,6 +230,8 @@ func (s *majorSite) contains(what, text string, parts ...string) {
 func (s *majorSite) finish() {
 	s.t.Helper()
 	s.onServers(func(m *machine) {
+		// Each member observes the standbys by itself, and awaitStreaming asks only one.
+		m.wait("a standby streams", "", "pgproxy status | grep ' up  *standby .*streaming'")
 		m.run("pgproxy upgrade finish --yes")
 		want := fmt.Sprintf("/etc/postgresql/%d/main\n/var/lib/postgresql/%[1]d/main\n", s.version)
 		kept := fmt.Sprintf("/%d/main.pgproxy-archive", s.version) // A former primary may still be archiving its WAL.
