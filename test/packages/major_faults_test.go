@@ -132,6 +132,9 @@ func (s *majorSite) interrupt(version int, victim, phase string) string {
 	}
 	<-returns
 	s.hosts["h3"].wait("the upgrade has ended", "", "s=$(pgproxy status); echo \"$s\" | grep '^primary ' && ! echo \"$s\" | grep 'in progress'")
+	// Just after a rollback, status may not show yet that the standbys have to reconnect, so ask the primary first.
+	confirmed := fmt.Sprintf("SELECT count(*) = %d AND bool_or(sync_priority > 0) FROM pg_stat_replication WHERE flush_lsn IS NOT NULL", len(s.servers)-1)
+	s.hosts[s.primary()].wait("the standbys have reconnected", "", locally("postgres", confirmed)+" | grep -x t")
 	s.awaitHealthy()
 	return out
 }
