@@ -3,6 +3,7 @@ package routing
 import (
 	"context"
 	"fmt"
+	"strconv"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -82,7 +83,9 @@ func TestStandbyLost(t *testing.T) {
 	}
 }
 
-// readContinuously runs reads in four sessions until stop is called. stop fails the test if any read failed.
+// readContinuously runs reads in four sessions until stop is called. stop fails the test if a read failed that
+// pgproxy could have retried. A server that is stopped sends the rows in its buffer with its last message, so
+// even a short read can lose its standby after the row. Each session may get that 40001 once.
 func readContinuously(t *testing.T, p *proxytest.Proxy) (stop func()) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
@@ -90,9 +93,15 @@ func readContinuously(t *testing.T, p *proxytest.Proxy) (stop func()) {
 	for i := range 4 {
 		conn := connect(t, p)
 		g.Go(func() error {
+			interrupted := false
 			for n := 0; ctx.Err() == nil; n++ {
-				if err := readMarked(context.WithoutCancel(ctx), conn, n, "/* on */"); err != nil {
-					return fmt.Errorf("reader %d: %w", i, err)
+				got, err := queryValue(context.WithoutCancel(ctx), conn, protocol(n%2), "", fmt.Sprintf("SELECT %d", n))
+				switch want := strconv.Itoa(n); {
+				case got == want && err == nil:
+				case got == want && code(err) == "40001" && !interrupted:
+					interrupted = true
+				default:
+					return fmt.Errorf("reader %d: got %q and error %w, want %q", i, got, err, want)
 				}
 			}
 			return nil

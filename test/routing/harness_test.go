@@ -159,8 +159,8 @@ const (
 // String returns the name used in scripts.
 func (p protocol) String() string { return [...]string{"simple", "extended", "prepared"}[p] }
 
-// queryValue runs a query and returns its first value, or "" if there is none. name is the statement name for
-// the prepared protocol.
+// queryValue runs a query and returns its first value, or "" if there is none. A value that preceded an error is
+// returned with that error. name is the statement name for the prepared protocol.
 func queryValue(ctx context.Context, conn *pgconn.PgConn, p protocol, name, sql string) (string, error) {
 	var results []*pgconn.Result
 	var err error
@@ -177,13 +177,10 @@ func queryValue(ctx context.Context, conn *pgconn.PgConn, p protocol, name, sql 
 	default:
 		return "", fmt.Errorf("no protocol %d", p)
 	}
-	if err != nil {
+	if len(results) == 0 || len(results[0].Rows) == 0 || len(results[0].Rows[0]) == 0 {
 		return "", err
 	}
-	if len(results) == 0 || len(results[0].Rows) == 0 || len(results[0].Rows[0]) == 0 {
-		return "", nil
-	}
-	return string(results[0].Rows[0][0]), nil
+	return string(results[0].Rows[0][0]), err
 }
 
 func oneResult(r *pgconn.ResultReader) ([]*pgconn.Result, error) {

@@ -116,11 +116,7 @@ func (f *fixture) spread(t *testing.T, conn *pgconn.PgConn, reads int) map[strin
 
 // read runs one read, marked with the comment that spread counts.
 func read(ctx context.Context, conn *pgconn.PgConn, n int) error {
-	return readMarked(ctx, conn, n, "/* spread */")
-}
-
-func readMarked(ctx context.Context, conn *pgconn.PgConn, n int, mark string) error {
-	got, err := queryValue(ctx, conn, protocol(n%2), "", fmt.Sprintf("SELECT %d %s", n, mark))
+	got, err := queryValue(ctx, conn, protocol(n%2), "", fmt.Sprintf("SELECT %d /* spread */", n))
 	if err != nil {
 		return err
 	}
