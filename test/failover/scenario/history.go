@@ -76,6 +76,11 @@ func linearizable(history []op) error {
 		}
 		returned := o.done.Sub(start)
 		if o.outcome != Acked {
+			// An append that no client saw fits at the end of every order. Leave it out, because the search
+			// would try each permutation of such appends before each later statement.
+			if !slices.ContainsFunc(history, func(other op) bool { return strings.Contains(other.list, o.word) }) {
+				continue
+			}
 			returned = end
 		}
 		all = append(all, porcupine.Operation{Input: o, Call: int64(o.sent.Sub(start)), Return: int64(returned)})

@@ -1,6 +1,7 @@
 package scenario
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -54,5 +55,29 @@ func TestHistoryRules(t *testing.T) {
 		if (err == nil) != (c.rule == "") || err != nil && !strings.HasPrefix(err.Error(), c.rule) {
 			t.Errorf("%s: %v, want %q", name, err, c.rule)
 		}
+	}
+}
+
+// TestManyUnknownAppends checks that rule 5 reaches a verdict after an outage in which many appends got no
+// answer and never took effect.
+func TestManyUnknownAppends(t *testing.T) {
+	start := time.Now()
+	var history []op
+	add := func(o op) {
+		o.sent = start.Add(time.Duration(len(history)) * time.Second)
+		o.done = o.sent.Add(time.Millisecond)
+		history = append(history, o)
+	}
+	for i := range 12 {
+		add(op{kind: opAppend, outcome: Unknown, word: fmt.Sprintf("a.%d ", i)})
+	}
+	add(op{kind: opAppend, outcome: Acked, word: "b.1 ", list: "a.7 b.1 "})
+	if err := linearizable(history); err != nil {
+		t.Errorf("a good history: got %v, want no error", err)
+	}
+	add(op{kind: opRead, outcome: Acked, list: "a.7 "})
+	const want = "there is no order of the statements"
+	if err := linearizable(history); err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("an acknowledged append is lost: got %v, want %q", err, want)
 	}
 }
