@@ -39,13 +39,15 @@ func TestRandom(t *testing.T) {
 	if first == 0 {
 		first = rand.Uint64N(1_000_000)
 	}
+	// awaitSchema needs a server connection even if every actor holds one.
+	transactionMode := fmt.Sprintf("mode: transaction, size: %d", actors+1)
 	for _, m := range []struct {
 		name, pool string
 		tuned      bool
 	}{
-		{"transaction mode", fmt.Sprintf("mode: transaction, size: %d", actors), false},
+		{"transaction mode", transactionMode, false},
 		{"session mode", "mode: session", false},
-		{"transaction mode, tuned", fmt.Sprintf("mode: transaction, size: %d", actors), true},
+		{"transaction mode, tuned", transactionMode, true},
 		{"session mode, tuned", "mode: session", true},
 	} {
 		t.Run(m.name, func(t *testing.T) {
@@ -103,8 +105,6 @@ type stage struct {
 	proxy   *proxytest.Proxy
 	// operator is a client of pgproxy's operator API, used to inspect sessions.
 	operator *pcp.Client
-	// migrated is the time of the last schema change or restart of the primary.
-	migrated time.Time
 	markers  int // number of markers that awaitNotified has sent
 }
 
@@ -114,6 +114,7 @@ func newStage(t *testing.T, pool string, tuned bool) *stage {
 	s := &stage{cluster: pgtest.StartCluster(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"autovacuum": "off"}})}
 	must(t, s.cluster.Primary().Exec(t.Context(), "postgres",
 		"CREATE ROLE tenant_a; GRANT tenant_a TO app; ALTER ROLE app SET lock_timeout = '300ms'"))
+	must(t, s.direct(t.Context(), "CREATE FUNCTION public.unchanged() RETURNS int STABLE LANGUAGE sql AS 'SELECT 1'"))
 	weights := map[string]int{"h1": 1, "h2": 1}
 	if tuned {
 		weights["h1"] = 0 // as many transactions as possible start on the standby
@@ -135,14 +136,23 @@ func (s *stage) reset(t *testing.T) {
 	must(t, s.direct(t.Context(), "SET ROLE app; "+world+"; GRANT ALL ON SCHEMA world TO tenant_a; GRANT ALL ON ALL TABLES IN SCHEMA world TO tenant_a"))
 }
 
-// awaitSchema waits until pgproxy has loaded the current catalog.
+// listeners selects the connection on which pgproxy listens for schema changes.
+const listeners = "FROM pg_stat_activity WHERE datname = '" + pgtest.AppDatabase + "' AND usename = '" + pgtest.MonitorUser + "' AND query LIKE '%pgproxy_ddl%'"
+
+// awaitSchema waits until pgproxy listens for schema changes and has then loaded the current catalog.
 func (s *stage) awaitSchema(ctx context.Context) error {
 	conn, err := connect(ctx, s.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 	if err != nil {
 		return err
 	}
+	if err := s.cluster.Primary().AwaitTrue(ctx, "SELECT count(*) > 0 "+listeners); err != nil {
+		return err
+	}
+	if err := s.awaitNotified(ctx); err != nil { // The marker makes the catalog outdated until its next load.
+		return err
+	}
 	if err := rig.Poll(ctx, "pgproxy knows the schema", func(ctx context.Context) error {
-		query(ctx, conn, "SELECT world.tenant()") // The classification of this query depends on the catalog.
+		query(ctx, conn, "SELECT public.unchanged()") // This query is a read, unless the catalog is outdated.
 		if route := query(ctx, conn, "SHOW pgproxy_route"); route.code != "" || strings.Contains(route.text, "the catalog is being read again") {
 			return errors.New(route.text)
 		}
@@ -164,8 +174,7 @@ func (s *stage) awaitNotified(ctx context.Context) error {
 		s.markers++
 		word := fmt.Sprintf("test %d.", s.markers)
 		told := s.proxy.Logged(word)
-		listens, err := s.cluster.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT count(*) || pg_notify('pgproxy_ddl', '"+word+"')::text FROM pg_stat_activity "+
-			"WHERE datname = current_database() AND usename = '"+pgtest.MonitorUser+"' AND query LIKE '%pgproxy_ddl%'")
+		listens, err := s.cluster.Primary().QueryValue(ctx, pgtest.AppDatabase, "SELECT count(*) || pg_notify('pgproxy_ddl', '"+word+"')::text "+listeners)
 		if err != nil || listens == "0" {
 			return err
 		}
@@ -181,10 +190,6 @@ func (s *stage) awaitNotified(ctx context.Context) error {
 	}
 }
 
-// catalogGap is the longest time that pgproxy waits before it reloads the catalog (maxCatalogGap in package
-// proxy), plus some time for the reload.
-const catalogGap = 2500 * time.Millisecond
-
 // awaitQuiescence waits until pgproxy has loaded the catalog and has determined how recent statements changed
 // their sessions. For statements that ran without a catalog, that takes one more reload. A session whose
 // state is still unknown would be closed by a restart of its server.
@@ -197,9 +202,9 @@ func (s *stage) awaitQuiescence(ctx context.Context) error {
 	if err := rig.Poll(ctx, "no idle session is in doubt", s.checkNoUnknownState); err != nil {
 		return err
 	}
-	return s.cluster.Primary().AwaitTrue(ctx, fmt.Sprintf(`SELECT clock_timestamp() > '%s' AND NOT EXISTS (
+	return s.cluster.Primary().AwaitTrue(ctx, fmt.Sprintf(`SELECT NOT EXISTS (
 		SELECT FROM pg_stat_activity WHERE datname = '%s' AND (state = 'active' OR state_change > clock_timestamp() - interval '500 ms'))`,
-		s.migrated.Add(catalogGap).Format(time.RFC3339Nano), pgtest.AppDatabase))
+		pgtest.AppDatabase))
 }
 
 // checkNoUnknownState returns an error if an idle session is pinned because its state is unknown. In session
@@ -220,7 +225,6 @@ func (s *stage) checkNoUnknownState(ctx context.Context) error {
 }
 
 func (s *stage) direct(ctx context.Context, sql string) error {
-	defer func() { s.migrated = time.Now() }()
 	return s.cluster.Primary().Exec(ctx, pgtest.AppDatabase, sql)
 }
 
@@ -241,7 +245,6 @@ func (s *stage) differs(t *testing.T, script []step) (at int, why string) {
 		case restarts:
 			must(t, s.awaitQuiescence(ctx))
 			must(t, s.cluster.Primary().Restart(ctx, pgtest.StopFast))
-			s.migrated = time.Now()
 		default:
 			got[i] = proxied.play(ctx, step)
 		}
