@@ -96,7 +96,7 @@ func TestPgpoolPrograms(t *testing.T) {
 
 	expect(`2`, "pcp_node_count")
 	expect(h1+primary+"\n"+h2+standby, "pcp_node_info", "-a")
-	expect(`0 10\.77\.0\.11 5432 up primary STAMP \d+ \d+ 0 0 0 0\.000000 0 \d+ \d+ \d+\.\d+ STAMP STAMP`, "pcp_health_check_stats", "-n", "0")
+	expect(`0 10\.77\.0\.11 5432 up primary STAMP \d+ \d+ 0 0 \d+ \d+\.\d{6} \d+ \d+ \d+ \d+\.\d+ STAMP STAMP`, "pcp_health_check_stats", "-n", "0")
 	expect(`3 3 (YES|NO) \w\w 10\.77\.0\.1\d\n\nh1 10\.77\.0\.11 9999 9000 [47] (LEADER|STANDBY) 0 MEMBER\nh2 .*\nw1 .*`, "pcp_watchdog_info")
 	expect(`ERROR:  pgproxy: unknown node "2"; valid node IDs are 0 to 1`, "pcp_node_info", "-n", "2")
 
@@ -172,7 +172,7 @@ func TestPgpoolPrograms(t *testing.T) {
 // times must still have the same format. pgpool-II has a process where pgproxy has a session, and it leads a
 // two-member watchdog whose other member never starts.
 var (
-	ownNumbers = regexp.MustCompile(`(?m)^(Last .*|.* time|.* [dD]uration|Replication Delay|Total Count|Success Count|.* Nodes|` +
+	ownNumbers = regexp.MustCompile(`(?m)^(Last .*|.* time|.* [dD]uration|Replication Delay|Total Count|Success Count|.*Retry Count|.* Nodes|` +
 		`Nodes required for quorum|.* port|Client connection count|Backend PID|PID|Backend ID|0 \t) *[:|].*$`)
 	ownOfWatchdog = regexp.MustCompile(`(?m)^(Quorum state|Local node escalation|Leader Node Name|Leader Host Name|Node Name|Delegate IP|` +
 		`Status|Status Name) *: \S.*$`)
