@@ -81,9 +81,22 @@ func (p *pair) consistsOf(hosts ...*rig.Host) {
 
 func (p *pair) add(h *rig.Host) {
 	p.t.Helper()
+	p.startNew(h)
+	p.order(p.h1, "watchdog", "add", h.Name, h.IP+":9000")
+}
+
+// startNew starts a member and waits until it can be added. Its operator API responds before its watchdog listens.
+func (p *pair) startNew(h *rig.Host) {
+	p.t.Helper()
 	p.must(h.StartMember())
 	p.says(h, "watchdog", h.Name)
-	p.order(p.h1, "watchdog", "add", h.Name, h.IP+":9000")
+	p.await("the watchdog of "+h.Name+" listens", func(ctx context.Context) error {
+		conn, err := h.Net.DialContext(ctx, "tcp", h.MemberAddress())
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
 }
 
 // remove removes a host, and waits until the other hosts have dropped its replication slots.
@@ -223,8 +236,7 @@ func TestWitnessJoinsOnOtherNetwork(t *testing.T) {
 	pgtest.Long(t)
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 1, Witness: true, Networks: true, OwnHostOnly: true, Watchdog: pairWatchdog})
 	p, witness := &pair{Installation: in, t: t, h1: in.Hosts[0]}, in.Host("w1")
-	p.must(witness.StartMember())
-	p.says(witness, "watchdog", witness.Name)
+	p.startNew(witness)
 	p.order(p.h1, "watchdog", "add", witness.Name, witness.MemberAddress(), "--witness")
 	p.says(p.h1, "watchdog", " follower ")
 }

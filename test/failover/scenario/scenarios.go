@@ -564,7 +564,7 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 		return err
 	}
 	r.mark("interrupted")
-	if err := standby.StartMember(); err != nil {
+	if err := restart(standby); err != nil {
 		return err
 	}
 	r.Log("recover, interrupted: %v", <-recovering)
@@ -583,6 +583,7 @@ func forgetfulMember(ctx context.Context, r *Run) error {
 	if err := member.KillMember(); err != nil {
 		return err
 	}
+	<-member.MemberEnded()
 	if err := member.DeleteMemberData(); err != nil {
 		return err
 	}
