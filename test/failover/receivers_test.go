@@ -94,11 +94,12 @@ func TestReceiversOutside(t *testing.T) {
 	data, archive := filepath.Join(o.dir, "data"), filepath.Join(o.dir, "archive")
 	must(errors.Join(o.bin.Mkdir(o.dir), o.bin.Mkdir(archive)))
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() { // package late skips a test that will be retried
 			t.Log(o.log())
 		}
 	})
-	connect := []string{"-h", address, "-p", "5432", "-U", pgserver.ReplUser}
+	// Without keepalives, a receiver hangs if the address moves during its login. The manual gives the same option.
+	connect := []string{"-h", address, "-p", "5432", "-U", pgserver.ReplUser, "-d", "keepalives_idle=10"}
 	until(t, "the primary has the address", func() bool {
 		has, err := in.Host("h1").Net.Has(address)
 		return err == nil && has
@@ -159,7 +160,7 @@ func TestReceiversOutside(t *testing.T) {
 	// Start a third receiver, which uses no replication slot.
 	bare := filepath.Join(o.dir, "bare")
 	must(o.bin.Mkdir(bare))
-	o.start(o.command("pg_receivewal", append(connect, "-d", "application_name=bare", "-D", bare)...))
+	o.start(o.command("pg_receivewal", append(connect, "-d", "keepalives_idle=10 application_name=bare", "-D", bare)...))
 	until(t, "it receives", func() bool {
 		n, err := h.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'bare' AND backend_start < now() - interval '8 s'")
 		return err == nil && n == "1" // 8 s lets every agent inspect the slots

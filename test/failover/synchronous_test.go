@@ -93,7 +93,7 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 func TestStrict(t *testing.T) {
 	in := startWithin(t.Context(), t, rig.Options{Servers: 2, Witness: true, Watchdog: steadyWatchdog, Sections: synchronousFailover("strict"), Data: memory})
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() {
 			t.Log(in.Report(context.WithoutCancel(t.Context()), reportLines))
 		}
 		end(t, in)
@@ -170,7 +170,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	defer cancel()
 	in := startWithin(ctx, t, rig.Options{Servers: 2, Witness: true, Watchdog: steadyWatchdog, Sections: synchronousFailover("on"), Data: memory})
 	t.Cleanup(func() {
-		if t.Failed() {
+		if t.Failed() || t.Skipped() {
 			t.Log(in.Report(context.WithoutCancel(t.Context()), reportLines))
 		}
 		end(t, in)
