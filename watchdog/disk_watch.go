@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	bbolterrors "go.etcd.io/bbolt/errors"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -164,6 +166,11 @@ type termStore struct {
 // and never returns, because Raft would panic on the error.
 func (s termStore) SetUint64(key []byte, value uint64) error {
 	err := s.StableStore.SetUint64(key, value)
+	if errors.Is(err, bbolterrors.ErrDatabaseNotOpen) {
+		// Raft's shutdown does not wait for a goroutine that handles a heartbeat. The disk has not failed, and the
+		// member may already run a new Raft. Ending the goroutine closes its connection without a response.
+		runtime.Goexit()
+	}
 	select {
 	case <-s.started:
 		if err != nil {

@@ -1,10 +1,13 @@
 package watchdog
 
 import (
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 )
 
 // TestLeaderWithFullDiskStandsBack checks that a member that cannot store the Raft log reports the problem,
@@ -33,4 +36,30 @@ func TestLeaderWithFullDiskStandsBack(t *testing.T) {
 			t.Errorf("after the repair: fault %q, lease until %v", fault, old.LeaseEnd())
 		}
 	})
+}
+
+// TestTermAfterShutdown checks that a heartbeat with a new term, which Raft still handles after raft.db has been
+// closed, is neither acknowledged nor taken for a failure of the disk.
+func TestTermAfterShutdown(t *testing.T) {
+	dir := t.TempDir()
+	store, err := raftboltdb.NewBoltStore(filepath.Join(dir, "raft.db"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := store.Close(); err != nil {
+		t.Fatal(err)
+	}
+	started, ended, failed := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	close(started)
+	terms := termStore{StableStore: store, fail: func(err error) { failed <- err }, dir: dir, started: started}
+	go func() {
+		defer close(ended)
+		err := terms.SetUint64([]byte("CurrentTerm"), 3)
+		t.Errorf("SetUint64 returned %v, want it to end the goroutine", err)
+	}()
+	select {
+	case <-ended:
+	case err := <-failed:
+		t.Errorf("the member stops with %q, want it to continue", err)
+	}
 }
