@@ -9,7 +9,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgprobe"
 	"github.com/pgproxy/pgproxy/lb"
 )
 
@@ -64,20 +63,8 @@ func (c *Connector) catalogOn(ctx context.Context, b cluster.Backend, database s
 		return nil, err
 	}
 	defer conn.Close()
-	cat, err := c.catalogs.reload(ctx, conn.Conn, k)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := conn.Exec(ctx, flushWALSQL); err != nil && pgprobe.Unavailable(err) == "" {
-		return nil, fmt.Errorf("flush WAL after reading the catalog: %w", err)
-	}
-	return cat, nil
+	return c.catalogs.reload(ctx, conn.Conn, k)
 }
-
-// flushWALSQL forces a commit if the primary has unflushed WAL. Reading the catalog may prune pages, which
-// writes WAL that no commit flushes. The primary would send that WAL up to 15 seconds later, and all standbys
-// would appear to lag until then.
-const flushWALSQL = `SELECT CASE WHEN pg_is_in_recovery() THEN NULL WHEN pg_current_wal_insert_lsn() > pg_current_wal_flush_lsn() THEN txid_current() END`
 
 // serverQuery selects a value that identifies the server (lb.ServerQuery), and the server's start time, which
 // is the same in all its databases.
@@ -122,7 +109,6 @@ func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte]
 	if err != nil {
 		return nil, fmt.Errorf("begin: %w", err)
 	}
-	// Always roll back. The transaction is read-only, so there is nothing to commit.
 	defer func() { _ = tx.Rollback(ctx) }()
 	listed, err := collect(ctx, tx, lb.ListQuery, nil, func(l *lb.ListedRow) []any {
 		return []any{&l.Kind, &l.OID, &l.Sub, &l.Version, &l.Of, &l.To}
@@ -142,6 +128,11 @@ func (k *cachedCatalog) transfer(ctx context.Context, conn *pgx.Conn) (map[byte]
 		if err != nil {
 			return nil, fmt.Errorf("read catalog rows of kind %c: %w", missing.Kind, err)
 		}
+	}
+	// Reading the catalog may prune pages, which writes WAL. A commit makes the WAL writer flush that WAL. After a
+	// rollback, the primary would send it up to 15 seconds later, and all standbys would appear to lag until then.
+	if err := tx.Commit(ctx); err != nil {
+		return nil, fmt.Errorf("commit: %w", err)
 	}
 	return found, nil
 }

@@ -70,8 +70,8 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 	for _, l := range loads {
 		t.Run(l.name, func(t *testing.T) {
 			p := f.start(t, proxytest.Options{Balance: "mode: statement", Weights: weights})
-			// Loading the catalog after DDL may prune pages, which writes WAL that no commit flushes. Wait
-			// until reads go to the standbys.
+			// Loading the catalog after DDL may prune pages, which writes WAL that is flushed a moment later.
+			// Wait until reads go to the standbys.
 			first := connect(t, p)
 			await(t, "that reads go to standbys", func(ctx context.Context) bool {
 				_, err := queryValue(ctx, first, simple, "", "SELECT v FROM item WHERE id = 1 /* first */")
