@@ -53,7 +53,7 @@ var testStart = time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)
 // respond to it. For a primary it can have followers=NAME+NAME (the streaming standbys), in-force (the
 // Guarantee is in effect), renamed (the standbys use their unique names) and impostor=NAME (an impostor has
 // confirmed commits as that backend). slots=NAME+NAME are its logical slots. It can be followed by the fields of
-// cluster.LogicalReport: confirm=NAME+NAME, gone=NAME+NAME, listed (InForce) and lapsed.
+// cluster.LogicalReport: confirm=NAME+NAME, gone=NAME+NAME, listed (InForce), lapsed and consumed.
 func TestDecide(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		s := &script{now: testStart, format: cluster.Format}

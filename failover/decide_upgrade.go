@@ -23,11 +23,12 @@ func (p *pass) whyNoUpgrade(o *cluster.Operation) string {
 // their position every 10 s.
 const consumerWait = 11 * time.Second
 
-// awaitsConsumers reports whether PhaseDrain should continue, because a logical slot has commits that would make
-// pg_upgrade fail.
+// awaitsConsumers reports whether PhaseDrain should continue, because a logical slot may have commits that would make
+// pg_upgrade fail. A report that is missing or older than the upgrade does not rule that out.
 func (p *pass) awaitsConsumers(o *cluster.Operation) bool {
 	l := p.agentReport(p.state.Backend(o.Old))
-	return o.Kind == cluster.MajorUpgrade && l != nil && l.Logical != nil && l.Logical.Unconsumed && p.timeInPhase() < p.in.Drain+consumerWait
+	consumed := l != nil && l.Logical != nil && l.Logical.Consumed == o.ID
+	return o.Kind == cluster.MajorUpgrade && len(p.state.Logical.Names()) > 0 && !consumed && p.timeInPhase() < p.in.Drain+consumerWait
 }
 
 // finishConvertPhase commits an upgrade whose conversion has succeeded, and rolls back any other (S14). The old

@@ -338,8 +338,8 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 			l.Operation, l.Failed = id, "it did not work"
 		case "converted":
 			l.Operation, l.Conversion = id, &cluster.Conversion{SystemID: 8, Timeline: 1}
-		case "unconsumed":
-			l.Logical = &cluster.LogicalReport{Unconsumed: true}
+		case "consumed":
+			l.Logical.Consumed = id
 		case "undone", "aside":
 			l.Operation, l.Conversion = id, &cluster.Conversion{Failed: "it did not work", SetAside: key == "aside"}
 		case "followers":

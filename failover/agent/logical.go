@@ -154,9 +154,13 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 	}
 	missing := k.findMissing(ctx, state, s.slots)
 	step.Report.Slots = s.slots
+	var unconsumed bool
 	var consumersErr error
 	if s.supports && len(s.slots) > 0 {
-		step.Report.Unconsumed, consumersErr = k.awaitsConsumers(ctx, state)
+		unconsumed, consumersErr = k.awaitsConsumers(ctx, state)
+	}
+	if u := state.Upgrading(); u != nil && !unconsumed {
+		step.Report.Consumed = u.ID
 	}
 	k.publish(&step.Report)
 	if !s.supports {
@@ -175,7 +179,7 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 		err = errors.Join(err, logErr)
 	}
 	lost := state.Logical.LostNames(func(l cluster.LostSlot) bool { return l.Drop && l.Timeline == state.Timeline })
-	return step.Soon || step.Report.Unconsumed, errors.Join(err, consumersErr, k.dropCopies(ctx, s.slots, lost), k.flagSlots(ctx, state, s.slots), k.stopCopying(ctx))
+	return step.Soon || unconsumed, errors.Join(err, consumersErr, k.dropCopies(ctx, s.slots, lost), k.flagSlots(ctx, state, s.slots), k.stopCopying(ctx))
 }
 
 // findMissing sets Overdue in the primary's slots, and reports whether a copy is missing that is not overdue.

@@ -21,8 +21,9 @@ type LogicalReport struct {
 	InForce uint64 `json:"in_force,omitempty"`
 	// Lapsed is true if synchronized_standby_slots lacks one of Logical.Holders, or its slot is unusable.
 	Lapsed bool `json:"lapsed,omitempty"`
-	// Unconsumed is true during an upgrade until the clients are drained and every consumer has confirmed their commits.
-	Unconsumed bool `json:"unconsumed,omitempty"`
+	// Consumed is the ID of the running upgrade once that need not wait for consumers: the clients are drained and
+	// every consumer has confirmed their commits, or there are no slots that the upgrade could keep.
+	Consumed uint64 `json:"consumed,omitempty"`
 }
 
 // SlotState is a permanent logical slot of a server. The slots of a subscription's initial copy are left out.
