@@ -198,8 +198,8 @@ func (p *pass) whyNoFailover(old *cluster.Backend) *cause.Cause {
 	if best == nil {
 		return &cause.Cause{Code: cause.NoCandidate, Inner: why}
 	}
-	if why := p.whyNotReplaced(old, *best, candidates); why != "" {
-		return cause.Quote(why)
+	if why := p.whyNotReplaced(old, *best, candidates); why != nil {
+		return why
 	}
 	// The remaining checks postpone the failover if it is better to wait for the old primary to return. It
 	// cannot return once the failover has begun, because its agent then keeps it stopped.

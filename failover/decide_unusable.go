@@ -193,35 +193,57 @@ func (p *pass) reachedByMajority(b *cluster.Backend) bool {
 	})
 }
 
-// whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or ""
+// whyNotReplaced returns the reason why an unusable primary should not be replaced by the best standby, or nil
 // if there is none.
-func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates []candidate) string {
+func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates []candidate) *cause.Cause {
 	// An operator has asked for the replacement, with promote --accept-loss or by detaching the primary.
 	if p.acceptedStandby() != "" || old.Status == cluster.StatusDetached {
-		return ""
+		return nil
 	}
 	unusable := p.whyUnusable(old) != nil && !p.views[old.Name].down && !p.diskHangs(old)
-	if c := p.state.LastChange(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") && p.repeatsFailure(c) {
+	if c := p.repeatedFailover(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") {
+		if c.From == c.To {
+			return &cause.Cause{Code: cause.GivenUpTwice, Primary: old.Name}
+		}
 		command := "promote NODE"
 		// The primary is down, so suggest detach. The promote command starts a switchover, which needs a
 		// running primary.
 		if !unusable {
 			command = "detach " + old.Name
 		}
-		return "it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command
+		return cause.Quote("it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command)
 	}
 	if !unusable {
-		return ""
+		return nil
 	}
 	if best.unfit {
-		return best.name + " cannot write either, or a majority does not reach it"
+		return cause.Quote(best.name + " cannot write either, or a majority does not reach it")
 	}
 	lag, _ := p.excessiveLag(best, candidates, old, false)
-	return lag
+	return cause.Quote(lag)
 }
 
-// repeatsFailure reports whether the last failover replaced a primary that could not write or was
-// unreachable, and the current outage began within repeatWindow after that failover.
+// repeatedFailover returns the recent failover that rules out another one for an unusable primary, or nil. A
+// failover that was given up has replaced nothing, so it may be repeated. That is allowed only once, because each
+// attempt stops the primary.
+func (p *pass) repeatedFailover() *cluster.Change {
+	givenUp := false
+	for _, c := range slices.Backward(p.state.Changes) {
+		switch {
+		case c.OnlyOutage():
+		case !p.repeatsFailure(&c):
+			return nil
+		case c.From != c.To || givenUp:
+			return &c
+		default:
+			givenUp = true
+		}
+	}
+	return nil
+}
+
+// repeatsFailure reports whether last is a failover from a primary that could not write or was unreachable,
+// and the current outage began within repeatWindow after that failover.
 func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	began := p.in.Now
 	if o := p.state.Outage; o != nil {

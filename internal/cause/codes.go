@@ -73,6 +73,7 @@ const (
 	PromotionGivenUp  Code = "promotion_given_up"
 	LostFlushedWAL    Code = "lost_flushed_wal"
 	StandbysDamaged   Code = "standbys_damaged"
+	GivenUpTwice      Code = "given_up_twice"
 )
 
 // The reasons why the loss of data in a change of the primary is unknown.

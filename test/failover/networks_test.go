@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -108,6 +109,32 @@ func TestCablesWithFence(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestCablesWithSlowStandby cuts off the primary while the standby's WAL receiver is suspended, so that the first
+// failover is given up. A second one must follow while the cables are still out.
+func TestCablesWithSlowStandby(t *testing.T) {
+	pgtest.Long(t)
+	o := threeNetworks()
+	o.Witness = true
+	primary, standby := awaitProtected(t, start(t.Context(), t, o))
+	err := errors.Join(primary.Cables[service].Pull(), primary.Cables[replication].Pull(),
+		standby.StopProcesses(t.Context(), regexp.MustCompile("walreceiver")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	awaitEvent := func(text string) {
+		t.Helper()
+		until(t, "the events include "+text, func() bool {
+			out, _ := standby.PCP(t.Context(), "events")
+			return strings.Contains(out, text)
+		})
+	}
+	awaitEvent("failover given up")
+	if err := standby.ThawServer(); err != nil {
+		t.Fatal(err)
+	}
+	awaitEvent(standby.Name + ": primary on timeline 2")
 }
 
 // pullCables runs a subtest for each cut. It stops if the cluster does not recover from one. after may be nil.
