@@ -197,7 +197,11 @@ func TestSharedFatalValues(tt *testing.T) {
 		t.await(h1, "status", "h3: its agent has undone a setting, because the server does not start with the shared value of "+name)
 		t.run(h1, "config show", true, "rejected and undone on h1, h2, h3")
 		t.run(h1, "config apply "+t.file("postgresql: {max_connections: 80}"), true)
-		t.run(h1, "status", true)
+		// After the restart, status also has a problem until a standby is synchronous again.
+		until(t.T, "status shows no problem", func() bool {
+			_, err := h1.PCP(t.Context(), "status")
+			return err == nil
+		})
 	}
 	t.run(h1, "config set postgresql.huge_pages=on postgresql.shared_buffers=64GB", true)
 	t.run(h1, "restart --pending", false, "step 2 of 3 failed", "does not start with the shared value of huge_pages")
