@@ -168,10 +168,15 @@ func TestRestartThreeServers(tt *testing.T) {
 	const readAddress = "10.77.0.101"
 	t := startRestartTest(tt, rig.Options{Sections: synchronousFailover("strict"), VIPs: "  - {address: " + readAddress + "/24, interface: eth0, role: standby}\n"})
 	h2, h3 := t.in.Host("h2"), t.in.Host("h3")
-	until(tt, "a standby's host has the read address", func() bool {
-		on2, _ := h2.Net.Has(readAddress)
-		on3, _ := h3.Net.Has(readAddress)
-		return on2 || on3
+	// The read address goes to whichever standby reports first. It must be on h2, because h3 will fail to start,
+	// and the address leaves a failed standby and ends its sessions.
+	until(tt, "h2 has the read address", func() bool {
+		has, _ := h2.Net.Has(readAddress)
+		if !has {
+			out, err := h2.PCP(t.Context(), "vip", "move", readAddress, h2.Name)
+			t.Log(out, err)
+		}
+		return has
 	})
 	defer t.clients(t.in.VIP, restartWrite, restartRead)()
 	defer t.clients(readAddress, restartRead)()
