@@ -22,6 +22,7 @@ type looper struct {
 	commits    atomic.Int64
 	reconnects int
 	longestGap time.Duration // longest time between two commits
+	away       time.Duration // time spent reconnecting
 	cut        error         // errors inside transactions
 }
 
@@ -29,6 +30,7 @@ func (l *looper) run(ctx context.Context, in *installation.Installation, stop *a
 	last := time.Now()
 	for connected := false; !stop.Load() && ctx.Err() == nil; {
 		var conn *pgx.Conn
+		began := time.Now()
 		if rig.Poll(ctx, "connect", func(ctx context.Context) (err error) {
 			conn, err = pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second))
 			return err
@@ -37,6 +39,7 @@ func (l *looper) run(ctx context.Context, in *installation.Installation, stop *a
 		}
 		if connected {
 			l.reconnects++
+			l.away += time.Since(began)
 		}
 		connected = true
 		for !stop.Load() && conn.PgConn().Exec(ctx, "BEGIN").Close() == nil {
@@ -82,9 +85,12 @@ func underLoad(t *testing.T, in *installation.Installation, lengths []time.Durat
 	stop.Store(true)
 	clients.Wait()
 	for _, l := range all {
-		t.Logf("transactions of %v: %d commits, %d reconnects, longest gap %v", l.length, l.commits.Load(), l.reconnects, l.longestGap)
-		if l.cut != nil || l.reconnects != 1 || l.length == short && l.longestGap > maxGap {
-			t.Errorf("this client was disturbed; errors in its transactions: %v", l.cut)
+		t.Logf("transactions of %v: %d commits, longest gap %v, reconnecting took %v", l.length, l.commits.Load(), l.longestGap, l.away)
+		if l.cut != nil || l.reconnects != 1 {
+			t.Errorf("the client reconnected %d times and its transactions had the errors %v; want 1 and none", l.reconnects, l.cut)
+		}
+		if l.length == short && l.longestGap > maxGap {
+			t.Errorf("the client made no commit for %v, want at most %v", l.longestGap, maxGap)
 		}
 	}
 }
