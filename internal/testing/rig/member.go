@@ -183,6 +183,17 @@ func (h *Host) MemberEnded() <-chan struct{} {
 	return h.mu.ended
 }
 
+// MemberLogEnd returns the last two lines of the member's log on one line. After an exit, these are the member's
+// last message and its exit status.
+func (h *Host) MemberLogEnd() string {
+	content, err := os.ReadFile(h.MemberLog)
+	if err != nil {
+		return err.Error()
+	}
+	lines := strings.Split(strings.TrimSpace(string(content)), "\n")
+	return strings.Join(lines[max(0, len(lines)-2):], "; ")
+}
+
 // awaitMember waits for a killed member to exit.
 func (h *Host) awaitMember() {
 	if ended := h.MemberEnded(); ended != nil {

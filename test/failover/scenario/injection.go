@@ -3,6 +3,7 @@ package scenario
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -108,11 +109,12 @@ func restart(h *rig.Host) error {
 	return h.StartMember()
 }
 
-// startEnded starts the member if it is not running, as systemd would.
-func startEnded(h *rig.Host) error {
-	if len(h.MemberProcesses()) > 0 {
+// startEnded starts the member if it is not running, as systemd would, and logs why it had exited.
+func (r *Run) startEnded(h *rig.Host) error {
+	if len(h.MemberProcesses()) > 0 || h.IsOff() {
 		return nil
 	}
+	r.Log("  the pgproxy of %s is started again; its log ends with: %s", h.Name, h.MemberLogEnd())
 	return unlessOff(h.StartMember())
 }
 
@@ -131,7 +133,7 @@ func (r *Run) superviseUntil(ctx context.Context, until time.Time, injections []
 			if slices.ContainsFunc(injections, injection{part: "pgproxy of " + h.Name}.clashes) {
 				continue
 			}
-			if err := startEnded(h); err != nil {
+			if err := r.startEnded(h); err != nil {
 				return err
 			}
 		}
@@ -166,11 +168,24 @@ func (c *Chaos) inject(ctx context.Context, r *Run, all []injection) error {
 			return fmt.Errorf("end of: %s: %w", s.what, err)
 		}
 	}
+	return r.operate(ctx, all)
+}
+
+// operate runs the operator actions of the injections. It restarts members that exit in the meantime, because
+// an action may wait for a server that only its member starts.
+func (r *Run) operate(ctx context.Context, all []injection) error {
 	for _, s := range all {
 		if s.operate == nil {
 			continue
 		}
-		if err := unlessOff(s.operate(ctx)); err != nil {
+		done := make(chan error, 1)
+		go func() { done <- unlessOff(s.operate(ctx)) }()
+		for len(done) == 0 {
+			if err := r.superviseUntil(ctx, time.Now().Add(restartAfter), all); err != nil {
+				return errors.Join(err, <-done)
+			}
+		}
+		if err := <-done; err != nil {
 			return fmt.Errorf("after: %s: %w", s.what, err)
 		}
 	}

@@ -209,7 +209,7 @@ func (r *Run) awaitVIPMoved(ctx context.Context) error {
 // restartMembers starts every member that is not running.
 func restartMembers(_ context.Context, r *Run) error {
 	for _, h := range r.Hosts {
-		if err := startEnded(h); err != nil {
+		if err := r.startEnded(h); err != nil {
 			return err
 		}
 	}
