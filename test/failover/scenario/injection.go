@@ -109,12 +109,16 @@ func restart(h *rig.Host) error {
 	return h.StartMember()
 }
 
-// startEnded starts the member if it is not running, as systemd would, and logs why it had exited.
+// startEnded starts the member if it is not running, as systemd would. It logs only the reason for the first exit,
+// because a member on a broken disk exits after every start.
 func (r *Run) startEnded(h *rig.Host) error {
 	if len(h.MemberProcesses()) > 0 || h.IsOff() {
 		return nil
 	}
-	r.Log("  the pgproxy of %s is started again; its log ends with: %s", h.Name, h.MemberLogEnd())
+	if !slices.Contains(r.exited, h) {
+		r.exited = append(r.exited, h)
+		r.Log("  the pgproxy of %s is started again; its log ends with: %s", h.Name, h.MemberLogEnd())
+	}
 	return unlessOff(h.StartMember())
 }
 

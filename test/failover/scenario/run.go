@@ -69,6 +69,8 @@ type Run struct {
 
 	operator *operator // nil unless the installation is drawn
 
+	exited []*rig.Host // hosts whose member startEnded has started
+
 	marks   []Mark
 	readers []*Reader
 	extra   []*Writer
