@@ -186,12 +186,7 @@ func (h *Host) MemberEnded() <-chan struct{} {
 // MemberLogEnd returns the last two lines of the member's log on one line. After an exit, these are the member's
 // last message and its exit status.
 func (h *Host) MemberLogEnd() string {
-	content, err := os.ReadFile(h.MemberLog)
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimSpace(string(content)), "\n")
-	return strings.Join(lines[max(0, len(lines)-2):], "; ")
+	return strings.ReplaceAll(tail(h.MemberLog, 2), "\n", "; ")
 }
 
 // awaitMember waits for a killed member to exit.
