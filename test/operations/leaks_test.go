@@ -79,13 +79,15 @@ func TestNothingLeaks(t *testing.T) {
 		}
 	}
 
-	// Each rejected file creates an event, which stays visible on the status page.
+	// Each rejected file creates an event, which stays visible on the status page. The member records the event
+	// after it has refused the reload, and only for its latest error.
 	refused := func(place string) {
 		t.Helper()
 		if _, err := operator.Reload(t.Context()); err == nil {
 			t.Fatalf("the fault at %s is not refused", place)
 		}
 		r.until("/readyz names "+place, func() bool { return strings.Contains(r.open("/readyz"), place) })
+		r.awaitEvent("file_faulty", place)
 		r.searchOpenPort()
 		search(t, "the log", p.Log(), secretMark) // Search now, because Log returns only the end of the debug log.
 	}
@@ -93,9 +95,7 @@ func TestNothingLeaks(t *testing.T) {
 		write("hba", rules+strings.Repeat("\n", i)+line)
 		refused(fmt.Sprintf("hba:%d", 2+i))
 	}
-	if events, err := operator.Events(t.Context()); err != nil || !strings.Contains(fmt.Sprint(events), "n4me_host") {
-		t.Errorf("an operator does not get the full text: %v, %v", events, err)
-	}
+	r.awaitEvent("file_faulty", "n4me_host") // an operator gets the full text
 	write("hba", rules)
 	write("passwords", "n4me_file:s3cret_file")
 	refused("passwords:1")

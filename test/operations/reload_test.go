@@ -90,7 +90,7 @@ func (r *running) until(what string, so func() bool) {
 // awaitEvent waits for an event of the given kind whose text contains part.
 func (r *running) awaitEvent(kind, part string) {
 	r.t.Helper()
-	r.until(kind+" is an event", func() bool {
+	r.until("an event "+kind+" contains "+part, func() bool {
 		all, err := r.pcp.Events(r.t.Context())
 		return err == nil && slices.ContainsFunc(all, func(e pcp.Event) bool { return e.Kind == kind && strings.Contains(e.Text, part) })
 	})
