@@ -12,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"testing"
 	"time"
 )
 
@@ -84,9 +83,17 @@ func only(err error) bool {
 	}
 }
 
+// Test is the part of testing.TB that [Fatal] needs. It keeps package testing out of the demo.
+type Test interface {
+	Helper()
+	Attr(key, value string)
+	Fatal(args ...any)
+	Skip(args ...any)
+}
+
 // Fatal ends a failed test. If err is [Only] a timeout and the test will be retried, Fatal marks the test and
 // skips it. The test still fails if it reported another error earlier, or reports one during cleanup.
-func Fatal(t testing.TB, err error) {
+func Fatal(t Test, err error) {
 	t.Helper()
 	if os.Getenv(Variable) == "" || !Only(err) {
 		t.Fatal(err)
