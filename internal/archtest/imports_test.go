@@ -69,6 +69,7 @@ var imports = map[string]struct {
 	"internal/identity":            {nil, "certificates are derived from the secret alone"},
 	"internal/testing/await":       {[]string{"internal/testing/late"}, "it only repeats a check, and reports a missed time limit"},
 	"internal/testing/late":        {nil, "it only marks errors as missed time limits"},
+	"internal/testing/ledger":      {[]string{"internal/testing/late"}, "the client that judges lost rows must not depend on the code under test"},
 	"internal/testing/noring":      {nil, "it only installs a system call filter"},
 	"internal/testing/netlab":      {nil, "simulated hosts must not depend on the software that runs on them"},
 	"internal/testing/pgserver":    {nil, "test servers must not depend on their users"},

@@ -3,16 +3,15 @@ package failover
 import (
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -143,7 +142,7 @@ func pullCables(t *testing.T, in *installation.Installation, after repair) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = conn.Exec(t.Context(), scenario.Table)
+	_, err = conn.Exec(t.Context(), ledger.Table)
 	if conn.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -184,15 +183,12 @@ func pullAndPlug(t *testing.T, in *installation.Installation, after repair, c cu
 	if c.failsOver() {
 		want = standby
 	}
-	ctx, stopWriter := context.WithCancel(t.Context())
 	writer := scenario.NewWriter(c.String(), 100*time.Millisecond, func() *pgx.ConnConfig { return in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second) })
-	var writing sync.WaitGroup
-	writing.Go(func() { writer.Run(ctx) })
-	defer writing.Wait()
+	stopWriter := writer.Start(t.Context())
 	defer stopWriter()
 	awaitWrites := func() {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(ctx, 2*resumeWithin)
+		ctx, cancel := context.WithTimeout(t.Context(), 2*resumeWithin)
 		defer cancel()
 		if err := writer.AwaitAcked(ctx, time.Now(), 5); err != nil {
 			out, _ := other.PCP(t.Context(), "status")
@@ -225,9 +221,7 @@ func pullAndPlug(t *testing.T, in *installation.Installation, after repair, c cu
 	}
 	awaitWrites()
 	stopWriter()
-	writing.Wait()
-	rows, _, _ := writer.Rows()
-	checkRows(t, c, now, rows, c.failsOver())
+	checkRows(t, writer, now, c.failsOver())
 }
 
 // raftTerm returns the Raft term in the output of pgproxy watchdog.
@@ -263,25 +257,23 @@ func checkCablesNamed(t *testing.T, c cut, victim, other *rig.Host) {
 
 // checkRows checks that the primary has every acknowledged row, that writes never stopped for longer than
 // resumeWithin, and that the timeline has changed only in an expected failover.
-func checkRows(t *testing.T, c cut, primary *rig.Host, rows []scenario.Row, failedOver bool) {
-	rows = slices.DeleteFunc(rows, func(r scenario.Row) bool { return r.Outcome != scenario.Acked })
-	var ids []string
-	var gap time.Duration
-	timelines := map[string]bool{}
-	for i, r := range rows {
-		_, timeline, _ := strings.Cut(r.Server, "/")
-		ids, timelines[timeline] = append(ids, fmt.Sprint(r.ID)), true
-		gap = max(gap, r.Done.Sub(rows[max(i-1, 0)].Done))
+func checkRows(t *testing.T, w *ledger.Writer, primary *rig.Host, failedOver bool) {
+	a, err := w.Account(t.Context(), primary.QueryApp, time.Time{})
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Logf("%d rows, and the longest time between two was %v", len(rows), gap.Round(100*time.Millisecond))
-	if gap > resumeWithin {
-		t.Errorf("writes stopped for %v", gap)
+	t.Logf("%d rows, and the longest time between two was %v", a.Acked, a.Gap.Round(100*time.Millisecond))
+	if err := a.Check(0); err != nil {
+		t.Errorf("on %s: %v", primary.Name, err)
+	}
+	if a.Gap > resumeWithin {
+		t.Errorf("writes stopped for %v", a.Gap)
+	}
+	timelines := map[string]bool{}
+	for _, r := range w.Acked() {
+		timelines[r.Timeline()] = true
 	}
 	if want := map[bool]int{false: 1, true: 2}[failedOver]; len(timelines) != want {
 		t.Errorf("rows were written on %d timelines, want %d", len(timelines), want)
-	}
-	found, err := primary.QueryApp(t.Context(), fmt.Sprintf("SELECT count(*) FROM rows WHERE writer = '%s' AND id = ANY ('{%s}')", c, strings.Join(ids, ",")))
-	if err != nil || strings.TrimSpace(found) != fmt.Sprint(len(ids)) {
-		t.Errorf("%s has %s of %d acknowledged rows: %v", primary.Name, found, len(ids), err)
 	}
 }

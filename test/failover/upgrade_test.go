@@ -3,7 +3,6 @@ package failover
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -65,11 +65,11 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 		if len(primaries) != 1 {
 			t.Fatalf("%d primaries", len(primaries))
 		}
-		w.await(t)
+		w.AwaitWrite(time.Now())
 		if err := primaries[0].KillServer(); err != nil {
 			t.Fatal(err)
 		}
-		w.await(t)
+		w.AwaitWrite(time.Now())
 		if err := late.Within(ctx, startTimeout, in.AwaitReady); err != nil {
 			late.Fatal(t, fmt.Errorf("%d members are replaced, and the primary was killed: %w", i+1, err))
 		}
@@ -81,7 +81,7 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 				if got, _ := in.Primaries(ctx)[0].Query(ctx, renamed); got == "t" {
 					return nil
 				}
-				w.await(t)
+				w.AwaitWrite(time.Now())
 			}
 			return ctx.Err()
 		})
@@ -89,8 +89,8 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 			late.Fatal(t, fmt.Errorf("only the standby's unique name confirms commits: %w", err))
 		}
 	}
-	w.await(t)
-	w.check(ctx, t)
+	w.AwaitWrite(time.Now())
+	w.Finish(lostAtMost)
 }
 
 // checkMixedConfig checks the config commands while h1 runs this release, and h3 one that lacks them.
@@ -170,91 +170,18 @@ func listedProblems(ctx context.Context, h *rig.Host, program string, kinds ...s
 	return all
 }
 
-// writer inserts numbers through the virtual IP and records which ones were acknowledged.
-type writer struct {
-	acknowledged chan int // receives an acknowledged number whenever it has room
-	end          func() (last []int)
-	connect      func(context.Context) (*pgx.Conn, error)
-}
-
-func startWriter(ctx context.Context, t *testing.T, c *rig.Cluster) *writer {
-	t.Helper()
-	w := &writer{acknowledged: make(chan int, 1), connect: func(ctx context.Context) (*pgx.Conn, error) {
-		return pgx.ConnectConfig(ctx, c.ClientConfig(c.VIP, rig.ProxyPort, 2*time.Second))
-	}}
-	conn, err := w.connect(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := conn.Exec(ctx, "CREATE TABLE upgraded (n int PRIMARY KEY)"); err != nil {
-		t.Fatal(err)
-	}
-	var all []int
-	ctx, stop := context.WithCancel(ctx)
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
-		for n := 0; ctx.Err() == nil; n++ {
-			if conn == nil || conn.IsClosed() {
-				if conn, err = w.connect(ctx); err != nil {
-					conn = nil
-					continue
-				}
-			}
-			within, done := context.WithTimeout(ctx, 30*time.Second)
-			_, err := conn.Exec(within, "INSERT INTO upgraded VALUES ($1)", n)
-			done()
-			if err != nil {
-				continue
-			}
-			all = append(all, n)
-			select {
-			case w.acknowledged <- n:
-			default:
-			}
-		}
-	}()
-	w.end = func() []int {
-		stop()
-		<-ended
-		return all
-	}
-	t.Cleanup(func() { w.end() })
-	return w
-}
-
-// await waits until a write that started after the call has been acknowledged.
-func (w *writer) await(t *testing.T) {
-	t.Helper()
-	timeout := time.After(startTimeout)
-	for range 3 { // one write may be buffered in the channel and another in progress
-		select {
-		case <-w.acknowledged:
-		case <-timeout:
-			late.Fatal(t, &late.Error{Bound: startTimeout, Err: errors.New("a write is acknowledged")})
-		}
-	}
-}
-
 // lostAtMost is the number of acknowledged rows that the test may lose by killing primaries, because
 // replication can be asynchronous.
 const lostAtMost = 2
 
-// check stops the writer and fails the test if more than lostAtMost acknowledged rows are missing.
-func (w *writer) check(ctx context.Context, t *testing.T) {
+// startWriter starts a client that inserts rows through the virtual IP as fast as it can.
+func startWriter(ctx context.Context, t *testing.T, c *rig.Cluster) *ledger.TestWriter {
 	t.Helper()
-	all := w.end()
-	conn, err := w.connect(ctx)
-	if err != nil {
+	connect := ledger.Connect(func(ctx context.Context) (*pgx.Conn, error) {
+		return pgx.ConnectConfig(ctx, c.ClientConfig(c.VIP, rig.ProxyPort, 2*time.Second))
+	})
+	if err := connect.Exec(ctx, ledger.Table); err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close(ctx)
-	var there int
-	if err := conn.QueryRow(ctx, "SELECT count(*) FROM upgraded WHERE n = ANY($1)", all).Scan(&there); err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("%d writes were acknowledged, %d are there", len(all), there)
-	if there < len(all)-lostAtMost || there == 0 {
-		t.Errorf("%d of %d acknowledged writes are lost", len(all)-there, len(all))
-	}
+	return ledger.StartForTest(t, startTimeout, ledger.Options{Name: "upgrade", Connect: connect, Every: time.Microsecond, Timeout: 30 * time.Second})
 }

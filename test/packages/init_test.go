@@ -80,7 +80,7 @@ func TestThreeCommands(t *testing.T) {
 	if len(standbys) != 3 || standbys[0][1] != "h1" || standbys[2][1] != "h4" {
 		t.Fatalf("right after the join, h4 lists\n%swant the standbys h1, h2 or h3, and h4", nodes)
 	}
-	w.awaitProgress()
+	w.AwaitWrite(time.Now())
 	// A client's connection ends with the host that holds the virtual IP, so another host leaves.
 	leaving := "h1"
 	if h1.hasVirtualIP() {
@@ -89,8 +89,8 @@ func TestThreeCommands(t *testing.T) {
 	c.hosts[leaving].run("sudo pgproxy leave --yes")
 	h4.awaitHealthy("h[23]")
 	t.Logf("the longest gap between two writes was %v", w.stop())
-	if len(w.failures) > 0 {
-		t.Errorf("the client got errors while h4 joined and %s left: %v", leaving, w.failures)
+	if len(w.failures()) > 0 {
+		t.Errorf("the client got errors while h4 joined and %s left: %v", leaving, w.failures())
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 // These are the victims of an interruption.
@@ -43,7 +44,7 @@ func TestMajorInterrupted(t *testing.T) {
 		attempt := func(version int, victim, phase string) string {
 			t.Helper()
 			out := s.interrupt(version, victim, phase)
-			w.awaitProgress()
+			w.AwaitWrite(time.Now())
 			return out
 		}
 
@@ -56,8 +57,8 @@ func TestMajorInterrupted(t *testing.T) {
 		attempt(17, theCommand, phases[0])
 		s.contains("the history", s.hosts["h3"].run("pgproxy history -o json"), "rolled back", "poisoned")
 		s.hosts[primary].run("test -e /var/lib/postgresql/15/main.pgproxy-rollback-*/PG_VERSION")
-		if len(w.failures) > 0 {
-			t.Errorf("the writer got errors during rollbacks: %v", w.failures)
+		if len(w.failures()) > 0 {
+			t.Errorf("the writer got errors during rollbacks: %v", w.failures())
 		}
 		s.contains("the output", attempt(17, theAgent, converts), "rolled back to PostgreSQL 15")
 		for _, phase := range phases {

@@ -19,8 +19,8 @@ func (s *majorSite) withClients(upgrade func()) {
 	upgrade()
 	stop()
 	s.t.Logf("the longest gap between two writes was %v", w.stop())
-	if len(w.failures) > 0 {
-		s.t.Errorf("the writer got errors: %v", w.failures)
+	if len(w.failures()) > 0 {
+		s.t.Errorf("the writer got errors: %v", w.failures())
 	}
 }
 
@@ -194,8 +194,8 @@ func TestMajorPause(t *testing.T) {
 		w := startWriter(t, s.client)
 		s.succeed(version, "")
 		t.Logf("writes waited %v, in a database of %s", w.stop(), h1.sql("app", "SELECT pg_size_pretty(pg_database_size('app'))"))
-		if len(w.failures) > 0 {
-			t.Errorf("the writer got errors: %v", w.failures)
+		if len(w.failures()) > 0 {
+			t.Errorf("the writer got errors: %v", w.failures())
 		}
 		s.finish()
 	}

@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 )
 
 // joinByManual follows the three steps from first on, which install the packages on m, create a token on h1, and join.
@@ -96,7 +97,7 @@ func (s *site) loseTwoHosts() {
 	}
 	h1.awaitOutput("pgproxy status", "HAS NO MAJORITY")
 	h1.follow("", readProcedure(s.t, "two-hosts.md", "Taking over").step(2, "takeover", "takeover --accept-loss --yes"))
-	s.writer.awaitProgress()
+	s.writer.AwaitWrite(time.Now())
 
 	back := readProcedure(s.t, "administration.md", "Return to three hosts")
 	s.replace("h2", "--failover-priority 0") // excludeAndNotify has set that, and the manual says to pass it again

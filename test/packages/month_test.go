@@ -99,13 +99,12 @@ func (s *site) followTasks() {
 			s.reportTo(t)
 			defer s.reportTo(s.whole)
 			w := startWriter(t, client)
-			defer w.cancel()
 			s.writer = w
 			task.do(s)
 			s.awaitProtected()
-			t.Logf("writes waited for at most %v, and %d failed", w.stop().Round(time.Millisecond), len(w.failures))
-			if len(w.failures) > 0 && !task.disconnects {
-				t.Errorf("the client got errors: %v", w.failures)
+			t.Logf("writes waited for at most %v, and %d failed", w.stop().Round(time.Millisecond), len(w.failures()))
+			if len(w.failures()) > 0 && !task.disconnects {
+				t.Errorf("the client got errors: %v", w.failures())
 			}
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -57,7 +58,7 @@ func TestUpgradeCluster(t *testing.T) {
 	for _, name := range c.holderLast() {
 		c.hosts[name].upgrade()
 		c.hosts[name].awaitHealthy("h1")
-		w.awaitProgress()
+		w.AwaitWrite(time.Now())
 	}
 	t.Logf("nobody could write for %v", w.stop())
 

@@ -113,8 +113,11 @@ func (s *scenario) wantNoLoss(w *lab.Writer, leader *lab.Member) lab.Account {
 	s.t.Helper()
 	a, err := w.Account(s.ctx, leader)
 	s.must(err)
-	if a.Lost > 0 || !a.IdleKept {
-		s.t.Errorf("the client has experienced %+v", a)
+	if err := a.Check(0); err != nil {
+		s.t.Error(err)
+	}
+	if !a.IdleKept {
+		s.t.Error("the idle session has lost its setting or cannot write, want it to be kept")
 	}
 	return a
 }
@@ -144,7 +147,7 @@ func TestFrozenLeader(t *testing.T) {
 	open, err := s.Connect(s.ctx, p.Address(), "app")
 	s.must(err)
 	defer open.Close(s.ctx)
-	_, err = open.Exec(s.ctx, "BEGIN; INSERT INTO written VALUES ('open', 1)")
+	_, err = open.Exec(s.ctx, "BEGIN; INSERT INTO rows VALUES ('open', 1)")
 	s.must(err)
 
 	s.must(h1.Patroni.Signal(syscall.SIGSTOP))

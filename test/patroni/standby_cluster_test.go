@@ -27,7 +27,7 @@ func TestStandbyCluster(t *testing.T) {
 	outside, err := s.Connect(s.ctx, h3.Address(), "postgres")
 	s.must(err)
 	defer outside.Close(s.ctx)
-	for _, sql := range []string{"SELECT pg_promote()", "INSERT INTO written VALUES ('outside', 1)"} {
+	for _, sql := range []string{"SELECT pg_promote()", "INSERT INTO rows VALUES ('outside', 1)"} {
 		_, err = outside.Exec(s.ctx, sql)
 		s.must(err)
 	}
@@ -40,7 +40,7 @@ func TestStandbyCluster(t *testing.T) {
 				return err
 			}
 			defer conn.Close(ctx)
-			return conn.QueryRow(ctx, "SELECT n FROM written WHERE writer = 'outside'").Scan(new(int))
+			return conn.QueryRow(ctx, "SELECT id FROM rows WHERE writer = 'outside'").Scan(new(int))
 		}))
 	}
 

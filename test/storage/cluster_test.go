@@ -15,9 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5"
 	"github.com/vishvananda/netns"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
@@ -109,7 +110,7 @@ func startServer(t *testing.T, state string) *cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.must("h1", fmt.Sprintf("psql -U postgres -Xq -v ON_ERROR_STOP=1 <<'X'\n%s\nCREATE TABLE t (i int PRIMARY KEY);\nX", setup))
+	c.must("h1", fmt.Sprintf("psql -U postgres -Xq -v ON_ERROR_STOP=1 <<'X'\n%s\n%s;\nX", setup, ledger.Table))
 	secret, err := exec.Command(built.Proxy, "keygen").Output()
 	if err != nil {
 		t.Fatal(err)
@@ -256,8 +257,9 @@ func (c *cluster) pcp(command ...string) string {
 }
 
 // connect connects to the virtual IP from the clients' network namespace.
-func connect(ctx context.Context) (*pgconn.PgConn, error) {
-	cfg, err := pgconn.ParseConfig("host=10.88.0.100 port=9999 user=postgres dbname=postgres sslmode=disable connect_timeout=60")
+func connect(ctx context.Context) (*pgx.Conn, error) {
+	cfg, err := pgx.ParseConfig("host=10.88.0.100 port=9999 user=postgres dbname=postgres sslmode=disable connect_timeout=60 " +
+		"client_encoding=UTF8 default_query_exec_mode=simple_protocol")
 	if err != nil {
 		return nil, err
 	}
@@ -278,5 +280,16 @@ func connect(ctx context.Context) (*pgconn.PgConn, error) {
 		<-done
 		return conn, err
 	}
-	return pgconn.ConnectConfig(ctx, cfg)
+	return pgx.ConnectConfig(ctx, cfg)
+}
+
+// write starts a writer. Its rate is low, because the virtual machines are slow.
+func write(t *testing.T, connect ledger.Connect) *ledger.TestWriter {
+	return ledger.StartForTest(t, 2*time.Minute, ledger.Options{Name: "storage", Connect: connect, Every: 100 * time.Millisecond, RetryAfter: time.Second})
+}
+
+// awaitWrite waits for a row that is sent more than a second after the call, when a fault has taken effect.
+func awaitWrite(t *testing.T, w *ledger.TestWriter) {
+	t.Helper()
+	w.AwaitWrite(time.Now().Add(time.Second))
 }

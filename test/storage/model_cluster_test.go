@@ -18,10 +18,10 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -112,7 +112,7 @@ func startModelHosts(t *testing.T, o rig.Options) *modelCluster {
 		fmt.Fprintf(&sql, "ALTER ROLE %s PASSWORD '%s';\n", role, c.Password(role))
 	}
 	s.must(h1.Exec(ctx, sql.String()+string(setup)))
-	_, err = h1.QueryApp(ctx, "CREATE TABLE t (i int PRIMARY KEY); GRANT ALL ON t TO PUBLIC")
+	_, err = h1.QueryApp(ctx, ledger.Table+"; GRANT ALL ON rows TO PUBLIC")
 	s.must(err)
 	if o.Servers > 2 {
 		s.must(c.Hosts[2].MakeStandby(h1), c.Hosts[2].StartServer(ctx))
@@ -267,12 +267,10 @@ func (s *modelCluster) pcp(args ...string) {
 }
 
 // connect connects through the virtual IP.
-func (s *modelCluster) connect(ctx context.Context) (*pgconn.PgConn, error) {
-	conn, err := pgx.ConnectConfig(ctx, s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second))
-	if err != nil {
-		return nil, err
-	}
-	return conn.PgConn(), nil
+func (s *modelCluster) connect(ctx context.Context) (*pgx.Conn, error) {
+	cfg := s.ClientConfig(s.VIP, rig.ProxyPort, 10*time.Second)
+	cfg.DefaultQueryExecMode = pgx.QueryExecModeSimpleProtocol
+	return pgx.ConnectConfig(ctx, cfg)
 }
 
 // powerOff simulates a power failure on host n.
@@ -335,17 +333,17 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	t.Log("moved by order")
 	s.pcp("promote", "h2")
 	s.await("h2")
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("PostgreSQL is killed: it is started where it was")
 	s.must(s.Servers()[1].KillServer())
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	s.await("h2")
 
 	t.Log("the host is lost")
 	s.powerOff(1)
 	s.await("h1")
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("it is back, and gets what it lacks")
 	s.must(s.Servers()[1].StartMember())
@@ -353,7 +351,7 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 
 	t.Log("the link between the disks is cut, and then the host is lost: nobody has all that was acknowledged")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	s.awaitProblem("disk_behind", "h2", "h2: its DRBD disk lacks recent commits")
 	s.powerOff(0)
 	s.awaitProblem("not_replaced", "h1", "the disk of h2 lacks commits")
@@ -362,8 +360,8 @@ func TestOneServerOnTwoHosts(t *testing.T) {
 	}
 	s.must(s.Servers()[0].StartMember())
 	s.await("h1")
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }
 
 // TestCrashesMoveTheServerOnce checks that two crashes within a minute move the server to the other host, and
@@ -379,9 +377,9 @@ func TestCrashesMoveTheServerOnce(t *testing.T) {
 		then   string
 	}{{0, "h1"}, {0, "h2"}, {1, "h2"}, {1, "h2"}, {1, "h2"}} {
 		s.must(s.Servers()[c.killed].KillServer())
-		w.awaitWrite(t)
+		awaitWrite(t, w)
 		s.await(c.then)
 		s.awaitDisksInSync()
 	}
-	w.check(t)
+	w.Finish(0)
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -16,11 +17,11 @@ func TestRealTakeover(t *testing.T) {
 	c := startCluster(t, "/run/state")
 	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	c.lab("kill", "h1")
 	c.awaitPrimary("h2", false)
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }
 
 // fromPacemaker follows steps 1 to 9 of the manual's migration of a DRBD cluster from Pacemaker. The machines
@@ -69,18 +70,18 @@ func TestRealDisk(t *testing.T) {
 	pgtest.Long(t)
 	c := fromPacemaker(t)
 	w := write(t, connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	// strike injects a fault and waits until writes resume with the primary on host.
 	strike := func(what, host string, fault func()) {
 		t.Helper()
 		steps := func() string { return c.must(host, "cat /run/disk.log") }
 		before := steps()
-		w.longestPause()
-		t.Logf("%s: %s", time.Now().UTC().Format("15:04:05.000"), what)
+		began := time.Now()
+		t.Logf("%s: %s", began.UTC().Format("15:04:05.000"), what)
 		fault()
 		c.awaitPrimary(host, false)
-		w.awaitWrite(t)
-		t.Logf("no writes for %v\n%s", w.longestPause(), strings.TrimPrefix(steps(), before))
+		awaitWrite(t, w)
+		t.Logf("no writes for %v\n%s", ledger.LongestGap(w.Rows(), began).Round(100*time.Millisecond), strings.TrimPrefix(steps(), before))
 	}
 
 	strike("moved by order", "h2", func() { t.Log(c.pcp("promote", "h2")) })
@@ -88,10 +89,10 @@ func TestRealDisk(t *testing.T) {
 
 	strike("PostgreSQL is killed", "h2", func() { c.must("h2", "kill -9 $(head -1 /data/pg/postmaster.pid)") })
 
-	c.must("h2", "psql -U postgres -Xqc 'INSERT INTO t VALUES (-1)'")
+	c.must("h2", "psql -U postgres -Xqc 'INSERT INTO rows VALUES (current_user, -1)'")
 	strike("the holder is cut off from everybody", "h1", func() {
 		c.lab("cut", "h2")
-		c.must("h2", "(psql -U postgres -Xqc 'INSERT INTO t VALUES (-2)'; echo $? >/run/direct) >/dev/null 2>&1 &")
+		c.must("h2", "(psql -U postgres -Xqc 'INSERT INTO rows VALUES (current_user, -2)'; echo $? >/run/direct) >/dev/null 2>&1 &")
 	})
 	c.lab("join", "h2")
 	c.awaitPrimary("h1", true)
@@ -105,7 +106,7 @@ func TestRealDisk(t *testing.T) {
 
 	t.Log(c.pcp("vip", "move", "10.88.0.100/24", "h1"))
 	c.await("h1 has the address", func() bool { return strings.Contains(c.pcp("status"), "10.88.0.100/24 on h1") })
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	changes := c.pcp("history")
 	strike("pgproxy is killed on the holder: only the address moves", "h1", func() {
 		c.must("h1", "kill $(cat /run/systemd); killall -9 pgproxy")
@@ -126,18 +127,18 @@ func TestRealDisk(t *testing.T) {
 	c.awaitPrimary("h2", true)
 
 	strike("only the link between the disks is cut", "h2", func() { c.cutDisks("h1") })
-	rows := w.rows()
+	rows := len(w.Acked())
 	for began := time.Now(); time.Since(began) < time.Minute; {
-		w.awaitWrite(t)
+		awaitWrite(t, w)
 	}
-	t.Logf("the holder is lost a minute later: only it has %d acknowledged rows", w.rows()-rows)
+	t.Logf("the holder is lost a minute later: only it has %d acknowledged rows", len(w.Acked())-rows)
 	c.lab("kill", "h2")
 	c.awaitMissingCommits("h1")
 	c.lab("whole")
 	c.powerOn("h2")
 	c.awaitPrimary("h2", true)
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }
 
 // TestRealPowerCut cuts the power of both hosts and turns them on one after the other. It checks that a host
@@ -147,20 +148,20 @@ func TestRealPowerCut(t *testing.T) {
 	c := startCluster(t, "/state")
 	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("the holder is back late: the other host has everything, and takes its place")
 	c.lab("kill", "h1")
 	c.lab("kill", "h2")
 	c.powerOn("h2")
 	c.awaitPrimary("h2", false)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	c.powerOn("h1")
 	c.awaitPrimary("h2", true)
 
 	t.Log("the link is cut, and then the power: the host that is back first lacks commits, and waits for the other one")
 	c.cutDisks("h1")
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	c.lab("kill", "h2")
 	c.lab("kill", "h1")
 	c.lab("whole")
@@ -168,8 +169,8 @@ func TestRealPowerCut(t *testing.T) {
 	c.awaitMissingCommits("h1")
 	c.powerOn("h2")
 	holder, other := c.holder() // a slow start can look like a failure and move the server again
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 
 	t.Log("the holder is lost for good when only it has the last commits, and an operator gives them up")
 	c.cutDisks(other)

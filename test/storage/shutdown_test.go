@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -47,7 +48,7 @@ func TestHolderShutsDown(t *testing.T) {
 	s.checkStillOwner(0)
 	s.must(s.Hosts[0].StartMember())
 	s.await("h1")
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("a shutdown moves the server")
 	s.stop(0, true)
@@ -58,8 +59,8 @@ func TestHolderShutsDown(t *testing.T) {
 		p.Host(0).Shutdown()
 	})
 	s.await("h2")
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }
 
 // TestHolderShutsDownAlone checks that pgproxy stops without moving the server if a move is impossible or not
@@ -97,7 +98,7 @@ func TestRealMaintenance(t *testing.T) {
 	c := startCluster(t, "/run/state")
 	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("writes stay suspended for longer than the timeouts of the health checks")
 	c.must("h1", "drbdadm suspend-io r0")
@@ -110,7 +111,7 @@ func TestRealMaintenance(t *testing.T) {
 			c.must("h1", "head -c 30000 /run/pgproxy.log"))
 	}
 	c.must("h1", "drbdadm resume-io r0")
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("the kernel loses its fencing, and the files keep it")
 	c.must("h1", "drbdsetup disk-options 0 --fencing=dont-care")
@@ -131,12 +132,13 @@ func TestRealMaintenance(t *testing.T) {
 
 	t.Log("h1 shuts down; the machines have no systemd, so a script answers in its place")
 	c.must("h1", `mount -t tmpfs none /usr/sbin && printf '#!/bin/sh\necho stopping; exit 1\n' >/usr/sbin/systemctl && chmod 755 /usr/sbin/systemctl`)
-	w.longestPause()
+	began := time.Now()
 	c.must("h1", `kill $(cat /run/systemd) $(ps | awk '/[p]gproxy run/ && !/vmexec|sh -c/ {print $1}')`)
 	c.until("h1", "! ps | grep -v 'sh -c' | grep -q '[p]gproxy run'")
 	c.must("h1", "drbdadm role r0 | grep -q ^Secondary && drbdadm down r0")
 	c.lab("kill", "h1")
 	c.awaitPrimary("h2", false)
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	t.Logf("no writes for %v during the shutdown", ledger.LongestGap(w.Rows(), began).Round(100*time.Millisecond))
+	w.Finish(0)
 }

@@ -102,7 +102,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	s.pcp("promote", "h3", "--accept-loss")
 	s.await("h3")
 	w := write(t, s.connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 
 	t.Log("the host is back: the disks become the same, and nobody mounts them")
 	s.with((*drbdpair.Pair).Join)
@@ -127,7 +127,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	s.pcp("detach", "h2")
 	s.reconfigure(false)
 	s.mount(0)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	if after, err := os.ReadFile(control); err != nil || !bytes.Equal(before, after) {
 		t.Errorf("the server on the disk was started or changed before an operator has given it up: %v", err)
 	}
@@ -139,6 +139,6 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	s.awaitDisksInSync()
 	s.pcp("promote", "h2")
 	s.awaitStandbyFollows("h2", "again")
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }

@@ -33,7 +33,7 @@ func TestDiskWithoutWitness(t *testing.T) {
 
 	t.Log("the peer is lost, and the disk owner continues")
 	s.powerOff(1)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	s.must(h2.StartMember())
 	says("events", "takes over without h2")
 	s.awaitDisksInSync()
@@ -44,8 +44,8 @@ func TestDiskWithoutWitness(t *testing.T) {
 	says("status", "HAS NO MAJORITY")
 	s.pcp("takeover", "--yes", "--accept-loss")
 	s.await("h2")
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }
 
 // fenceLines replaces the witness in memberFile. The agent confirms that h1 is off only after the test has
@@ -72,10 +72,10 @@ func TestRealFence(t *testing.T) {
 	})
 	c.awaitPrimary("h1", true)
 	w := write(t, connect)
-	w.awaitWrite(t)
+	awaitWrite(t, w)
 	c.lab("kill", "h1")
 	c.must("h2", "touch /run/h1.off")
 	c.awaitPrimary("h2", false)
-	w.awaitWrite(t)
-	w.check(t)
+	awaitWrite(t, w)
+	w.Finish(0)
 }

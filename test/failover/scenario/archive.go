@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
 // segmentSize is the size of the test cluster's WAL segments, which is PostgreSQL's default.
@@ -113,7 +115,7 @@ func (p walPath) holes(archive fs.FS) error {
 // segment that extends past the end of its timeline and was archived after a newer timeline had acknowledged
 // one of the rows. Segments that were archived earlier are allowed, because nothing can keep a running
 // primary from archiving them.
-func (p walPath) discarded(archive fs.FS, rows []Row) error {
+func (p walPath) discarded(archive fs.FS, rows []ledger.Row) error {
 	entries, err := fs.ReadDir(archive, ".")
 	if err != nil {
 		return fmt.Errorf("list the archive: %w", err)
@@ -137,7 +139,7 @@ func (p walPath) discarded(archive fs.FS, rows []Row) error {
 
 // hadNewerTimeline reports whether any row was acknowledged on a timeline newer than the given one before the
 // time at.
-func hadNewerTimeline(rows []Row, timeline uint32, at time.Time) bool {
+func hadNewerTimeline(rows []ledger.Row, timeline uint32, at time.Time) bool {
 	old := fmt.Sprintf("%08X", timeline)
-	return slices.ContainsFunc(rows, func(r Row) bool { return r.Outcome == Acked && r.timeline() > old && r.Done.Before(at) })
+	return slices.ContainsFunc(rows, func(r ledger.Row) bool { return r.Outcome == ledger.Acked && r.Timeline() > old && r.Done.Before(at) })
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
@@ -58,9 +59,9 @@ type Chaos struct {
 	source  *rand.PCG
 	random  *rand.Rand // draws its numbers from source
 	faults  []fault
-	idle    map[int]usage              // resource usage of each pgproxy process when first seen without clients, by process ID
-	writers []*Writer                  // the writers of all rounds so far
-	lost    map[*Writer]map[int64]bool // IDs of the rows lost in asynchronous failovers
+	idle    map[int]usage    // resource usage of each pgproxy process when first seen without clients, by process ID
+	writers []*ledger.Writer // the writers of all rounds so far
+	lost    map[rowKey]bool  // the rows lost in asynchronous failovers
 
 	outsiders outsiders // hosts outside the cluster; used only if Day is set
 	onlyWorks []fault   // the kinds of work that OnlyWorks has selected
@@ -74,7 +75,7 @@ type Chaos struct {
 // only is empty.
 func NewChaos(seed uint64, only []string, log func(format string, args ...any)) (*Chaos, error) {
 	source := rand.NewPCG(seed, 0)
-	c := &Chaos{Log: log, source: source, random: rand.New(source), idle: map[int]usage{}, lost: map[*Writer]map[int64]bool{}}
+	c := &Chaos{Log: log, source: source, random: rand.New(source), idle: map[int]usage{}, lost: map[rowKey]bool{}}
 	var all []string
 	for _, f := range faults {
 		if all = append(all, f.name); len(only) == 0 || slices.Contains(only, f.name) {
@@ -164,7 +165,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 	defer stop()
 	writers := r.writeEverywhere(writing, number)
 	c.writers = append(c.writers, writers...)
-	r.start = func(w *Writer) {
+	r.start = func(w *ledger.Writer) {
 		writers, c.writers = append(writers, w), append(c.writers, w)
 		r.wait.Go(func() { w.Run(writing) })
 	}
@@ -214,7 +215,7 @@ func (c *Chaos) round(ctx context.Context, cluster *rig.Cluster, number int) err
 			injections = append(injections, injection{mayReplace: h.Name})
 		}
 	}
-	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(c.writers), r.replacedWithReason(ctx, before, injections)}
+	errs := []error{missed, c.keepsRows(ctx, r, writers), oneServerEach(allRows(c.writers)), r.replacedWithReason(ctx, before, injections)}
 	var history []op
 	for _, client := range clients {
 		history = append(history, client.history...)
@@ -331,9 +332,7 @@ func (c *Chaos) End(ctx context.Context, cluster *rig.Cluster) error {
 // everywhere returns functions that create client configurations. The key "" connects to the virtual IP. Each
 // other key is the name of a host with a server, and connects from that host to its own pgproxy.
 func (r *Run) everywhere() map[string]func() *pgx.ConnConfig {
-	all := map[string]func() *pgx.ConnConfig{"": func() *pgx.ConnConfig {
-		return r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout)
-	}}
+	all := map[string]func() *pgx.ConnConfig{"": r.throughVIP}
 	for _, h := range r.Servers() {
 		all[h.Name] = func() *pgx.ConnConfig {
 			cfg := r.ClientConfig(h.IP, rig.ProxyPort, connectTimeout)
@@ -346,9 +345,9 @@ func (r *Run) everywhere() map[string]func() *pgx.ConnConfig {
 
 // writeEverywhere starts one writer for each entry of everywhere and returns them. The writer that uses the
 // virtual IP becomes r.Writer.
-func (r *Run) writeEverywhere(ctx context.Context, number int) []*Writer {
+func (r *Run) writeEverywhere(ctx context.Context, number int) []*ledger.Writer {
 	name := fmt.Sprintf("chaos-%d-%d", time.Now().UnixNano(), number)
-	var all []*Writer
+	var all []*ledger.Writer
 	for host, config := range r.everywhere() {
 		if host == "" {
 			r.Writer = NewWriter(name, pace, config)
@@ -374,7 +373,7 @@ func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([
 	if err != nil {
 		return nil, fmt.Errorf("make a register: %w", err)
 	}
-	defer hangUp(conn)
+	defer ledger.HangUp(conn)
 	for _, sql := range []string{registers, "INSERT INTO registers VALUES ('" + name + "', '')"} {
 		if _, err := conn.Exec(ctx, sql); err != nil {
 			return nil, fmt.Errorf("make a register: %w", err)
@@ -395,30 +394,28 @@ func (c *Chaos) useRegister(ctx, writing context.Context, r *Run, number int) ([
 
 // keepsRows checks rule 1: no acknowledged row is lost, and no failed row exists. It also checks that the
 // standbys have the same rows as the primary.
-func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error {
+func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*ledger.Writer) error {
 	primaries := r.Primaries(ctx)
 	if len(primaries) != 1 {
 		return fmt.Errorf("rule 2: the primaries are %s", names(primaries))
 	}
 	var errs []error
 	for _, w := range writers {
-		a, err := r.account(ctx, w, primaries[0])
+		a, err := w.Account(ctx, primaries[0].QueryApp, r.At)
 		if err != nil {
 			return err
 		}
-		a.Lost = slices.DeleteFunc(a.Lost, func(row Row) bool { return c.lost[w][row.ID] })
-		if (c.mayLoseRows(r) || w.commitsLocally) && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
-			c.Log("  %d rows of %s are lost, acknowledged within %.1f s", len(a.Lost), w.name, a.Lost[len(a.Lost)-1].Done.Sub(a.Lost[0].Done).Seconds())
-			if c.lost[w] == nil {
-				c.lost[w] = map[int64]bool{}
-			}
+		a.Lost = slices.DeleteFunc(a.Lost, func(row ledger.Row) bool { return c.lost[keyOf(row)] })
+		mayLose := c.mayLoseRows(r) || strings.HasSuffix(w.Name(), commitsLocally)
+		if mayLose && len(a.Lost) > 0 && lostWithReason(a.Lost, r.At, timelines(writers)) {
+			c.Log("  %d rows of %s are lost, acknowledged within %.1f s", len(a.Lost), w.Name(), a.Lost[len(a.Lost)-1].Done.Sub(a.Lost[0].Done).Seconds())
 			for _, row := range a.Lost {
-				c.lost[w][row.ID] = true
+				c.lost[keyOf(row)] = true
 			}
 			a.Lost = nil
 		}
-		if len(a.Lost)+len(a.Ghosts) > 0 {
-			errs = append(errs, fmt.Errorf("rule 1: %s: %s", w.name, &a))
+		if len(a.Lost)+len(a.Phantoms)+len(a.Duplicated) > 0 {
+			errs = append(errs, fmt.Errorf("rule 1: %s: %s", w.Name(), &a))
 		}
 	}
 	return errors.Join(append(errs, r.sameEverywhere(ctx, primaries[0]))...)
@@ -426,39 +423,32 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*Writer) error 
 
 // lostWithReason reports whether an asynchronous failover explains all of the lost rows. Each row must have
 // been acknowledged on an earlier timeline than the last, and no more than a second before the fault.
-func lostWithReason(lost []Row, broken time.Time, timelines []string) bool {
-	return !slices.ContainsFunc(lost, func(row Row) bool {
-		return row.Done.Before(broken.Add(-time.Second)) || row.timeline() == timelines[len(timelines)-1]
+func lostWithReason(lost []ledger.Row, broken time.Time, timelines []string) bool {
+	return !slices.ContainsFunc(lost, func(row ledger.Row) bool {
+		return row.Done.Before(broken.Add(-time.Second)) || row.Timeline() == timelines[len(timelines)-1]
 	})
 }
 
 // timelines returns the timelines on which rows were acknowledged, in ascending order.
-func timelines(writers []*Writer) []string {
+func timelines(writers []*ledger.Writer) []string {
 	var all []string
 	for _, w := range writers {
-		rows, _, _ := w.Rows()
-		for _, row := range rows {
-			if row.Outcome == Acked {
-				all = append(all, row.timeline())
-			}
+		for _, row := range w.Acked() {
+			all = append(all, row.Timeline())
 		}
 	}
-	slices.Sort(all) // timelines have eight hexadecimal digits, so they sort as strings
+	slices.Sort(all)
 	return slices.Compact(all)
 }
 
 // oneServerEach checks rule 2: only one server acknowledged rows on each timeline, and no older timeline
 // acknowledged a row that was sent after the first acknowledgment on a newer one.
-func oneServerEach(writers []*Writer) error {
-	var rows []Row
-	for _, w := range writers {
-		all, _, _ := w.Rows()
-		rows = append(rows, slices.DeleteFunc(all, func(r Row) bool { return r.Outcome != Acked })...)
-	}
+func oneServerEach(rows []ledger.Row) error {
+	rows = slices.DeleteFunc(rows, func(r ledger.Row) bool { return r.Outcome != ledger.Acked })
 	server := map[string]string{}   // the acknowledging server, by timeline
 	first := map[string]time.Time{} // time of the first acknowledgment, by timeline
 	for _, row := range rows {
-		host, timeline, _ := strings.Cut(row.Server, "/")
+		host, timeline := row.Address(), row.Timeline()
 		if before, known := server[timeline]; known && before != host {
 			return fmt.Errorf("rule 2: %s and %s have acknowledged rows on timeline %s", before, host, timeline)
 		}
@@ -468,9 +458,8 @@ func oneServerEach(writers []*Writer) error {
 		}
 	}
 	for _, row := range rows {
-		_, timeline, _ := strings.Cut(row.Server, "/")
 		for next, at := range first {
-			if next > timeline && row.Sent.After(at) { // fixed-width hexadecimal numbers compare correctly as strings
+			if next > row.Timeline() && row.Sent.After(at) {
 				return fmt.Errorf("rule 2: %s has acknowledged a row that was sent at %s; timeline %s had one since %s",
 					row.Server, row.Sent.Format(stamp), next, at.Format(stamp))
 			}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -23,13 +24,12 @@ func brokenRule(t *testing.T, what string, err error, rule string) {
 
 func TestOneServerAcknowledges(t *testing.T) {
 	start := time.Now()
-	wrote := func(rows ...string) []*Writer {
-		w := NewWriter("w", pace, nil)
-		for i, server := range rows {
+	wrote := func(servers ...string) (rows []ledger.Row) {
+		for i, server := range servers {
 			at := start.Add(time.Duration(i) * time.Second)
-			w.mu.rows = append(w.mu.rows, Row{ID: int64(i), Sent: at, Done: at.Add(time.Millisecond), Outcome: Acked, Server: server})
+			rows = append(rows, ledger.Row{ID: int64(i), Sent: at, Done: at.Add(time.Millisecond), Outcome: ledger.Acked, Server: server})
 		}
-		return []*Writer{w}
+		return rows
 	}
 	brokenRule(t, "a failover", oneServerEach(wrote("h1/00000001", "h1/00000001", "h2/00000002")), "")
 	brokenRule(t, "two on one timeline", oneServerEach(wrote("h1/00000001", "h2/00000001")), "rule 2")
@@ -108,12 +108,12 @@ func TestDraw(t *testing.T) {
 // acknowledged rows.
 func TestLostWithReason(t *testing.T) {
 	broken := time.Now()
-	row := func(after time.Duration, server string) []Row {
-		return []Row{{Done: broken.Add(after), Server: server}}
+	row := func(after time.Duration, server string) []ledger.Row {
+		return []ledger.Row{{Done: broken.Add(after), Server: server}}
 	}
 	for _, c := range []struct {
 		what string
-		lost []Row
+		lost []ledger.Row
 		want bool
 	}{
 		{"of the old primary", row(time.Second, "h1/00000001"), true},

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -55,7 +56,7 @@ func StartConsumers(ctx context.Context, cluster *rig.Cluster) (c *Consumers, er
 	err = errors.Join(
 		execEach(ctx, primary, "CREATE ROLE cdc LOGIN REPLICATION PASSWORD '"+password+"' IN ROLE "+pgserver.AppUser, "CREATE PUBLICATION rows FOR TABLE rows"),
 		// With the defaults, the subscriber notices a dead connection after a minute, and reconnects every five seconds.
-		execEach(ctx, c.host, Table, "ALTER SYSTEM SET wal_receiver_timeout = '10s'", "ALTER SYSTEM SET wal_retrieve_retry_interval = '1s'", "SELECT pg_reload_conf()"))
+		execEach(ctx, c.host, ledger.Table, "ALTER SYSTEM SET wal_receiver_timeout = '10s'", "ALTER SYSTEM SET wal_retrieve_retry_interval = '1s'", "SELECT pg_reload_conf()"))
 	if err != nil {
 		return c, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
 // opKind is the kind of operation that a client performs on a register, which is a list of words.
@@ -29,7 +30,7 @@ type op struct {
 	word    string // the appended word, with a trailing space
 	sent    time.Time
 	done    time.Time
-	outcome Outcome
+	outcome ledger.Outcome
 	list    string // the list that the server returned
 	err     error
 }
@@ -37,7 +38,7 @@ type op struct {
 func (o *op) String() string {
 	what := map[opKind]string{opAppend: "append " + o.word, opRead: "read", opReadAnyone: "read anywhere"}[o.kind]
 	answer := fmt.Sprint(o.err)
-	if o.outcome == Acked {
+	if o.outcome == ledger.Acked {
 		answer = "..." + o.list[max(0, len(o.list)-60):]
 	}
 	return fmt.Sprintf("%s/%d, %s to %s: %s: %s", o.client, o.session, o.sent.Format(stamp), o.done.Format(stamp), what, answer)
@@ -52,7 +53,7 @@ var register = porcupine.Model{
 		if o.kind == opAppend {
 			list += o.word
 		}
-		return o.outcome != Acked || o.list == list, list
+		return o.outcome != ledger.Acked || o.list == list, list
 	},
 }
 
@@ -71,11 +72,11 @@ func linearizable(history []op) error {
 	var all []porcupine.Operation
 	for i := range history {
 		o := &history[i]
-		if o.kind == opReadAnyone || o.outcome == Failed || o.kind == opRead && o.outcome != Acked {
+		if o.kind == opReadAnyone || o.outcome == ledger.Failed || o.kind == opRead && o.outcome != ledger.Acked {
 			continue
 		}
 		returned := o.done.Sub(start)
-		if o.outcome != Acked {
+		if o.outcome != ledger.Acked {
 			// An append that no client saw fits at the end of every order. Leave it out, because the search
 			// would try each permutation of such appends before each later statement.
 			if !slices.ContainsFunc(history, func(other op) bool { return strings.Contains(other.list, o.word) }) {
@@ -140,7 +141,7 @@ func readsOwnWrites(history []op) error {
 	seen := map[session]*op{}
 	for i := range history { // each client's operations are in chronological order
 		o := &history[i]
-		if o.outcome != Acked {
+		if o.outcome != ledger.Acked {
 			continue
 		}
 		id := session{o.client, o.session}

@@ -5,13 +5,15 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
 // TestHistoryRules checks that each rule rejects a history that contains one violation of it.
 func TestHistoryRules(t *testing.T) {
 	start := time.Now()
 	at := func(seconds int) time.Time { return start.Add(time.Duration(seconds) * time.Second) }
-	did := func(client string, kind opKind, sent, done int, outcome Outcome, word, list string) op {
+	did := func(client string, kind opKind, sent, done int, outcome ledger.Outcome, word, list string) op {
 		return op{client: client, session: 1, kind: kind, sent: at(sent), done: at(done), outcome: outcome, word: word, list: list}
 	}
 	check := func(history []op) error {
@@ -23,13 +25,13 @@ func TestHistoryRules(t *testing.T) {
 		return nil
 	}
 	good := []op{
-		did("a", opAppend, 0, 2, Acked, "a1 ", "a1 "),
-		did("b", opAppend, 1, 3, Unknown, "b1 ", ""), // a later read by b shows that this append took effect
-		did("a", opReadAnyone, 3, 4, Acked, "", "a1 "),
-		did("b", opRead, 4, 5, Acked, "", "a1 "),
-		did("a", opAppend, 5, 6, Failed, "a2 ", ""),
-		did("c", opReadAnyone, 6, 7, Acked, "", ""), // a session that has read nothing yet may use a lagging standby
-		did("b", opRead, 7, 60, Acked, "", "a1 b1 "),
+		did("a", opAppend, 0, 2, ledger.Acked, "a1 ", "a1 "),
+		did("b", opAppend, 1, 3, ledger.Unknown, "b1 ", ""), // a later read by b shows that this append took effect
+		did("a", opReadAnyone, 3, 4, ledger.Acked, "", "a1 "),
+		did("b", opRead, 4, 5, ledger.Acked, "", "a1 "),
+		did("a", opAppend, 5, 6, ledger.Failed, "a2 ", ""),
+		did("c", opReadAnyone, 6, 7, ledger.Acked, "", ""), // a session that has read nothing yet may use a lagging standby
+		did("b", opRead, 7, 60, ledger.Acked, "", "a1 b1 "),
 	}
 	if err := check(good); err != nil {
 		t.Errorf("a good history: %v", err)
@@ -38,18 +40,18 @@ func TestHistoryRules(t *testing.T) {
 		mistake op
 		rule    string
 	}{
-		"an acknowledged write is lost":      {did("d", opRead, 61, 62, Acked, "", "b1 "), "rule 5"},
-		"a write is there twice":             {did("d", opRead, 61, 62, Acked, "", "a1 b1 b1 "), "rule 5"},
-		"a write is there that has failed":   {did("d", opRead, 61, 62, Acked, "", "a1 b1 a2 "), "rule 5"},
-		"an old primary answers":             {did("d", opRead, 61, 62, Acked, "", "a1 "), "rule 5"},
-		"two primaries take writes":          {did("d", opAppend, 61, 62, Acked, "d1 ", "a1 d1 "), "rule 5"},
-		"a session does not see its write":   {did("a", opReadAnyone, 61, 62, Acked, "", ""), "rule 6"},
-		"a session sees less than before":    {did("b", opReadAnyone, 61, 62, Acked, "", "a1 "), "rule 6"},
-		"a client waits for ever":            {did("d", opRead, 5, 61, Unknown, "", ""), "rule 7"},
-		"a client waits although all is up":  {did("d", opRead, 61, 112, Unknown, "", ""), "rule 7"},
-		"a read anywhere is not linearized":  {did("d", opReadAnyone, 61, 62, Acked, "", "a1 "), ""},
-		"a client waits while it is broken":  {did("d", opRead, 0, 59, Unknown, "", ""), ""},
-		"the outcome of the last is unknown": {did("d", opAppend, 61, 62, Unknown, "d1 ", ""), ""},
+		"an acknowledged write is lost":      {did("d", opRead, 61, 62, ledger.Acked, "", "b1 "), "rule 5"},
+		"a write is there twice":             {did("d", opRead, 61, 62, ledger.Acked, "", "a1 b1 b1 "), "rule 5"},
+		"a write is there that has failed":   {did("d", opRead, 61, 62, ledger.Acked, "", "a1 b1 a2 "), "rule 5"},
+		"an old primary answers":             {did("d", opRead, 61, 62, ledger.Acked, "", "a1 "), "rule 5"},
+		"two primaries take writes":          {did("d", opAppend, 61, 62, ledger.Acked, "d1 ", "a1 d1 "), "rule 5"},
+		"a session does not see its write":   {did("a", opReadAnyone, 61, 62, ledger.Acked, "", ""), "rule 6"},
+		"a session sees less than before":    {did("b", opReadAnyone, 61, 62, ledger.Acked, "", "a1 "), "rule 6"},
+		"a client waits for ever":            {did("d", opRead, 5, 61, ledger.Unknown, "", ""), "rule 7"},
+		"a client waits although all is up":  {did("d", opRead, 61, 112, ledger.Unknown, "", ""), "rule 7"},
+		"a read anywhere is not linearized":  {did("d", opReadAnyone, 61, 62, ledger.Acked, "", "a1 "), ""},
+		"a client waits while it is broken":  {did("d", opRead, 0, 59, ledger.Unknown, "", ""), ""},
+		"the outcome of the last is unknown": {did("d", opAppend, 61, 62, ledger.Unknown, "d1 ", ""), ""},
 	} {
 		err := check(append(good[:len(good):len(good)], c.mistake))
 		if (err == nil) != (c.rule == "") || err != nil && !strings.HasPrefix(err.Error(), c.rule) {
@@ -69,13 +71,13 @@ func TestManyUnknownAppends(t *testing.T) {
 		history = append(history, o)
 	}
 	for i := range 12 {
-		add(op{kind: opAppend, outcome: Unknown, word: fmt.Sprintf("a.%d ", i)})
+		add(op{kind: opAppend, outcome: ledger.Unknown, word: fmt.Sprintf("a.%d ", i)})
 	}
-	add(op{kind: opAppend, outcome: Acked, word: "b.1 ", list: "a.7 b.1 "})
+	add(op{kind: opAppend, outcome: ledger.Acked, word: "b.1 ", list: "a.7 b.1 "})
 	if err := linearizable(history); err != nil {
 		t.Errorf("a good history: got %v, want no error", err)
 	}
-	add(op{kind: opRead, outcome: Acked, list: "a.7 "})
+	add(op{kind: opRead, outcome: ledger.Acked, list: "a.7 "})
 	const want = "there is no order of the statements"
 	if err := linearizable(history); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("an acknowledged append is lost: got %v, want %q", err, want)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -116,14 +117,13 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 }
 
 // lastAcked returns the last row that was acknowledged through the virtual IP.
-func (o *operator) lastAcked() Row {
-	rows, _, _ := o.Writer.Rows()
-	for _, row := range slices.Backward(rows) {
-		if row.Outcome == Acked {
+func (o *operator) lastAcked() ledger.Row {
+	for _, row := range slices.Backward(o.Writer.Rows()) {
+		if row.Outcome == ledger.Acked {
 			return row
 		}
 	}
-	return Row{}
+	return ledger.Row{}
 }
 
 var promoteAdvice = regexp.MustCompile(`pgproxy promote (\w+)( --accept-loss)?`)

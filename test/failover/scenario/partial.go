@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
 )
@@ -35,7 +36,7 @@ const (
 
 // paddedTable creates the writers' table with only four rows per page, so that even a slow writer needs new
 // disk space every second.
-const paddedTable = Table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
+const paddedTable = ledger.Table + `; ALTER TABLE rows ADD IF NOT EXISTS padding text DEFAULT repeat('x', 1800)`
 
 // PartialOptions returns the cluster options that RunPartial requires.
 func PartialOptions(synchronous bool) rig.Options {
@@ -65,8 +66,8 @@ type partialRound struct {
 	quiet time.Duration
 
 	hosts    map[partial.Role]*rig.Host
-	outcasts []*rig.Host // members that were given a wrong secret
-	writers  []*Writer   // Run.Writer, plus one writer per host after a failover
+	outcasts []*rig.Host      // members that were given a wrong secret
+	writers  []*ledger.Writer // Run.Writer, plus one writer per host after a failover
 
 	mu struct {
 		sync.Mutex
@@ -101,9 +102,9 @@ func RunPartial(ctx context.Context, cluster *rig.Cluster, c partial.Case, quiet
 	gaps := r.gaps(time.Now())
 	r.wait.Wait()
 	r.logWriter(gaps)
-	errs = append(errs, partial.Reported(gaps, r.mu.statuses), oneServerEach(r.writers), r.Panicked())
+	errs = append(errs, partial.Reported(gaps, r.mu.statuses), oneServerEach(allRows(r.writers)), r.Panicked())
 	if res.Healthy {
-		rows := Chaos{Log: log, Asynchronous: !c.Synchronous, lost: map[*Writer]map[int64]bool{}}
+		rows := Chaos{Log: log, Asynchronous: !c.Synchronous, lost: map[rowKey]bool{}}
 		errs = append(errs, r.checkHistory(ctx, gaps), rows.keepsRows(ctx, r.Run, r.writers))
 	} else {
 		errs = append(errs, fmt.Errorf("recovery: %w", err))
@@ -120,13 +121,7 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 	r.Log("primary %s, standby %s, other %s; virtual IP on %s, leader %s",
 		r.Primary.Name, r.hosts[partial.Standby].Name, r.hosts[partial.Other].Name, r.Holder.Name, r.Leader.Name)
 	err := eventually(ctx, "the table exists", func(ctx context.Context) error {
-		conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout))
-		if err != nil {
-			return err
-		}
-		defer hangUp(conn)
-		_, err = conn.Exec(ctx, paddedTable)
-		return err
+		return connectWith(r.throughVIP).Exec(ctx, paddedTable)
 	})
 	if err != nil {
 		return err
@@ -145,10 +140,11 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 	return nil
 }
 
-func (r *partialRound) startWriter(ctx context.Context, name string, every time.Duration, config func() *pgx.ConnConfig) *Writer {
-	w := NewWriter(fmt.Sprintf("partial-%d-%s", time.Now().UnixNano(), name), every, config)
-	w.giveUp.Store(int64(partial.WriterTimeout))
-	w.sessionRows = sessionRows
+func (r *partialRound) startWriter(ctx context.Context, name string, every time.Duration, config func() *pgx.ConnConfig) *ledger.Writer {
+	w := ledger.NewWriter(ledger.Options{
+		Name: fmt.Sprintf("partial-%d-%s", time.Now().UnixNano(), name), Connect: connectWith(config),
+		Every: every, Timeout: partial.WriterTimeout, SessionRows: sessionRows,
+	})
 	r.writers = append(r.writers, w)
 	r.wait.Go(func() { w.Run(ctx) })
 	return w
@@ -230,12 +226,9 @@ func (r *partialRound) writeOnAllHostsAfterFailover(ctx context.Context) {
 
 // commits returns the times at which the writer's rows were acknowledged.
 func (r *partialRound) commits() []time.Time {
-	rows, _, _ := r.Writer.Rows()
 	var all []time.Time
-	for _, row := range rows {
-		if row.Outcome == Acked {
-			all = append(all, row.Done)
-		}
+	for _, row := range r.Writer.Acked() {
+		all = append(all, row.Done)
 	}
 	return all
 }
@@ -307,8 +300,8 @@ func (r *partialRound) checkHistory(ctx context.Context, gaps []partial.Gap) err
 
 // logWriter adds the writer's gaps and errors to the log.
 func (r *partialRound) logWriter(gaps []partial.Gap) {
-	rows, _, lines := r.Writer.Rows()
-	for _, row := range rows {
+	_, lines := r.Writer.Logins()
+	for _, row := range r.Writer.Rows() {
 		if row.Err != nil {
 			lines = append(lines, fmt.Sprintf("%s row %d: %v", row.Done.Format(stamp), row.ID, row.Err))
 		}

@@ -24,7 +24,7 @@ func cutPower(ctx context.Context, r *Run) error {
 	}
 	// This writer connects directly to PostgreSQL, because pgproxy stops forwarding writes when its lease
 	// expires.
-	direct := NewWriter(r.Writer.name+"-direct", pace, func() *pgx.ConnConfig {
+	direct := NewWriter(r.Writer.Name()+"-direct", pace, func() *pgx.ConnConfig {
 		return r.ClientConfig(r.Primary.IP, rig.ServerPort, connectTimeout)
 	})
 	r.start(direct)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -26,7 +27,7 @@ const maxErrors = 5
 func (r *Run) read(ctx context.Context) {
 	reader := &Reader{}
 	r.readers = append(r.readers, reader)
-	r.wait.Go(func() { reader.run(ctx, r.Cluster, r.Writer.name) })
+	r.wait.Go(func() { reader.run(ctx, r.Cluster, r.Writer.Name()) })
 }
 
 func (d *Reader) fail(what string, err error) {
@@ -39,7 +40,7 @@ func (d *Reader) run(ctx context.Context, c *rig.Cluster, writer string) {
 	tick := time.NewTicker(pace)
 	defer tick.Stop()
 	var conn *pgx.Conn
-	defer func() { hangUp(conn) }()
+	defer func() { ledger.HangUp(conn) }()
 	for {
 		select {
 		case <-ctx.Done():

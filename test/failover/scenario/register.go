@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
 // registers creates the table of registers. A register is a list of words, and each round uses a new one.
@@ -39,7 +41,7 @@ func (c *registerClient) run(ctx context.Context) {
 	tick := time.NewTicker(4 * pace)
 	defer tick.Stop()
 	var conn *pgx.Conn
-	defer func() { hangUp(conn) }()
+	defer func() { ledger.HangUp(conn) }()
 	for session, number := 0, 0; ; number++ {
 		select {
 		case <-ctx.Done():
@@ -72,7 +74,7 @@ func (c *registerClient) ask(conn *pgx.Conn, o op) op {
 	o.sent = time.Now()
 	o.err = conn.QueryRow(ctx, statements[o.kind], c.register, o.word).Scan(&o.list)
 	o.done = time.Now()
-	o.outcome = outcome(o.err)
+	o.outcome = ledger.OutcomeOf(o.err)
 	return o
 }
 
@@ -82,7 +84,7 @@ func (c *registerClient) transact(conn *pgx.Conn, o op, number int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*waitTimeout)
 	defer cancel()
 	if conn.PgConn().Exec(ctx, "BEGIN").Close() != nil {
-		hangUp(conn)
+		ledger.HangUp(conn)
 		return
 	}
 	run := func(o op, sql string) bool {
@@ -91,7 +93,7 @@ func (c *registerClient) transact(conn *pgx.Conn, o op, number int) {
 		if err == nil && len(results[0].Rows) == 0 {
 			err = pgx.ErrNoRows
 		}
-		if o.done, o.err, o.outcome = time.Now(), err, outcome(err); err == nil {
+		if o.done, o.err, o.outcome = time.Now(), err, ledger.OutcomeOf(err); err == nil {
 			o.list = string(results[0].Rows[0][0])
 		}
 		c.history = append(c.history, o)
@@ -102,6 +104,6 @@ func (c *registerClient) transact(conn *pgx.Conn, o op, number int) {
 		run(o, strings.NewReplacer("$1", "'"+c.register+"'", "$2", "'"+o.word+"'").Replace(statements[o.kind])+"; COMMIT")
 	}
 	if conn.PgConn().TxStatus() != 'I' && conn.PgConn().Exec(ctx, "ROLLBACK").Close() != nil {
-		hangUp(conn)
+		ledger.HangUp(conn)
 	}
 }

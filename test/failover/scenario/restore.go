@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -24,11 +25,7 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 	if err != nil {
 		return err
 	}
-	var rows []Row
-	for _, w := range c.writers {
-		written, _, _ := w.Rows()
-		rows = append(rows, written...)
-	}
+	rows := allRows(c.writers)
 	if len(rows) == 0 {
 		return errors.New("rule 11: no row was written that a restore could be compared with")
 	}
@@ -124,6 +121,8 @@ type rowKey struct {
 	id     int64
 }
 
+func keyOf(row ledger.Row) rowKey { return rowKey{row.Writer, row.ID} }
+
 // readRows returns the keys of all rows that the writers' table contains on h.
 func readRows(ctx context.Context, h *rig.Host) (map[rowKey]bool, error) {
 	text, err := h.QueryApp(ctx, "SELECT string_agg(writer || ' ' || id, chr(10)) FROM rows")
@@ -154,31 +153,28 @@ func (c *Chaos) restoreTo(ctx context.Context, point time.Time, final map[rowKey
 		return err
 	}
 	c.Log("  the restore to %s has %d of the cluster's %d rows", point.Format(stamp), len(restored), len(final))
-	return c.compareRestore(point, restored, final)
+	return c.compareRestore(allRows(c.writers), point, restored, final)
 }
 
 // compareRestore compares the restored rows with the acknowledgments that the writers had received by the
 // recovery target, and with the cluster's final rows. A row whose insert was in progress at the recovery
 // target may be present or absent.
-func (c *Chaos) compareRestore(point time.Time, restored, final map[rowKey]bool) error {
+func (c *Chaos) compareRestore(rows []ledger.Row, point time.Time, restored, final map[rowKey]bool) error {
 	var missing, early, discarded []string
-	for _, w := range c.writers {
-		rows, _, _ := w.Rows()
-		for _, row := range rows {
-			key := rowKey{w.name, row.ID}
-			var wrong *[]string
-			switch {
-			case restored[key] && row.Sent.After(point):
-				wrong = &early
-			case restored[key] && !final[key]:
-				wrong = &discarded
-			case !restored[key] && row.Outcome == Acked && row.Done.Before(point) && !c.lost[w][row.ID]:
-				wrong = &missing
-			default:
-				continue
-			}
-			*wrong = append(*wrong, fmt.Sprintf("row %d of %s, sent at %s to %s", row.ID, w.name, row.Sent.Format(stamp), row.Server))
+	for _, row := range rows {
+		key := keyOf(row)
+		var wrong *[]string
+		switch {
+		case restored[key] && row.Sent.After(point):
+			wrong = &early
+		case restored[key] && !final[key]:
+			wrong = &discarded
+		case !restored[key] && row.Outcome == ledger.Acked && row.Done.Before(point) && !c.lost[key]:
+			wrong = &missing
+		default:
+			continue
 		}
+		*wrong = append(*wrong, fmt.Sprintf("row %d of %s, sent at %s to %s", row.ID, row.Writer, row.Sent.Format(stamp), row.Server))
 	}
 	describe := func(rows []string, what string) error {
 		if len(rows) == 0 {

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/fstest"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 )
 
 // testPath returns a WAL path and its archive. Timelines 1 and 2 both end within segment FE, and timeline 4
@@ -41,7 +43,7 @@ func TestArchiveHoles(t *testing.T) {
 
 func TestArchiveHasDiscardedWAL(t *testing.T) {
 	promoted := time.Now()
-	rows := []Row{{Outcome: Acked, Done: promoted, Server: "h2/00000005"}}
+	rows := []ledger.Row{{Outcome: ledger.Acked, Done: promoted, Server: "h2/00000005"}}
 	for _, c := range []struct {
 		name  string
 		after time.Duration
@@ -67,23 +69,23 @@ func TestCompareRestore(t *testing.T) {
 	for _, c := range []struct {
 		what                  string
 		sent                  time.Duration
-		outcome               Outcome
+		outcome               ledger.Outcome
 		restored, final, lost bool
 		want                  string
 	}{
-		{"acknowledged and restored", before, Acked, true, true, false, ""},
-		{"acknowledged and not restored", before, Acked, false, true, false, "1 rows are missing"},
-		{"lost in a failover", before, Acked, false, false, true, ""},
-		{"lost in a failover and restored", before, Acked, true, false, true, "1 rows are there that the cluster has discarded"},
-		{"without a response, and not restored", before, Unknown, false, true, false, ""},
-		{"under way and restored", during, Acked, true, true, false, ""},
-		{"under way and not restored", during, Acked, false, true, false, ""},
-		{"later and not restored", after, Acked, false, true, false, ""},
-		{"later and restored", after, Acked, true, true, false, "1 rows are there that were sent later"},
+		{"acknowledged and restored", before, ledger.Acked, true, true, false, ""},
+		{"acknowledged and not restored", before, ledger.Acked, false, true, false, "1 rows are missing"},
+		{"lost in a failover", before, ledger.Acked, false, false, true, ""},
+		{"lost in a failover and restored", before, ledger.Acked, true, false, true, "1 rows are there that the cluster has discarded"},
+		{"without a response, and not restored", before, ledger.Unknown, false, true, false, ""},
+		{"under way and restored", during, ledger.Acked, true, true, false, ""},
+		{"under way and not restored", during, ledger.Acked, false, true, false, ""},
+		{"later and not restored", after, ledger.Acked, false, true, false, ""},
+		{"later and restored", after, ledger.Acked, true, true, false, "1 rows are there that were sent later"},
 	} {
-		w, key := NewWriter("w", pace, nil), rowKey{"w", 1}
-		w.mu.rows = []Row{{ID: 1, Sent: point.Add(c.sent), Done: point.Add(c.sent + 2*time.Second), Outcome: c.outcome}}
-		chaos := &Chaos{writers: []*Writer{w}, lost: map[*Writer]map[int64]bool{w: {1: c.lost}}}
-		brokenRule(t, c.what, chaos.compareRestore(point, map[rowKey]bool{key: c.restored}, map[rowKey]bool{key: c.final}), c.want)
+		key := rowKey{"w", 1}
+		rows := []ledger.Row{{Writer: "w", ID: 1, Sent: point.Add(c.sent), Done: point.Add(c.sent + 2*time.Second), Outcome: c.outcome}}
+		chaos := &Chaos{lost: map[rowKey]bool{key: c.lost}}
+		brokenRule(t, c.what, chaos.compareRestore(rows, point, map[rowKey]bool{key: c.restored}, map[rowKey]bool{key: c.final}), c.want)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -55,7 +56,7 @@ type Scenario struct {
 // Run is one execution of a scenario.
 type Run struct {
 	*rig.Cluster
-	Writer *Writer
+	Writer *ledger.Writer
 	Log    func(format string, args ...any)
 
 	Primary *rig.Host // the primary before the failure
@@ -73,9 +74,9 @@ type Run struct {
 
 	marks   []Mark
 	readers []*Reader
-	extra   []*Writer
+	extra   []*ledger.Writer
 	wait    sync.WaitGroup
-	start   func(*Writer) // starts an additional writer, which stops when the run ends
+	start   func(*ledger.Writer) // starts an additional writer, which stops when the run ends
 }
 
 // Mark is a milestone of a run, such as the election of a new leader, whose time is reported in addition to
@@ -87,7 +88,7 @@ type Mark struct {
 
 // Result holds the measurements of one run.
 type Result struct {
-	Account Account
+	Account ledger.Account
 	Marks   []Mark
 }
 
@@ -126,23 +127,21 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	writing, stop := context.WithCancel(ctx)
 	defer r.wait.Wait()
 	defer stop()
-	r.start = func(w *Writer) {
+	r.start = func(w *ledger.Writer) {
 		r.extra = append(r.extra, w)
 		r.wait.Go(func() { w.Run(writing) })
 	}
-	r.Writer = NewWriter(fmt.Sprintf("%s-%d-%d", s.Name, os.Getpid(), number), pace, func() *pgx.ConnConfig {
-		return c.ClientConfig(c.VIP, rig.ProxyPort, connectTimeout)
-	})
-	r.Writer.giveUp.Store(int64(cmp.Or(s.GiveUp, statementTimeout)))
+	r.Writer = NewWriter(fmt.Sprintf("%s-%d-%d", s.Name, os.Getpid(), number), pace, r.throughVIP)
+	r.Writer.SetTimeout(cmp.Or(s.GiveUp, statementTimeout))
 	if s.Seamless { // a slow statement on a busy machine must not count as a failure
-		r.Writer.giveUp.Store(int64(waitTimeout))
+		r.Writer.SetTimeout(waitTimeout)
 	}
 	r.wait.Go(func() { r.Writer.Run(writing) })
 	if s.Seamless {
 		r.read(writing)
 	}
 	for i := range s.Clients {
-		r.start(NewWriter(fmt.Sprintf("%s-%d", r.Writer.name, i), time.Second, r.Writer.config))
+		r.start(NewWriter(fmt.Sprintf("%s-%d", r.Writer.Name(), i), time.Second, r.throughVIP))
 	}
 	if err := r.awaitAcked(ctx, time.Now(), 20); err != nil {
 		return Result{}, fmt.Errorf("before: %w", err)
@@ -151,12 +150,12 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 	if err := s.Break(ctx, r); err != nil {
 		return Result{}, err
 	}
-	r.Writer.giveUp.Store(int64(waitTimeout)) // from here on, a slow statement must not count as a failure
+	r.Writer.SetTimeout(waitTimeout) // from here on, a slow statement must not count as a failure
 	if err := r.awaitAcked(ctx, time.Now(), 20); err != nil {
 		return Result{}, fmt.Errorf("afterwards: %w", err)
 	}
 	r.quiet = time.Now()
-	_, r.sessions, _ = r.Writer.Rows()
+	r.sessions, _ = r.Writer.Logins()
 	if s.Mend != nil {
 		if err := s.Mend(ctx, r); err != nil {
 			return Result{}, fmt.Errorf("mend: %w", err)
@@ -220,14 +219,14 @@ func (r *Run) locateRoles(ctx context.Context) error {
 	return nil
 }
 
+// throughVIP returns the configuration of a client that connects to the virtual IP.
+func (r *Run) throughVIP() *pgx.ConnConfig {
+	return r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout)
+}
+
 // prepareTable creates the writers' table through the virtual IP.
 func (r *Run) prepareTable(ctx context.Context) error {
-	conn, err := pgx.ConnectConfig(ctx, r.ClientConfig(r.VIP, rig.ProxyPort, connectTimeout))
-	if err != nil {
-		return fmt.Errorf("connect to %s: %w", r.VIP, err)
-	}
-	defer hangUp(conn)
-	if _, err := conn.Exec(ctx, Table); err != nil {
+	if err := connectWith(r.throughVIP).Exec(ctx, ledger.Table); err != nil {
 		return fmt.Errorf("make table: %w", err)
 	}
 	return nil
@@ -341,10 +340,10 @@ func (r *Run) result(ctx context.Context, s *Scenario) (Result, error) {
 	primary := primaries[0]
 	res := Result{Marks: r.marks}
 	var errs []error
-	writers := append([]*Writer{r.Writer}, r.extra...)
+	writers := append([]*ledger.Writer{r.Writer}, r.extra...)
 	first := r.firstOfNext(writers)
 	for _, w := range writers {
-		a, err := r.account(ctx, w, primary)
+		a, err := w.Account(ctx, primary.QueryApp, r.At)
 		if err != nil {
 			return res, err
 		}
@@ -369,8 +368,8 @@ func (r *Run) checkAfterTimeout(ctx context.Context, s *Scenario) error {
 	if r.Writer == nil {
 		return nil
 	}
-	writers := append([]*Writer{r.Writer}, r.extra...)
-	if err := oneServerEach(writers); err != nil {
+	writers := append([]*ledger.Writer{r.Writer}, r.extra...)
+	if err := oneServerEach(allRows(writers)); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
@@ -382,7 +381,7 @@ func (r *Run) checkAfterTimeout(ctx context.Context, s *Scenario) error {
 	first := r.firstOfNext(writers)
 	var errs []error
 	for _, w := range writers {
-		if a, err := r.account(ctx, w, primaries[0]); err == nil {
+		if a, err := w.Account(ctx, primaries[0].QueryApp, r.At); err == nil {
 			errs = append(errs, r.judgeRows(s, w, &a, first))
 		}
 	}
@@ -390,7 +389,7 @@ func (r *Run) checkAfterTimeout(ctx context.Context, s *Scenario) error {
 }
 
 // judge returns an error if a writer's account violates the scenario's requirements.
-func (r *Run) judge(s *Scenario, w *Writer, a *Account, first time.Time) error {
+func (r *Run) judge(s *Scenario, w *ledger.Writer, a *ledger.Account, first time.Time) error {
 	err := r.judgeRows(s, w, a, first)
 	if s.Seamless && w == r.Writer && len(a.Failed)+len(a.Unknown)+a.Sessions > 0 {
 		err = errors.Join(err, fmt.Errorf("clients have noticed: %s", a))
@@ -402,17 +401,20 @@ func (r *Run) judge(s *Scenario, w *Writer, a *Account, first time.Time) error {
 // failed. With asynchronous replication, rows that the old primary acknowledged may be lost, unless the
 // scenario is Lossless. That applies only to rows sent before first, the time of the new primary's first
 // acknowledgment. After that time, the old primary must not acknowledge anything.
-func (r *Run) judgeRows(s *Scenario, w *Writer, a *Account, first time.Time) error {
+func (r *Run) judgeRows(s *Scenario, w *ledger.Writer, a *ledger.Account, first time.Time) error {
 	var errs []error
 	for _, row := range a.Lost {
-		old := strings.HasPrefix(row.Server, r.Primary.IP+"/") || r.lost != nil && strings.HasPrefix(row.Server, r.lost.IP+"/") && row.Done.Before(r.At)
+		old := row.Address() == r.Primary.IP || r.lost != nil && row.Address() == r.lost.IP && row.Done.Before(r.At)
 		if s.Lossless || !old || row.Sent.After(first) { // uses Sent, because a busy machine can delay Done
 			errs = append(errs, fmt.Errorf("row %d of %s is lost, that %s acknowledged at %s; the next primary did so from %s on",
-				row.ID, w.name, row.Server, row.Done.Format(stamp), first.Format(stamp)))
+				row.ID, w.Name(), row.Server, row.Done.Format(stamp), first.Format(stamp)))
 		}
 	}
-	for _, row := range a.Ghosts {
-		errs = append(errs, fmt.Errorf("row %d of %s is there, whose client was told at %s: %w", row.ID, w.name, row.Done.Format(stamp), row.Err))
+	for _, row := range a.Phantoms {
+		errs = append(errs, fmt.Errorf("row %d of %s is there, whose client was told at %s: %w", row.ID, w.Name(), row.Done.Format(stamp), row.Err))
+	}
+	for _, row := range a.Duplicated {
+		errs = append(errs, fmt.Errorf("row %d of %s exists more than once", row.ID, w.Name()))
 	}
 	return errors.Join(errs[:min(len(errs), 10)]...)
 }
@@ -420,13 +422,12 @@ func (r *Run) judgeRows(s *Scenario, w *Writer, a *Account, first time.Time) err
 // checkUndisturbed returns an error if the writer saw an error or lost a session during the repair phase. A
 // host that rejoins must not disturb the hosts that took over.
 func (r *Run) checkUndisturbed() error {
-	rows, sessions, refused := r.Writer.Rows()
-	for _, row := range rows {
-		if row.Sent.After(r.quiet) && row.Outcome != Acked {
+	for _, row := range r.Writer.Rows() {
+		if row.Sent.After(r.quiet) && row.Outcome != ledger.Acked {
 			return fmt.Errorf("row %d, sent %s, long after the service was back: %w", row.ID, row.Sent.Format(stamp), row.Err)
 		}
 	}
-	if sessions > r.sessions {
+	if sessions, refused := r.Writer.Logins(); sessions > r.sessions {
 		return fmt.Errorf("%d sessions were lost long after the service was back; refused: %v", sessions-r.sessions, refused)
 	}
 	return nil
@@ -437,37 +438,14 @@ const stamp = "15:04:05.000"
 
 // firstOfNext returns the time of the first acknowledgment after the failure that came from a server other
 // than the old primary. If there was none, it returns a time in the future.
-func (r *Run) firstOfNext(writers []*Writer) time.Time {
+func (r *Run) firstOfNext(writers []*ledger.Writer) time.Time {
 	first := time.Now().Add(time.Hour)
-	for _, w := range writers {
-		rows, _, _ := w.Rows()
-		for _, row := range rows {
-			if row.Outcome == Acked && row.Done.After(r.At) && !strings.HasPrefix(row.Server, r.Primary.IP+"/") && row.Done.Before(first) {
-				first = row.Done
-			}
+	for _, row := range allRows(writers) {
+		if row.Outcome == ledger.Acked && row.Done.After(r.At) && row.Address() != r.Primary.IP && row.Done.Before(first) {
+			first = row.Done
 		}
 	}
 	return first
-}
-
-// account compares a writer's rows with the rows on the primary.
-func (r *Run) account(ctx context.Context, w *Writer, primary *rig.Host) (Account, error) {
-	present := map[int64]bool{}
-	text, err := primary.QueryApp(ctx, fmt.Sprintf("SELECT string_agg(id::text, ' ') FROM rows WHERE writer = '%s'", w.name))
-	if err != nil {
-		return Account{}, err
-	}
-	for _, word := range strings.Fields(text) {
-		var id int64
-		if _, err := fmt.Sscan(word, &id); err != nil {
-			return Account{}, fmt.Errorf("read rows: %w", err)
-		}
-		present[id] = true
-	}
-	rows, sessions, refused := w.Rows()
-	a := newAccount(rows, r.At, present)
-	a.Sessions, a.Refused = max(0, sessions-1), refused
-	return a, nil
 }
 
 // sameEverywhere waits until every standby has the same row count and checksum as the primary.

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -231,9 +232,9 @@ func cutHost(ctx context.Context, r *Run) error {
 }
 
 // startLocalWriter starts a writer that runs on the primary's host and connects to the pgproxy there.
-func (r *Run) startLocalWriter() *Writer {
+func (r *Run) startLocalWriter() *ledger.Writer {
 	host := r.Primary
-	w := NewWriter(r.Writer.name+"-island", pace, func() *pgx.ConnConfig {
+	w := NewWriter(r.Writer.Name()+"-island", pace, func() *pgx.ConnConfig {
 		cfg := r.ClientConfig(host.IP, rig.ProxyPort, connectTimeout)
 		cfg.DialFunc = host.Net.DialContext
 		return cfg
@@ -400,7 +401,7 @@ func restartCleanly(ctx context.Context, r *Run) error {
 // load starts four fast writers that connect to the leader's pgproxy.
 func (r *Run) load(ctx context.Context) error {
 	for i := range 4 {
-		w := NewWriter(fmt.Sprintf("%s-load%d", r.Writer.name, i), 2*time.Millisecond, func() *pgx.ConnConfig {
+		w := NewWriter(fmt.Sprintf("%s-load%d", r.Writer.Name(), i), 2*time.Millisecond, func() *pgx.ConnConfig {
 			return r.ClientConfig(r.Leader.IP, rig.ProxyPort, connectTimeout)
 		})
 		r.start(w)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
@@ -124,8 +125,10 @@ func TestFencesJustified(t *testing.T) {
 }
 
 func TestLongestOutage(t *testing.T) {
-	row := func(second int64, o Outcome) Row { return Row{Done: time.Unix(second, 0), Outcome: o} }
-	rows := []Row{row(1, Acked), row(40, Acked), row(50, Failed), row(61, Acked), row(62, Acked)}
+	row := func(second int64, o ledger.Outcome) ledger.Row {
+		return ledger.Row{Done: time.Unix(second, 0), Outcome: o}
+	}
+	rows := []ledger.Row{row(1, ledger.Acked), row(40, ledger.Acked), row(50, ledger.Failed), row(61, ledger.Acked), row(62, ledger.Acked)}
 	if got, want := longestOutage(rows, time.Unix(30, 0)), 21*time.Second; got != want {
 		t.Errorf("longestOutage = %v, want %v", got, want)
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
@@ -82,8 +83,7 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 
 // checkOutage checks the time limit of rule 12.
 func (o *operator) checkOutage() error {
-	rows, _, _ := o.Writer.Rows()
-	outage := longestOutage(rows, o.dueFrom)
+	outage := longestOutage(o.Writer.Rows(), o.dueFrom)
 	switch {
 	case outage <= writesReturn:
 		o.Log("  no writes for %.1f s", outage.Seconds())
@@ -96,9 +96,9 @@ func (o *operator) checkOutage() error {
 }
 
 // longestOutage returns the longest time after from that passed before a row was acknowledged.
-func longestOutage(rows []Row, from time.Time) (outage time.Duration) {
+func longestOutage(rows []ledger.Row, from time.Time) (outage time.Duration) {
 	for _, row := range rows {
-		if row.Outcome == Acked && row.Done.After(from) {
+		if row.Outcome == ledger.Acked && row.Done.After(from) {
 			outage, from = max(outage, row.Done.Sub(from)), row.Done
 		}
 	}

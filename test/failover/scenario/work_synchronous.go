@@ -189,12 +189,11 @@ func localCommits(t target) injection {
 		}
 		// The writer connects directly to the server, so that its commits do not depend on the member that
 		// holds the virtual IP.
-		w := NewWriter(t.Writer.name+"-local", pace, func() *pgx.ConnConfig {
+		w := NewWriter(t.Writer.Name()+commitsLocally, pace, func() *pgx.ConnConfig {
 			cfg := t.ClientConfig(t.Primary.IP, rig.ServerPort, connectTimeout)
 			cfg.User = role
 			return cfg
 		})
-		w.commitsLocally = true
 		t.start(w)
 		return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return w.AwaitAcked(ctx, time.Time{}, 5) })
 	}

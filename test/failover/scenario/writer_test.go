@@ -3,15 +3,14 @@ package scenario
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -44,17 +43,15 @@ func TestWriterAccountsForACrash(t *testing.T) {
 	}
 	h1 := c.Host("h1")
 	r := &Run{Cluster: c, Log: t.Logf, Primary: h1, At: time.Now()}
-	if _, err := h1.QueryApp(ctx, Table+"; GRANT ALL ON rows TO app"); err != nil {
+	if _, err := h1.QueryApp(ctx, ledger.Table+"; GRANT ALL ON rows TO app"); err != nil {
 		t.Fatal(err)
 	}
 	r.Writer = NewWriter("crash", time.Millisecond, func() *pgx.ConnConfig {
 		return c.ClientConfig(h1.IP, rig.ServerPort, connectTimeout)
 	})
-	r.Writer.giveUp.Store(int64(waitTimeout))
-	writing, stop := context.WithCancel(ctx)
+	r.Writer.SetTimeout(waitTimeout)
+	stop := r.Writer.Start(ctx)
 	defer stop()
-	ended := make(chan struct{})
-	go func() { defer close(ended); r.Writer.Run(writing) }()
 	for range 2 {
 		steps := []func() error{
 			func() error { return r.awaitAcked(ctx, time.Now(), 50) },
@@ -77,13 +74,12 @@ func TestWriterAccountsForACrash(t *testing.T) {
 		}
 	}
 	stop()
-	<-ended
-	a, err := r.account(ctx, r.Writer, h1)
+	a, err := r.Writer.Account(ctx, h1.QueryApp, r.At)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Log(&a)
-	if a.Acked < 100 || len(a.Lost) > 0 || len(a.Ghosts) > 0 || a.Sessions != 2 || a.Gap < 10*time.Millisecond {
+	if a.Acked < 100 || a.Check(0) != nil || a.Sessions != 2 || a.Gap < 10*time.Millisecond {
 		t.Errorf("account of two crashes: %s", &a)
 	}
 
@@ -91,67 +87,11 @@ func TestWriterAccountsForACrash(t *testing.T) {
 	if _, err := h1.QueryApp(ctx, "DELETE FROM rows WHERE id = 7"); err != nil {
 		t.Fatal(err)
 	}
-	if a, err = r.account(ctx, r.Writer, h1); err != nil {
+	if a, err = r.Writer.Account(ctx, h1.QueryApp, r.At); err != nil {
 		t.Fatal(err)
 	}
 	if len(a.Lost) != 1 || a.Lost[0].ID != 7 || !strings.HasPrefix(a.Lost[0].Server, h1.IP+"/0000000") {
 		t.Errorf("lost %v, want row 7, acknowledged by %s", a.Lost, h1.IP)
-	}
-}
-
-func TestAccount(t *testing.T) {
-	start := time.Now()
-	at := func(ms int) time.Time { return start.Add(time.Duration(ms) * time.Millisecond) }
-	row := func(id int64, sent, done int, o Outcome) Row {
-		return Row{ID: id, Sent: at(sent), Done: at(done), Outcome: o}
-	}
-	a := newAccount([]Row{
-		row(1, 0, 900, Acked), // this gap precedes the measured period
-		row(2, 950, 960, Acked),
-		row(3, 1000, 1500, Unknown), // in progress at the time of the failure
-		row(4, 1500, 1510, Failed),
-		row(5, 1550, 1560, Failed),
-		row(6, 1600, 1660, Acked),
-		row(7, 1700, 1760, Acked),
-	}, at(1100), map[int64]bool{1: true, 2: true, 3: true, 5: true, 6: true})
-	ids := func(rows []Row) string {
-		var all []int64
-		for _, r := range rows {
-			all = append(all, r.ID)
-		}
-		return fmt.Sprint(all)
-	}
-	if got := a.Gap; got != 700*time.Millisecond || !a.GapFrom.Equal(at(960)) {
-		t.Errorf("gap %s from %s, want 700ms from %s", got, a.GapFrom, at(960))
-	}
-	for what, got := range map[string][2]string{
-		"rows":    {ids(a.Rows), "[3 4 5 6 7]"},
-		"failed":  {ids(a.Failed), "[4 5]"},
-		"unknown": {ids(a.Unknown), "[3]"},
-		"lost":    {ids(a.Lost), "[7]"},
-		"ghosts":  {ids(a.Ghosts), "[5]"},
-	} {
-		if got[0] != got[1] {
-			t.Errorf("%s: %s, want %s", what, got[0], got[1])
-		}
-	}
-}
-
-func TestOutcome(t *testing.T) {
-	for name, c := range map[string]struct {
-		err  error
-		want Outcome
-	}{
-		"none":              {nil, Acked},
-		"transaction lost":  {&pgconn.PgError{Code: "40001"}, Failed},
-		"no primary":        {&pgconn.PgError{Code: "57P03"}, Failed},
-		"nobody knows":      {&pgconn.PgError{Code: "08007"}, Unknown},
-		"connection broken": {errors.New("unexpected EOF"), Unknown},
-		"deadline":          {context.DeadlineExceeded, Unknown},
-	} {
-		if got := outcome(c.err); got != c.want {
-			t.Errorf("%s: outcome %d, want %d", name, got, c.want)
-		}
 	}
 }
 

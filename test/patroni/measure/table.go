@@ -38,7 +38,7 @@ func (t *table) summaries(f fault) (pgproxy, haproxy summary) {
 }
 
 func (s *summary) add(a lab.Account) {
-	s.gaps, s.lost = append(s.gaps, a.Gap), s.lost+a.Lost
+	s.gaps, s.lost = append(s.gaps, a.Gap), s.lost+len(a.Lost)
 	slices.Sort(s.gaps)
 	if a.IdleKept {
 		s.kept++
@@ -71,8 +71,8 @@ func (t *table) judge() error {
 	var all []error
 	for _, f := range t.faults {
 		for _, r := range t.results[f.name] {
-			if r.pgproxy.Lost > r.haproxy.Lost+int(f.allowance/lab.WriteEvery) {
-				all = append(all, fmt.Errorf("%s: pgproxy lost %d rows, and HAProxy %d", f.name, r.pgproxy.Lost, r.haproxy.Lost))
+			if len(r.pgproxy.Lost) > len(r.haproxy.Lost)+int(f.allowance/lab.WriteEvery) {
+				all = append(all, fmt.Errorf("%s: pgproxy lost %d rows, and HAProxy %d", f.name, len(r.pgproxy.Lost), len(r.haproxy.Lost)))
 			}
 			if !r.pgproxy.IdleKept {
 				all = append(all, fmt.Errorf("%s: an idle client of pgproxy lost its session", f.name))

@@ -123,7 +123,8 @@ func (l *Lab) reach(ctx context.Context, address string) error {
 	return conn.Close()
 }
 
-// createDatabase waits for the first leader, and creates the roles and the table for the Writers.
+// createDatabase waits for the first leader, and creates the roles and the table for the Writers. The table has
+// no key, because all idle sessions insert the same rows.
 func (l *Lab) createDatabase(ctx context.Context) error {
 	h1 := l.Members[0]
 	if err := rig.Poll(ctx, "h1 is the leader", h1.leads); err != nil {
@@ -141,8 +142,8 @@ func (l *Lab) createDatabase(ctx context.Context) error {
 	_, err = conn.Exec(ctx, string(setup)+`;
 		ALTER ROLE pgproxy PASSWORD 'monitor';
 		CREATE ROLE app LOGIN PASSWORD 'app';
-		CREATE TABLE written (writer text, n int);
-		ALTER TABLE written OWNER TO app`)
+		CREATE TABLE rows (writer text, id bigint);
+		ALTER TABLE rows OWNER TO app`)
 	return err
 }
 
