@@ -192,7 +192,7 @@ func (r *partialRound) hold(ctx, writing context.Context) (time.Duration, error)
 		if sleep(ctx, restartAfter); ctx.Err() != nil {
 			return 0, ctx.Err()
 		}
-		if err := r.restartEnded(); err != nil {
+		if err := restartMembers(ctx, r.Run); err != nil {
 			return 0, err
 		}
 		r.writeOnAllHostsAfterFailover(writing)

@@ -34,20 +34,6 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// restartEnded starts the members that have exited, as systemd does.
-func (r *partialRound) restartEnded() error {
-	for _, h := range r.Hosts {
-		select {
-		case <-h.MemberEnded():
-			if err := h.StartMember(); err != nil {
-				return err
-			}
-		default:
-		}
-	}
-	return nil
-}
-
 // awaitHealthy waits until all standbys are streaming, the synchronous standby is in effect, and status exits
 // with 0 on all members. Without the last condition, a status command that always fails would pass the check
 // that outages are reported (check 1).
@@ -55,7 +41,7 @@ func (r *partialRound) awaitHealthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	return pollSlowly(ctx, "the cluster is healthy", func(ctx context.Context) error {
-		if err := r.restartEnded(); err != nil {
+		if err := restartMembers(ctx, r.Run); err != nil {
 			return err
 		}
 		if err := r.settled(ctx); err != nil {
