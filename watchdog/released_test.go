@@ -28,6 +28,7 @@ func forEachRelease(t *testing.T, test func(*testing.T, release)) {
 	for _, r := range []release{
 		{"level7", []string{"node1", "node2", "w"}, "192.168.100.20%d:9000"},
 		{"level8", []string{"h1", "h2", "h3"}, "10.77.0.1%d:9000"},
+		{"level9", []string{"h1", "h2", "w1"}, "10.77.0.1%d:9000"},
 	} {
 		t.Run(r.dir, func(t *testing.T) { test(t, r) })
 	}

@@ -48,12 +48,15 @@ const (
 	// FourthRelease adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
 	// lists.
 	FourthRelease = 8
-	// FifthRelease is the level of the release after commit 3513649a. It stores causes as codes instead of texts.
+	// FifthRelease is the level of release 1.1.0. It stores causes as codes instead of texts.
 	FifthRelease = 9
+	// SixthRelease is the level of release 1.2.0. Every new field, kind or value, and every change to the result
+	// of Apply, requires it, because the lower levels are released.
+	SixthRelease = 10
 	// Format is the highest format level that this version can read. Use it only to reject newer data and to
 	// report a member's level. To test whether a feature is available, compare with the constant of the
 	// release that introduced it, because Format grows with later releases.
-	Format = FifthRelease
+	Format = SixthRelease
 )
 
 // State is the cluster state that Raft replicates. It is immutable. Apply returns a new State for every

@@ -1,0 +1,122 @@
+package cluster
+
+import (
+	"encoding"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+)
+
+// addedInSixthRelease lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
+// line only after you have made sure that no member writes the field or value while State.Format is below
+// SixthRelease: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
+var addedInSixthRelease = []string{}
+
+// TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with
+// that release stops at a field or kind that it does not know. Never edit testdata/released/9.txt.
+func TestLevel9IsFrozen(t *testing.T) {
+	released, current := level9(t), make(map[string]bool)
+	describe(t, reflect.TypeFor[State](), current)
+	describe(t, reflect.TypeFor[Command](), current)
+	for _, line := range slices.Concat(released, addedInSixthRelease) {
+		if !current[line] {
+			t.Errorf("the encoding lacks %q, want it kept, because stored data may have it", line)
+		}
+		delete(current, line)
+	}
+	for _, line := range slices.Sorted(maps.Keys(current)) {
+		t.Errorf("level 9 lacks %q, want it to require SixthRelease and to be listed in addedInSixthRelease", line)
+	}
+}
+
+// TestNewKindsNeedSixthRelease checks that no kind of command that level 9 lacks can enter the Raft log at that level.
+func TestNewKindsNeedSixthRelease(t *testing.T) {
+	released := level9(t)
+	for kind := KindUnknown + 1; int(kind) < len(kindNames); kind++ {
+		got := Command{Kind: kind}.Known(&State{Format: FifthRelease})
+		if want := slices.Contains(released, "cluster.Kind = "+kind.String()); got != want {
+			t.Errorf("Known(%q) at level 9 = %t, want %t; see requiredFormat", kind, got, want)
+		}
+	}
+}
+
+func level9(t *testing.T) []string {
+	t.Helper()
+	data, err := os.ReadFile("testdata/released/9.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.Split(strings.TrimSpace(string(data)), "\n")
+}
+
+// describe adds a line for each encoded field of typ and for each value of an enum, and does the same for the types
+// of those fields.
+func describe(t *testing.T, typ reflect.Type, lines map[string]bool) {
+	t.Helper()
+	switch typ.Kind() {
+	case reflect.Map:
+		describe(t, typ.Key(), lines)
+		describe(t, typ.Elem(), lines)
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		describe(t, typ.Elem(), lines)
+	case reflect.Struct:
+		if typ == reflect.TypeFor[time.Time]() {
+			return
+		}
+		for f := range typ.Fields() {
+			key := f.Tag.Get("json")
+			if key == "-" || !f.IsExported() && !f.Anonymous {
+				continue
+			}
+			if key == "" {
+				key = f.Name
+			}
+			if line := fmt.Sprintf("%v %s %v", typ, key, f.Type); !lines[line] {
+				lines[line] = true
+				describe(t, f.Type, lines)
+			}
+		}
+	default:
+		for _, value := range enumValues(t, typ) {
+			lines[fmt.Sprintf("%v = %s", typ, value)] = true
+		}
+	}
+}
+
+// enumValues returns the encoded values of an enum, or nil for another type.
+func enumValues(t *testing.T, typ reflect.Type) (values []string) {
+	t.Helper()
+	switch {
+	case typ.Kind() == reflect.Uint8 && typ.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
+		for n := range 256 {
+			if text, err := reflect.ValueOf(n).Convert(typ).Interface().(encoding.TextMarshaler).MarshalText(); err == nil {
+				values = append(values, string(text))
+			}
+		}
+	case typ.Kind() == reflect.String && typ.PkgPath() != "":
+		// Reflection cannot list constants, so read them from the source.
+		files, err := filepath.Glob(filepath.Join("..", path.Base(typ.PkgPath()), "*.go"))
+		if err != nil || len(files) == 0 {
+			t.Fatalf("the source files of %v are %q, %v; want at least one", typ, files, err)
+		}
+		constant := regexp.MustCompile(`\b` + typ.Name() + ` += "(.+?)"`)
+		for _, file := range files {
+			source, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, m := range constant.FindAllSubmatch(source, -1) {
+				values = append(values, string(m[1]))
+			}
+		}
+	}
+	return values
+}
