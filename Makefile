@@ -208,7 +208,7 @@ lint: $(TOOLS)/.installed ## run gofumpt, gofmt, go vet, staticcheck and apidiff
 	@# gofumpt has its own copy of Go's printer, which aligns some tables differently, and it skips testdata.
 	@unformatted=$$("$$(go env GOROOT)/bin/gofmt" -l .) || exit 1; if [ -n "$$unformatted" ]; then echo "not formatted by gofmt (where gofumpt disagrees, split the table with an empty line):"; echo "$$unformatted"; exit 1; fi
 	$(COMPILE) go vet -vettool=$(TOOLS)/vet ./...
-	for api in tools/apicheck/*.gz; do $(COMPILE) $(TOOLS)/apicheck $$api || exit 1; done
+	$(COMPILE) $(TOOLS)/apicheck tools/apicheck/*.gz
 
 $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tools/apicheck/*.go)
 	GOBIN=$(TOOLS) go -C tools install tool ./vet ./apicheck

@@ -1,10 +1,10 @@
-// Command apicheck compares the exported Go API of the module in the current directory with a baseline, using
+// Command apicheck compares the exported Go API of the module in the current directory with baselines, using
 // golang.org/x/exp/apidiff. It prints each incompatible change that could break another module, and fails if there is one.
 //
-//	apicheck BASELINE          compare
+//	apicheck BASELINE...       compare
 //	apicheck -write BASELINE   record the API of the current directory
 //
-// The baseline is a file in the repository, so the check needs neither Git history nor a build of the old release.
+// A baseline is a file in the repository, so the check needs neither Git history nor a build of the old release.
 package main
 
 import (
@@ -23,22 +23,29 @@ func main() {
 	log.SetFlags(0)
 	write := flag.Bool("write", false, "record the API instead of comparing it")
 	flag.Parse()
-	if flag.NArg() != 1 {
-		log.Fatal("usage: apicheck [-write] BASELINE")
+	if flag.NArg() == 0 || *write && flag.NArg() > 1 {
+		log.Fatal("usage: apicheck BASELINE... or apicheck -write BASELINE")
 	}
-	if err := run(flag.Arg(0), *write); err != nil {
+	if err := run(flag.Args(), *write); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func run(baseline string, write bool) error {
+func run(baselines []string, write bool) error {
 	current, err := load()
 	if err != nil {
 		return err
 	}
 	if write {
-		return writeBaseline(baseline, current)
+		return writeBaseline(baselines[0], current)
 	}
+	for _, baseline := range baselines {
+		err = errors.Join(err, compare(baseline, current))
+	}
+	return err
+}
+
+func compare(baseline string, current []*types.Package) error {
 	released, err := readBaseline(baseline)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", baseline, err)

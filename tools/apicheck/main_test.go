@@ -39,7 +39,7 @@ func Uses(Moved) {}
 	write("internal/in/in.go", "package in\ntype State struct{}\ntype Role int\nfunc Gone() {}\n")
 	write("p/p.go", head+released)
 	write("q/q.go", "package q\nfunc F() {}\n")
-	if err := errors.Join(run("api.gz", true), run("api.gz", false)); err != nil {
+	if err := errors.Join(run([]string{"api.gz"}, true), run([]string{"api.gz"}, false)); err != nil {
 		t.Fatal(err)
 	}
 
@@ -68,7 +68,7 @@ type Kind = in.Kind
 const First, Second = in.First, in.Second
 func Uses(Moved) {}
 `)
-	err := run("api.gz", false)
+	err := run([]string{"api.gz"}, false)
 	if err == nil {
 		t.Fatal("no change was reported")
 	}
