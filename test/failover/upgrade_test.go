@@ -58,7 +58,10 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 		if i == 2 {
 			break
 		}
-		if commit == "3513649a" {
+		switch commit {
+		case "6cbb44bb":
+			checkMixedSharing(configTest{restartTest{t, in}}, i+1)
+		case "3513649a":
 			checkMixedConfig(configTest{restartTest{t, in}})
 		}
 		primaries := in.Primaries(ctx)
@@ -91,6 +94,16 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 	}
 	w.AwaitWrite(time.Now())
 	w.Finish(lostAtMost)
+}
+
+// checkMixedSharing checks that both h1, which is upgraded, and h3, which runs 1.1.0, can change a setting on all hosts.
+// Each round uses other values.
+func checkMixedSharing(t configTest, round int) {
+	for i, name := range []string{"h1", "h3"} {
+		value := fmt.Sprintf("%d%dMB", round, i)
+		t.run(t.in.Host(name), "config set postgresql.work_mem="+value, true)
+		t.expect("work_mem", value)
+	}
 }
 
 // checkMixedConfig checks the config commands while h1 runs this release, and h3 one that lacks them.

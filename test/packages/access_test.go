@@ -202,11 +202,11 @@ func certificate(port string) string {
 	return "openssl s_client -starttls postgres -connect localhost:" + port + " </dev/null 2>/dev/null | openssl x509 -noout -subject -fingerprint"
 }
 
-// TestUpdateAfterEarlierInit follows the manual on a cluster that the last release has set up. One host has joined
-// it with the current release.
+// TestUpdateAfterEarlierInit follows the manual on a cluster that was set up by the last release whose init did not keep
+// the server's access rules. One host has joined it with the current release.
 func TestUpdateAfterEarlierInit(t *testing.T) {
 	pgtest.Long(t)
-	lab, earlier := network(t), oldDeb(t)
+	lab, earlier := network(t), oldDeb(t, "3513649a")
 	deb, _ := newDeb(t)
 	client, err := lab.Add("client", "10.77.0.50/24")
 	if err != nil {

@@ -15,10 +15,10 @@ import (
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
-// oldDeb builds the package of the last release, with that release's units and maintainer scripts.
-func oldDeb(t *testing.T) []byte {
+// oldDeb builds the package of a released commit, with that release's units and maintainer scripts.
+func oldDeb(t *testing.T, commit string) []byte {
 	t.Helper()
-	dir, commit := t.TempDir(), installation.Released[0]
+	dir := t.TempDir()
 	build := exec.Command("sh", "-ec", `
 git archive "$1" | tar -x -C "$2"
 mkdir "$2/bin"
@@ -45,7 +45,7 @@ func TestUpgradeCluster(t *testing.T) {
 	}
 	var earlier []byte
 	var packing sync.WaitGroup // Build the old package while the hosts boot.
-	packing.Go(func() { earlier = oldDeb(t) })
+	packing.Go(func() { earlier = oldDeb(t, installation.Released[0]) })
 	defer packing.Wait()
 	c := bootThree(t, lab, debian)
 	if packing.Wait(); t.Failed() {
@@ -77,7 +77,7 @@ func TestUpgradeAlone(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
 	m := boot(t, network(t), "h1", debian)
-	m.put(oldDeb(t))
+	m.put(oldDeb(t, installation.Released[0]))
 	m.server()
 	m.readme("Install only the pooler")
 	m.upgrade()
