@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the version of this checkout, which is the content of internal/version/VERSION:
-#   1.1.0             up to the tag v1.1.0, and outside a Git repository
-#   1.1.0+5.g0123abc  five commits after that tag, so that package managers sort it higher
+#   1.2.0             up to the tag v1.2.0, and outside a Git repository
+#   1.2.0+5.g0123abc  five commits after that tag, so that package managers sort it higher
 # Uncommitted changes add "dirty".
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
