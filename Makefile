@@ -20,8 +20,12 @@ TESTENV = $(COMPILE) PGPROXY_TEST_BINARY=$(CURDIR)/bin/pgproxy
 GOTEST  = $(TESTENV) go run ./test/secondtry $(FLAGS)
 # SHORT leaves out the long tests and fixes the seed of generated inputs.
 SHORT   = RAPID_SEED=1 $(GOTEST) -short
-# The race detector needs cgo, which releases do not use. By default it sleeps for a second at each exit.
-RACE    = $(COMPILE) CGO_ENABLED=1 GORACE=atexit_sleep_ms=0 go run ./test/secondtry -vet=off -race -count=1 -p 2 -timeout 40m
+# The race detector needs cgo, which releases do not use. By default it sleeps for a second at each exit. The tests
+# build their own pgproxy, which has the detector too.
+RACE    = $(COMPILE) CGO_ENABLED=1 PGPROXY_TEST_BINARY= GORACE=atexit_sleep_ms=0 go run ./test/secondtry -vet=off -race -count=1 -p 2 -timeout 40m
+# NO_RACE selects the packages in which the race detector would see only test code, and the demo, whose members have
+# the default timers.
+NO_RACE = -e /internal/testing/ -e /test/failover/ -e /test/document$$ -e /test/secondtry$$ -e /test/stress$$ -e /cmd/pgproxy-demo$$
 # TRIED lists the tests that missed a time limit and passed when they were repeated.
 TRIED   = if [ -s bin/second-try ]; then echo "these tests passed only at the second try and should be fixed:"; cat bin/second-try; fi
 
@@ -94,7 +98,7 @@ test-units:
 	$(SHORT) $(addprefix ./,failover/agent health watchdog cmd/pgproxy-demo pcp) $(UNITS)
 
 test-races: ## run the race detector on the packages that need few servers
-	$(RACE) $$(go list $(addprefix ./,health watchdog cmd/pgproxy-demo pcp) $(UNITS) | grep -v /failover/agent$$)
+	$(RACE) $$(go list $(addprefix ./,health watchdog pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
 
 # It takes two minutes to compile.
 test-parser: ## compare the classifier with PostgreSQL's own parser

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // options holds the command-line options.
@@ -40,6 +42,9 @@ func main() {
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	o, err := parseOptions(os.Args[1:])
+	if err == nil {
+		_, err = suitelock.Acquire(ctx) // the exit releases the lock
+	}
 	if err == nil {
 		err = run(ctx, o)
 	}

@@ -14,7 +14,8 @@ TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 deps-%:
 	@scripts/install-deps.sh $*
 
-part-units: deps-test test-races test-parser
+part-units: build deps-test deps-failover test-races test-parser
+	$(GOTEST) $$(go list ./... | grep $(NO_RACE))
 
 part-agent: deps-test
 	$(RACE) ./failover/agent
@@ -39,27 +40,33 @@ part-simulation:
 
 # A build with the race detector leaves out the tests that measure memory.
 part-setups: build deps-test deps-failover
-	$(RACE) -p 1 $$(go list ./test/... | grep -v $(NAMED:%=-e /test/%$$))
+	$(RACE) -p 1 $$(go list ./test/... | grep -v $(NAMED:%=-e /test/%$$) $(NO_RACE))
 	$(GOTEST) -p 1 $$(git grep -l '^//go:build !race' '*_test.go' | grep -v norace_test | sed 's|\(.*\)/.*|./\1|' | sort -u)
 
-part-failover: deps-failover
-	$(RACE) ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade|^TestProtectedSlot'
+part-failover: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -skip '$(TWO_HOSTS)|^TestCables|^TestUpgrade|^TestProtectedSlot'
 
-part-two-hosts: deps-failover
-	$(RACE) ./test/failover -run '$(TWO_HOSTS)'
+# The members run with the race detector through failovers, a switchover, a rebuild, reloads and a stop.
+part-member-races: deps-test deps-failover
+	$(RACE) ./internal/testing/build
+	$(RACE) ./test/failover -run '^TestThreeHosts$$|^TestRunningInstallation$$'
 
-part-cables: deps-failover
-	$(RACE) ./test/failover -run '^TestCables'
+part-two-hosts: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -run '$(TWO_HOSTS)'
 
-part-upgrades: deps-failover
-	$(RACE) ./test/failover -run '^TestUpgrade'
+part-cables: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -run '^TestCables'
+
+part-upgrades: build deps-failover
+	$(GOTEST) -timeout 40m ./test/failover -run '^TestUpgrade'
 	$(MAKE) chaos CHAOS='-for 3m -seed 1 -clocks=false -upgrade'
 
 part-versions: deps-test deps-failover other-versions
 	$(MAKE) test-versions VERSIONS='$(OTHER_VERSIONS)'
 
-part-clients: deps-clients deps-failover
-	$(RACE) ./test/clients
+part-clients: build deps-clients deps-failover
+	$(GOTEST) -timeout 40m ./test/clients
+	$(RACE) ./test/clients -run '^TestManyClients'
 
 part-patroni: deps-patroni
 	$(RACE) ./test/patroni
@@ -85,8 +92,8 @@ part-major: build major-deps
 part-major-faults: build major-deps
 	$(GOTEST) -timeout 40m ./test/packages -run '^TestMajorInterrupted'
 
-part-storage: deps-test deps-failover
-	$(RACE) ./test/storage -skip '^TestReal'
+part-storage: build deps-test deps-failover
+	$(GOTEST) -timeout 40m ./test/storage -skip '^TestReal'
 
 # The virtual machines need all CPUs.
 part-drbd: build deps-test deps-failover

@@ -133,7 +133,7 @@ func (d *demo) createHosts(ctx context.Context) error {
 			continue
 		}
 		d.cluster, err = rig.New(ctx, rig.Options{
-			Dir: d.dir, Binary: binary, Fresh: true, LogLevel: "info",
+			Dir: d.dir, Binary: binary, Demo: true, Fresh: true, LogLevel: "info",
 			Subnet: subnet, Root: fmt.Sprintf("pgproxydemo%d", i),
 		})
 		if err != nil {

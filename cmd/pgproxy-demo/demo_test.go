@@ -13,6 +13,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/build"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // These tests run the built binaries, because pgproxy starts the demo and the demo runs copies of pgproxy as
@@ -50,12 +53,17 @@ func buildDemo(ctx context.Context) (err error) {
 	if err := os.Chmod(demoProgram.dir, 0o755); err != nil { // the user "nobody" must be able to run the binaries
 		return err
 	}
-	demoProgram.path = filepath.Join(demoProgram.dir, "pgproxy")
-	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", demoProgram.dir, ".", "../pgproxy")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // match the release build, which make has already cached
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("build pgproxy and its demo: %w\n%s", err, out)
+	for _, name := range []string{"pgproxy-demo", "pgproxy"} {
+		built, err := build.Program(ctx, demoProgram.dir, name, build.Options{})
+		if err != nil {
+			return err
+		}
+		demoProgram.path = filepath.Join(demoProgram.dir, name)
+		if built != demoProgram.path { // other users may have no access to an existing binary
+			if out, err := exec.CommandContext(ctx, "install", "-m", "755", built, demoProgram.path).CombinedOutput(); err != nil {
+				return fmt.Errorf("copy %s: %w: %s", name, err, out)
+			}
+		}
 	}
 	return nil
 }
@@ -108,6 +116,7 @@ func newDemoTest(t *testing.T, args ...string) *demoTest {
 	d.cmd = exec.Command(demoBinary(t), append([]string{"demo"}, args...)...)
 	d.cmd.Env = append(os.Environ(), "TMPDIR="+tmp)
 	d.cmd.Stdout, d.cmd.Stderr = d.out, d.out
+	suitelock.Hold(t)
 	t.Cleanup(func() {
 		d.checkNothingLeft(t)
 		if err := os.RemoveAll(tmp); err != nil {

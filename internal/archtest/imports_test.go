@@ -70,11 +70,13 @@ var imports = map[string]struct {
 	"internal/testing/await":       {[]string{"internal/testing/late"}, "it only repeats a check, and reports a missed time limit"},
 	"internal/testing/late":        {nil, "it only marks errors as missed time limits"},
 	"internal/testing/ledger":      {[]string{"internal/testing/late"}, "the client that judges lost rows must not depend on the code under test"},
+	"internal/testing/build":       {nil, "it only runs the compiler"},
+	"internal/testing/suitelock":   {nil, "it only locks a file"},
 	"internal/testing/noring":      {nil, "it only installs a system call filter"},
 	"internal/testing/netlab":      {nil, "simulated hosts must not depend on the software that runs on them"},
 	"internal/testing/pgserver":    {nil, "test servers must not depend on their users"},
 	"internal/testing/pgtest":      {[]string{"internal/testing/await", "internal/testing/pgserver", "internal/pgwire", "internal/testing/pgtest/..."}, "test servers must not depend on the code under test"},
-	"internal/testing/rig":         {[]string{"internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver"}, "it runs the pgproxy binary, as users do"},
+	"internal/testing/rig":         {[]string{"internal/testing/build", "internal/testing/suitelock", "internal/testing/await", "internal/testing/netlab", "internal/testing/pgserver"}, "it runs the pgproxy binary, as users do"},
 	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "internal/takeover", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
 	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
@@ -90,7 +92,7 @@ var imports = map[string]struct {
 	"configs/importer":             {[]string{"configs", "proxy/auth"}, "it only has to produce files that configs and auth accept"},
 	"cmd/pgproxy":                  {[]string{"cmd/pgproxy/internal/...", "configs/...", "internal/cluster", "internal/diagnosis", "internal/hook", "internal/outcome", "internal/patroni", "internal/pgupgrade", "internal/pgwire", "internal/identity", "lb", "health", "failover", "failover/agent", "failover/drbd", "watchdog", "watchdog/vip", "pcp", "pcp/console", "pcp/page", "pcp/pgpool", "proxy/..."}, "this is the only package that connects all components"},
 	"cmd/pgproxy-demo":             {[]string{"internal/testing/...", "pcp"}, "it runs the pgproxy binary and queries it as an operator would"},
-	"bench":                        {[]string{"internal/testing/pgtest", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
+	"bench":                        {[]string{"internal/testing/pgtest", "internal/testing/suitelock", "test/document"}, "the benchmark runs pgproxy as a binary, as users do"},
 	"test":                         {[]string{"..."}, "end-to-end tests may import any package"},
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -47,6 +48,7 @@ func TestApplications(t *testing.T) {
 	pgtest.Long(t)
 	programs, err := installation.Build(t.Context(), t.TempDir())
 	must(t, err)
+	suitelock.Hold(t)
 	for _, app := range []application{mediaWiki, redmine, django} {
 		t.Run(app.name, func(t *testing.T) {
 			c := startCluster(t, programs, app.name)

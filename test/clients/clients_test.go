@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
 
@@ -17,6 +18,7 @@ func TestClientsNoticeNothing(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	suitelock.Hold(t)
 	for _, pool := range []string{"session", "transaction"} {
 		t.Run(pool, func(t *testing.T) {
 			if pool == "session" {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // TestMembersWithoutBackendsHoldAnAddress runs three members that share a virtual IP and manage no cluster. The
@@ -16,6 +17,7 @@ import (
 func TestMembersWithoutBackendsHoldAnAddress(t *testing.T) {
 	pgtest.Long(t)
 	t.Parallel()
+	suitelock.Hold(t)
 	const address = "10.77.0.100"
 	server := startCluster(t, pgtest.Options{}).Primary()
 	lab, err := netlab.New()

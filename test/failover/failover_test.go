@@ -12,6 +12,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
 )
@@ -36,6 +37,13 @@ func TestMain(m *testing.M) {
 			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
+		// Many tests start their timers before their cluster, so the whole suite holds the lock.
+		unlock, err := suitelock.Acquire(context.Background())
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			return 1
+		}
+		defer unlock()
 		return m.Run()
 	}())
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
@@ -65,10 +66,10 @@ func repeatInNamespace(t *testing.T) {
 	if _, err := os.Stat(programs); err != nil {
 		t.Fatalf("%v; run scripts/install-kubernetes.sh", err)
 	}
-	binary := t.TempDir() + "/pgproxy"
-	build := exec.Command("go", "build", "-o", binary, "../../cmd/pgproxy")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // The pod has no C library.
-	run(t, build)
+	binary, err := build.Program(t.Context(), t.TempDir(), "pgproxy", build.Options{Static: true}) // The pod has no C library.
+	if err != nil {
+		t.Fatal(err)
+	}
 	cmd := exec.Command(os.Args[0], "-test.v", "-test.run=^TestChart$")
 	cmd.Env = append(os.Environ(), binaryVariable+"="+binary)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/configs"
-	"github.com/pgproxy/pgproxy/test/proxytest"
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 )
 
 // pages returns the paths of all Markdown pages for users and developers, relative to the repository.
@@ -32,13 +32,15 @@ func pages(t *testing.T) []string {
 // TestDocumentedCommandsExist checks that every pgproxy and pgproxy-pcp command in the documentation exists
 // and accepts the options shown with it.
 func TestDocumentedCommandsExist(t *testing.T) {
-	dir := filepath.Dir(os.Getenv(proxytest.BinaryVariable)) // make builds both binaries into this directory
-	if _, err := os.Stat(filepath.Join(dir, "pgproxy-pcp")); err != nil {
-		dir = t.TempDir()
-		build := exec.Command("go", "build", "-o", dir+"/", "./cmd/...")
-		build.Dir = root
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Fatalf("go build: %v\n%s", err, out)
+	dir, binaries := t.TempDir(), t.TempDir()
+	for _, name := range []string{"pgproxy", "pgproxy-pcp", "pgproxy-demo"} {
+		// The test reads only help texts, and starts the binaries hundreds of times.
+		built, err := build.Program(t.Context(), binaries, name, build.Options{Static: true})
+		if err == nil {
+			err = os.Symlink(built, filepath.Join(dir, name))
+		}
+		if err != nil {
+			t.Fatal(err)
 		}
 	}
 	mention := regexp.MustCompile("(?:^    |`|sudo |\\| |-u postgres |    bin/)(pgproxy-pcp|pgproxy)((?: [a-z][a-z-]*)+)((?: [A-Za-z0-9./:<>=-]+)*)")

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 const (
@@ -78,6 +79,7 @@ exec unshare --cgroup sh -ec '
 // 10.77.0.13.
 func network(t *testing.T) *netlab.Lab {
 	t.Helper()
+	suitelock.Hold(t)
 	lab, err := netlab.New()
 	if err != nil {
 		t.Fatal(err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -50,6 +51,7 @@ func start(t *testing.T, o lab.Options) *scenario {
 	if *newest {
 		o.Patroni = newestPatroni(t)
 	}
+	suitelock.Hold(t)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	t.Cleanup(cancel)
 	s := &scenario{t: t, ctx: ctx}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -46,7 +47,7 @@ type Proxy struct {
 // Build builds pgproxy in a temporary directory of the test and returns the path of the binary.
 func Build(t *testing.T) string {
 	t.Helper()
-	path, err := buildInto(t.Context(), t.TempDir())
+	path, err := build.Program(t.Context(), t.TempDir(), "pgproxy", build.Options{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,37 +60,13 @@ func Main(m *testing.M, path *string) (status int) {
 	dir, err := os.MkdirTemp("", "pgproxy-tests-")
 	if err == nil {
 		defer os.RemoveAll(dir)
-		*path, err = buildInto(context.Background(), dir)
+		*path, err = build.Program(context.Background(), dir, "pgproxy", build.Options{})
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	return m.Run()
-}
-
-// BinaryVariable is the environment variable that names an existing pgproxy binary. If it is set, the tests
-// use that binary instead of building one.
-const BinaryVariable = "PGPROXY_TEST_BINARY"
-
-// buildInto builds pgproxy in dir and returns the path of the binary. If BinaryVariable is set, it returns
-// that path instead.
-func buildInto(ctx context.Context, dir string) (string, error) {
-	if path := os.Getenv(BinaryVariable); path != "" {
-		return path, nil
-	}
-	path := filepath.Join(dir, "pgproxy")
-	args := []string{"build", "-o", path}
-	cgo := "CGO_ENABLED=0"
-	if raceEnabled {
-		args, cgo = append(args, "-race"), "CGO_ENABLED=1"
-	}
-	cmd := exec.CommandContext(ctx, "go", append(args, "github.com/pgproxy/pgproxy/cmd/pgproxy")...)
-	cmd.Env = append(os.Environ(), cgo)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build pgproxy: %w\n%s", err, out)
-	}
-	return path, nil
 }
 
 // Options holds the parts of pgproxy's configuration that vary between tests.

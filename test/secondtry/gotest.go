@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // An event is one line of output from go test -json. See go doc test2json.
@@ -78,7 +79,9 @@ func (r *result) add(e event) {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
 	case "output":
-		if !strings.HasPrefix(e.Output, "=== ") { // Drop the progress lines of -v.
+		if strings.HasPrefix(e.Output, suitelock.Prefix) { // The user needs this line during the wait.
+			fmt.Fprintf(r.out, "%s: %s", path.Base(e.Package), e.Output)
+		} else if !strings.HasPrefix(e.Output, "=== ") { // Drop the progress lines of -v.
 			text.WriteString(e.Output)
 		}
 	case "attr":

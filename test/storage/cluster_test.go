@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/vishvananda/netns"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -83,9 +84,13 @@ const startPostgres = `su postgres -c "pg_ctl -D /data/pg -l /run/postgresql/log
 // startServer boots the virtual machines and starts PostgreSQL on h1. It does not start pgproxy.
 func startServer(t *testing.T, state string) *cluster {
 	t.Helper()
-	built, err := installation.Build(t.Context(), t.TempDir())
-	if err != nil {
-		t.Fatal(err)
+	var built installation.Programs
+	for name, path := range map[string]*string{"pgproxy": &built.Proxy, "pgproxy-pcp": &built.PCP} {
+		var err error
+		// The virtual machines are too slow for the race detector.
+		if *path, err = build.Program(t.Context(), t.TempDir(), name, build.Options{Static: true}); err != nil {
+			t.Fatal(err)
+		}
 	}
 	dir, err := os.MkdirTemp("/dev/shm", "pgproxy-witness-")
 	if err != nil {

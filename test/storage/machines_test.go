@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // machines controls the virtual machines h1 and h2, which share a DRBD disk.
@@ -21,6 +23,7 @@ type machines struct {
 // startMachines builds and boots both virtual machines, and connects their disks in a synchronized state.
 func startMachines(t *testing.T) *machines {
 	t.Helper()
+	suitelock.Hold(t)
 	build, err := filepath.Abs("../../bin/storage")
 	if err != nil {
 		t.Fatal(err)

@@ -16,8 +16,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // These are the last octets of the addresses in the subnet. The cluster's hosts are .11, .12 and so on.
@@ -52,6 +54,7 @@ type Options struct {
 
 	Subnet  string // first three octets of all addresses; default "10.77.0"
 	Root    string // name of an interface that connects this machine to the cluster; optional
+	Demo    bool   // runs without the suite lock, because a demo lasts as long as its user wants
 	Fresh   bool   // runs initdb instead of copying the shared template
 	Outside bool   // puts the servers' configuration outside the data directories, as Debian does
 	// Space adds the table "spaced" to the application database, in a tablespace outside the data directory.
@@ -101,10 +104,12 @@ type Cluster struct {
 	secret     string            // content of watchdog.secret_file
 	networks   []*netlab.Lab     // switches of the networks that Options.Networks adds
 	usesReaper bool              // true while the cluster holds a reference to the orphan reaper
+	unlock     func()            // releases the suite lock
 	stranger   *netlab.Host      // host created by ClaimAddress, or nil
 }
 
-// New creates the hosts and their files, but starts no servers or members. The caller must Close the cluster.
+// New waits for the suite lock, and creates the hosts and their files. It starts no servers or members. The caller
+// must Close the cluster.
 func New(ctx context.Context, o Options) (*Cluster, error) {
 	if o.Servers == 0 {
 		o.Servers = 3
@@ -122,13 +127,20 @@ func New(ctx context.Context, o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	unlock := func() {}
+	if !o.Demo {
+		if unlock, err = suitelock.Acquire(ctx); err != nil {
+			return nil, err
+		}
+	}
 	lab, err := netlab.New()
 	if err != nil {
+		unlock()
 		return nil, err
 	}
-	c := &Cluster{Lab: lab, VIP: ip(o.Subnet, vipNumber), o: o, bin: bin, passwords: map[string]string{}}
+	c := &Cluster{Lab: lab, VIP: ip(o.Subnet, vipNumber), o: o, bin: bin, passwords: map[string]string{}, unlock: unlock}
 	if err := orphans.acquire(); err != nil {
-		return nil, errors.Join(err, lab.Close())
+		return nil, errors.Join(err, c.Close())
 	}
 	c.usesReaper = true
 	for _, role := range []string{pgserver.Superuser, pgserver.AppUser, pgserver.MonitorUser, pgserver.ReplUser} {
@@ -396,9 +408,10 @@ func (c *Cluster) CutPower() error {
 	return pgserver.Signal(append(members, servers...), syscall.SIGKILL)
 }
 
-// Close kills all processes and removes the hosts. It does not delete Options.Dir, which belongs to the
-// caller.
+// Close kills all processes and removes the hosts. It returns an error if a member has ever reported a data race.
+// It does not delete Options.Dir, which belongs to the caller.
 func (c *Cluster) Close() error {
+	defer c.unlock()
 	if c.Fence != nil {
 		c.Fence.stop()
 		c.Fence.running.Wait()
@@ -414,7 +427,7 @@ func (c *Cluster) Close() error {
 		}
 		pgproc.FreeMemory(h.DataDir)
 		h.awaitMember()
-		err = errors.Join(err, h.removeDisks())
+		err = errors.Join(err, build.Raced(h.MemberLog), h.removeDisks())
 	}
 	if c.usesReaper {
 		orphans.release()

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -134,7 +135,7 @@ func (h *Host) startMember() error {
 	defer log.Close()
 	cmd := exec.Command(h.c.binary(), "run", "-c", h.Config)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = log, log, "/"
-	cmd.Env = append([]string{"PATH=/usr/bin:/bin", "GOTRACEBACK=all", ClockVariable + "=" + h.clockFile()}, h.Env...)
+	cmd.Env = append([]string{"PATH=/usr/bin:/bin", "GOTRACEBACK=all", build.RaceOptions, ClockVariable + "=" + h.clockFile()}, h.Env...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Credential:  h.c.bin.Credential(),
 		AmbientCaps: []uintptr{unix.CAP_NET_ADMIN, unix.CAP_NET_RAW},

@@ -2,6 +2,7 @@ package rig
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 )
 
 // These tests cover the rig itself: replication between hosts, failure injection and inspection. pgproxy's
@@ -26,11 +29,8 @@ func TestMain(m *testing.M) {
 			return 1
 		}
 		defer os.RemoveAll(dir)
-		program = filepath.Join(dir, "pgproxy")
-		cmd := exec.Command("go", "build", "-trimpath", "-o", program, "github.com/pgproxy/pgproxy/cmd/pgproxy")
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0") // as in releases, and as make has already compiled it
-		if out, err := cmd.CombinedOutput(); err != nil {
-			fmt.Fprintf(os.Stderr, "build pgproxy: %v\n%s", err, out)
+		if program, err = build.Program(context.Background(), dir, "pgproxy", build.Options{}); err != nil {
+			fmt.Fprintln(os.Stderr, err)
 			return 1
 		}
 		return m.Run()
@@ -160,5 +160,35 @@ func TestMembersHaveTheirRightsAndNoMore(t *testing.T) {
 	<-h1.MemberEnded()
 	if err := h1.KillMember(); err == nil {
 		t.Error("a member that does not run is killed")
+	}
+}
+
+// TestRaceInKilledMember runs a program with a data race in place of pgproxy, kills it, and starts pgproxy itself.
+func TestRaceInKilledMember(t *testing.T) {
+	racy := filepath.Join(t.TempDir(), "racy")
+	compile := exec.Command("go", "build", "-race", "-o", racy, "testdata/racy.go")
+	compile.Env = append(os.Environ(), "CGO_ENABLED=1")
+	if out, err := compile.CombinedOutput(); err != nil {
+		t.Fatalf("build the program: %v\n%s", err, out)
+	}
+	dir, err := os.MkdirTemp("", "rig-")
+	must(t, err)
+	defer os.RemoveAll(dir)
+	c, err := New(t.Context(), Options{Servers: 1, Binary: program, Dir: dir})
+	must(t, err)
+	defer c.Close()
+	h1 := c.Host("h1")
+	must(t, errors.Join(c.Install(racy), h1.StartMember()))
+	await(t, "the race has happened", func(context.Context) error {
+		if last := tail(h1.MemberLog, 1); last != "done" {
+			return fmt.Errorf("the log ends with %q", last)
+		}
+		return nil
+	})
+	must(t, h1.KillMember())
+	<-h1.MemberEnded()
+	must(t, errors.Join(c.Install(program), h1.StartMember()))
+	if err := c.Close(); err == nil || !strings.Contains(err.Error(), "racy.go") {
+		t.Errorf("Close() = %v, want the report of a race in racy.go", err)
 	}
 }

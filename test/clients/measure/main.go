@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/clients"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -51,6 +52,11 @@ func run(ctx context.Context) error {
 			return err
 		}
 	}
+	unlock, err := suitelock.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	var results []*clients.Result
 	for target := range strings.SplitSeq(*targets, ",") {
 		o.Target = target

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -76,14 +77,10 @@ func BuildSteppable(ctx context.Context, dir string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("list the sources: %w", err)
 	}
-	list, program := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "pgproxy")
+	list := filepath.Join(dir, "overlay.json")
 	if err := os.WriteFile(list, overlay, 0o644); err != nil {
 		return "", fmt.Errorf("list the sources: %w", err)
 	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-overlay", list, "-o", program, "github.com/pgproxy/pgproxy/cmd/pgproxy")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build a pgproxy with a clock of its own: %w\n%s", err, out)
-	}
-	return program, nil
+	// The race detector would report the unsynchronized write of time.Step.
+	return build.Program(ctx, dir, "pgproxy", build.Options{Static: true, Flags: []string{"-overlay", list}})
 }

@@ -7,12 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
-	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
 // reportLines is the number of lines reported from each log if a cluster fails to start.
@@ -21,22 +19,12 @@ const reportLines = 40
 // Programs holds the paths of the pgproxy and pgproxy-pcp binaries.
 type Programs struct{ Proxy, PCP string }
 
-// Build builds both binaries into dir, without cgo as in a release. If make has already built them, Build
-// returns those instead.
-func Build(ctx context.Context, dir string) (Programs, error) {
-	if path := os.Getenv(proxytest.BinaryVariable); path != "" {
-		built := Programs{Proxy: path, PCP: filepath.Join(filepath.Dir(path), "pgproxy-pcp")}
-		if _, err := os.Stat(built.PCP); err == nil {
-			return built, nil
-		}
+// Build returns the paths of both binaries, which build.Program builds into dir if necessary.
+func Build(ctx context.Context, dir string) (p Programs, err error) {
+	if p.Proxy, err = build.Program(ctx, dir, "pgproxy", build.Options{}); err == nil {
+		p.PCP, err = build.Program(ctx, dir, "pgproxy-pcp", build.Options{})
 	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-o", dir+"/",
-		"github.com/pgproxy/pgproxy/cmd/pgproxy", "github.com/pgproxy/pgproxy/cmd/pgproxy-pcp")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return Programs{}, fmt.Errorf("build pgproxy: %w\n%s", err, out)
-	}
-	return Programs{Proxy: filepath.Join(dir, "pgproxy"), PCP: filepath.Join(dir, "pgproxy-pcp")}, nil
+	return p, err
 }
 
 // Installation is a test cluster together with its temporary directories.

@@ -7,6 +7,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 )
 
 // Released lists the commits that count as releases, newest first. Every later release must be able to read
@@ -23,17 +25,15 @@ func BuildReleased(ctx context.Context, dir, commit string) (string, error) {
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		return "", fmt.Errorf("build the released version: %w", err)
 	}
-	archive, program := filepath.Join(dir, "source.tar"), filepath.Join(dir, "pgproxy")
+	archive := filepath.Join(dir, "source.tar")
 	for _, args := range [][]string{
 		{"git", "-C", strings.TrimSpace(string(top)), "archive", "-o", archive, commit},
 		{"tar", "-xf", archive, "-C", dir},
-		{"go", "build", "-C", dir, "-trimpath", "-o", program, "./cmd/pgproxy"},
 	} {
-		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := cmd.CombinedOutput(); err != nil {
+		if out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput(); err != nil {
 			return "", fmt.Errorf("build the released version: %s: %w\n%s", args[0], err, out)
 		}
 	}
-	return program, nil
+	// A race in a released version cannot be fixed, so the binary has no race detector.
+	return build.Program(ctx, dir, "pgproxy", build.Options{Static: true, Tree: dir, Flags: []string{"-trimpath"}})
 }

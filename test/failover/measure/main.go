@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/document"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 	"github.com/pgproxy/pgproxy/test/failover/scenario"
@@ -75,6 +76,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	unlock, err := suitelock.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	failed := false
 	var all []*table
 	for _, s := range chosen {

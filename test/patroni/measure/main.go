@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/document"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
@@ -51,6 +52,11 @@ func measure(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("run %s: %w", *patroni, err)
 	}
+	unlock, err := suitelock.Acquire(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	t := table{version: strings.TrimSpace(strings.TrimPrefix(string(version), "patroni")), parallel: *parallel, faults: chosen, results: make(map[string][]result)}
 	var mu sync.Mutex
 	all, ctx := errgroup.WithContext(ctx)

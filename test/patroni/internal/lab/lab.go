@@ -16,9 +16,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 const (
@@ -51,21 +53,27 @@ type Lab struct {
 	dir     string
 	net     *netlab.Lab
 	bin     pgserver.Binaries
-	release func()
+	release func()         // stops adopting orphans
+	unlock  func()         // releases the suite lock
 	running sync.WaitGroup // one goroutine per process
-	proxies int
+	proxies []string       // names of the hosts from AddProxy
 }
 
-// Start starts a cluster and waits until both standbys stream. The caller must call Close.
+// Start waits for the suite lock, starts a cluster and waits until both standbys stream. The caller must call Close.
 func Start(ctx context.Context, o Options) (l *Lab, err error) {
 	l = &Lab{o: o}
 	if l.bin, err = pgserver.FindBinaries(); err != nil {
 		return nil, err
 	}
+	if l.unlock, err = suitelock.Acquire(ctx); err != nil {
+		return nil, err
+	}
 	if l.net, err = netlab.New(); err != nil {
+		l.unlock()
 		return nil, err
 	}
 	if l.release, err = rig.AdoptOrphans(); err != nil {
+		defer l.unlock()
 		return nil, errors.Join(err, l.net.Close())
 	}
 	if err := l.start(ctx); err != nil {
@@ -194,7 +202,7 @@ func (l *Lab) spawn(h *netlab.Host, log, program string, args ...string) (*Proce
 	defer out.Close()
 	cmd := exec.Command(program, args...)
 	cmd.Stdout, cmd.Stderr, cmd.Dir = out, out, l.dir
-	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + l.dir, "LC_ALL=C"}
+	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + l.dir, "LC_ALL=C", build.RaceOptions}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: l.bin.Credential()}
 	if err := h.Start(cmd); err != nil {
 		return nil, err
@@ -219,13 +227,18 @@ func (l *Lab) Logs(lines int) string {
 	return b.String()
 }
 
-// Close kills all processes, and removes the hosts and the files.
+// Close kills all processes, and removes the hosts and the files. It returns an error if a pgproxy has ever reported
+// a data race.
 func (l *Lab) Close() error {
+	defer l.unlock()
 	err := l.net.Close()
 	l.running.Wait()
 	for _, m := range l.Members {
 		pgproc.FreeMemory(l.path(m.Name))
 	}
 	l.release()
+	for _, name := range l.proxies {
+		err = errors.Join(err, build.Raced(l.path(name+".log")))
+	}
 	return errors.Join(err, os.RemoveAll(l.dir))
 }

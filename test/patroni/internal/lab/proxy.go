@@ -24,8 +24,8 @@ func (p *Proxy) Address() string { return p.IP + ":9999" }
 
 // AddProxy adds a host for a proxy. The hosts get the addresses 10.77.0.21, 10.77.0.22 and so on.
 func (l *Lab) AddProxy(name string) (p *Proxy, err error) {
-	l.proxies++
-	p = &Proxy{Name: name, IP: fmt.Sprint("10.77.0.", 20+l.proxies), lab: l}
+	l.proxies = append(l.proxies, name)
+	p = &Proxy{Name: name, IP: fmt.Sprint("10.77.0.", 20+len(l.proxies)), lab: l}
 	p.Net, err = l.net.Add(name, p.IP+"/24")
 	return p, err
 }

@@ -1,5 +1,5 @@
 //go:build !race
 
-package proxytest
+package build
 
 const raceEnabled = false
