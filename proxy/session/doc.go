@@ -47,7 +47,8 @@
 // prediction.
 //
 // Core combines the following parts and provides the API for the proxy. Each part has its own files and
-// methods, and other parts do not access its fields (owners_test.go checks this):
+// methods. The fields of input are used throughout the package. The fields of each other part are used only by
+// its own files or methods (owners_test.go checks this):
 //
 //   - input holds the client messages that have not been sent to a server (input.go). Core classifies them
 //     (client.go) and sends them (dispatch.go).
