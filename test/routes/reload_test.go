@@ -32,27 +32,30 @@ func TestMovedRouteNeverWritesToBoth(t *testing.T) {
 			p.want(slow, "BEGIN; INSERT INTO t VALUES (0)", "")
 
 			var writers sync.WaitGroup
-			var acknowledged, reconnects atomic.Int64
+			var acknowledged, disconnected atomic.Int64
+			write := func(conn *pgconn.PgConn) (database string) {
+				if database = p.run(conn, "INSERT INTO t VALUES (1) RETURNING current_database()"); database == "app" || database == "other" {
+					acknowledged.Add(1)
+				}
+				return database
+			}
 			const clients = 4
 			for range clients {
+				conn := p.connect("shop", "bert")
 				writers.Go(func() {
-					for database := ""; database != "other"; reconnects.Add(1) {
-						conn, err := p.dial("shop", "bert", "")
-						if err != nil {
-							t.Error(err)
-							return
-						}
-						for database = "app"; database == "app"; {
-							if database = p.run(conn, "INSERT INTO t VALUES (1) RETURNING current_database()"); database == "app" || database == "other" {
-								acknowledged.Add(1)
-							}
-						}
+					for write(conn) == "app" {
+					}
+					disconnected.Add(1)
+					if conn, err := p.dial("shop", "bert", ""); err != nil {
+						t.Error(err)
+					} else if got := write(conn); got != "other" {
+						t.Errorf("the first write after the reconnection returned %q, want %q", got, "other")
 					}
 				})
 			}
 			p.await("the clients write", func() bool { return acknowledged.Load() > 10*clients })
 			p.reload(routes("other"))
-			p.await("the clients reconnect", func() bool { return reconnects.Load() >= clients })
+			p.await("the sessions of all writers have ended", func() bool { return disconnected.Load() == clients })
 			impatient, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			if _, err := pgconn.Connect(impatient, p.DSN("shop", "bert")); !pgconn.Timeout(err) {
