@@ -149,8 +149,11 @@ func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, in
 	var done atomic.Bool
 	g, ctx := errgroup.WithContext(t.Context())
 	for i := range readers {
+		conn, err := connectPgx(ctx, p)
+		must(t, err)
 		g.Go(func() (err error) {
-			back[i], err = readCounter(ctx, p, i, &done)
+			defer conn.Close(context.WithoutCancel(ctx))
+			back[i], err = readCounter(ctx, conn, i, &done)
 			return err
 		})
 	}
@@ -183,12 +186,7 @@ func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, in
 
 // readCounter reads the counter until shortly after done is set, and returns the decreases that it saw. It
 // occasionally writes, which makes the session switch servers.
-func readCounter(ctx context.Context, p *proxytest.Proxy, reader int, done *atomic.Bool) (back []step, err error) {
-	conn, err := connectPgx(ctx, p)
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close(context.WithoutCancel(ctx))
+func readCounter(ctx context.Context, conn *pgx.Conn, reader int, done *atomic.Bool) (back []step, err error) {
 	last := -1
 	for i, more := 0, 10; more > 0; i++ {
 		if done.Load() {
