@@ -136,6 +136,12 @@ func (s *Server) admitAuthenticated(ctx context.Context, a *admission.Client) (s
 	if g.route == nil && !c.Console {
 		return nil, noRoute(g.requested)
 	}
+	if !c.Console {
+		var same bool
+		if g.route, same = s.routes.Load().follow(g.route, g.requested); !same {
+			return nil, errRulesChanged // the client has authenticated for another destination
+		}
+	}
 	c.upstream, c.requested = u, g.requested
 	c.route.Store(g.route)
 	if c.sentAppName != c.AppName && u.cluster.Connector.ServerMajor() >= 16 {

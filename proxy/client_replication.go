@@ -24,12 +24,18 @@ const halfCloseTimeout = 10 * time.Second
 // pg_receivewal or a standby. It copies bytes in both directions until both sides have closed.
 func (u *Upstream) serveReplication(ctx context.Context, c *client) error {
 	defer context.AfterFunc(ctx, func() { _ = c.raw.Close() })()
-	serverConn, err := u.acquireDedicated(ctx, c)
+	var serverConn *pool.LeasedConn
+	err := u.server.whileRouted(ctx, c, func(ctx context.Context) (err error) {
+		serverConn, err = u.acquireDedicated(ctx, c)
+		return err
+	})
+	if serverConn != nil {
+		defer serverConn.Close()
+	}
 	if err != nil {
 		c.sendFinal(fatalResponse(err))
 		return err
 	}
-	defer serverConn.Close()
 	defer context.AfterFunc(ctx, func() { _ = pool.Abandon(serverConn.Raw) })()
 
 	u.server.logins.loggedIn(c, serverConn)

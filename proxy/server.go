@@ -49,6 +49,8 @@ type Server struct {
 
 	lastID    atomic.Uint64 // ID of the most recent session
 	addrDrain atomic.Pointer[addrDrain]
+	// waitingLogins maps each *client in whileRouted to a func() that checks its route.
+	waitingLogins sync.Map
 
 	// handle, if not nil, runs instead of a session for each authenticated client. The client is closed when
 	// handle returns. It is for tests that need no server.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
@@ -142,6 +143,24 @@ func TestStuckLoginsLeaveRoom(t *testing.T) {
 	for _, conn := range stuck {
 		wantLoggedIn(t, conn)
 	}
+	wantLoggedIn(t, beginLogin(t, s, "b"))
+}
+
+// TestRouteLeavesClusterDuringLogin checks that a login is refused if its route leads to another cluster than the one
+// that has authenticated it.
+func TestRouteLeavesClusterDuringLogin(t *testing.T) {
+	cfg := testConfig(t)
+	s, respond := serveRouted(t, cfg), make(chan struct{})
+	b, _ := addTestCluster(t, s, cfg, respond)
+	conn := beginLogin(t, s, "b")
+	await.True(t, "the login waits", func() bool { return b.lookups.Load() > 0 })
+	withoutRoutes, err := loadRoutes(&cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.useRoutes(withoutRoutes)
+	close(respond)
+	wantError(t, conn, "57P03", errRulesChanged.Message)
 	wantLoggedIn(t, beginLogin(t, s, "b"))
 }
 

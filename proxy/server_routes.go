@@ -3,6 +3,7 @@ package proxy
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -49,6 +50,12 @@ func destinationOf(r *route.Route, l route.Login) (to route.Destination) {
 	return to
 }
 
+// follow returns the route that login l has now, and reports whether it has the same destination as was.
+func (r *routes) follow(was *route.Route, l route.Login) (now *route.Route, same bool) {
+	now = r.find(l)
+	return now, now == was || destinationOf(now, l) == destinationOf(was, l)
+}
+
 // moving reports whether sessions of the same login may still be running in another database or cluster. A new
 // session has to wait for them, because the application would otherwise write to both.
 func (r *routes) moving(l route.Login) bool {
@@ -84,7 +91,29 @@ func (s *Server) awaitMoved(ctx context.Context, l route.Login) error {
 	return nil
 }
 
-// useRoutes applies new routes to new clients and to all sessions.
+// whileRouted runs wait, which blocks until the authenticated client c can be served. If a reload changes the
+// client's destination meanwhile, whileRouted cancels wait and returns errRulesChanged, even if wait has succeeded.
+// The client cannot follow its route, because its password, HBA rule and privileges were checked for the old
+// destination.
+func (s *Server) whileRouted(ctx context.Context, c *client, wait func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	checkRoute := func() {
+		if _, same := s.routes.Load().follow(c.route.Load(), c.requested); !same {
+			cancel(errRulesChanged)
+		}
+	}
+	s.waitingLogins.Store(c, checkRoute)
+	defer s.waitingLogins.Delete(c)
+	checkRoute() // a reload misses a login that is not registered yet
+	err := wait(ctx)
+	if errors.Is(context.Cause(ctx), errRulesChanged) {
+		return errRulesChanged
+	}
+	return err
+}
+
+// useRoutes applies new routes to new clients, to waiting logins and to all sessions.
 func (s *Server) useRoutes(next *routes) {
 	s.mu.Lock()
 	old := s.routes.Load()
@@ -98,6 +127,9 @@ func (s *Server) useRoutes(next *routes) {
 	s.routes.Store(next)
 	s.mu.Unlock()
 
+	for _, checkRoute := range s.waitingLogins.Range {
+		checkRoute.(func())()
+	}
 	var moved []*clientSession
 	for _, cs := range s.allSessions() {
 		cs.update(func() {
@@ -142,12 +174,11 @@ func endWithin(sessions []*clientSession, timeout time.Duration) {
 // s.mu must be held.
 func (s *clientSession) followRoutes() {
 	c := s.client
-	was, now := c.route.Load(), s.upstream.server.routes.Load().find(c.requested)
-	switch {
-	case now == was:
-	case destinationOf(now, c.requested) != destinationOf(was, c.requested):
+	was := c.route.Load()
+	switch now, same := s.upstream.server.routes.Load().follow(was, c.requested); {
+	case !same:
 		s.mu.rerouted = true
-	default:
+	case now != was:
 		c.route.Store(now)
 		c.poolRequest.Store(nil)
 	}

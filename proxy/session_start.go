@@ -31,13 +31,21 @@ type startState struct {
 // will clean up after itself. ctx is canceled when all sessions must end immediately.
 func (u *Upstream) startSession(ctx context.Context, c *client) error {
 	s := u.newSession(ctx, c)
-	first, err := s.firstServer(ctx)
+	var first startState
+	err := u.server.whileRouted(ctx, c, func(ctx context.Context) (err error) {
+		if first, err = s.firstServer(ctx); err == nil {
+			// Without the catalog, no function that the session calls could be classified.
+			s.env.database.Catalog.AwaitFirstLoad(ctx)
+		}
+		return err
+	})
 	if err != nil {
+		if first.serverConn != nil {
+			u.cluster.Pools.Release(first.serverConn, true)
+		}
 		s.logPoolTimeout(err, time.Since(s.began))
 		return errors.Join(err, c.send(fatalResponse(err)))
 	}
-	// Without the catalog, no function that the session calls could be classified.
-	s.env.database.Catalog.AwaitFirstLoad(ctx)
 	s.open(nil, first)
 	return nil
 }
