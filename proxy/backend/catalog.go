@@ -39,7 +39,7 @@ func (c *Connector) Catalog(ctx context.Context, database string) (cat *lb.Catal
 	found, _ := c.catalogs.byDatabase.LoadOrStore(database, new(cachedCatalog))
 	k, _ := found.(*cachedCatalog)
 	state := c.deps.State()
-	err = noServer(state)
+	err = c.noServer(state)
 	servers := usable(state)
 	if len(servers) > 1 && servers[0].Status == cluster.StatusDown {
 		// Try this primary last. Its host may be silent, and reads cannot use the standbys without the catalog.

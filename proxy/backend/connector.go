@@ -30,6 +30,8 @@ type Term interface {
 type Deps struct {
 	// State returns the latest cluster state.
 	State func() *cluster.State
+	// Observations returns this member's latest health check result for each backend. It may be nil.
+	Observations func() map[string]cluster.Observation
 	// Term returns the term for a connection to the primary. It returns nil and no error if b is a standby.
 	Term func(b cluster.Backend) (Term, error)
 	// PasswordRefused is called when a server rejects the credentials with which a client authenticated to

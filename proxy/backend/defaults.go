@@ -75,7 +75,7 @@ const defaultsSQL = `SELECT n, CASE WHEN s.source OPERATOR(pg_catalog.~) 'global
 // connection.
 func (m *monitor) settingDefaults(ctx context.Context, names []string) (auth.SettingDefaults, error) {
 	state := m.connector.deps.State()
-	err := noServer(state)
+	err := m.connector.noServer(state)
 	for _, b := range usable(state) {
 		var d auth.SettingDefaults
 		if d, err = m.settingDefaultsOf(ctx, b, names); err == nil {

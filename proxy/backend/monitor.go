@@ -99,7 +99,7 @@ func (m *monitor) onAnyIn(ctx context.Context, database string, query func(conte
 		return ctx.Err()
 	}
 	state := m.connector.deps.State()
-	servers, err := usable(state), noServer(state)
+	servers, err := usable(state), m.connector.noServer(state)
 	for i, b := range servers {
 		if err = m.runOnWithTimeout(ctx, b, database, query, i < len(servers)-1); err == nil || ctx.Err() != nil {
 			break
@@ -108,12 +108,15 @@ func (m *monitor) onAnyIn(ctx context.Context, database string, query func(conte
 	return err
 }
 
-// noServer returns the error to report if no server is usable.
-func noServer(s *cluster.State) error {
-	for _, p := range s.Problems {
-		if p.Kind == cluster.ProblemLoginRefused {
-			// The detail starts with a list of cluster members. Keep only the reason that follows it.
-			_, why, _ := strings.Cut(p.Detail, ": ")
+// noServer returns the error to report if no server is usable. If a server has refused the login of this member's
+// probes, the error has the server's message.
+func (c *Connector) noServer(s *cluster.State) error {
+	if c.deps.Observations == nil {
+		return auth.ErrNoServer
+	}
+	observed := c.deps.Observations()
+	for _, b := range s.Backends {
+		if why := observed[b.Name].LoginRefused; why != "" {
 			return &auth.MonitorRefusedError{Why: why}
 		}
 	}

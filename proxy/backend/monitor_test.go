@@ -1,13 +1,16 @@
 package backend
 
 import (
+	"errors"
 	"net"
+	"reflect"
 	"sync/atomic"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
+	"github.com/pgproxy/pgproxy/proxy/auth"
 )
 
 // TestStandbysTakeTurns checks that the monitor reuses its connections when queries alternate between
@@ -44,5 +47,25 @@ func TestStandbysTakeTurns(t *testing.T) {
 	}
 	if n := logins.Load(); n != 2 {
 		t.Errorf("%d logins on 2 standbys", n)
+	}
+}
+
+// TestNoServerNamesOwnRefusal checks that the error without a usable server quotes the refusal that this member has
+// observed, and not that of another member.
+func TestNoServerNamesOwnRefusal(t *testing.T) {
+	state := &cluster.State{
+		Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}},
+		Problems: []cluster.Problem{{Kind: cluster.ProblemLoginRefused, Backend: "h2", Detail: "m3: no pg_hba.conf entry"}},
+	}
+	for refusal, want := range map[string]error{"": auth.ErrNoServer, "wrong password": &auth.MonitorRefusedError{Why: "wrong password"}} {
+		c := &Connector{deps: Deps{
+			State: func() *cluster.State { return state },
+			Observations: func() map[string]cluster.Observation {
+				return map[string]cluster.Observation{"h2": {LoginRefused: refusal}}
+			},
+		}}
+		if _, _, err := c.Catalog(t.Context(), "app"); !reflect.DeepEqual(errors.Unwrap(err), want) {
+			t.Errorf("with the refusal %q, Catalog() = %v, want %v", refusal, err, want)
+		}
 	}
 }

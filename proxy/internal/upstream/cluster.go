@@ -282,7 +282,8 @@ func (c *Cluster) needsSchema() bool {
 // connectorDeps returns the dependencies for package backend.
 func (c *Cluster) connectorDeps() backend.Deps {
 	return backend.Deps{
-		State: c.State,
+		State:        c.State,
+		Observations: c.Observations,
 		Term: func(b cluster.Backend) (backend.Term, error) {
 			t, err := c.Pools.Term(b)
 			return TermOf(t), err
