@@ -39,28 +39,32 @@ type CutOff struct {
 }
 
 func (c *CutOff) Error() string {
-	if c.Fault != "" {
-		return fmt.Sprintf("%s CANNOT SERVE since %s UTC: %s.", c.Member, c.Since.UTC().Format(time.DateTime), c.Fault)
-	}
-	if len(c.Awaited) > 0 {
-		return fmt.Sprintf("%s HAS NO MAJORITY since %s UTC: it waits up to failover.start_wait for %s, which may have taken over. %s",
-			c.Member, c.Since.UTC().Format(time.DateTime), strings.Join(c.Awaited, " and "), takeoverHint)
-	}
-	if c.New && len(c.Others) == 0 {
-		return c.Member + " has not joined a cluster yet: it is waiting for the other members to add it. If all hosts were reset, run pgproxy watchdog create."
-	} else if c.New {
-		return fmt.Sprintf("%s is waiting for %s: a new cluster starts when all members are connected.", c.Member, strings.Join(c.Others, " and "))
-	}
-	text := fmt.Sprintf("%s HAS NO MAJORITY since %s UTC: ", c.Member, c.Since.UTC().Format(time.DateTime))
-	if c.Primary != "" {
-		text += fmt.Sprintf("the last known primary is %s, but another server may have been promoted.", c.Primary)
-	} else {
-		text += "there was no primary at that time, but a server may have been promoted since."
+	condition, explanation := c.Describe()
+	return condition + ": " + explanation
+}
+
+// Describe returns the two parts of the error's text: the member's condition, and its explanation.
+func (c *CutOff) Describe() (condition, explanation string) {
+	since := c.Since.UTC().Format(time.DateTime)
+	noMajority := fmt.Sprintf("%s HAS NO MAJORITY since %s UTC", c.Member, since)
+	switch {
+	case c.Fault != "":
+		return fmt.Sprintf("%s CANNOT SERVE since %s UTC", c.Member, since), c.Fault + "."
+	case len(c.Awaited) > 0:
+		return noMajority, fmt.Sprintf("it waits up to failover.start_wait for %s, which may have taken over. %s", strings.Join(c.Awaited, " and "), takeoverHint)
+	case c.New && len(c.Others) == 0:
+		return c.Member + " has not joined a cluster yet", "it is waiting for the other members to add it. If all hosts were reset, run pgproxy watchdog create."
+	case c.New:
+		return fmt.Sprintf("%s is waiting for %s", c.Member, strings.Join(c.Others, " and ")), "a new cluster starts when all members are connected."
+	case c.Primary != "":
+		explanation = fmt.Sprintf("the last known primary is %s, but another server may have been promoted.", c.Primary)
+	default:
+		explanation = "there was no primary at that time, but a server may have been promoted since."
 	}
 	if len(c.Others) > 0 {
-		text += " Run the command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
+		explanation += " Run the command on " + strings.Join(c.Others, " or ") + ". " + takeoverHint
 	}
-	return text
+	return noMajority, explanation
 }
 
 // cutOff reports whether this member has lost contact with the majority. It returns the details if the

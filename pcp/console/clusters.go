@@ -162,7 +162,7 @@ func (o overview) verdict() error {
 func (s clusterStatus) Summary(now time.Time) string {
 	switch {
 	case s.CutOff != nil:
-		condition, _, _ := strings.Cut(s.CutOff.Error(), ": ")
+		condition, _ := s.CutOff.Describe()
 		return printable(condition)
 	case s.Watchdog.NoBackends:
 		parts := append([]string{"leader " + cmp.Or(s.Watchdog.Leader, "unknown")}, s.virtualIPs()...)
@@ -175,7 +175,7 @@ func (s clusterStatus) Summary(now time.Time) string {
 // details returns the lines that explain the summary of a cluster in the overview.
 func (s clusterStatus) details() string {
 	if s.CutOff != nil {
-		_, explanation, _ := strings.Cut(s.CutOff.Error(), ": ")
+		_, explanation := s.CutOff.Describe()
 		return printable(explanation) + "\n"
 	}
 	return problemLines(s)

@@ -365,7 +365,7 @@ func (s clusterStatus) virtualIPs() (all []string) {
 // cutOffHeadline returns the summary for a member without a majority. The first line has the condition, and the
 // following lines have the explanation.
 func cutOffHeadline(cut *pcp.CutOff) string {
-	condition, explanation, _ := strings.Cut(cut.Error(), ": ")
+	condition, explanation := cut.Describe()
 	return condition + "\n" + capitalize(explanation) + "\nNo client can write through this member."
 }
 
