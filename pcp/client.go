@@ -216,8 +216,8 @@ func (c *Client) send(ctx context.Context, method, path string, payload any) (*h
 	return nil, errors.New(oneLine(l.Error))
 }
 
-// unknownRequestError is the error for HTTP status 404, which a member of an earlier release returns for an
-// endpoint that it does not have.
+// unknownRequestError means that a member of an earlier release does not have a request. It stands for HTTP status
+// 404, and for the response to a forwarded request with an unknown verb.
 type unknownRequestError struct{ error }
 
 func (e unknownRequestError) Unwrap() error { return e.error }

@@ -52,7 +52,7 @@ func (d *Deps) DescribeMember(ctx context.Context, member string) (h cluster.Hos
 	}
 	ctx, cancel := context.WithTimeout(ctx, describeTimeout+time.Second)
 	defer cancel()
-	if err = d.callMember(ctx, member, describeVerb, nil, &h); err != nil && strings.Contains(err.Error(), "unknown request") {
+	if err = d.callMember(ctx, member, describeVerb, nil, &h); isUnknownRequest(err) {
 		err = errOldRelease
 	}
 	return h, err

@@ -98,13 +98,22 @@ func gather[T any](ctx context.Context, d *Deps, verb string) (found map[string]
 	return found, absent
 }
 
-// callMember forwards a request to another member and decodes the response into result.
+// unknownVerb returns the error for a forwarded request that this member cannot handle. Its text must not change,
+// because the members of all releases recognize it.
+func unknownVerb(verb string) error { return fmt.Errorf("unknown request %q", verb) }
+
+// callMember forwards a request to another member and decodes the response into result. It returns an
+// unknownRequestError if the member's release does not have the request.
 func (d *Deps) callMember(ctx context.Context, member, verb string, payload, result any) error {
 	data, err := json.Marshal(payload)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
 	if data, err = d.Operate(ctx, member, verb, data); err != nil {
+		// Earlier releases send no code with this error. The text follows the name of the member.
+		if strings.HasSuffix(err.Error(), unknownVerb(verb).Error()) {
+			return unknownRequestError{err}
+		}
 		return err
 	}
 	if err := json.Unmarshal(data, result); err != nil {
@@ -161,7 +170,7 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		answer = deps.rehearse(request)
 	case slotsVerb:
 		if deps.LogicalSlots == nil {
-			return nil, fmt.Errorf("unknown request %q", verb)
+			return nil, unknownVerb(verb)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), reportTimeout)
 		defer cancel()
@@ -172,7 +181,7 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		answer = slots
 	case describeVerb:
 		if deps.Describe == nil {
-			return nil, fmt.Errorf("unknown request %q", verb)
+			return nil, unknownVerb(verb)
 		}
 		answer, _ = deps.DescribeMember(context.Background(), deps.Member) // only a request to another member can fail
 	case checkSharedVerb, trySharedVerb:
@@ -193,7 +202,7 @@ func Answer(deps *Deps, verb string, payload json.RawMessage) (json.RawMessage, 
 		deps.Logger.Info("operator command completed", "part", "pcp", "verb", verb, "by", o.By, "result", who+" was terminated")
 		answer = who
 	default:
-		return nil, fmt.Errorf("unknown request %q", verb)
+		return nil, unknownVerb(verb)
 	}
 	data, err := json.Marshal(answer)
 	if err != nil {

@@ -1,8 +1,13 @@
 package pcp
 
 import (
+	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 // TestClientsOfAllMembers checks that any member can list and terminate the sessions of the other members.
@@ -51,5 +56,35 @@ func TestClientsInAMixedCluster(t *testing.T) {
 	}
 	if partial := parsePartial(nil); partial == nil || !partial.Alone {
 		t.Errorf("%+v: an answer without the header is of an earlier release", partial)
+	}
+}
+
+// TestUnknownForwardedRequest checks which responses of another member mean that it runs an earlier release.
+func TestUnknownForwardedRequest(t *testing.T) {
+	for response, want := range map[string]bool{
+		`h1: unknown request %q`:                               true,
+		`h1: %s: read the reply of a program: unknown request`: false,
+		`h1: %s: unknown request "another"`:                    false,
+	} {
+		d := newFixture(t).newDeps()
+		d.Member = "h2"
+		d.LogicalSlots = func(context.Context) ([]cluster.SlotState, error) { return nil, nil }
+		d.Operate = func(_ context.Context, _, verb string, _ json.RawMessage) (json.RawMessage, error) {
+			return nil, fmt.Errorf(response, verb)
+		}
+		if _, err := d.DescribeMember(t.Context(), "h1"); errors.Is(err, errOldRelease) != want {
+			t.Errorf("%s: DescribeMember() = %v, want an earlier release = %v", response, err, want)
+		}
+		if _, err := d.askSlots(t.Context()); errors.Is(err, errOldRelease) != want {
+			t.Errorf("%s: askSlots() = %v, want an earlier release = %v", response, err, want)
+		}
+	}
+}
+
+// TestTextOfUnknownRequest checks the text by which the members of earlier releases recognize an unknown request.
+func TestTextOfUnknownRequest(t *testing.T) {
+	const want = `unknown request "levitate"`
+	if _, err := Answer(&Deps{}, "levitate", nil); err == nil || err.Error() != want {
+		t.Errorf("Answer() = %v, want %s", err, want)
 	}
 }

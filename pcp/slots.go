@@ -90,7 +90,7 @@ func (d *Deps) askSlots(ctx context.Context) (slots []cluster.SlotState, err err
 	case primary.Agent == d.Member:
 		return d.LogicalSlots(ctx)
 	default:
-		if err = d.callMember(ctx, primary.Agent, slotsVerb, nil, &slots); err != nil && strings.Contains(err.Error(), "unknown request") {
+		if err = d.callMember(ctx, primary.Agent, slotsVerb, nil, &slots); isUnknownRequest(err) {
 			err = errOldRelease
 		}
 		return slots, err
