@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -255,19 +256,14 @@ func (w *world) sampleAfter() *cluster.Samples {
 
 func (w *world) awaitSamples(what string, as func(*cluster.Samples) bool) *cluster.Samples {
 	w.t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for {
-		n := w.Sampler().Samples()
-		if as(n) {
-			return n
+	var n *cluster.Samples
+	await.Until(w.t, "the samples show "+what, func(context.Context) error {
+		if n = w.Sampler().Samples(); !as(n) {
+			return fmt.Errorf("they are %+v", n)
 		}
-		select {
-		case <-tick.C:
-		case <-w.t.Context().Done():
-			w.t.Fatalf("no %s: %+v", what, n)
-		}
-	}
+		return nil
+	}, await.Every(time.Millisecond))
+	return n
 }
 
 func replayed(n *cluster.Samples, backend string) cluster.Replayed {
@@ -314,7 +310,7 @@ func TestSampleReadYourWrites(t *testing.T) {
 			}
 			check(t, w.pg.ResumeReplay(ctx, "h2"))
 		}
-		w.awaitSamples("standby that caught up", func(s *cluster.Samples) bool {
+		w.awaitSamples("a standby that caught up", func(s *cluster.Samples) bool {
 			w.Sampler().Request() // the sampler polls a lagging standby only for a limited time
 			r := replayed(s, "h2")
 			return r.Timeline == n.Timeline && r.LSN >= n.LSN
@@ -338,7 +334,7 @@ func TestSampleForgets(t *testing.T) {
 		return len(n.Replayed) == 2
 	})
 	check(t, w.pg.Server("h2").Kill(ctx))
-	w.awaitSamples("end of h2", func(n *cluster.Samples) bool { return replayed(n, "h2").Backend == "" })
+	w.awaitSamples("the end of h2", func(n *cluster.Samples) bool { return replayed(n, "h2").Backend == "" })
 	check(t, w.pg.Server("h2").Start(ctx))
 	w.await("h2", "back", ready)
 	w.awaitSamples("h2 again", func(n *cluster.Samples) bool {
@@ -349,7 +345,7 @@ func TestSampleForgets(t *testing.T) {
 	check(t, w.pg.Server("h1").Kill(ctx))
 	check(t, w.pg.Promote(ctx, "h2"))
 	w.setPrimary("h2", 2)
-	w.awaitSamples("samples of h2 on timeline 2, followed by h3", func(n *cluster.Samples) bool {
+	w.awaitSamples("h2 on timeline 2, followed by h3", func(n *cluster.Samples) bool {
 		w.Sampler().Request()
 		r := replayed(n, "h3")
 		return n.Primary == "h2" && n.Timeline == 2 && r.Timeline == 2 && r.LSN >= n.LSN

@@ -3,6 +3,7 @@ package pcp
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net"
 	"net/http"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // nobody is the ID of an unprivileged user that exists on every system.
@@ -286,16 +288,12 @@ func TestSocketIsTakenOver(t *testing.T) {
 	second := newFixture(t)
 	second.cfg.UnixSocket = first.cfg.UnixSocket
 	stop := second.start()
-	late := time.After(time.Minute)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !strings.Contains(strings.Join(second.logged.all(), "\n"), "another process is listening on this socket") {
-		select {
-		case <-tick.C:
-		case <-late:
-			t.Fatalf("logged: %q", second.logged.all())
+	await.Until(t, "the second server reports the first", func(context.Context) error {
+		if logged := second.logged.all(); !strings.Contains(strings.Join(logged, "\n"), "another process is listening on this socket") {
+			return fmt.Errorf("logged: %q", logged)
 		}
-	}
+		return nil
+	})
 	stop()
 	if _, err := first.client().Nodes(t.Context()); err != nil {
 		t.Errorf("the first server has lost its socket: %v", err)

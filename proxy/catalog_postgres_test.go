@@ -8,10 +8,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
@@ -40,9 +40,9 @@ func TestHardenedDatabase(t *testing.T) {
 	}
 	awaitCatalog(t, s, pgtest.AppDatabase)
 	const lack = `the monitor role may not connect to database "app" (GRANT CONNECT)`
-	for !slices.ContainsFunc(s.Notices(), func(n string) bool { return strings.HasPrefix(n, lack) }) {
-		<-time.After(time.Millisecond)
-	}
+	await.True(t, "a notice begins with "+lack, func() bool {
+		return slices.ContainsFunc(s.Notices(), func(n string) bool { return strings.HasPrefix(n, lack) })
+	})
 }
 
 // TestNobodyIsKeptForADoubt checks that a session releases its connection when it goes idle after calling a

@@ -1,12 +1,14 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -63,7 +65,7 @@ func (q *quietServer) loadAndPrune(sql string) {
 // primary sends only flushed WAL, so all standbys would otherwise appear to lag.
 func TestCatalogLoadFlushesItsWAL(t *testing.T) {
 	q := startQuietServer(t, "200ms")
-	flushed := func() error {
+	flushed := func(context.Context) error {
 		// At a page boundary, the insert position is already past the next page's header.
 		const pageHeader = 40
 		got, err := strconv.Atoi(value(t, q.direct, "pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()"))
@@ -73,9 +75,9 @@ func TestCatalogLoadFlushesItsWAL(t *testing.T) {
 		return err
 	}
 	// The first run of the query reads the catalog. After the load, it could prune pages and so cause a flush.
-	eventually(t, "flush the WAL of the start", flushed)
+	await.Until(t, "the WAL of the start is flushed", flushed)
 	q.loadAndPrune("")
-	eventually(t, "flush the WAL of the load", flushed)
+	await.Until(t, "the WAL of the load is flushed", flushed)
 }
 
 // TestVacuumDirectlyAfterCatalogLoad checks that a load that writes WAL commits no transaction ID. Until such a

@@ -1,9 +1,13 @@
 package proxy
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/internal/catalog"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -26,16 +30,14 @@ func awaitSchema(t *testing.T, s *Server, what string, holds func(*catalog.Schem
 func awaitSchemaOf(t *testing.T, s *Server, database, what string, holds func(*catalog.Schema) bool) *catalog.Schema {
 	t.Helper()
 	d := s.cluster.Database(database).Catalog
-	for deadline := time.Now().Add(testPatience); ; {
-		now := d.Current()
-		if holds(now) {
-			return now
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not so: %+v", what, now)
-		}
-		<-time.After(100 * time.Microsecond)
+	var now *catalog.Schema
+	if err := await.Poll(t.Context(), "the schema is as expected ("+what+")", func(context.Context) error {
+		now = d.Current()
+		return await.Equal(holds(now), true)
+	}, await.Every(100*time.Microsecond)); err != nil { // a schema is unproven only until it is loaded again
+		late.Fatal(t, fmt.Errorf("%w; the schema is %+v", err, now))
 	}
+	return now
 }
 
 func proven(s *catalog.Schema) bool { return s.Trust == catalog.TrustProven }
@@ -118,9 +120,7 @@ func TestWithoutEventTrigger(t *testing.T) {
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode = pool.Transaction })
 	client := connect(t, appDSN(s, ""))
 	value(t, client, "1")
-	for len(s.Notices()) == 0 {
-		<-time.After(time.Millisecond)
-	}
+	await.True(t, "there is a notice", func() bool { return len(s.Notices()) > 0 })
 	const run = `database "app" does not report schema changes to pgproxy: a superuser must run: pgproxy setup-sql --trigger-only | psql`
 	if n := s.Notices(); len(n) != 1 || n[0][:len(run)] != run {
 		t.Errorf("notices: %q", n)
@@ -154,12 +154,10 @@ func TestPostgresDropsDatabase(t *testing.T) {
 	s := servePostgres(t, primary, func(cfg *Config) { cfg.Pool.Mode = pool.Transaction })
 	other := connect(t, dsn(s.Addr(), pgtest.AppUser, pgtest.Password(pgtest.AppUser), "other", ""))
 	value(t, other, "1")
-	for len(s.Notices()) == 0 { // a notice shows that the database is being watched
-		<-time.After(time.Millisecond)
-	}
+	await.True(t, "a notice shows that the database is watched", func() bool { return len(s.Notices()) > 0 })
 	client := connect(t, appDSN(s, ""))
 	// retry, because the DDL listener reconnects if the DROP takes a second to start
-	eventually(t, "drop the database", func() error {
+	await.Until(t, "the database is dropped", func(context.Context) error {
 		_, err := client.Exec(t.Context(), "DROP DATABASE other")
 		return err
 	})

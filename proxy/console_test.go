@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
@@ -174,7 +175,7 @@ func TestConsoleWhenNeeded(t *testing.T) {
 // they work during an outage.
 func TestConsoleRolesAreLookedUpInAdvance(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Auth.StatsUsers = []string{pgtest.AppUser} })
-	eventually(t, "the role is known", func() error {
+	await.Until(t, "the role is known", func(context.Context) error {
 		if l.consoleRoles.get(pgtest.AppUser) == nil {
 			return errors.New("it was not looked up")
 		}

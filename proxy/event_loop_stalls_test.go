@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/proxy/netpoll"
 )
 
@@ -51,8 +52,8 @@ func TestStalledLoop(t *testing.T) {
 	if now, last := s.LoopStall(); now || !last.IsZero() {
 		t.Errorf("an idle loop: stalled %v, last at %v", now, last)
 	}
-	await := func(stalled bool) {
-		eventually(t, "the report", func() error {
+	awaitStalled := func(stalled bool) {
+		await.Until(t, "the stall is reported", func(context.Context) error {
 			if now, last := s.LoopStall(); now != stalled || last.IsZero() {
 				return errors.New("not yet")
 			}
@@ -60,9 +61,9 @@ func TestStalledLoop(t *testing.T) {
 		})
 	}
 	l.Post(spinTask{&stop})
-	await(true)
+	awaitStalled(true)
 	stop.Store(true)
-	await(false)
+	awaitStalled(false)
 	cancel()
 	running.Wait()
 	if n := stalls.n.Load(); n != 1 || !strings.Contains(said.String(), `level=WARN msg="event loop is stalled`) {

@@ -1,11 +1,13 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"net"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -26,7 +28,7 @@ func TestClientsComeAndGoInOneTurn(t *testing.T) {
 	var inside []net.Conn
 	var answered uint64
 	for range 10 {
-		eventually(t, "wait for the goroutines that got connections", func() error { return noneSpawned(s.Upstream) })
+		await.Until(t, "the goroutines that got connections have ended", func(context.Context) error { return noneSpawned(s.Upstream) })
 		leaving := inside
 		inside = nil
 		betweenIterations(s.loops[0], func() {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -200,16 +201,9 @@ func (l *leased) ask(server, sql string) string {
 // await runs a query directly on a server until it returns want.
 func (l *leased) await(server, sql, want string) {
 	l.t.Helper()
-	for deadline := time.Now().Add(testPatience); ; {
-		got := l.ask(server, sql)
-		if got == want {
-			return
-		}
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%s: %s is %s, want %s", server, sql, got, want)
-		}
-		<-time.After(10 * time.Millisecond) // poll slowly, because each query needs a new login
-	}
+	await.Until(l.t, sql+" has the expected result on "+server, func(context.Context) error {
+		return await.Equal(l.ask(server, sql), want)
+	})
 }
 
 // A statement that selects from waits blocks while blockStatements holds the lock. waiting is the
@@ -248,20 +242,6 @@ func (l *leased) awaitNudge(what string, so func() bool) {
 	}
 }
 
-// eventually retries do until it succeeds, for operations that can fail temporarily on a busy machine.
-func eventually(t *testing.T, what string, do func() error) {
-	t.Helper()
-	for late := time.Now().Add(testPatience); ; <-time.After(time.Millisecond) {
-		err := do()
-		if err == nil {
-			return
-		}
-		if time.Now().After(late) {
-			t.Fatalf("%s: %v", what, err)
-		}
-	}
-}
-
 func (l *leased) client() *pgx.Conn { return connect(l.t, appDSN(l.Server, "")) }
 
 // ofClients returns a query that counts the server processes of clients that match the SQL condition more.
@@ -279,18 +259,13 @@ func wantCode(t *testing.T, err error, code string) {
 // awaitQueued waits until n sessions are waiting for a primary.
 func (l *leased) awaitQueued(n int) {
 	l.t.Helper()
-	for deadline := time.Now().Add(testPatience); ; {
+	await.Until(l.t, "the sessions wait for a primary", func(context.Context) error {
 		queued := 0
 		for _, s := range l.Sessions() {
 			if s.State == "held" {
 				queued++
 			}
 		}
-		if queued == n {
-			return
-		}
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%d sessions are queued, want %d", queued, n)
-		}
-	}
+		return await.Equal(queued, n)
+	})
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/admission"
 	"github.com/pgproxy/pgproxy/proxy/auth"
@@ -185,12 +186,9 @@ func TestWaitingTakesNoGoroutine(t *testing.T) {
 // awaitWaiting waits until n sessions are in the pool's queue.
 func (l *leased) awaitWaiting(n int) {
 	l.t.Helper()
-	for deadline := time.Now().Add(testPatience); l.cluster.Pools.Queued() != n; {
-		if time.Now().After(deadline) {
-			l.t.Fatalf("%d sessions wait, want %d", l.cluster.Pools.Queued(), n)
-		}
-		<-time.After(time.Millisecond)
-	}
+	await.Until(l.t, "the sessions are in the pool's queue", func(context.Context) error {
+		return await.Equal(l.cluster.Pools.Queued(), n)
+	})
 }
 
 // TestWaitOfASessionEnds checks that a session in the pool's queue gets an error after pool.wait, and remains

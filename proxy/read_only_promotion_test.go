@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
@@ -8,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -38,7 +40,7 @@ func (r *readers) promoteWithoutLease() {
 // awaitLeaseWaiters waits until n sessions are holding back a statement until the lease arrives.
 func (r *readers) awaitLeaseWaiters(n int) {
 	r.t.Helper()
-	eventually(r.t, "sessions that wait for the lease", func() error {
+	await.Until(r.t, "the sessions wait for the lease", func(context.Context) error {
 		waiting := 0
 		for _, s := range r.all() {
 			s.locked(func() {

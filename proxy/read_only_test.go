@@ -1,6 +1,7 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -11,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -45,7 +47,7 @@ func (r *readers) lag(late map[string]float64, standbys int) {
 	r.t.Helper()
 	r.late.Store(&late)
 	r.change(func(*cluster.State) {})
-	eventually(r.t, "the routing", func() error {
+	await.Until(r.t, "the routing is current", func(context.Context) error {
 		if n := len(r.cluster.Routing.Load().ReadOnlyStandbys); n != standbys {
 			return &pgconn.PgError{Message: "not yet"}
 		}
@@ -294,7 +296,7 @@ func TestReadOnlyWeightZero(t *testing.T) {
 		want             string
 	}{{1, 0, "false"}, {0, 0, "true"}, {1, 0, "false"}, {1, 1, "true"}} {
 		r.change(func(s *cluster.State) { s.Backends[0].Weight, s.Backends[1].Weight = c.primary, c.standby })
-		eventually(t, "move the session", func() error {
+		await.Until(t, "the session has moved", func(context.Context) error {
 			if got := value(t, conn, "pg_is_in_recovery()::text"); got != c.want {
 				return fmt.Errorf("with weights %d and %d, pg_is_in_recovery() = %s, want %s", c.primary, c.standby, got, c.want)
 			}

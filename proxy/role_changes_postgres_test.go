@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 	"github.com/pgproxy/pgproxy/proxy/pool"
@@ -111,7 +112,7 @@ func TestPostgresLoginIsAsNow(t *testing.T) {
 func execAlone(t *testing.T, s *pgtest.Server, statements ...string) {
 	t.Helper()
 	for _, sql := range statements {
-		eventually(t, sql, func() error {
+		await.Until(t, sql, func(context.Context) error {
 			err := s.Exec(t.Context(), "postgres", sql)
 			if inUse, ok := errors.AsType[*pgconn.PgError](err); ok && inUse.Code == pgerrcode.ObjectInUse {
 				return errors.Join(err, s.Exec(t.Context(), "postgres", "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname <> 'postgres'"))
@@ -209,7 +210,7 @@ func TestSilentPrimaryLetsLoginsGoOn(t *testing.T) {
 	if err := l.pg.Server("h1").Continue(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "ask the primary again", func() error {
+	await.Until(t, "the primary is asked again", func(context.Context) error {
 		if l.cluster.Connector.Access(t.Context(), name) == before {
 			return errors.New("the same as before")
 		}

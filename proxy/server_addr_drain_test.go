@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // TestDrainAddrs checks that draining an address lets running transactions finish and holds new ones. The
@@ -40,9 +41,7 @@ func TestDrainAddrs(t *testing.T) {
 		defer close(drained)
 		l.DrainAddrs(ctx, local)
 	}()
-	for l.addrDrain.Load() == nil {
-		<-time.After(time.Millisecond)
-	}
+	await.True(t, "the drain has begun", func() bool { return l.addrDrain.Load() != nil })
 	queued := execLater(t, idle, "INSERT INTO t VALUES (2)")
 	newcomer := make(chan error, 1)
 	go func() {
@@ -65,7 +64,7 @@ func TestDrainAddrs(t *testing.T) {
 	}
 	<-drained
 	l.Leave(netip.MustParseAddr("10.0.0.1")) // a different address
-	eventually(t, "hold both", func() error {
+	await.Until(t, "both sessions are held", func(context.Context) error {
 		s := l.all()[1] // the idle session
 		s.mu.Lock()
 		defer s.mu.Unlock()

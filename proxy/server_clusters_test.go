@@ -6,7 +6,6 @@ import (
 	"net"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
@@ -67,19 +66,8 @@ func addTestCluster(t *testing.T, s *Server, cfg Config, respond <-chan struct{}
 		running.Wait()
 	}
 	t.Cleanup(stop)
-	awaitTrue(t, "the cluster runs", func() bool { return s.upstreamNamed("b") == u })
+	await.True(t, "the cluster runs", func() bool { return s.upstreamNamed("b") == u })
 	return u, stop
-}
-
-func awaitTrue(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	tick := time.NewTicker(time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(testPatience); !done(); <-tick.C {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
 }
 
 func beginLogin(t *testing.T, s *Server, database string) net.Conn {
@@ -134,9 +122,9 @@ func TestStuckLoginsLeaveRoom(t *testing.T) {
 	var stuck []net.Conn
 	for i := range 4 {
 		stuck = append(stuck, beginLogin(t, s, "b"))
-		awaitTrue(t, "the login waits", func() bool { return b.lookups.Load() > int64(i) })
+		await.True(t, "the login waits", func() bool { return b.lookups.Load() > int64(i) })
 	}
-	awaitTrue(t, "the logins are stuck", b.loginsStuck)
+	await.True(t, "the logins are stuck", b.loginsStuck)
 	wantError(t, beginLogin(t, s, "b"), "57P03", `pgproxy: cluster "b" does not respond, and too many logins are waiting`)
 	wantLoggedIn(t, beginLogin(t, s, "a"))
 	close(respond)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/admission"
@@ -126,8 +127,10 @@ func awaitIdle(t *testing.T, s *Server) int {
 // wait is needed because sessions release connections asynchronously.
 func awaitUsed(t *testing.T, s *Server, used int) int {
 	t.Helper()
-	for deadline := time.Now().Add(testPatience); ; {
-		open, idle := 0, 0
+	var idle int
+	await.Until(t, "the expected number of connections is in use", func(context.Context) error {
+		open := 0
+		idle = 0
 		for _, states := range s.cluster.Pools.Counts() {
 			for i, n := range states {
 				open += n
@@ -136,14 +139,9 @@ func awaitUsed(t *testing.T, s *Server, used int) int {
 				}
 			}
 		}
-		switch {
-		case open == idle+used:
-			return idle
-		case time.Now().After(deadline):
-			t.Fatalf("%d connections are used, want %d", open-idle, used)
-		}
-		<-time.After(time.Millisecond)
-	}
+		return await.Equal(open-idle, used)
+	})
+	return idle
 }
 
 func wantIdle(t *testing.T, s *Server, want int) {
@@ -365,13 +363,13 @@ func TestPostgresSlowAuthQuery(t *testing.T) {
 	})
 	s.cluster.Connector.Patience = 5 * time.Second // the auth query gets a quarter of this time
 	name := auth.AccountName{User: pgtest.AppUser, Database: pgtest.AppDatabase}
-	eventually(t, "know the role", func() error {
+	await.Until(t, "the role is known", func(context.Context) error {
 		if a := s.cluster.Connector.Access(t.Context(), name); a == nil || a.Role == 0 {
 			return fmt.Errorf("it is known as %+v", a)
 		}
 		return nil
 	})
-	eventually(t, "log in", func() error {
+	await.Until(t, "a login succeeds", func(context.Context) error {
 		conn, err := pgx.Connect(t.Context(), appDSN(s, ""))
 		if err != nil {
 			return err

@@ -14,6 +14,7 @@ import (
 	"weak"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/lb/lbtest"
@@ -96,17 +97,17 @@ func TestAnswersOfOurOwnAreBounded(t *testing.T) {
 		_, _ = conn.Write(pgwire.AppendEmpty(nil, pgwire.Terminate))
 		sent <- n
 	}()
-	cs := firstSession(l.Upstream)
-	for blocked, queued := false, 0; !blocked; {
-		<-time.After(time.Millisecond)
+	cs := firstSession(t, l.Upstream)
+	await.True(t, "the client's input is blocked", func() bool {
 		cs.mu.Lock()
-		blocked, queued = cs.io.inputBlocked, len(cs.mu.client.queue)
+		blocked, queued := cs.io.inputBlocked, len(cs.mu.client.queue)
 		cs.mu.Unlock()
 		if queued > 16<<20 {
 			t.Errorf("%d bytes wait for the client", queued)
-			break
+			return true
 		}
-	}
+		return blocked
+	})
 	stop.Store(true)
 	answers, answered := 0, bufio.NewReader(conn)
 	for buf := []byte(nil); ; {
@@ -132,19 +133,16 @@ func TestServerOfASlowClientWaits(t *testing.T) {
 	l := newLeased(t, 0, nil)
 	conn := hijack(t, l.client())
 	send(t, conn, pgwire.AppendQuery(nil, "SELECT repeat('x', 10000) FROM generate_series(1, 5000)"))
-	cs := firstSession(l.Upstream)
-	for stalled := false; !stalled; {
-		<-time.After(time.Millisecond)
+	cs := firstSession(t, l.Upstream)
+	await.True(t, "the server's output is stalled", func() bool {
 		cs.mu.Lock()
-		if sv := cs.mu.servers[session.Primary]; sv != nil {
-			stalled = sv.stalled
-		}
-		queued := len(cs.mu.client.queue)
-		cs.mu.Unlock()
-		if queued > 2*netpoll.BufferLen {
+		defer cs.mu.Unlock()
+		if queued := len(cs.mu.client.queue); queued > 2*netpoll.BufferLen {
 			t.Fatalf("%d bytes wait for the client", queued)
 		}
-	}
+		sv := cs.mu.servers[session.Primary]
+		return sv != nil && sv.stalled
+	})
 	rows := 0
 	for typ := byte(0); typ != pgwire.ReadyForQuery; {
 		if typ, _ = readOne(t, conn); typ == pgwire.DataRow {
@@ -185,21 +183,21 @@ func TestSocketWithoutLease(t *testing.T) {
 			t.Errorf("the server read %q, %v", got, err)
 		}
 	})
-	for deadline := time.Now().Add(testPatience); closed.Value() != nil; runtime.GC() {
-		if time.Now().After(deadline) {
-			t.Fatal("the term keeps a connection that is closed")
-		}
-	}
+	await.True(t, "the term has released the closed connection", func() bool {
+		runtime.GC()
+		return closed.Value() == nil
+	})
 	runtime.KeepAlive(tn)
 }
 
 // firstSession waits until a session is registered and returns it. A client can receive its startup response
 // shortly before that.
-func firstSession(u *Upstream) *clientSession {
-	for {
-		if all := u.all(); len(all) > 0 {
-			return all[0]
-		}
-		<-time.After(time.Millisecond)
-	}
+func firstSession(t *testing.T, u *Upstream) *clientSession {
+	t.Helper()
+	var all []*clientSession
+	await.True(t, "a session is registered", func() bool {
+		all = u.all()
+		return len(all) > 0
+	})
+	return all[0]
 }

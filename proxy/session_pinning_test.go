@@ -1,15 +1,16 @@
 package proxy
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 	"github.com/pgproxy/pgproxy/proxy/session"
 )
@@ -20,9 +21,9 @@ func TestPinned(t *testing.T) {
 	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
 	conn := l.client()
 	seen := make(map[string]bool)
-	await := func(want string) {
+	awaitPins := func(want string) {
 		t.Helper()
-		for deadline := time.Now().Add(testPatience); ; {
+		await.Until(t, "the session has the expected pins", func(context.Context) error {
 			var reasons []string
 			for _, s := range l.Sessions() {
 				for _, p := range s.Pinned {
@@ -30,14 +31,8 @@ func TestPinned(t *testing.T) {
 					seen[p.Reason] = true
 				}
 			}
-			got := strings.Join(reasons, ", ")
-			if got == want {
-				return
-			}
-			if time.Now().After(deadline) {
-				t.Fatalf("pinned by %q, want %q", got, want)
-			}
-		}
+			return await.Equal(strings.Join(reasons, ", "), want)
+		})
 	}
 	exec := func(sql string) {
 		t.Helper()
@@ -45,7 +40,7 @@ func TestPinned(t *testing.T) {
 			t.Fatalf("%s: %v", sql, err)
 		}
 	}
-	await("")
+	awaitPins("")
 	for _, tt := range []struct{ begin, reason, end string }{
 		{"CREATE TEMP TABLE x (n int)", "temporary table", "DROP TABLE x"},
 		{"CREATE TEMP TABLE x (n int)", "temporary table", "DISCARD ALL"},
@@ -57,31 +52,31 @@ func TestPinned(t *testing.T) {
 		{"DO $$ DECLARE n text := 'work_mem'; BEGIN EXECUTE 'SET ' || n || ' = 100'; END $$", "unknown state", "DISCARD ALL"},
 	} {
 		exec(tt.begin)
-		await(tt.reason)
+		awaitPins(tt.reason)
 		if i := slices.IndexFunc(session.AllPins, func(p session.Pin) bool { return p.Reason == tt.reason }); i < 0 ||
 			!strings.Contains(session.AllPins[i].End, strings.Fields(strings.TrimPrefix(tt.end, "SELECT "))[0]) {
 			t.Errorf("%s is not what is said to end: %s", tt.end, tt.reason)
 		}
 		exec(tt.end)
-		await("")
+		awaitPins("")
 	}
 	for _, sql := range []string{"CREATE TEMP TABLE x (n int)", "BEGIN", "DISCARD TEMP", "ROLLBACK"} {
 		exec(sql)
 	}
-	await("temporary table") // the temporary table exists again
+	awaitPins("temporary table") // the temporary table exists again
 	exec("SELECT n FROM x")
 	exec("SET work_mem = 100; DISCARD TEMP")
-	await("")
+	awaitPins("")
 	exec("SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL")
-	await("")
+	awaitPins("")
 	if _, err := conn.Prepare(t.Context(), "large", "SELECT '"+strings.Repeat("x", 1<<20)+"'"); err != nil {
 		t.Fatal(err)
 	}
-	await("large statement")
+	awaitPins("large statement")
 	if err := conn.Deallocate(t.Context(), "large"); err != nil {
 		t.Fatal(err)
 	}
-	await("")
+	awaitPins("")
 	for _, p := range session.AllPins {
 		if !seen[p.Reason] {
 			t.Errorf("no statement here makes: %s", p.Reason)
@@ -89,12 +84,12 @@ func TestPinned(t *testing.T) {
 	}
 
 	exec("DO $$ BEGIN LISTEN c; END $$")
-	await("LISTEN")
+	awaitPins("LISTEN")
 	other := connect(t, appDSN(l.Server, ""))
 	if _, err := other.Exec(t.Context(), "SELECT 1"); err != nil {
 		t.Fatal(err)
 	}
-	await("LISTEN") // during a catalog reload, pgproxy queries the server for the session's state
+	awaitPins("LISTEN") // during a catalog reload, pgproxy queries the server for the session's state
 	metrics := make(chan prometheus.Metric, 1000)
 	connectionCollector{l.Upstream}.Collect(metrics)
 	close(metrics)

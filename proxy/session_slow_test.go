@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/proxy/internal/upstream"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -95,7 +96,7 @@ func TestSlowStatementsAreLogged(t *testing.T) {
 	run(other, "ROLLBACK")
 
 	l.lease(0)
-	eventually(t, "the proxy notices the lost lease", func() error {
+	await.Until(t, "the proxy notices the lost lease", func(context.Context) error {
 		if l.cluster.Routing.Load().Primary == upstream.PrimaryOpen {
 			return errors.New("the primary is open, want it closed")
 		}

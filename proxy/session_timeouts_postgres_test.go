@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -145,7 +146,7 @@ func testQueryLimit(t *testing.T, l *limited) {
 	since := l.clockOf(t, "query").since.Load
 	first := since()
 	exec(t, locks, "SELECT pg_advisory_unlock(1)")
-	eventually(t, "begin to count for the second batch", func() error {
+	await.Until(t, "the time counts for the second batch", func(context.Context) error {
 		if since() == first {
 			return errors.New("it still counts for the first one")
 		}
@@ -181,7 +182,7 @@ func testTransactionLimit(t *testing.T, l *limited) {
 	for range 2 {
 		first := began()
 		exec(t, conn, "COMMIT AND CHAIN")
-		eventually(t, "begin to count for the next transaction", func() error {
+		await.Until(t, "the time counts for the next transaction", func(context.Context) error {
 			if began() == first {
 				return errors.New("it still counts for the last one")
 			}
@@ -293,7 +294,7 @@ func testMaxClientsLimit(t *testing.T, l *limited) {
 	if err := first.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "come in the place of one who has left", func() error {
+	await.Until(t, "a client takes the free place", func(context.Context) error {
 		conn, err := pgx.Connect(t.Context(), dsn(l.Addr(), "few", "secret", pgtest.AppDatabase, ""))
 		if err == nil {
 			t.Cleanup(func() { _ = conn.Close(context.Background()) })

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/lb"
 )
@@ -70,7 +71,7 @@ func TestVacuumWaitsForTheCatalog(t *testing.T) {
 		exec("VACUUM t")
 	}()
 	s := l.all()[0]
-	eventually(t, "VACUUM has arrived", func() error {
+	await.Until(t, "VACUUM has arrived", func(context.Context) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		select {

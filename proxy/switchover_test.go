@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/backend"
@@ -100,12 +101,8 @@ func testBarrierOrder(t *testing.T, mode backend.SSLMode) {
 		rounds = 3
 	}
 	for round := range rounds {
-		for begin, late := writes.Load(), time.Now().Add(testPatience); writes.Load() < begin+200; {
-			if time.Now().After(late) {
-				t.Fatal("the clients do not get on")
-			}
-			<-time.After(time.Millisecond)
-		}
+		begin := writes.Load()
+		await.True(t, "the clients have written 200 times", func() bool { return writes.Load() >= begin+200 })
 		id := round + 10
 		l.begin(id, cluster.Failover, cluster.PhaseBarrier)
 		l.awaitNudge("barrier acknowledged", func() bool { return l.BarrierAcknowledged() == id })
@@ -304,7 +301,7 @@ func TestOperatorsView(t *testing.T) {
 	l.exec("h1", "postgres", "GRANT pg_monitor TO "+pgtest.MonitorUser)
 	pids := l.Sessions()[0].PIDs
 	want := ServerActivity{WaitType: "Timeout", Wait: "PgSleep", Statement: "SELECT pg_sleep(600)"}
-	eventually(t, "ask what the server does", func() error { // retry, because Activity times out after one second
+	await.Until(t, "the server reports its activity", func(context.Context) error { // retry, because Activity times out after one second
 		if doing, err := l.Activity(t.Context(), "h1", pids); err != nil || len(pids) != 1 || doing[pids[0]] != want {
 			return fmt.Errorf("processes %d do %+v, %w", pids, doing, err)
 		}

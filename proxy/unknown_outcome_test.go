@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -52,7 +53,7 @@ func (k *lossyLink) relay(from net.Conn, address string) {
 // first waits until pgproxy has acknowledged all earlier data. Otherwise a retransmission would reveal that
 // the session has ended.
 func (k *lossyLink) cut() {
-	eventually(k.t, "acknowledge the answers", func() error {
+	await.Until(k.t, "the responses are acknowledged", func(context.Context) error {
 		left := 0
 		k.eachSocket(func(fd int) error {
 			n, err := unix.IoctlGetInt(fd, unix.TIOCOUTQ)
@@ -180,7 +181,7 @@ func TestLastWriteOfAClientRuns(t *testing.T) {
 	l.awaitActive()
 	conn.Close()
 	s := l.all()[0]
-	eventually(t, "see that the client has gone", func() error {
+	await.Until(t, "the proxy notices that the client has gone", func(context.Context) error {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if s.mu.stage < stageClientGone {
@@ -199,7 +200,7 @@ func TestLastWriteOfAClientRuns(t *testing.T) {
 // awaitActive waits until a statement has been sent to a server.
 func (l *leased) awaitActive() {
 	l.t.Helper()
-	eventually(l.t, "send a statement", func() error {
+	await.Until(l.t, "a statement is sent", func(context.Context) error {
 		if s := l.Sessions(); len(s) != 1 || s[0].State != "active" {
 			return errors.New("none was")
 		}

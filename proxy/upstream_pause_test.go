@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/pool"
 )
@@ -27,15 +27,12 @@ func (st *fakeLeasedCluster) pause(on bool) {
 // awaitPaused waits until the primary is paused and the given number of transactions are still running.
 func (l *leased) awaitPaused(running int) {
 	l.t.Helper()
-	for deadline := time.Now().Add(testPatience); ; {
-		inForce, n := l.Paused()
-		if inForce && n == running {
-			return
+	await.Until(l.t, "the pause is in force", func(context.Context) error {
+		if inForce, n := l.Paused(); !inForce || n != running {
+			return fmt.Errorf("in force %t, %d transactions run, want %d", inForce, n, running)
 		}
-		if time.Now().After(deadline) {
-			l.t.Fatalf("in force %t, %d transactions run, want %d", inForce, n, running)
-		}
-	}
+		return nil
+	})
 }
 
 // execLater runs a statement in the background and returns a channel for its result.
@@ -146,9 +143,7 @@ func TestLoginDuringAPause(t *testing.T) {
 				}
 			}()
 			if mode == pool.Transaction {
-				for end := time.Now().Add(testPatience); l.cluster.Pools.Queued() == 0 && time.Now().Before(end); {
-					runtime.Gosched()
-				}
+				await.True(t, "the login is queued", func() bool { return l.cluster.Pools.Queued() > 0 })
 			}
 			if err := tx.Commit(ctx); err != nil {
 				t.Error(err)
@@ -190,7 +185,7 @@ func TestLoginDuringAPauseBeginsOnAStandby(t *testing.T) {
 	}
 	l.pause(true)
 	l.awaitPaused(0)
-	eventually(t, "a standby for reads", func() error {
+	await.Until(t, "a standby is available for reads", func(context.Context) error {
 		if r := l.cluster.Routing.Load(); r == nil || len(r.Standbys) == 0 {
 			return errors.New("there is none")
 		}

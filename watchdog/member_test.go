@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/identity"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 var secret = []byte("n0JSmWv3oXzPzMqzZ9nHqmEwIuN9V0b7V0aDq0xLw1k=")
@@ -222,13 +223,13 @@ func stoppedWithSnapshot(t *testing.T) *member {
 	return h1
 }
 
-// until polls the condition every millisecond until it is true.
+// until waits for a condition in simulated time, and notices it within a millisecond. A busy machine cannot cause a
+// missed limit there, so the test gets no second try.
 func (g *group) until(what string, is func() bool) {
 	g.t.Helper()
-	for late := time.Now().Add(time.Minute); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(late) {
-			g.t.Fatalf("after a minute not yet: %s", what)
-		}
+	check := func(context.Context) error { return await.Equal(is(), true) }
+	if err := await.Poll(context.Background(), what, check, await.Every(time.Millisecond), await.Limit(time.Minute)); err != nil {
+		g.t.Fatal(err)
 	}
 }
 

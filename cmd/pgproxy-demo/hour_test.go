@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 // hourEnv makes the test binary replay testdata/hour.txt. The demo runs it as the --exec command.
@@ -95,12 +95,10 @@ func (q transcriptStep) check(host string) error {
 		}
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), hourStepTimeout)
-	defer cancel()
 	if q.once {
-		return once(ctx)
+		return once(context.Background())
 	}
-	return rig.Poll(ctx, "the answer is right", once)
+	return await.Poll(context.Background(), "the answer is right", once, await.Limit(hourStepTimeout))
 }
 
 // runOnHost runs a shell command against the member on host and returns its output.

@@ -3,6 +3,7 @@ package pgprobe
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/goleak"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -73,13 +75,12 @@ func TestQuestionStaysAsked(t *testing.T) {
 	ask := func(sql string, known func(Question) bool) {
 		t.Helper()
 		go func() { answered <- within(t, c, patience, sql) }()
-		tick := time.NewTicker(time.Millisecond)
-		defer tick.Stop()
-		for late := time.Now().Add(patience); !known(c.Question()); <-tick.C {
-			if time.Now().After(late) {
-				t.Fatalf("%s: %+v", sql, c.Question())
+		await.Until(t, "the question "+sql+" is known", func(context.Context) error {
+			if q := c.Question(); !known(q) {
+				return fmt.Errorf("the question is %+v", q)
 			}
-		}
+			return nil
+		})
 	}
 	ask("SELECT pg_advisory_lock(1)", func(q Question) bool { return !q.Asked.IsZero() && q.Begun })
 	if _, err := holder.Exec(t.Context(), "SELECT pg_advisory_unlock(1)"); err != nil {
@@ -174,23 +175,19 @@ func TestUnacknowledged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer raw.Close()
-	await := func(want bool) {
+	send := func(want bool) {
 		t.Helper()
 		if _, err := raw.Write([]byte("?")); err != nil {
 			t.Fatal(err)
 		}
-		tick := time.NewTicker(time.Millisecond)
-		defer tick.Stop()
-		for end := time.Now().Add(patience); time.Now().Before(end); <-tick.C {
-			if waits, known := unacknowledged(raw); known && waits == want {
-				return
-			}
-		}
-		t.Fatalf("it does not become %v that bytes are not acknowledged", want)
+		await.True(t, fmt.Sprint("unacknowledged returns ", want), func() bool {
+			waits, known := unacknowledged(raw)
+			return known && waits == want
+		})
 	}
-	await(false)
+	send(false)
 	if err := far.Cut(); err != nil {
 		t.Fatal(err)
 	}
-	await(true)
+	send(true)
 }

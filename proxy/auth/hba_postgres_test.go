@@ -17,6 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -166,17 +167,12 @@ func (s *realServer) replaceHBA(t *testing.T, control *pgx.Conn, text, name stri
 	if _, err := control.Exec(t.Context(), "SELECT pg_reload_conf()"); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !strings.Contains(string(s.ask(t, visitor{login: login{user: "alice", database: name}})), "pg_hba.conf rejects") {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			t.Fatalf("the server does not take the rules:\n%s", s.LogTail(20))
+	await.Until(t, "the server applies the rules", func(context.Context) error {
+		if !strings.Contains(string(s.ask(t, visitor{login: login{user: "alice", database: name}})), "pg_hba.conf rejects") {
+			return fmt.Errorf("its log ends with:\n%s", s.LogTail(20))
 		}
-	}
+		return nil
+	})
 }
 
 func (s *realServer) writeHBA(t *testing.T, text string) {

@@ -18,13 +18,13 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
 const (
-	// readyTimeout is the time that pgproxy has after its start to report all servers as usable.
-	readyTimeout = time.Minute
 	// stopTimeout is the time that pgproxy has to exit after SIGTERM. It includes listen.drain.
 	stopTimeout = time.Minute
 	// logLimit is the number of bytes from the end of pgproxy's log that a failed test shows.
@@ -292,23 +292,21 @@ func (p *Proxy) start(t *testing.T, cmd *exec.Cmd) {
 // streaming.
 func (p *Proxy) awaitReady(t *testing.T, servers int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), readyTimeout)
-	defer cancel()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	err := await.Poll(t.Context(), "pgproxy is ready", func(ctx context.Context) error {
 		nodes, err := p.Nodes(ctx)
 		if err == nil && usable(nodes, servers) {
-			return
+			return nil
 		}
 		select {
 		case err := <-p.ended:
 			p.ended <- err // Put the result back for stop.
-			t.Fatalf("pgproxy ended: %v\n%s", err, p.log)
-		case <-ctx.Done():
-			t.Fatalf("pgproxy is not ready: %v, nodes %v\n%s", err, nodes, p.log)
-		case <-tick.C:
+			return await.Stop(fmt.Errorf("pgproxy ended: %w", cmp.Or(err, errors.New("exit status 0"))))
+		default:
+			return errors.Join(err, fmt.Errorf("the nodes are %v", nodes))
 		}
+	})
+	if err != nil {
+		late.Fatal(t, fmt.Errorf("%w\n%s", err, p.log))
 	}
 }
 

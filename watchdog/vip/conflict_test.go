@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // TestConflict checks that an address is not acquired until a foreign host stops claiming it, and that a
@@ -23,26 +25,26 @@ func TestConflict(t *testing.T) {
 			ip(t, "-n", other.ns, "addr", "add", c.text, "dev", "eth0", "nodad")
 			m := h1.run(Config{Address: c.text, Interface: "eth0"})
 			m.tell("keep", c.text)
-			until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
+			await.True(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 			never(t, 1500*time.Millisecond, "an address that a foreign host has is taken", func() bool { return h1.has(c.address) })
-			until(t, "the conflict is counted and logged", func() bool {
+			await.True(t, "the conflict is counted and logged", func() bool {
 				return m.metric("pgproxy_vip_conflicts_total") >= 1 && m.logged("address conflict: ", other.hardware) >= 1
 			})
 			ip(t, "-n", other.ns, "addr", "del", c.text, "dev", "eth0")
-			until(t, "taken when the foreign host has left it", func() bool { return h1.has(c.address) })
-			until(t, "the report is taken back", func() bool { return m.link().Foreign == "" })
+			await.True(t, "taken when the foreign host has left it", func() bool { return h1.has(c.address) })
+			await.True(t, "the report is taken back", func() bool { return m.link().Foreign == "" })
 
 			m.tell("want", c.text, "0s")
-			until(t, "released", func() bool { return !h1.has(c.address) })
+			await.True(t, "released", func() bool { return !h1.has(c.address) })
 			ip(t, "-n", other.ns, "addr", "add", c.text, "dev", "eth0", "nodad")
 			m.tell("hardware", strings.ToUpper(other.hardware))
 			m.tell("keep", c.text)
-			until(t, "taken over from a member", func() bool { return h1.has(c.address) })
+			await.True(t, "taken over from a member", func() bool { return h1.has(c.address) })
 			m.tell("want", c.text, "0s")
 			m.tell("hardware", "02:00:00:00:00:01") // a shorter list must not turn known members into foreign hosts
-			until(t, "released", func() bool { return !h1.has(c.address) })
+			await.True(t, "released", func() bool { return !h1.has(c.address) })
 			m.tell("keep", c.text)
-			until(t, "taken over from a member", func() bool { return h1.has(c.address) })
+			await.True(t, "taken over from a member", func() bool { return h1.has(c.address) })
 			if got := m.link().Foreign; got != "" {
 				t.Errorf("the member %s is called foreign", got)
 			}
@@ -61,7 +63,7 @@ func TestAnswerThatIsReadLate(t *testing.T) {
 	if err := socket.sendRequest(netip.Addr{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	until(t, "the owner is heard", func() bool {
+	await.True(t, "the owner is heard", func() bool {
 		owner, err := socket.readClaim(t.Context(), time.Now().Add(-time.Second))
 		return err == nil && owner.String() == other.hardware
 	})
@@ -78,20 +80,20 @@ func TestDefends(t *testing.T) {
 			m := h1.run(Config{Address: c.text, Interface: "eth0"})
 			m.tell("hardware", h1.hardware)
 			m.tell("keep", c.text)
-			until(t, "taken", func() bool { return h1.has(c.address) })
+			await.True(t, "taken", func() bool { return h1.has(c.address) })
 			session := client.dial(c.address, h1.listen())
 			stranger := other.claimant(c.address)
 			for range defendBurst / 2 {
 				if err := stranger.announce(); err != nil {
 					t.Fatal(err)
 				}
-				took := until(t, "the client's entry is the holder again", func() bool {
+				took := timeUntil(t, "the client's entry is the holder again", func() bool {
 					return client.neighbour(c.address) == h1.hardware
 				})
 				echo(t, session, "ping")
 				t.Logf("answered after %s", took)
 			}
-			until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
+			await.True(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 			if got := m.logged("virtual IP released") - m.pauses(); got != 0 {
 				t.Errorf("given up %d times", got)
 			}
@@ -112,14 +114,14 @@ func TestTakesOverInSpiteOfStranger(t *testing.T) {
 			m1, m2 := h1.run(cfg), h2.run(cfg)
 			m2.tell("hardware", h1.hardware, h2.hardware)
 			m1.tell("keep", c.text)
-			until(t, "taken", func() bool { return h1.has(c.address) })
+			await.True(t, "taken", func() bool { return h1.has(c.address) })
 			ip(t, "-n", other.ns, "addr", "add", c.text, "dev", "eth0", "nodad")
 			// Wait for further announcements, because h2 may not have been listening for the first ones.
 			never(t, announcements[3], "held by both", func() bool { return h2.has(c.address) })
 			m1.signal(syscall.SIGKILL)
 			m2.tell("keep", c.text)
-			until(t, "taken over", func() bool { return h2.has(c.address) })
-			until(t, "the foreign host is reported", func() bool { return m2.link().Foreign == other.hardware })
+			await.True(t, "taken over", func() bool { return h2.has(c.address) })
+			await.True(t, "the foreign host is reported", func() bool { return m2.link().Foreign == other.hardware })
 			if got := m2.logged("virtual IP released") - m2.pauses(); got != 0 {
 				t.Errorf("given up %d times", got)
 			}
@@ -138,11 +140,11 @@ func TestTakesOverFromSilentHolder(t *testing.T) {
 	m := h1.run(eth4)
 	m.tell("hardware", h1.hardware)
 	m.tell("given", "yes")
-	until(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
+	await.True(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
 	m.tell("given", "no") // the address has just been reassigned to this member
 	m.tell("keep", text4)
-	until(t, "taken over", func() bool { return h1.has(vip4) })
-	until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
+	await.True(t, "taken over", func() bool { return h1.has(vip4) })
+	await.True(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 }
 
 // TestFindsSilentTwin checks that a foreign host is detected if it configures the address later without
@@ -154,9 +156,9 @@ func TestFindsSilentTwin(t *testing.T) {
 	m := h1.run(eth4)
 	m.tell("hardware", h1.hardware)
 	m.tell("keep", text4)
-	until(t, "taken", func() bool { return h1.has(vip4) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) })
 	ip(t, "-n", other.ns, "addr", "add", text4, "dev", "eth0")
-	until(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
+	await.True(t, "the foreign host is reported", func() bool { return m.link().Foreign == other.hardware })
 }
 
 // TestOwnSecondInterface checks that this host's second interface on the same segment, which also answers for
@@ -194,13 +196,13 @@ func TestAnnouncementMovesNeighbours(t *testing.T) {
 			cfg := Config{Address: c.text, Interface: "eth0"}
 			m1, m2 := h1.run(cfg), h2.run(cfg)
 			m1.tell("keep", c.text)
-			until(t, "taken", func() bool { return h1.has(c.address) })
+			await.True(t, "taken", func() bool { return h1.has(c.address) })
 			echo(t, client.dial(c.address, h1.listen()), "ping")
-			until(t, "the client's entry is the first holder", func() bool { return client.neighbour(c.address) == h1.hardware })
+			await.True(t, "the client's entry is the first holder", func() bool { return client.neighbour(c.address) == h1.hardware })
 			m1.signal(syscall.SIGSTOP)
 			m2.tell("hardware", h1.hardware, h2.hardware)
 			m2.tell("keep", c.text)
-			took := until(t, "the client's entry is the new holder", func() bool { return client.neighbour(c.address) == h2.hardware })
+			took := timeUntil(t, "the client's entry is the new holder", func() bool { return client.neighbour(c.address) == h2.hardware })
 			t.Logf("the neighbour follows %s after the order", took)
 			port := h2.listen()
 			echo(t, client.dial(c.address, port), "ping")
@@ -209,7 +211,7 @@ func TestAnnouncementMovesNeighbours(t *testing.T) {
 			if err := client.NeighSet(&netlink.Neigh{LinkIndex: client.index, State: netlink.NUD_REACHABLE, IP: net.ParseIP(c.address), HardwareAddr: hw}); err != nil {
 				t.Fatalf("set neighbour: %v", err)
 			}
-			until(t, "the refresh corrects the entry", func() bool { return client.neighbour(c.address) == h2.hardware })
+			await.True(t, "the refresh corrects the entry", func() bool { return client.neighbour(c.address) == h2.hardware })
 		})
 	}
 }
@@ -235,7 +237,7 @@ func TestHandoverKeepsNeighbours(t *testing.T) {
 			m1.tell("hardware", h1.hardware, h2.hardware)
 			m2.tell("hardware", h1.hardware, h2.hardware)
 			m1.tell("keep", text4)
-			until(t, "taken", func() bool { return h1.has(vip4) })
+			await.True(t, "taken", func() bool { return h1.has(vip4) })
 			never(t, c.held, "held by both", func() bool { return h2.has(vip4) })
 			m1.tell("want", text4, c.lease)
 			next := client.packets()

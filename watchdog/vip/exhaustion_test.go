@@ -9,6 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // TestInterfaceNotRead checks that an interface whose state cannot be read is not treated as missing, so that
@@ -42,14 +43,14 @@ func TestNoDescriptorLeft(t *testing.T) {
 	cfg := eth4
 	cfg.Check = []string{"10.77.0.1"}
 	m := h1.run(cfg)
-	until(t, "the gateway answers", func() bool { return m.link().Gateway })
+	await.True(t, "the gateway answers", func() bool { return m.link().Gateway })
 	m.tell("given", "yes")
-	until(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
+	await.True(t, "the state is read", func() bool { return m.logged("learns that it was given") > 0 })
 	m.tell("files", "0")
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "address", "02:00:00:00:77:02") // forces all sockets to be reopened
-	until(t, "the new hardware address is known", func() bool { return m.link().Hardware == "02:00:00:00:77:02" })
+	await.True(t, "the new hardware address is known", func() bool { return m.link().Hardware == "02:00:00:00:77:02" })
 	m.tell("keep", text4)
-	until(t, "taken", func() bool { return h1.has(vip4) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) })
 	never(t, 4*time.Second, "the gateway is called unreachable, or the address is lost", func() bool { return !m.link().Gateway || !h1.has(vip4) })
 	heard := client.packets()
 	m.tell("files", "100")

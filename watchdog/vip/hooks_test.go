@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // TestHooks checks that the commands run once for each transition and receive the address, and that a failed
@@ -37,19 +39,19 @@ func TestHooks(t *testing.T) {
 				}
 				return slices.Equal(got, all)
 			}
-			until(t, "down at start", func() bool { return called("down") })
+			await.True(t, "down at start", func() bool { return called("down") })
 			m.tell("keep", text4)
-			until(t, "up", func() bool { return called("down up") })
-			until(t, "held", func() bool { return m.link().Held })
+			await.True(t, "up", func() bool { return called("down up") })
+			await.True(t, "held", func() bool { return m.link().Held })
 			if mode == ModeHooks && h1.has(vip4) {
 				t.Error("in mode hooks the kernel has the address")
 			}
-			until(t, "the kernel has the address", func() bool { return mode == ModeHooks || h1.has(vip4) })
+			await.True(t, "the kernel has the address", func() bool { return mode == ModeHooks || h1.has(vip4) })
 			m.tell("want", text4, "0s")
-			until(t, "down", func() bool { return called("down up down") })
-			until(t, "not held", func() bool { return !m.link().Held })
+			await.True(t, "down", func() bool { return called("down up down") })
+			await.True(t, "not held", func() bool { return !m.link().Held })
 			m.tell("keep", text4)
-			until(t, "up", func() bool { return called("down up down up") })
+			await.True(t, "up", func() bool { return called("down up down up") })
 			m.stop()
 			if !called("down up down up down") {
 				t.Error("there was another call at the end")
@@ -65,7 +67,7 @@ func TestHookThatHangs(t *testing.T) {
 		Address: text4, Interface: "eth0", Mode: ModeHooks,
 		Up: []string{"/bin/sh", "-c", "sleep 1000 & wait"}, Down: []string{"/bin/false"},
 	})
-	until(t, "a failed command is logged", func() bool { return m.logged("event=down", "/bin/false", "exit status 1") == 1 })
+	await.True(t, "a failed command is logged", func() bool { return m.logged("event=down", "/bin/false", "exit status 1") == 1 })
 	m.tell("keep", text4)
 	never(t, 500*time.Millisecond, "held before its command has ended", func() bool { return m.link().Held })
 	begin := time.Now()

@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
@@ -277,18 +278,11 @@ func (n *node) events(address string, f func(u netlink.AddrUpdate)) {
 // patience is the timeout for waits in these tests. It is long enough for a busy machine.
 const patience = time.Minute
 
-// until waits for ok to return true, and returns how long that took.
-func until(t *testing.T, what string, ok func() bool) time.Duration {
+// timeUntil measures how long it takes until ok returns true.
+func timeUntil(t *testing.T, what string, ok func() bool) time.Duration {
 	t.Helper()
 	begin := time.Now()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !ok() {
-		if time.Since(begin) > patience {
-			t.Fatalf("not within %s: %s", patience, what)
-		}
-		<-tick.C
-	}
+	await.True(t, what, ok, await.Every(5*time.Millisecond))
 	return time.Since(begin)
 }
 

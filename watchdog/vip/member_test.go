@@ -23,6 +23,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // memberEnv is the environment variable that makes the test binary run as a member. It holds the member's
@@ -259,7 +260,7 @@ func (n *node) start(caps string, cfgs ...Config) *member {
 func (n *node) run(cfgs ...Config) *member {
 	n.t.Helper()
 	m := n.start("-all,+net_admin,+net_raw", cfgs...)
-	until(n.t, "the member knows its interface", func() bool { return m.link().Carrier })
+	await.True(n.t, "the member knows its interface", func() bool { return m.link().Carrier })
 	return m
 }
 

@@ -12,6 +12,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 const (
@@ -36,12 +38,12 @@ func TestHoldsWhileWanted(t *testing.T) {
 			m := h1.run(Config{Address: c.text, Interface: "eth0"})
 			never(t, 200*time.Millisecond, "an address that nobody wants is held", func() bool { return h1.has(c.address) })
 			m.tell("keep", c.text)
-			took := until(t, "the address is on the interface", func() bool { return h1.has(c.address) })
+			took := timeUntil(t, "the address is on the interface", func() bool { return h1.has(c.address) })
 			t.Logf("taken after %s", took)
-			until(t, "Held is reported", func() bool { return m.link().Held })
-			until(t, "vip_held is 1", func() bool { return m.metric("pgproxy_vip_held") == 1 })
+			await.True(t, "Held is reported", func() bool { return m.link().Held })
+			await.True(t, "vip_held is 1", func() bool { return m.metric("pgproxy_vip_held") == 1 })
 			var a netlink.Addr
-			until(t, "the address is on the interface", func() bool {
+			await.True(t, "the address is on the interface", func() bool {
 				all := h1.addrs(c.address)
 				if len(all) > 0 {
 					a = all[0]
@@ -61,7 +63,7 @@ func TestHoldsWhileWanted(t *testing.T) {
 				}
 			})
 			conn := client.dial(c.address, h1.listen())
-			until(t, "renewed for longer than the kernel would keep it", func() bool {
+			await.True(t, "renewed for longer than the kernel would keep it", func() bool {
 				if got := echo(t, conn, "ping"); got != "ping" {
 					t.Fatalf("echo is %q", got)
 				}
@@ -71,9 +73,9 @@ func TestHoldsWhileWanted(t *testing.T) {
 				t.Errorf("a renewed address was given up %d times", n)
 			}
 			m.tell("want", c.text, "0s")
-			gone := until(t, "an unwanted address is removed", func() bool { return !h1.has(c.address) })
+			gone := timeUntil(t, "an unwanted address is removed", func() bool { return !h1.has(c.address) })
 			t.Logf("removed after %s", gone)
-			until(t, "Held is not reported any more", func() bool { return !m.link().Held })
+			await.True(t, "Held is not reported any more", func() bool { return !m.link().Held })
 		})
 	}
 }
@@ -85,7 +87,7 @@ func TestReleasesWhenLeaseEnds(t *testing.T) {
 	h1 := newLAN(t).host("h1", 11)
 	m := h1.run(eth4)
 	var told time.Time
-	until(t, "given up", func() bool {
+	await.True(t, "given up", func() bool {
 		if m.logged("virtual IP released", "the lease ended or the address was reassigned") > 0 {
 			return true
 		}
@@ -126,7 +128,7 @@ func TestKernelTakesAddressAway(t *testing.T) {
 			const lease = 3 * time.Second
 			var told time.Time
 			var before int64
-			until(t, "taken and renewed", func() bool {
+			await.True(t, "the address is taken and renewed", func() bool {
 				if time.Since(told) > lease { // the lease ended before the member could use it
 					m.tell("want", c.text, lease.String())
 					told, before = time.Now(), renewals.Load()
@@ -135,7 +137,7 @@ func TestKernelTakesAddressAway(t *testing.T) {
 			})
 			over := time.Now().Add(lease) // latest possible end of the lease
 			m.signal(c.signal)
-			gone := until(t, "the kernel has removed the address", func() bool { return !h1.has(c.address) })
+			gone := timeUntil(t, "the kernel has removed the address", func() bool { return !h1.has(c.address) })
 			t.Logf("gone %s after %s", gone, c.signal)
 			if c.signal != syscall.SIGSTOP {
 				return
@@ -144,9 +146,9 @@ func TestKernelTakesAddressAway(t *testing.T) {
 			before = renewals.Load()
 			m.signal(syscall.SIGCONT)
 			never(t, time.Second, "set by a process whose lease has run out", func() bool { return renewals.Load() != before })
-			until(t, "the end is reported", func() bool { return !m.link().Held })
+			await.True(t, "the end is reported", func() bool { return !m.link().Held })
 			m.tell("keep", c.text)
-			until(t, "taken with a new lease", func() bool { return h1.has(c.address) })
+			await.True(t, "taken with a new lease", func() bool { return h1.has(c.address) })
 		})
 	}
 }
@@ -159,17 +161,17 @@ func TestPauseWithinALease(t *testing.T) {
 	h1 := newLAN(t).host("h1", 11)
 	m := h1.run(Config{Address: text4, Interface: "eth0"})
 	m.tell("keep", text4)
-	until(t, "taken", func() bool { return h1.has(vip4) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) })
 	m.tell("want", text4, "1h")
 	m.tell("given", "yes")
-	until(t, "it knows its lease", func() bool { return m.logged("learns that it was given") > 0 })
+	await.True(t, "it knows its lease", func() bool { return m.logged("learns that it was given") > 0 })
 	m.signal(syscall.SIGSTOP)
-	until(t, "the kernel has removed the address", func() bool { return !h1.has(vip4) })
+	await.True(t, "the kernel has removed the address", func() bool { return !h1.has(vip4) })
 	m.signal(syscall.SIGCONT)
-	until(t, "the pause is noticed", func() bool { return m.pauses() > 0 })
+	await.True(t, "the pause is noticed", func() bool { return m.pauses() > 0 })
 	never(t, time.Second, "taken by the lease of before", func() bool { return h1.has(vip4) })
 	m.tell("want", text4, "1h")
-	until(t, "taken with a new lease", func() bool { return h1.has(vip4) })
+	await.True(t, "taken with a new lease", func() bool { return h1.has(vip4) })
 }
 
 // TestNeverSourceAddress checks that the host's outgoing connections never use the virtual IP as their
@@ -191,7 +193,7 @@ func TestNeverSourceAddress(t *testing.T) {
 	m.tell("keep", text6)
 	check := func() {
 		t.Helper()
-		until(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
+		await.True(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
 		for to, want := range map[string]string{"10.77.0.50": "10.77.0.11", "10.99.0.1": "10.77.0.11", "10.98.0.1": "10.77.0.11", "fd00::50": "fd00::11"} {
 			from, _, _ := net.SplitHostPort(echo(t, h1.dial(to, port), "who"))
 			if from = strings.TrimPrefix(from, "::ffff:"); from != want {
@@ -203,7 +205,7 @@ func TestNeverSourceAddress(t *testing.T) {
 	// Add the host's own addresses again, so that they come after the virtual IP.
 	ip(t, "-n", h1.ns, "addr", "del", "10.77.0.11/24", "dev", "eth0")
 	ip(t, "-n", h1.ns, "addr", "del", "fd00::11/64", "dev", "eth0")
-	until(t, "the virtual address is there, alone", func() bool { return h1.has(vip4) && !h1.has("10.77.0.11") })
+	await.True(t, "the virtual address is there, alone", func() bool { return h1.has(vip4) && !h1.has("10.77.0.11") })
 	ip(t, "-n", h1.ns, "addr", "add", "10.77.0.11/24", "dev", "eth0")
 	ip(t, "-n", h1.ns, "addr", "add", "fd00::11/64", "dev", "eth0", "nodad")
 	routes()
@@ -219,9 +221,9 @@ func TestLeavesRoutesAlone(t *testing.T) {
 	m := h1.run(eth4, eth6)
 	m.tell("keep", text4)
 	m.tell("keep", text6)
-	until(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
 	m.signal(syscall.SIGKILL)
-	until(t, "gone", func() bool { return !h1.has(vip4) && !h1.has(vip6) })
+	await.True(t, "gone", func() bool { return !h1.has(vip4) && !h1.has(vip6) })
 	if after := routes(); after != before {
 		t.Errorf("routes before:\n%s\nafter:\n%s", before, after)
 	}
@@ -233,39 +235,39 @@ func TestCarrier(t *testing.T) {
 	h1, client := l.host("h1", 11), l.host("c", 50)
 	m := h1.run(eth4)
 	m.tell("keep", text4)
-	until(t, "taken", func() bool { return m.link().Held })
+	await.True(t, "taken", func() bool { return m.link().Held })
 	if m.link().Hardware != h1.hardware {
 		t.Errorf("hardware %q, want %q", m.link().Hardware, h1.hardware)
 	}
 	port := h1.listen()
 	h1.carrier(false) // disconnect the link
-	took := until(t, "lost carrier is reported", func() bool { return !m.link().Carrier })
-	until(t, "the address is removed", func() bool { return !h1.has(vip4) })
+	took := timeUntil(t, "lost carrier is reported", func() bool { return !m.link().Carrier })
+	await.True(t, "the address is removed", func() bool { return !h1.has(vip4) })
 	t.Logf("lost carrier reported after %s", took)
 	h1.carrier(true)
-	until(t, "taken again", func() bool { return m.link().Carrier && h1.has(vip4) })
+	await.True(t, "taken again", func() bool { return m.link().Carrier && h1.has(vip4) })
 	echo(t, client.dial(vip4, port), "ping")
 
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "down")
-	until(t, "interface down is reported", func() bool { return !m.link().Carrier && !m.link().Held })
+	await.True(t, "interface down is reported", func() bool { return !m.link().Carrier && !m.link().Held })
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "up")
-	until(t, "taken again", func() bool { return h1.has(vip4) })
+	await.True(t, "taken again", func() bool { return h1.has(vip4) })
 
 	// After a change of the MAC address, neighbors must learn the new one and connections must survive.
 	conn := client.dial(vip4, port)
 	echo(t, conn, "ping")
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "address", "02:00:00:00:77:01")
-	until(t, "the neighbour learns the new hardware address", func() bool { return client.neighbour(vip4) == "02:00:00:00:77:01" })
+	await.True(t, "the neighbour learns the new hardware address", func() bool { return client.neighbour(vip4) == "02:00:00:00:77:01" })
 	echo(t, conn, "pong")
-	until(t, "the new hardware address is reported", func() bool { return m.link().Hardware == "02:00:00:00:77:01" })
+	await.True(t, "the new hardware address is reported", func() bool { return m.link().Hardware == "02:00:00:00:77:01" })
 
 	ip(t, "-n", h1.ns, "link", "del", "eth0")
-	until(t, "a missing interface is reported", func() bool { return !m.link().Carrier && !m.link().Held })
-	until(t, "a missing interface is logged", func() bool { return m.logged("level=ERROR", "eth0", "no such interface") == 1 })
+	await.True(t, "a missing interface is reported", func() bool { return !m.link().Carrier && !m.link().Held })
+	await.True(t, "a missing interface is logged", func() bool { return m.logged("level=ERROR", "eth0", "no such interface") == 1 })
 	ip(t, "-n", h1.ns, "link", "add", "eth0", "type", "veth", "peer", "name", "p-h1", "netns", l.Name()+"-switch")
 	ip(t, "-n", l.Name()+"-switch", "link", "set", "p-h1", "master", "br0", "up")
 	ip(t, "-n", h1.ns, "link", "set", "eth0", "up")
-	until(t, "taken on the new interface", func() bool { return h1.has(vip4) })
+	await.True(t, "taken on the new interface", func() bool { return h1.has(vip4) })
 }
 
 func TestGateway(t *testing.T) {
@@ -285,18 +287,18 @@ func TestGateway(t *testing.T) {
 				cfg.Check[0] = "10.77.0.254"
 			}
 			m := h1.run(cfg)
-			until(t, "the gateway answers", func() bool { return m.link().Gateway })
+			await.True(t, "the gateway answers", func() bool { return m.link().Gateway })
 			never(t, 1500*time.Millisecond, "a gateway that answers is called unreachable", func() bool { return !m.link().Gateway })
 			begin := time.Now()
 			router.carrier(false)
-			until(t, "the gateway is unreachable", func() bool { return !m.link().Gateway })
+			await.True(t, "the gateway is unreachable", func() bool { return !m.link().Gateway })
 			took := time.Since(begin)
 			if took < time.Second {
 				t.Errorf("unreachable after %s: one miss was enough", took)
 			}
 			t.Logf("unreachable after %s", took)
 			router.carrier(true)
-			until(t, "the gateway answers again", func() bool { return m.link().Gateway })
+			await.True(t, "the gateway answers again", func() bool { return m.link().Gateway })
 			// Another machine takes over the gateway's address.
 			ip(t, "-n", router.ns, "link", "set", "eth0", "address", "02:00:00:00:77:02")
 			never(t, 3500*time.Millisecond, "a new hardware address makes the gateway unreachable", func() bool { return !m.link().Gateway })
@@ -328,7 +330,7 @@ func TestCleansUp(t *testing.T) {
 	}
 	m.tell("keep", text4)
 	m.tell("keep", text6)
-	until(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) && h1.has(vip6) })
 	m.stop()
 	if h1.has(vip4) || h1.has(vip6) {
 		t.Error("an address is still there after the end")
@@ -365,7 +367,7 @@ func TestARPIgnore(t *testing.T) {
 	set("1")
 	m := h1.run(eth4)
 	m.tell("keep", text4)
-	until(t, "taken", func() bool { return h1.has(vip4) })
+	await.True(t, "taken", func() bool { return h1.has(vip4) })
 	echo(t, client.dial(vip4, h1.listen()), "ping")
 	if m.logged("arp_ignore") != 0 {
 		t.Errorf("a warning although the address can be reached:\n%s", m.log.String())
@@ -374,7 +376,7 @@ func TestARPIgnore(t *testing.T) {
 	set("2")
 	m = h1.run(eth4)
 	// The log arrives on a different pipe than the status that run waits for.
-	until(t, "a warning", func() bool { return m.logged("level=WARN", "arp_ignore", text4) == 1 })
+	await.True(t, "a warning", func() bool { return m.logged("level=WARN", "arp_ignore", text4) == 1 })
 }
 
 func TestMissingCapabilities(t *testing.T) {
@@ -384,9 +386,9 @@ func TestMissingCapabilities(t *testing.T) {
 			t.Parallel()
 			h1 := newLAN(t).host("h1", 11)
 			m := h1.start(caps, eth4)
-			until(t, "said at start", func() bool { return m.logged("CAP_NET_ADMIN and CAP_NET_RAW") == 1 })
+			await.True(t, "said at start", func() bool { return m.logged("CAP_NET_ADMIN and CAP_NET_RAW") == 1 })
 			m.tell("keep", text4)
-			until(t, "said when the address cannot be taken", func() bool { return m.logged("CAP_NET_ADMIN and CAP_NET_RAW", text4) == 1 })
+			await.True(t, "said when the address cannot be taken", func() bool { return m.logged("CAP_NET_ADMIN and CAP_NET_RAW", text4) == 1 })
 			never(t, time.Second, "repeated", func() bool { return m.logged("CAP_NET_ADMIN and CAP_NET_RAW", text4) > 1 || h1.has(vip4) })
 		})
 	}
@@ -411,7 +413,7 @@ func TestHandOver(t *testing.T) {
 		from, to := i%2, (i+1)%2
 		members[from].tell("want", text4, "0s")
 		members[to].tell("keep", text4)
-		took := until(t, "the client follows", func() bool {
+		took := timeUntil(t, "the client follows", func() bool {
 			if client.neighbour(vip4) == "" {
 				client.inside(func() error { // creates the client's first ARP cache entry
 					c, err := net.DialTimeout("tcp", vip4+":1", 100*time.Millisecond)

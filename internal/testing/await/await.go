@@ -85,6 +85,14 @@ func Until(t late.Test, what string, check func(context.Context) error, opts ...
 	}
 }
 
+// Equal returns nil if got equals want, and otherwise an error that shows both. A check can return its result.
+func Equal[V comparable](got, want V) error {
+	if got != want {
+		return fmt.Errorf("got %#v, want %#v", got, want)
+	}
+	return nil
+}
+
 var errFalse = errors.New("the condition is false")
 
 // True is [Until] for a condition that has no result worth printing.

@@ -74,6 +74,14 @@ func TestPoll(t *testing.T) {
 	}
 }
 
+func TestEqual(t *testing.T) {
+	for got, want := range map[string]string{"up": "<nil>", "": `got "", want "up"`} {
+		if err := Equal(got, "up"); fmt.Sprint(err) != want {
+			t.Errorf("Equal(%q, up) = %v, want %s", got, err, want)
+		}
+	}
+}
+
 // endedTest records how a wait ends a test.
 type endedTest struct{ how string }
 

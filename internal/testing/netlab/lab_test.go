@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // patience is the timeout for an event that must happen. refusal is how long a test waits for an event that
@@ -338,16 +340,11 @@ func TestNewRemovesWhatTheDeadHaveLeft(t *testing.T) {
 	must(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	for deadline := time.Now().Add(patience); ; { // wait until nsenter has entered the namespace
+	await.True(t, "nsenter has entered the namespace", func() bool {
 		pids, err := processesIn(path)
 		must(t, err)
-		if len(pids) > 0 {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("sleep does not show up in the namespace")
-		}
-	}
+		return len(pids) > 0
+	})
 	startLab(t)
 	select {
 	case <-ended:

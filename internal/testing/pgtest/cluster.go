@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -221,29 +221,20 @@ func (c *Cluster) WaitForCatchup(ctx context.Context, names ...string) error {
 
 // AwaitTrue repeats a query that returns one Boolean until the result is true.
 func (s *Server) AwaitTrue(ctx context.Context, query string) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	connecting, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	conn, err := s.Conn(ctx, "postgres", Superuser)
+	conn, err := s.Conn(connecting, "postgres", Superuser)
 	if err != nil {
 		return err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	return await.Poll(ctx, query+" is true on "+s.Name, func(ctx context.Context) error {
 		var ok bool
 		if err := conn.QueryRow(ctx, query).Scan(&ok); err != nil {
-			return fmt.Errorf("query server %s: %w", s.Name, err)
+			return await.Stop(err)
 		}
-		if ok {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
-	}
+		return await.Equal(ok, true)
+	})
 }
 
 // Close stops the servers without a checkpoint and removes all their files. It may be called more than once.

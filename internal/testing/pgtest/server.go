@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -241,20 +242,17 @@ func (s *Server) launch() error {
 // awaitReady waits until the postmaster accepts connections, the postmaster exits, or ctx ends. Like pg_ctl,
 // it polls postmaster.pid, because a test connection would add a tenth to the startup time.
 func (s *Server) awaitReady(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !s.ready() {
+	return await.Poll(ctx, "it accepts connections", func(context.Context) error {
+		if s.ready() {
+			return nil
+		}
 		select {
 		case <-s.proc.ended:
-			return fmt.Errorf("postgres ended: %w", errors.Join(s.proc.err, errEnded))
-		case <-ctx.Done():
-			return fmt.Errorf("wait for it to accept connections: %w", ctx.Err())
-		case <-tick.C:
+			return await.Stop(fmt.Errorf("postgres ended: %w", errors.Join(s.proc.err, errEnded)))
+		default:
+			return errors.New("postmaster.pid does not report it as ready")
 		}
-	}
-	return nil
+	}, await.Every(5*time.Millisecond)) // longer pauses would delay most tests
 }
 
 // ready reports whether postmaster.pid has the status "ready" on line 8 (PostgreSQL,

@@ -11,11 +11,11 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
@@ -345,7 +345,7 @@ func (c *Cluster) StartServers(ctx context.Context) error {
 // awaitStreaming waits until pg_stat_replication on the primary shows all standbys streaming.
 func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 	q := fmt.Sprintf("SELECT count(DISTINCT application_name) = %d FROM pg_stat_replication WHERE state = 'streaming'", c.o.Servers-1)
-	return Poll(ctx, "every standby streams", func(ctx context.Context) error {
+	return await.Poll(ctx, "every standby streams", func(ctx context.Context) error {
 		value, err := primary.Query(ctx, q)
 		if err == nil && value != "t" {
 			err = errors.New("some standbys are not streaming")
@@ -357,7 +357,7 @@ func (c *Cluster) awaitStreaming(ctx context.Context, primary *Host) error {
 // AwaitReady waits until a member responds on the virtual IP and reports that every server is up and every
 // standby is streaming.
 func (c *Cluster) AwaitReady(ctx context.Context) error {
-	return Poll(ctx, "the cluster is ready", func(ctx context.Context) error {
+	return await.Poll(ctx, "the cluster is ready", func(ctx context.Context) error {
 		nodes, err := c.Nodes(ctx)
 		if err != nil {
 			return err
@@ -376,26 +376,9 @@ func checkReady(nodes []Node) error {
 	return nil
 }
 
-// Poll calls ask every 50 ms until it returns nil or ctx ends. what describes the awaited condition, for the
-// error message.
+// Poll is [await.Poll].
 func Poll(ctx context.Context, what string, ask func(context.Context) error) error {
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	var last error
-	for {
-		err := ask(ctx)
-		if err == nil {
-			return nil
-		}
-		if last == nil || ctx.Err() == nil { // after ctx ends, the previous error is more informative
-			last = err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("wait until %s: %w: %w", what, context.Cause(ctx), last)
-		case <-tick.C:
-		}
-	}
+	return await.Poll(ctx, what, ask)
 }
 
 // CutPower simulates a power failure by killing all members and servers. It kills the members first, so that

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -184,7 +185,7 @@ func (d *Disk) MakeReadOnly() error {
 
 // Reboot kills all processes on the host, remounts a disk that MakeReadOnly has aborted, and starts pgproxy.
 func (h *Host) Reboot(ctx context.Context, d *Disk) error {
-	err := Poll(ctx, "the disk of "+h.Name+" is unmounted", func(context.Context) error {
+	err := await.Poll(ctx, "the disk of "+h.Name+" is unmounted", func(context.Context) error {
 		// Kill the member first, so that it does not see its server die.
 		if err := pgserver.Signal(h.MemberProcesses(), unix.SIGKILL); err != nil {
 			return err

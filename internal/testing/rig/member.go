@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
@@ -253,7 +254,7 @@ func (h *Host) StopMember(ctx context.Context) error {
 	if err := h.signalMember(syscall.SIGTERM); err != nil {
 		return err
 	}
-	return Poll(ctx, "pgproxy on "+h.Name+" has ended", func(context.Context) error {
+	return await.Poll(ctx, "pgproxy on "+h.Name+" has ended", func(context.Context) error {
 		if len(h.MemberProcesses()) > 0 {
 			return errors.New("it runs")
 		}

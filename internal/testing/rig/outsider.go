@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -121,16 +122,14 @@ func (h *Host) Restore(ctx context.Context, backup *Host, target string) error {
 	if err := h.StartServer(ctx); err != nil {
 		return err
 	}
-	var ended bool
-	err = Poll(ctx, "the restored server is promoted", func(ctx context.Context) error {
+	return await.Poll(ctx, "the restored server is promoted", func(ctx context.Context) error {
 		recovers, err := h.Query(ctx, "SELECT pg_is_in_recovery()")
-		if ended = err != nil && !h.ServerRuns(); ended || recovers == "f" {
-			return nil
+		if err != nil && !h.ServerRuns() {
+			return await.Stop(fmt.Errorf("the restored server has shut down:\n%s", tail(h.ServerLog(), 10)))
 		}
-		return errors.Join(errors.New("it is in recovery"), err)
+		if recovers != "f" {
+			return errors.Join(errors.New("it is in recovery"), err)
+		}
+		return nil
 	})
-	if ended {
-		return fmt.Errorf("the restored server has shut down:\n%s", tail(h.ServerLog(), 10))
-	}
-	return err
 }

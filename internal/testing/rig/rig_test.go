@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 )
 
@@ -74,13 +75,6 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func await(t *testing.T, what string, ask func(context.Context) error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	must(t, Poll(ctx, what, ask))
-}
-
 func TestServersReplicateBetweenHosts(t *testing.T) {
 	for name, o := range map[string]Options{
 		"three":                               {},
@@ -93,7 +87,7 @@ func TestServersReplicateBetweenHosts(t *testing.T) {
 			}
 			h1, h2 := c.Host("h1"), c.Host("h2")
 			must(t, h1.Exec(t.Context(), "CREATE TABLE t AS SELECT 42 AS n"))
-			await(t, "the standby has the row", func(ctx context.Context) error {
+			await.Until(t, "the standby has the row", func(ctx context.Context) error {
 				n, err := h2.Query(ctx, "SELECT n FROM t")
 				if err == nil && n != "42" {
 					err = fmt.Errorf("got %q", n)
@@ -114,7 +108,7 @@ func TestServersBreak(t *testing.T) {
 		t.Error("a frozen server answers")
 	}
 	must(t, h1.ThawServer())
-	await(t, "it answers again", func(ctx context.Context) error { return h1.Exec(ctx, "SELECT 1") })
+	await.Until(t, "it answers again", func(ctx context.Context) error { return h1.Exec(ctx, "SELECT 1") })
 
 	// A cluster opened from the saved state sees the same hosts and can inject failures.
 	state := filepath.Join(t.TempDir(), "state")
@@ -122,7 +116,7 @@ func TestServersBreak(t *testing.T) {
 	opened, err := Open(state)
 	must(t, err)
 	must(t, opened.Host("h2").KillServer())
-	await(t, "all processes of h2's server are gone", func(context.Context) error {
+	await.Until(t, "all processes of h2's server are gone", func(context.Context) error {
 		if pids := h2.ServerProcesses(); len(pids) > 0 {
 			return fmt.Errorf("there are %v", pids)
 		}
@@ -144,7 +138,7 @@ func TestMembersHaveTheirRightsAndNoMore(t *testing.T) {
 	c := startServers(t, Options{Servers: 1})
 	h1 := c.Host("h1")
 	must(t, h1.StartMember())
-	await(t, "the member runs", func(context.Context) error {
+	await.Until(t, "the member runs", func(context.Context) error {
 		if len(h1.MemberProcesses()) != 1 {
 			return fmt.Errorf("processes %v\n%s", h1.MemberProcesses(), tail(h1.MemberLog, 20))
 		}

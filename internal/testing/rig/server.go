@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 )
 
@@ -281,7 +282,7 @@ func (h *Host) FreezeServer() error {
 // title of the postmaster is "postmaster". ThawServer resumes them.
 func (h *Host) StopProcesses(ctx context.Context, title *regexp.Regexp) error {
 	var pids []int
-	err := Poll(ctx, fmt.Sprintf("%s has a process %q", h.Name, title), func(context.Context) error {
+	err := await.Poll(ctx, fmt.Sprintf("%s has a process %q", h.Name, title), func(context.Context) error {
 		postmaster, err := h.postmaster()
 		if err != nil {
 			return err
@@ -302,7 +303,7 @@ func (h *Host) StopProcesses(ctx context.Context, title *regexp.Regexp) error {
 	if err != nil {
 		return err
 	}
-	return Poll(ctx, fmt.Sprintf("%q of %s has stopped", title, h.Name), func(context.Context) error {
+	return await.Poll(ctx, fmt.Sprintf("%q of %s has stopped", title, h.Name), func(context.Context) error {
 		if !slices.ContainsFunc(pids, frozen) {
 			return fmt.Errorf("none of %v is stopped", pids)
 		}
