@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // A limited server may use cpuQuota microseconds of CPU time in each cpuPeriod. On a machine with two CPUs, three
@@ -121,18 +123,18 @@ func move(dir, pid string) error {
 
 // remove returns the processes of the cgroup in dir to their former cgroup, and removes dir. The cgroup stays busy
 // while a process is starting or exiting.
-func (c cpuController) remove(dir string) (err error) {
-	for range 100 {
+func (c cpuController) remove(dir string) error {
+	return await.Poll(context.Background(), "cgroup "+dir+" is removed", func(context.Context) error {
 		pids, _ := os.ReadFile(filepath.Join(dir, "cgroup.procs")) // If this fails, so does Remove.
 		for pid := range strings.FieldsSeq(string(pids)) {
 			if err := move(c.home, pid); err != nil {
-				return fmt.Errorf("empty cgroup %s: %w", dir, err)
+				return await.Stop(fmt.Errorf("empty the cgroup: %w", err))
 			}
 		}
-		if err = os.Remove(dir); !errors.Is(err, syscall.EBUSY) {
-			break
+		err := os.Remove(dir)
+		if err != nil && !errors.Is(err, syscall.EBUSY) {
+			return await.Stop(err)
 		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	return err
+		return err
+	}, await.Limit(5*time.Second))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -194,19 +195,14 @@ func (b *testbed) start(ctx context.Context, s *system) error {
 
 // awaitReady repeats a query until it succeeds, for at most 30 seconds.
 func (s *system) awaitReady(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	for {
+	return await.Poll(ctx, "a query succeeds", func(ctx context.Context) error {
 		conn, err := pgconn.Connect(ctx, s.dsn(""))
-		if err == nil {
-			err = conn.Exec(ctx, "SELECT count(*) FROM pgbench_branches").Close()
-			conn.Close(ctx)
-		}
-		if err == nil || ctx.Err() != nil {
+		if err != nil {
 			return err
 		}
-		time.Sleep(50 * time.Millisecond)
-	}
+		defer conn.Close(ctx)
+		return conn.Exec(ctx, "SELECT count(*) FROM pgbench_branches").Close()
+	}, await.Limit(30*time.Second))
 }
 
 // logTail returns the end of the proxy's log.

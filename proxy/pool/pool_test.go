@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
@@ -252,19 +252,17 @@ func TestPoolWaitsInOrder(t *testing.T) {
 
 // awaitWaiters blocks until n requests are waiting.
 func (pt *poolTest) awaitWaiters(n int) {
-	for {
+	pt.t.Helper()
+	await.Until(pt.t, "the requests wait", func(context.Context) error {
 		pt.Pool.mu.Lock()
+		defer pt.Pool.mu.Unlock()
 		bp := pt.Pool.mu.byName["h1"]
 		got := bp.logins.Len()
 		for _, up := range bp.users {
 			got += up.waiting.Len()
 		}
-		pt.Pool.mu.Unlock()
-		if got == n {
-			return
-		}
-		runtime.Gosched()
-	}
+		return await.Equal(got, n)
+	})
 }
 
 func TestPoolRefusesAfterWait(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -24,7 +25,7 @@ const (
 	users = 4
 	// actions is the number of actions of each user before the switchover, and again after it.
 	actions = 30
-	// patience limits each wait for the cluster or an application.
+	// patience limits each request to an application.
 	patience = 3 * time.Minute
 
 	recommended = "pool: {mode: transaction, prepare: [{constants: true}]}\nbalance: {transactions: until_write}\n"
@@ -59,7 +60,7 @@ func TestApplications(t *testing.T) {
 			must(t, err)
 			t.Log("pgproxy routing, including the installation:\n" + out)
 			checkShare(t, before, report(t, c, app.name))
-			await(t, "no session is pinned", func(context.Context) error {
+			await.Until(t, "no session is pinned", func(context.Context) error {
 				if pins := report(t, c, app.name).Pins; len(pins) > 0 {
 					return fmt.Errorf("pins: %+v", pins)
 				}
@@ -158,7 +159,7 @@ func checkShare(t *testing.T, before, after pcp.Routing) {
 // report returns what pgproxy routing shows for a database.
 func report(t *testing.T, c *rig.Cluster, database string) (found pcp.Routing) {
 	t.Helper()
-	await(t, "all members report their reads", func(ctx context.Context) error {
+	await.Until(t, "all members report their reads", func(ctx context.Context) error {
 		out, err := c.Host("h3").PCP(ctx, "routing", "-o", "json")
 		if err != nil {
 			return err
@@ -175,13 +176,6 @@ func report(t *testing.T, c *rig.Cluster, database string) (found pcp.Routing) {
 		return fmt.Errorf("the database is missing: %s", out)
 	})
 	return found
-}
-
-func await(t *testing.T, what string, check func(context.Context) error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	must(t, rig.Poll(ctx, what, check))
 }
 
 func must(t *testing.T, err error) {

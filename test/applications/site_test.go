@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -49,7 +50,7 @@ func startSite(t *testing.T, c *rig.Cluster, app application) {
 			t.Logf("the web server's log ends with:\n%s", tail(string(text)))
 		}
 	})
-	await(t, "the web server listens", func(ctx context.Context) error {
+	await.Until(t, "the web server listens", func(ctx context.Context) error {
 		conn, err := c.Client.DialContext(ctx, "tcp", siteAddress)
 		if err != nil {
 			return err

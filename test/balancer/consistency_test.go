@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -177,7 +178,7 @@ func TestReadYourWritesAcrossProxies(t *testing.T) {
 	t.Run("cluster", func(t *testing.T) {
 		f := startFarm(t, c, proxies, "cluster")
 		for _, r := range readers {
-			await(t, "a current standby answers a read "+r.name, func() bool {
+			await.True(t, "a current standby answers a read "+r.name, func() bool {
 				stale, onStandby := f.writeAndRead(t, r, func() { must(t, c.WaitForCatchup(t.Context())) })
 				if stale {
 					t.Errorf("%s: the read is stale", r.name)
@@ -198,7 +199,7 @@ func TestReadYourWritesAcrossProxies(t *testing.T) {
 		stale := f.countStale(t, reads)
 		// On a busy machine, 50 ms can pass between a write and its read. Paused standbys settle the remaining cases.
 		for _, r := range readers {
-			await(t, "the default consistency misses a write in a read "+r.name, func() bool {
+			await.True(t, "the default consistency misses a write in a read "+r.name, func() bool {
 				return stale[r.name] > 0 || f.staleWhilePaused(t, c, r)
 			})
 		}
@@ -231,11 +232,11 @@ func TestNoStaleReadWithoutPrimary(t *testing.T) {
 		Sections: "hold: {timeout: 200ms}\n",
 	})
 	conn := connect(t, p.Port, "127.0.0.1", "")
-	await(t, "a standby answers", func() bool { return string(readRow(t, conn)[1]) == "t" })
+	await.True(t, "a standby answers", func() bool { return string(readRow(t, conn)[1]) == "t" })
 	must(t, c.PauseReplay(t.Context(), c.Standbys()[0].Name))
 	value(t, direct, "UPDATE counter SET n = 1")
 	must(t, c.Primary().Kill(t.Context()))
-	await(t, "the primary is down", func() bool {
+	await.True(t, "the primary is down", func() bool {
 		nodes, err := p.Nodes(t.Context())
 		return err == nil && nodes[0]["status"] == "down"
 	})

@@ -9,16 +9,13 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
-
-// patience is the timeout for conditions that must eventually become true.
-const patience = time.Minute
 
 // binary is the path of the pgproxy binary under test.
 var binary string
@@ -55,7 +52,7 @@ listen pgproxy
 	cmd.Stderr, cmd.SysProcAttr = t.Output(), &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
-	await(t, "HAProxy listens", func() bool {
+	await.True(t, "HAProxy listens", func() bool {
 		conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", port.Address())
 		return err == nil && conn.Close() == nil
 	})
@@ -94,19 +91,6 @@ func value(t *testing.T, conn *pgconn.PgConn, sql string) string {
 		return ""
 	}
 	return string(results[0].Rows[0][0])
-}
-
-// await waits until condition returns true, and fails the test after patience.
-func await(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	tick, timeout := time.Tick(20*time.Millisecond), time.After(patience)
-	for !condition() {
-		select {
-		case <-timeout:
-			t.Fatalf("still waiting after %s until %s", patience, what)
-		case <-tick:
-		}
-	}
 }
 
 func must(t *testing.T, err error) {

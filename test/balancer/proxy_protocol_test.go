@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -63,7 +64,7 @@ func TestProxyProtocol(t *testing.T) {
 		}
 		refused(t, startHAProxy(t, version+" source 127.0.0.3", p.Port), admitted, "", "unexpected PROXY protocol header")
 	}
-	await(t, "the log names the rejected client", func() bool { return strings.Contains(p.Log(), "client="+rejected) })
+	await.True(t, "the log names the rejected client", func() bool { return strings.Contains(p.Log(), "client="+rejected) })
 	if strings.Contains(p.Log(), `"client refused" client=`+balancerAddress) {
 		t.Error("a health check was logged as a refused client")
 	}

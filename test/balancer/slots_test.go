@@ -6,6 +6,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -30,7 +31,7 @@ func TestOneConnectionWithoutClients(t *testing.T) {
 
 	conn, other := connect(t, p.Port, "127.0.0.1", ""), connect(t, p.Port, "127.0.0.1", "dbname=other")
 	value(t, other, "CREATE TABLE u ()")
-	await(t, "f runs on the standby", func() bool {
+	await.True(t, "f runs on the standby", func() bool {
 		value(t, conn, "SELECT f()")
 		return value(t, conn, "SHOW pgproxy_route") != "primary"
 	})
@@ -43,7 +44,7 @@ func TestOneConnectionWithoutClients(t *testing.T) {
 	must(t, conn.Close(t.Context()))
 	must(t, other.Close(t.Context()))
 	for _, s := range c.Servers {
-		await(t, "one connection to "+s.Name+" is left", func() bool { return monitorConns(s) == 1 })
+		await.True(t, "one connection to "+s.Name+" is left", func() bool { return monitorConns(s) == 1 })
 	}
 
 	// f now depends on the server, so it must run on the primary. No connection is listening for this change.
@@ -58,7 +59,7 @@ func TestOneConnectionWithoutClients(t *testing.T) {
 	if row := onlyRow(t, conn.ExecPrepared(t.Context(), "all", nil, nil, nil)); len(row) != 2 {
 		t.Errorf("the prepared statement returns %d columns, want 2", len(row))
 	}
-	await(t, "reads return to the standby", func() bool {
+	await.True(t, "reads return to the standby", func() bool {
 		value(t, conn, "SELECT abs(a) FROM t")
 		return value(t, conn, "SHOW pgproxy_route") != "primary"
 	})
@@ -71,7 +72,7 @@ func TestLastSlotGoesToClient(t *testing.T) {
 	c := pgtest.StartCluster(t, pgtest.Options{Settings: map[string]string{"max_connections": "12"}})
 	p := proxytest.StartWith(t, binary, c, proxytest.Options{Watched: true, Sections: "pool: {mode: transaction, wait: 1m}\n"})
 	var others []*pgconn.PgConn
-	await(t, "other clients and the health check fill the primary", func() bool {
+	await.True(t, "other clients and the health check fill the primary", func() bool {
 		if conn, err := dial(t, c.Primary().Port, "127.0.0.1", ""); err == nil {
 			others = append(others, conn)
 		}
@@ -79,7 +80,7 @@ func TestLastSlotGoesToClient(t *testing.T) {
 			current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int FROM pg_stat_activity`) == "t"
 	})
 	must(t, others[0].Close(t.Context()))
-	await(t, "the slot is free", func() bool {
+	await.True(t, "the slot is free", func() bool {
 		return value(t, others[1], "SELECT count(*) FROM pg_stat_activity WHERE usename = current_user") == strconv.Itoa(len(others)-1)
 	})
 	conn := connect(t, p.Port, "127.0.0.1", "")

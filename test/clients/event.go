@@ -11,8 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 // These constants are the values of Event.Op. The first group also names the behaviors of clients.
@@ -141,7 +140,7 @@ func (j *journal) write(name string) error {
 // awaitServed waits until each of the clients has completed a successful operation after since. Callers leave
 // out listeners, because they run LISTEN only when they connect.
 func (j *journal) awaitServed(ctx context.Context, clients []string, since time.Time) error {
-	return eventually(ctx, "every client is served", func(context.Context) error {
+	return await.Poll(ctx, "every client is served", func(context.Context) error {
 		j.mu.Lock()
 		defer j.mu.Unlock()
 		var waiting []string
@@ -155,13 +154,4 @@ func (j *journal) awaitServed(ctx context.Context, clients []string, since time.
 		}
 		return nil
 	})
-}
-
-// patience is the timeout for every wait in a run. It leaves time for clients to time out and reconnect. It
-// is not a performance requirement.
-const patience = 2 * time.Minute
-
-// eventually calls ask until it returns nil. It gives up after patience.
-func eventually(ctx context.Context, what string, ask func(context.Context) error) error {
-	return late.Within(ctx, patience, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -79,16 +80,12 @@ func TestPgpoolPrograms(t *testing.T) {
 		t.Helper()
 		pattern = strings.ReplaceAll(pattern, "STAMP", `\d{4}-\d\d-\d\d \d\d:\d\d:\d\d`)
 		out := ""
-		if err := late.Within(t.Context(), time.Minute, func(ctx context.Context) error {
-			return rig.Poll(ctx, program, func(context.Context) error {
-				if out = run(program, args...); !regexp.MustCompile(`^(?:` + pattern + `)$`).MatchString(out) {
-					return fmt.Errorf("got\n%s\nwant\n%s", out, pattern)
-				}
-				return nil
-			})
-		}); err != nil {
-			t.Fatal(err)
-		}
+		await.Until(t, program+" has the expected output", func(context.Context) error {
+			if out = run(program, args...); !regexp.MustCompile(`^(?:` + pattern + `)$`).MatchString(out) {
+				return fmt.Errorf("got\n%s\nwant\n%s", out, pattern)
+			}
+			return nil
+		})
 		t.Logf("%s %s\n%s", program, strings.Join(args, " "), out)
 	}
 	const h1, h2 = `10\.77\.0\.11 5432 `, `10\.77\.0\.12 5432 `
@@ -105,17 +102,13 @@ func TestPgpoolPrograms(t *testing.T) {
 	same := func(program string, args ...string) {
 		t.Helper()
 		args = append(args, "-v")
-		if err := late.Within(t.Context(), time.Minute, func(ctx context.Context) error {
-			return rig.Poll(ctx, program, func(context.Context) error {
-				theirs, ours := runAt(referencePort, program, args...), run(program, args...)
-				if !strings.Contains(ours, "\n") || shared(ours) != shared(theirs) {
-					return fmt.Errorf("pgproxy answers\n%s\npgpool-II\n%s", ours, theirs)
-				}
-				return nil
-			})
-		}); err != nil {
-			t.Fatal(err)
-		}
+		await.Until(t, program+" has the expected output", func(context.Context) error {
+			theirs, ours := runAt(referencePort, program, args...), run(program, args...)
+			if !strings.Contains(ours, "\n") || shared(ours) != shared(theirs) {
+				return fmt.Errorf("pgproxy answers\n%s\npgpool-II\n%s", ours, theirs)
+			}
+			return nil
+		})
 	}
 	same("pcp_node_count")
 	same("pcp_node_info", "-a")

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -196,7 +197,7 @@ func (t *pgpoolTarget) start(ctx context.Context) error {
 		_ = cmd.Wait() // pgpool-II's log shows why it exited.
 		close(t.ended)
 	}()
-	return eventually(ctx, "pgpool serves", func(ctx context.Context) error {
+	return await.Poll(ctx, "pgpool serves", func(ctx context.Context) error {
 		return t.settled(ctx, t.cluster.Servers()[0])
 	})
 }
@@ -216,7 +217,7 @@ func (t *pgpoolTarget) promote(ctx context.Context, to *rig.Host) error {
 // restoreLost runs the follow script for the killed server, because pgpool-II leaves that step to an
 // operator.
 func (t *pgpoolTarget) restoreLost(ctx context.Context, lost *rig.Host) error {
-	return eventually(ctx, lost.Name+" is a standby again", func(ctx context.Context) error {
+	return await.Poll(ctx, lost.Name+" is a standby again", func(ctx context.Context) error {
 		primaries := t.cluster.Primaries(ctx)
 		if len(primaries) != 1 {
 			return fmt.Errorf("%d servers are primaries", len(primaries))

@@ -17,6 +17,9 @@ import (
 	"time"
 )
 
+// patience is the time that a client program has to exit.
+const patience = 2 * time.Minute
+
 //go:embed node/client.js node/package.json node/package-lock.json python/client.py
 var sources embed.FS
 

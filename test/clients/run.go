@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -274,7 +275,7 @@ func (r *run) synchronous(ctx context.Context) error {
 		return nil
 	}
 	// pgproxy promotes no standby until one is recorded as synchronous.
-	return eventually(ctx, "a synchronous standby is recorded", func(ctx context.Context) error {
+	return await.Poll(ctx, "a synchronous standby is recorded", func(ctx context.Context) error {
 		leader := r.cluster.Leader(ctx)
 		if leader == nil {
 			return errors.New("there is no leader")
@@ -310,7 +311,7 @@ func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
 	if err != nil {
 		return err
 	}
-	err = eventually(ctx, "another server is the primary", func(ctx context.Context) error {
+	err = await.Poll(ctx, "another server is the primary", func(ctx context.Context) error {
 		next, err = r.primary(ctx)
 		if err == nil && next == primary {
 			err = errors.New("it is the old one")
@@ -329,7 +330,7 @@ func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
 			return err
 		}
 	}
-	err = eventually(ctx, "the cluster has settled", func(ctx context.Context) error {
+	err = await.Poll(ctx, "the cluster has settled", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		return r.target.settled(ctx, next)
@@ -348,7 +349,7 @@ func (r *run) disturb(ctx context.Context, cr *crowd, kind string) error {
 
 // awaitPrimary waits until exactly one server reports that it is a primary, and returns it.
 func (r *run) awaitPrimary(ctx context.Context) (primary *rig.Host, err error) {
-	err = eventually(ctx, "there is a primary", func(ctx context.Context) (err error) {
+	err = await.Poll(ctx, "there is a primary", func(ctx context.Context) (err error) {
 		primary, err = r.primary(ctx)
 		return err
 	})

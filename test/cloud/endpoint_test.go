@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -85,18 +86,6 @@ func connect(t *testing.T, dsn string) *pgx.Conn {
 	return conn
 }
 
-// await calls so until it returns true, and fails the test if that takes longer than limit.
-func await(t *testing.T, what string, limit time.Duration, so func() bool) {
-	t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(limit); !so(); <-tick.C {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", limit, what)
-		}
-	}
-}
-
 // whereSQL creates a table, and a function that shows which server runs a read.
 const whereSQL = `CREATE TABLE t (n int); ALTER TABLE t OWNER TO app;
 CREATE FUNCTION port() RETURNS int LANGUAGE sql IMMUTABLE AS $$SELECT current_setting('port')::int$$`
@@ -124,7 +113,7 @@ func TestReaderEndpoint(t *testing.T) {
 				sessions = append(sessions, connect(t, p.DSN(pgtest.AppDatabase, pgtest.AppUser)))
 			}
 			written, onStandby := 0, 0
-			await(t, "40 reads on the current standby", time.Minute, func() bool {
+			await.True(t, "the current standby has served 40 reads", func() bool {
 				if _, err := sessions[written%len(sessions)].Exec(t.Context(), "INSERT INTO t VALUES (1)"); err != nil {
 					t.Fatal(err)
 				}
@@ -185,10 +174,10 @@ func TestWriterEndpoint(t *testing.T) {
 
 			execOn(t, next, "postgres", "SELECT pg_promote()")
 			e.point(next)
-			await(t, "a write on the new primary", 7*time.Second, func() bool {
+			await.True(t, "the new primary accepts a write", func() bool {
 				port, _ := ask(t.Context(), dsn, write)
 				return port == strconv.Itoa(next.Port)
-			})
+			}, await.Limit(7*time.Second))
 			var port int
 			if err := early.QueryRow(t.Context(), write).Scan(&port); err == nil && port != next.Port {
 				t.Error("a session still writes to the old primary")
@@ -222,15 +211,15 @@ func TestEndpointsLeadToAnotherCluster(t *testing.T) {
 		return port
 	}
 	first, second := connect(t, dsn), connect(t, dsn)
-	await(t, "a read on the standby", time.Minute, func() bool { return run(first, "SELECT port()") == c.Standbys()[0].Port })
+	await.True(t, "the standby serves a read", func() bool { return run(first, "SELECT port()") == c.Standbys()[0].Port })
 
 	endpoints[c.Standbys()[0]].point(other.Standbys()[0])
-	await(t, "a refusal of the other cluster's standby", 30*time.Second, func() bool {
+	await.True(t, "the other cluster's standby is refused", func() bool {
 		if run(second, "SELECT port()") == other.Standbys()[0].Port {
 			t.Fatal("a read has run on the other cluster")
 		}
 		return strings.Contains(p.Log(), "the address leads to a server of another cluster")
-	})
+	}, await.Limit(30*time.Second))
 
 	endpoints[c.Primary()].point(other.Primary())
 	if err := c.Primary().Stop(t.Context(), pgtest.StopFast); err != nil {

@@ -4,15 +4,15 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
 func awaitWriteOn(t *testing.T, p *proxytest.Proxy, s *pgtest.Server) {
 	t.Helper()
-	await(t, "a write on "+s.Name, time.Minute, func() bool {
+	await.True(t, "a write succeeds on "+s.Name, func() bool {
 		port, _ := ask(t.Context(), p.DSN(pgtest.AppDatabase, pgtest.AppUser), "INSERT INTO t VALUES (1) RETURNING port()")
 		return port == strconv.Itoa(s.Port)
 	})
@@ -35,7 +35,7 @@ func TestNoWALFunctions(t *testing.T) {
 		CREATE FUNCTION pg_catalog.pg_logical_emit_message(bool, text, text) RETURNS pg_lsn LANGUAGE plpgsql AS 'BEGIN RAISE feature_not_supported; END'`)
 	dsn := p.DSN(pgtest.AppDatabase, pgtest.AppUser)
 	status := func() string { return strings.Join(strings.Fields(pgproxy(t, "status", "--socket", p.Socket)), " ") }
-	await(t, "a note for both servers", time.Minute, func() bool { return strings.Count(status(), "the server provides no WAL positions") == 2 })
+	await.True(t, "status has a note for both servers", func() bool { return strings.Count(status(), "the server provides no WAL positions") == 2 })
 	if _, err := connect(t, dsn).Exec(t.Context(), "ALTER TABLE t ADD m int"); err != nil { // makes pgproxy load the catalog again
 		t.Fatal(err)
 	}
@@ -52,7 +52,7 @@ func TestNoWALFunctions(t *testing.T) {
 	}
 
 	execOn(t, next, "postgres", "SELECT pg_promote()")
-	await(t, "two primaries cause an outage", time.Minute, func() bool { return strings.Contains(status(), "NO PRIMARY; WRITES FAIL") })
+	await.True(t, "two primaries cause an outage", func() bool { return strings.Contains(status(), "NO PRIMARY; WRITES FAIL") })
 	if out, want := pgproxy(t, "adopt", next.Name, "--yes", "--socket", p.Socket), "stop or detach"; !strings.Contains(out, want) {
 		t.Errorf("adopt prints %q, want %q", out, want)
 	}
@@ -60,7 +60,7 @@ func TestNoWALFunctions(t *testing.T) {
 		t.Fatal(err)
 	}
 	awaitWriteOn(t, p, next)
-	await(t, "a write probe ends the outage", time.Minute, func() bool { return strings.HasPrefix(status(), "primary "+next.Name) })
+	await.True(t, "a write probe ends the outage", func() bool { return strings.HasPrefix(status(), "primary "+next.Name) })
 	if strings.Contains(p.Log(), "flush WAL") {
 		t.Error("a catalog load has failed for lack of a WAL function, want it to succeed")
 	}
@@ -87,7 +87,7 @@ func TestPrimaryShutsDown(t *testing.T) {
 	if _, err := open.Exec(t.Context(), "COMMIT"); err == nil {
 		t.Error("COMMIT on the old primary has succeeded, want an error")
 	}
-	await(t, "the old primary has no session of a client", time.Minute, func() bool {
+	await.True(t, "the old primary has no session of a client", func() bool {
 		var n int
 		return direct.QueryRow(t.Context(), "SELECT count(*) FROM pg_stat_activity WHERE usename = $1", pgtest.AppUser).Scan(&n) == nil && n == 0
 	})

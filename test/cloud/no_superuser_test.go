@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -96,7 +96,7 @@ func TestTriggerOfAnAdministrator(t *testing.T) {
 	warningsOf(t, c.Primary(), pgtest.AppDatabase, "admin", pgproxy(t, "setup-sql", "--trigger-only"))
 	execOn(t, c.Primary(), "postgres", "ALTER ROLE admin NOSUPERUSER")
 	p := proxytest.StartWith(t, binary, c, proxytest.Options{Sections: "pool: {mode: transaction}\n"})
-	await(t, "a verdict on the trigger", time.Minute, func() bool { return strings.Contains(p.Log(), "schema changes") })
+	await.True(t, "the log has a verdict on the trigger", func() bool { return strings.Contains(p.Log(), "schema changes") })
 	if !strings.Contains(p.Log(), "listening for schema changes") {
 		t.Error("pgproxy does not use the trigger")
 	}
@@ -126,7 +126,7 @@ func TestMissingPrivileges(t *testing.T) {
 		}
 	}
 	checked("no client can log in, because the monitor role cannot run the auth query", "the monitor role lacks pg_monitor")
-	await(t, "status reports the auth query", time.Minute, func() bool {
+	await.True(t, "status reports the auth query", func() bool {
 		return strings.Contains(pgproxy(t, "status", "--socket", p.Socket), "no client can log in")
 	})
 
@@ -134,11 +134,11 @@ func TestMissingPrivileges(t *testing.T) {
 	editConfig(t, p, "cache: 0s", fmt.Sprintf("user_file: %q", users))
 	pgproxy(t, "reload", "--socket", p.Socket)
 	checked("only the users in auth.user_file can log in")
-	await(t, "status is clean", time.Minute, func() bool {
+	await.True(t, "status is clean", func() bool {
 		return !strings.Contains(pgproxy(t, "status", "--socket", p.Socket), "no client can log in")
 	})
 	mustAsk(t, dsn, "INSERT INTO t VALUES (1) RETURNING n")
-	await(t, "a read of the new row on the standby", time.Minute, func() bool {
+	await.True(t, "the standby returns the new row", func() bool {
 		return mustAsk(t, dsn, "SELECT max(port()) FROM t") == fmt.Sprint(c.Standbys()[0].Port)
 	})
 }

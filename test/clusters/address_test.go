@@ -1,12 +1,14 @@
 package clusters
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
@@ -49,7 +51,7 @@ routes: [%s]
 	// serving waits until a host other than lost serves clients at the address, and returns that host.
 	serving := func(lost *netlab.Host) (holder *netlab.Host) {
 		t.Helper()
-		eventually(t, func() error {
+		await.Until(t, "another host has the virtual IP", func(context.Context) error {
 			for host := range fronts {
 				if has, _ := host.Has(address); has && host != lost {
 					holder = host
@@ -62,7 +64,7 @@ routes: [%s]
 		must(t, err)
 		config.DialFunc = client.DialContext
 		var conn *pgconn.PgConn
-		eventually(t, func() error {
+		await.Until(t, "a client logs in", func(context.Context) error {
 			conn, err = pgconn.ConnectConfig(t.Context(), config)
 			return err
 		})

@@ -17,6 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -26,7 +27,7 @@ var binary string
 
 func TestMain(m *testing.M) { os.Exit(proxytest.Main(m, &binary)) }
 
-// patience limits every wait for something that normally takes about a second.
+// patience limits a login or a query, which normally takes less than a second.
 const patience = time.Minute
 
 // startCluster starts PostgreSQL servers that are set up for pgproxy.
@@ -144,10 +145,10 @@ func (f *front) expect(wantStatus int, pattern string, args ...string) string {
 // await repeats a command until it has the given exit status and output.
 func (f *front) await(wantStatus int, pattern string, args ...string) {
 	f.t.Helper()
-	eventually(f.t, func() error {
+	await.Until(f.t, "the command has the expected result", func(context.Context) error {
 		out, status := f.command(args...)
 		return compare(strings.Join(args, " "), out, status, wantStatus, pattern)
-	})
+	}, await.Every(100*time.Millisecond)) // each check starts a process
 }
 
 // get requests a path of the status port, checks the HTTP status and the body, and returns the body.
@@ -184,7 +185,7 @@ func (f *front) session(database string) *pgconn.PgConn {
 // session returns a connection that stays open until the test ends. It waits for pgproxy to start.
 func (connect connector) session(t *testing.T) (conn *pgconn.PgConn) {
 	t.Helper()
-	eventually(t, func() (err error) {
+	await.Until(t, "a client logs in", func(context.Context) (err error) {
 		conn, err = connect(t.Context())
 		return err
 	})
@@ -227,21 +228,5 @@ func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
-	}
-}
-
-// eventually repeats check until it returns nil.
-func eventually(t *testing.T, check func() error) {
-	t.Helper()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for began := time.Now(); ; <-tick.C {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Since(began) > patience {
-			t.Fatal(err)
-		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -66,7 +67,7 @@ func startBystander(t *testing.T, connect connector) *bystander {
 func (b *bystander) survives(t *testing.T, event string) {
 	t.Helper()
 	want := b.rounds.Load() + 10
-	eventually(t, func() error {
+	await.Until(t, "the bystander makes progress", func(context.Context) error {
 		if err := b.failure.Load(); err != nil {
 			late.Fatal(t, fmt.Errorf("%s, a client of the healthy cluster failed: %w", event, *err))
 		}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -33,7 +34,7 @@ func TestManagedFailoverSparesOtherCluster(t *testing.T) {
 	h1, h2, h3 := in.Hosts[0], in.Hosts[1], in.Hosts[2]
 	expect := func(pattern string, args ...string) {
 		t.Helper()
-		eventually(t, func() error {
+		await.Until(t, "the command has the expected output", func(context.Context) error {
 			out, _ := h1.PCP(ctx, args...) // status fails while there are problems
 			return compare(fmt.Sprint(args), out, 0, 0, pattern)
 		})

@@ -15,6 +15,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/hook"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -23,7 +24,7 @@ import (
 // awaitEvent waits until a file with one event on each line has n events whose text contains the given one.
 func awaitEvent(t *testing.T, file, text string, n int) (found []hook.Event) {
 	t.Helper()
-	eventually(t, func() error {
+	await.Until(t, "the events are delivered", func(context.Context) error {
 		data, _ := os.ReadFile(file) // the first event creates the file
 		found = nil
 		for line := range strings.Lines(string(data)) {
@@ -65,7 +66,9 @@ func TestHooksOfStandaloneProxy(t *testing.T) {
   - {events: [failover], url: "%s/s3cret", retries: 0}
 `, f.path("events"), server.URL)
 	output := f.reload(sections, 0)
-	eventually(t, func() error { return compare("log", f.Log(), 0, 0, "hooks are in effect.* cluster=shop") })
+	await.Until(t, "the hooks are in effect", func(context.Context) error {
+		return compare("log", f.Log(), 0, 0, "hooks are in effect.* cluster=shop")
+	})
 
 	must(t, shop.Primary().Kill(t.Context()))
 	must(t, shop.Server("h2").Promote(t.Context()))
@@ -73,7 +76,7 @@ func TestHooksOfStandaloneProxy(t *testing.T) {
 	if e.Cluster != "shop" || e.From != "h1" || e.To != "h2" || e.Timeline != 2 {
 		t.Errorf("got %+v", e)
 	}
-	eventually(t, func() error { return compare("log", f.Log(), 0, 0, "gave up delivering.*status 502") })
+	await.Until(t, "the delivery is given up", func(context.Context) error { return compare("log", f.Log(), 0, 0, "gave up delivering.*status 502") })
 	if body := <-posted; !strings.Contains(body, e.ID) {
 		t.Errorf("the webhook got %s, want the ID %s", body, e.ID)
 	}
@@ -82,7 +85,7 @@ func TestHooksOfStandaloneProxy(t *testing.T) {
 	f.await(1, failing, "status")
 	output += f.expect(1, failing, "status")
 	output += f.expect(0, `delivered a test event to on_event\[0\], on_event\[1\]`, "events", "test")
-	eventually(t, func() error {
+	await.Until(t, "status reports no failing hook", func(context.Context) error {
 		if out, _ := f.command("status"); strings.Contains(out, "not delivered") {
 			return fmt.Errorf("status prints %q after a test event, want no failing hook", out)
 		}
@@ -132,7 +135,7 @@ func TestHooksSurviveTheLeader(t *testing.T) {
 		must(t, in.AwaitReady(ctx))
 	}
 	for _, h := range in.Hosts {
-		eventually(t, func() error {
+		await.Until(t, "the member's hooks are in effect", func(context.Context) error {
 			log, _ := os.ReadFile(h.MemberLog)
 			return compare("log", string(log), 0, 0, "hooks are in effect")
 		})

@@ -1,12 +1,14 @@
 package clusters
 
 import (
+	"context"
 	"net/http"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -51,7 +53,7 @@ func TestReload(t *testing.T) {
 		f.await(0, `\Amain: +primary h1 .*\nbilling: primary h1 .*\n`, "status")
 		f.get(http.StatusOK, `^pgproxy_writes_available{cluster="billing"} 1\npgproxy_writes_available{cluster="main"} 1`, "/metrics")
 		f.expect(0, "", "resume", "--cluster", "main")
-		eventually(t, func() error { return compare("the log", f.Log(), 0, 0, `verb=resume .* cluster=main$`) })
+		await.Until(t, "the command is logged", func(context.Context) error { return compare("the log", f.Log(), 0, 0, `verb=resume .* cluster=main$`) })
 		_, err = os.Stat(f.path("data/clusters/billing/raft.db"))
 		must(t, err)
 

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -151,7 +151,7 @@ func (s *stage) awaitSchema(ctx context.Context) error {
 	if err := s.awaitNotified(ctx); err != nil { // The marker makes the catalog outdated until its next load.
 		return err
 	}
-	if err := rig.Poll(ctx, "pgproxy knows the schema", func(ctx context.Context) error {
+	if err := await.Poll(ctx, "pgproxy knows the schema", func(ctx context.Context) error {
 		query(ctx, conn, "SELECT public.unchanged()") // This query is a read, unless the catalog is outdated.
 		if route := query(ctx, conn, "SHOW pgproxy_route"); route.code != "" || strings.Contains(route.text, "the catalog is being read again") {
 			return errors.New(route.text)
@@ -199,7 +199,7 @@ func (s *stage) awaitQuiescence(ctx context.Context) error {
 	if err := s.awaitSchema(ctx); err != nil {
 		return err
 	}
-	if err := rig.Poll(ctx, "no idle session is in doubt", s.checkNoUnknownState); err != nil {
+	if err := await.Poll(ctx, "no idle session is in doubt", s.checkNoUnknownState); err != nil {
 		return err
 	}
 	return s.cluster.Primary().AwaitTrue(ctx, fmt.Sprintf(`SELECT NOT EXISTS (

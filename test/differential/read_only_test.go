@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -66,7 +66,7 @@ func eachReadOnlyStage(t *testing.T, test func(*testing.T, *readOnlyStage)) {
 				const options = " search_path=world"
 				s.port = fmt.Sprint(proxy.DSN(pgtest.AppDatabase, pgtest.AppUser), " port=", port.Number, options)
 				s.direct = standby.DSN(pgtest.AppDatabase, pgtest.AppUser) + options + " default_transaction_read_only=on"
-				must(t, rig.Poll(t.Context(), "the port is served by "+server.Name, s.served))
+				await.Until(t, "the port is served by "+server.Name, s.served)
 				before := s.contents(t)
 				test(t, s)
 				if after := s.contents(t); after != before {

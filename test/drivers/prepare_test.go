@@ -7,11 +7,11 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 	_ "github.com/lib/pq" // registers the database/sql driver "postgres"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -90,9 +90,10 @@ func TestPrepare(t *testing.T) {
 			}
 			p, to := start(t, balance, "")
 			// On a busy machine, the first session may start before pgproxy has loaded the catalog.
-			for deadline := time.Now().Add(time.Minute); p.PrepareReads(t, "prepared") == 0 && time.Now().Before(deadline); {
+			await.True(t, "a read is prepared", func() bool {
 				pgbenchSquares(t, to, reads)
-			}
+				return p.PrepareReads(t, "prepared") > 0
+			})
 			for _, r := range readers {
 				t.Run(r.name, func(t *testing.T) {
 					before := p.PrepareReads(t, "prepared")

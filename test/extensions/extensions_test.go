@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -64,12 +64,12 @@ func TestExtensions(t *testing.T) {
 	balanced := func(t *testing.T, conn *pgconn.PgConn, sql string) {
 		t.Helper()
 		want := query(t, direct, sql)
-		await(t, sql, "standby, prepared 1", func() string {
+		await.Until(t, "a standby runs "+sql+" as a prepared statement", func(context.Context) error {
 			before := p.PrepareReads(t, "prepared")
 			if got := query(t, conn, sql); got != want {
 				t.Fatalf("%s returned %s, want %s", sql, got, want)
 			}
-			return fmt.Sprintf("%s, prepared %d", route(t, conn), p.PrepareReads(t, "prepared")-before)
+			return await.Equal(fmt.Sprintf("%s, prepared %d", route(t, conn), p.PrepareReads(t, "prepared")-before), "standby, prepared 1")
 		})
 	}
 	conn := connect(t, through)
@@ -156,17 +156,6 @@ func route(t *testing.T, conn *pgconn.PgConn) string {
 		return fmt.Sprintf("%s (%s)", row[0], row[1])
 	}
 	return "standby"
-}
-
-// await calls observe until it returns want.
-func await(t *testing.T, what, want string, observe func() string) {
-	t.Helper()
-	tick, deadline := time.Tick(10*time.Millisecond), time.Now().Add(time.Minute)
-	for got := observe(); got != want; got = observe() {
-		if now := <-tick; now.After(deadline) {
-			t.Fatalf("%s: got %s, want %s", what, got, want)
-		}
-	}
 }
 
 func must(t *testing.T, err error) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -49,7 +50,7 @@ func (t configTest) awaitClient(h *rig.Host, database, expression, text string) 
 	t.Helper()
 	last := ""
 	defer func() { t.Logf("a client of %s gets: %s", h.Name, last) }()
-	until(t.T, "a client of "+h.Name+" gets "+text, func() bool {
+	await.True(t, "a client of "+h.Name+" gets "+text, func() bool {
 		last = t.client(h, database, expression)
 		return strings.Contains(last, text)
 	})
@@ -58,7 +59,7 @@ func (t configTest) awaitClient(h *rig.Host, database, expression, text string) 
 // awaitRevision waits until all hosts have applied the same revision, and returns it.
 func (t configTest) awaitRevision() (revision uint64) {
 	t.Helper()
-	until(t.T, "all hosts have one revision", func() bool {
+	await.True(t, "all hosts have one revision", func() bool {
 		for i, h := range t.in.Hosts {
 			var shown pcp.SharedConfig
 			out, err := h.PCP(t.Context(), "config", "show", "-o", "json")
@@ -160,7 +161,7 @@ func TestSharedReachesEveryHost(tt *testing.T) {
 		<-leader.MemberEnded()
 		t.must(leader.StartMember())
 		expected := map[bool]string{true: fmt.Sprint(20+i, "MB"), false: previous}[t.awaitRevision() > before]
-		until(tt, "all servers have "+expected, func() bool {
+		await.True(tt, "all servers have "+expected, func() bool {
 			return strings.Join(t.values("current_setting('work_mem')"), " ") == strings.Repeat(expected+" ", 2)+expected
 		})
 	}
@@ -198,7 +199,7 @@ func TestSharedFatalValues(tt *testing.T) {
 		t.run(h1, "config show", true, "rejected and undone on h1, h2, h3")
 		t.run(h1, "config apply "+t.file("postgresql: {max_connections: 80}"), true)
 		// After the restart, status also has a problem until a standby is synchronous again.
-		until(t.T, "status shows no problem", func() bool {
+		await.True(t, "status shows no problem", func() bool {
 			_, err := h1.PCP(t.Context(), "status")
 			return err == nil
 		})

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -31,7 +32,7 @@ func (t configTest) run(h *rig.Host, command string, succeeds bool, want ...stri
 // await waits until the output of a command has the text.
 func (t configTest) await(h *rig.Host, command, text string) {
 	t.Helper()
-	until(t.T, command+" on "+h.Name+" shows "+text, func() bool {
+	await.True(t, command+" on "+h.Name+" shows "+text, func() bool {
 		out, _ := h.PCP(t.Context(), strings.Fields(command)...)
 		return strings.Contains(out, text)
 	})

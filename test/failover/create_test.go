@@ -5,6 +5,7 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -15,7 +16,7 @@ func TestClusterIsFoundedAgain(t *testing.T) {
 	pgtest.Long(t)
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 2, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("off")})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
-	p.await("a table", func(ctx context.Context) error {
+	await.Until(p.t, "a table", func(ctx context.Context) error {
 		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
 	})
 	p.add(p.h2)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -58,7 +59,7 @@ func (p *pair) edit(h *rig.Host, pattern, replacement string) {
 // consistsOf waits until each of the hosts uses exactly their servers, and reports no problem or difference.
 func (p *pair) consistsOf(hosts ...*rig.Host) {
 	p.t.Helper()
-	p.await("the backends", func(ctx context.Context) error {
+	await.Until(p.t, "the backends", func(ctx context.Context) error {
 		nodes, err := p.Nodes(ctx)
 		if err == nil && len(nodes) != len(hosts) {
 			return fmt.Errorf("the backends are %v", nodes)
@@ -69,7 +70,7 @@ func (p *pair) consistsOf(hosts ...*rig.Host) {
 		return // status reports that no standby confirms commits
 	}
 	for _, h := range hosts {
-		p.await("no problem on "+h.Name, func(ctx context.Context) error {
+		await.Until(p.t, "no problem on "+h.Name, func(ctx context.Context) error {
 			out, err := h.PCP(ctx, "status")
 			if err == nil && (strings.Contains(out, "restart") || strings.Contains(out, "file")) {
 				return errors.New(out)
@@ -90,7 +91,7 @@ func (p *pair) startNew(h *rig.Host) {
 	p.t.Helper()
 	p.must(h.StartMember())
 	p.says(h, "watchdog", h.Name)
-	p.await("the watchdog of "+h.Name+" listens", func(ctx context.Context) error {
+	await.Until(p.t, "the watchdog of "+h.Name+" listens", func(ctx context.Context) error {
 		conn, err := h.Net.DialContext(ctx, "tcp", h.MemberAddress())
 		if err != nil {
 			return err
@@ -107,7 +108,7 @@ func (p *pair) remove(h *rig.Host, others ...*rig.Host) {
 	p.must(h.StopServer(p.t.Context(), "fast"))
 	p.consistsOf(others...)
 	for _, o := range others {
-		p.await("no slot on "+o.Name, func(ctx context.Context) error {
+		await.Until(p.t, "no slot on "+o.Name, func(ctx context.Context) error {
 			n, err := o.Query(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name LIKE '%"+h.Name+"%'")
 			if err == nil && n != "0" {
 				return errors.New("the slot exists")
@@ -123,7 +124,7 @@ func TestHostsDescribeThemselves(t *testing.T) {
 	in := startWithTimers(t.Context(), t, rig.Options{Servers: 4, OwnHostOnly: true, Watchdog: pairWatchdog, Sections: synchronousFailover("on")})
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	h3, h4 := in.Hosts[2], in.Hosts[3]
-	p.await("a table", func(ctx context.Context) error {
+	await.Until(p.t, "a table", func(ctx context.Context) error {
 		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
 	})
 	stop := p.writeSteadily()
@@ -221,8 +222,8 @@ func TestInvalidRuleIsReported(t *testing.T) {
 		t.Errorf("a client of h2 got %v, want a refusal by the primary", err)
 	}
 	rewrite(func(old string) string { return strings.Replace(old, invalid, "", 1) })
-	p.await("a client of h2 writes", writeThroughH2)
-	p.await("no problem", func(ctx context.Context) error {
+	await.Until(p.t, "a client of h2 writes", writeThroughH2)
+	await.Until(p.t, "no problem", func(ctx context.Context) error {
 		_, err := p.h2.PCP(ctx, "status")
 		return err
 	})

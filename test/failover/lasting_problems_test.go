@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
@@ -83,7 +84,7 @@ func TestLastingProblems(t *testing.T) {
 	unlock()
 
 	sql("CREATE TABLE report (n int)", "ALTER ROLE "+pgserver.MonitorUser+" CONNECTION LIMIT 0", "ALTER ROLE "+pgserver.ReplUser+" PASSWORD 'another'")
-	until(t, "h2 and h3 have the table", func() bool {
+	await.True(t, "h2 and h3 have the table", func() bool {
 		two, _ := h2.Query(ctx, "SELECT to_regclass('report') IS NOT NULL")
 		three, _ := h3.Query(ctx, "SELECT to_regclass('report') IS NOT NULL")
 		return two == "t" && three == "t"
@@ -95,7 +96,7 @@ func TestLastingProblems(t *testing.T) {
 		_ = h2.Exec(reading, "BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT count(*) FROM report; SELECT pg_sleep(3600)")
 	}()
 	defer func() { stop(); <-ended }()
-	until(t, "h2 is read", func() bool {
+	await.True(t, "h2 is read", func() bool {
 		n, _ := h2.Query(ctx, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
 		return n == "1"
 	})
@@ -106,7 +107,7 @@ func TestLastingProblems(t *testing.T) {
 		t.Fatal(err)
 	}
 	waits, before := filepath.Join(h1.DataDir, "pg_wal", "archive_status", segment+".ready"), time.Now().Add(-7*time.Minute)
-	until(t, segment+" waits for the archive", func() bool { return os.Chtimes(waits, before, before) == nil })
+	await.True(t, segment+" waits for the archive", func() bool { return os.Chtimes(waits, before, before) == nil })
 	linkDisk(t, h1, "1", false, unix.MS_RDONLY)
 	linkDisk(t, h2, "1", true, 0)
 	awaitProblems(ctx, t, h2, false, "archive_late h1", "certificate_expires h1", "certificate_expires h2", "certificate_expires h3",

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -124,7 +125,7 @@ func TestCablesWithSlowStandby(t *testing.T) {
 	}
 	awaitEvent := func(text string) {
 		t.Helper()
-		until(t, "the events include "+text, func() bool {
+		await.True(t, "the events include "+text, func() bool {
 			out, _ := standby.PCP(t.Context(), "events")
 			return strings.Contains(out, text)
 		})
@@ -158,7 +159,7 @@ var syncStandbyRow = regexp.MustCompile(`(?m)^(h\d) .* standby .* streaming +syn
 // network.
 func awaitProtected(t *testing.T, in *installation.Installation) (primary, standby *rig.Host) {
 	t.Helper()
-	until(t, "the cluster has no problem and a synchronous standby", func() bool {
+	await.True(t, "the cluster has no problem and a synchronous standby", func() bool {
 		out, err := in.Hosts[0].PCP(t.Context(), "status")
 		row := syncStandbyRow.FindStringSubmatch(out)
 		if err != nil || row == nil {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -37,7 +38,7 @@ func TestExcludedStandbyHasMostWAL(t *testing.T) {
 		must(os.WriteFile(h.Config, []byte(strings.Replace(string(text), "agent: h3}", "agent: h3, failover_priority: 0}", 1)), 0o644))
 		must(h.ReloadMember())
 	}
-	until(t, "the priority is in effect", func() bool {
+	await.True(t, "the priority is in effect", func() bool {
 		nodes, _ := h1.PCP(ctx, "nodes", "-o", "json")
 		return strings.Contains(nodes, "failover_priority")
 	})
@@ -45,16 +46,16 @@ func TestExcludedStandbyHasMostWAL(t *testing.T) {
 	must(h1.StopProcesses(ctx, regexp.MustCompile(`walsender .*`+regexp.QuoteMeta(h2.IP)+`\(`)))
 	must(h1.Exec(ctx, "CREATE TABLE last_commits AS SELECT generate_series(1, 10000)"))
 	const count = "SELECT count(*)::text FROM last_commits"
-	until(t, "h3 has the commits", answers(h3, count, "10000"))
+	await.True(t, "h3 has the commits", answers(h3, count, "10000"))
 	if answers(h2, count, "10000")() {
 		t.Fatal("h2 has received the commits")
 	}
 	must(h1.KillServer())
 
-	until(t, "h2 is the primary", answers(h2, "SELECT pg_is_in_recovery()::text", "false"))
+	await.True(t, "h2 is the primary", answers(h2, "SELECT pg_is_in_recovery()::text", "false"))
 	if !answers(h2, count, "10000")() {
 		t.Error("h2 was promoted without the commits")
 	}
 	must(h2.Exec(ctx, "INSERT INTO last_commits VALUES (0)"))
-	until(t, "h3 follows h2", answers(h3, count, "10001"))
+	await.True(t, "h3 follows h2", answers(h3, count, "10001"))
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -39,7 +40,7 @@ func currentProblems(ctx context.Context, t *testing.T, h *rig.Host) (all []pcp.
 // TestLastingProblems covers the problems that take minutes to appear.
 func testProblems(ctx context.Context, t *testing.T, in *installation.Installation) {
 	h1, h2, h3 := in.Host("h1"), in.Host("h2"), in.Host("h3")
-	until(t, "a healthy cluster has no problem", func() bool {
+	await.True(t, "a healthy cluster has no problem", func() bool {
 		all, code := currentProblems(ctx, t, h2)
 		return len(all) == 0 && code == 0
 	})
@@ -125,7 +126,7 @@ func publicText(p pcp.Problem) string {
 func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, want ...string) {
 	t.Helper()
 	var all []pcp.Problem
-	until(t, strings.Join(want, ", "), func() bool {
+	await.True(t, strings.Join(want, ", "), func() bool {
 		var code int
 		all, code = currentProblems(ctx, t, h)
 		missing := slices.Clone(want)
@@ -144,7 +145,7 @@ func awaitProblems(ctx context.Context, t *testing.T, h *rig.Host, only bool, wa
 		bad := slices.ContainsFunc(all, func(p pcp.Problem) bool { return !p.Note })
 		return len(missing) == 0 && (code == 1) == bad
 	})
-	until(t, "the page says all of it", func() bool { // the page can be a second out of date
+	await.True(t, "the page says all of it", func() bool { // the page can be a second out of date
 		all, _ = currentProblems(ctx, t, h)
 		page := digits.ReplaceAllString(get(ctx, t, h, "/"), "0")
 		return !slices.ContainsFunc(all, func(p pcp.Problem) bool {

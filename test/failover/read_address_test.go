@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -54,7 +55,7 @@ func TestReadAddress(t *testing.T) {
 		return is
 	}
 	first := ""
-	until(t, "a standby's host has the address", func() bool { first = holder(); return first == "h2" || first == "h3" })
+	await.True(t, "a standby's host has the address", func() bool { first = holder(); return first == "h2" || first == "h3" })
 	if !recovers() {
 		t.Error("its clients are not on a standby")
 	}
@@ -66,7 +67,7 @@ func TestReadAddress(t *testing.T) {
 		if _, err := in.Host("h1").PCP(ctx, "detach", step.detached); err != nil {
 			t.Fatal(err)
 		}
-		until(t, step.holder+" has the address", func() bool { return holder() == step.holder })
+		await.True(t, step.holder+" has the address", func() bool { return holder() == step.holder })
 		if got := recovers(); got != step.recovers {
 			t.Errorf("without %s its clients are on a standby: %t", step.detached, got)
 		}
@@ -95,7 +96,7 @@ func TestReports(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = conn.Close(ctx)
-	until(t, "the standbys have the table", func() bool {
+	await.True(t, "the standbys have the table", func() bool {
 		for _, h := range in.Servers() {
 			if _, err := h.QueryApp(ctx, "TABLE beat"); err != nil {
 				return false
@@ -178,7 +179,7 @@ func TestReports(t *testing.T) {
 			h := reader()
 			must(h.Exec(ctx, "SELECT pg_wal_replay_pause()"))
 			from := time.Now()
-			until(t, "it is too late", func() bool { return time.Since(from) > maxStaleness+5*time.Second })
+			await.True(t, "it is too late", func() bool { return time.Since(from) > maxStaleness+5*time.Second })
 			must(h.Exec(ctx, "SELECT pg_wal_replay_resume()"))
 		}},
 		{"its pgproxy is killed", func() {
@@ -190,7 +191,7 @@ func TestReports(t *testing.T) {
 		{"its host is cut off", func() {
 			h := reader()
 			must(h.Net.Cut())
-			until(t, "another host has the address", func() bool {
+			await.True(t, "another host has the address", func() bool {
 				has, err := h.Net.Has(address)
 				return err == nil && !has && reader() != h
 			})
@@ -198,7 +199,7 @@ func TestReports(t *testing.T) {
 		}},
 		{"its server is promoted", func() {
 			h := reader()
-			until(t, "it is promoted", func() bool { // the command is refused until all members are back
+			await.True(t, "it is promoted", func() bool { // the command is refused until all members are back
 				_, err := h.PCP(ctx, "promote", h.Name)
 				is, _ := h.Query(ctx, "SELECT NOT pg_is_in_recovery()")
 				return err == nil || is == "t"
@@ -212,12 +213,12 @@ func TestReports(t *testing.T) {
 			}
 		}},
 	}
-	until(t, "reports begin", func() bool { return reports.Load() > 0 })
+	await.True(t, "reports begin", func() bool { return reports.Load() > 0 })
 	for i, began := 0, time.Now(); i < len(faults) || time.Since(began) < *reportsFor; i++ {
 		fault, served := faults[i%len(faults)], reports.Load()
 		fault.do()
 		must(in.AwaitReady(ctx))
-		until(t, "reports go on", func() bool { return reports.Load() > served+10 })
+		await.True(t, "reports go on", func() bool { return reports.Load() > served+10 })
 		t.Logf("fault %d, %s: %s has the address; %d reports, %d connections closed, %d ms old at most",
 			i+1, fault.name, reader().Name, reports.Load(), closed.Load(), stalest.Load())
 		if missed := stalest.Load(); missed > maxStaleness.Milliseconds() {

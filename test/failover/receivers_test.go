@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -100,7 +101,7 @@ func TestReceiversOutside(t *testing.T) {
 	})
 	// Without keepalives, a receiver hangs if the address moves during its login. The manual gives the same option.
 	connect := []string{"-h", address, "-p", "5432", "-U", pgserver.ReplUser, "-d", "keepalives_idle=10"}
-	until(t, "the primary has the address", func() bool {
+	await.True(t, "the primary has the address", func() bool {
 		has, err := in.Host("h1").Net.Has(address)
 		return err == nil && has
 	})
@@ -112,7 +113,7 @@ func TestReceiversOutside(t *testing.T) {
 	follow := func(h *rig.Host) {
 		t.Helper()
 		must(h.Exec(ctx, "CREATE TABLE IF NOT EXISTS seen (); CREATE TABLE IF NOT EXISTS seen_too ()"))
-		until(t, "both receive from "+h.Name, func() bool {
+		await.True(t, "both receive from "+h.Name, func() bool {
 			n, err := h.Query(ctx, `SELECT count(*) FROM pg_stat_replication r JOIN pg_replication_slots s ON s.active_pid = r.pid
 				WHERE slot_name IN ('report', 'archive') AND write_lsn >= (SELECT pg_current_wal_flush_lsn())`)
 			return err == nil && n == "2"
@@ -121,7 +122,7 @@ func TestReceiversOutside(t *testing.T) {
 	copied := func(hosts ...string) {
 		t.Helper()
 		for _, name := range hosts {
-			until(t, name+" has copies of the slots", func() bool {
+			await.True(t, name+" has copies of the slots", func() bool {
 				n, err := in.Host(name).Query(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name IN ('report', 'archive')")
 				return err == nil && n == "2"
 			})
@@ -137,7 +138,7 @@ func TestReceiversOutside(t *testing.T) {
 	// next waits until a server other than before is the primary, and returns it.
 	next := func(before string) (h *rig.Host) {
 		t.Helper()
-		until(t, "there is another primary", func() bool {
+		await.True(t, "there is another primary", func() bool {
 			nodes, err := in.Nodes(ctx)
 			for _, n := range nodes {
 				for _, server := range in.Servers() {
@@ -161,7 +162,7 @@ func TestReceiversOutside(t *testing.T) {
 	bare := filepath.Join(o.dir, "bare")
 	must(o.bin.Mkdir(bare))
 	o.start(o.command("pg_receivewal", append(connect, "-d", "keepalives_idle=10 application_name=bare", "-D", bare)...))
-	until(t, "it receives", func() bool {
+	await.True(t, "it receives", func() bool {
 		n, err := h.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE application_name = 'bare' AND backend_start < now() - interval '8 s'")
 		return err == nil && n == "1" // 8 s lets every agent inspect the slots
 	})
@@ -176,7 +177,7 @@ func TestReceiversOutside(t *testing.T) {
 	after := next(h.Name)
 	must(h.Net.Heal())
 	awaitProblems(ctx, t, after, true, "receiver_lost "+after.Name)
-	until(t, "the problem names all three", func() bool {
+	await.True(t, "the problem names all three", func() bool {
 		all, _ := currentProblems(ctx, t, after)
 		return !slices.ContainsFunc([]string{"slot report", "slot archive", "bare at 10.77.0.60"}, func(name string) bool { return !strings.Contains(all[0].Text, name) })
 	})
@@ -193,15 +194,15 @@ func TestReceiversOutside(t *testing.T) {
 	must(os.RemoveAll(data))
 	o.startStandby(data, append(connect, "-S", "report", "-R")...)
 	follow(after)
-	until(t, "nothing is wrong any more", func() bool {
+	await.True(t, "nothing is wrong any more", func() bool {
 		all, code := currentProblems(ctx, t, after)
 		return len(all) == 0 && code == 0
 	})
-	until(t, "the owner of a slot drops it", func() bool {
+	await.True(t, "the owner of a slot drops it", func() bool {
 		return after.Exec(ctx, "SELECT pg_terminate_backend(active_pid), pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = 'archive'") == nil
 	})
 	for _, h := range in.Servers() {
-		until(t, "its copy is gone from "+h.Name, func() bool {
+		await.True(t, "its copy is gone from "+h.Name, func() bool {
 			n, err := h.Query(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'")
 			return err == nil && n == "0"
 		})

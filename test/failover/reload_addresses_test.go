@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -85,16 +86,16 @@ func testReloadOfAddresses(ctx context.Context, t *testing.T, in *installation.I
 	}
 
 	reloadAll(entry(second, ""), readOnly)
-	until(t, "a member holds the new address", func() bool { return len(hostsWith(t, in, second)) == 1 })
+	await.True(t, "a member holds the new address", func() bool { return len(hostsWith(t, in, second)) == 1 })
 	onSecond, reader := dial(ctx, t, in, second, rig.ProxyPort), dial(ctx, t, in, in.VIP, readOnlyPort)
 
 	marker := hostsWith(t, in, second)[0].SocketDir + "/up"
 	reloadAll(entry(second, ", up: [/usr/bin/touch, "+marker+"], check: ["+strings.TrimSuffix(in.VIP, "100")+"50"+"]"), readOnly)
-	until(t, "the new up command has run", func() bool { _, err := os.Stat(marker); return err == nil })
+	await.True(t, "the new up command has run", func() bool { _, err := os.Stat(marker); return err == nil })
 	works("the session on the changed address", onSecond)
 
 	reloadAll("", "")
-	until(t, "the removed address is gone", func() bool { return len(hostsWith(t, in, second)) == 0 })
+	await.True(t, "the removed address is gone", func() bool { return len(hostsWith(t, in, second)) == 0 })
 	if _, err := onSecond.PgConn().ReceiveMessage(ctx); err == nil || !strings.Contains(err.Error(), "57P01") {
 		t.Errorf("the session on the removed address got %v", err)
 	}
@@ -128,13 +129,13 @@ func TestResponseFromARemovedAddress(t *testing.T) {
 			t.Fatal(out, err)
 		}
 		if keys != "" {
-			until(t, "the address is acquired again", func() bool {
+			await.True(t, "the address is acquired again", func() bool {
 				log, err := os.ReadFile(h.MemberLog)
 				return err == nil && strings.Count(string(log), "virtual IP acquired") == 2
 			})
 		}
 	}
-	until(t, "the address is released", func() bool { return len(hostsWith(t, in, in.VIP)) == 0 })
+	await.True(t, "the address is released", func() bool { return len(hostsWith(t, in, in.VIP)) == 0 })
 	if _, err := blocker.Exec(ctx, "COMMIT"); err != nil {
 		t.Fatal(err)
 	}

@@ -2,7 +2,6 @@ package failover
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -11,24 +10,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
-
-// until waits until the condition so returns true, for at most startTimeout. The argument what describes the
-// condition in the failure message.
-func until(t *testing.T, what string, so func() bool) {
-	t.Helper()
-	timeout := time.After(startTimeout)
-	for !so() {
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-timeout:
-			late.Fatal(t, &late.Error{Bound: startTimeout, Err: errors.New(what)})
-		}
-	}
-}
 
 // testReload checks that changed backend weights take effect only when the configuration files of all members
 // agree, without a restart and without ending an open session.
@@ -70,7 +55,7 @@ func testReload(ctx context.Context, t *testing.T, in *installation.Installation
 		if err := os.WriteFile(h.Config, []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		until(t, "the file of "+h.Name+" is taken", func() bool {
+		await.True(t, "the file of "+h.Name+" is taken", func() bool {
 			log, err := os.ReadFile(h.MemberLog)
 			return err == nil && strings.Contains(string(log), `msg="configuration reloaded"`)
 		})
@@ -78,5 +63,5 @@ func testReload(ctx context.Context, t *testing.T, in *installation.Installation
 			t.Errorf("weights %s while only %d members have them", got, i+1)
 		}
 	}
-	until(t, "the weights count", func() bool { return weights() == changed })
+	await.True(t, "the weights count", func() bool { return weights() == changed })
 }

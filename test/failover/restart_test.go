@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -31,7 +32,7 @@ func (l *looper) run(ctx context.Context, in *installation.Installation, stop *a
 	for connected := false; !stop.Load() && ctx.Err() == nil; {
 		var conn *pgx.Conn
 		began := time.Now()
-		if rig.Poll(ctx, "connect", func(ctx context.Context) (err error) {
+		if await.Poll(ctx, "the client has connected", func(ctx context.Context) (err error) {
 			conn, err = pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second))
 			return err
 		}) != nil {
@@ -76,7 +77,7 @@ func underLoad(t *testing.T, in *installation.Installation, lengths []time.Durat
 	awaitCommits := func() {
 		for _, l := range all {
 			before := l.commits.Load()
-			until(t, "the clients commit", func() bool { return l.commits.Load() > before })
+			await.True(t, "the clients commit", func() bool { return l.commits.Load() > before })
 		}
 	}
 	awaitCommits()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -47,7 +48,7 @@ func (r restoreTest) run(args ...string) {
 // shows waits until the output of a command contains want.
 func (r restoreTest) shows(command, want string) {
 	r.Helper()
-	until(r.T, command+" shows "+want, func() bool {
+	await.True(r, command+" shows "+want, func() bool {
 		out, _ := r.w1.PCP(r.Context(), command, "-o", "json")
 		return strings.Contains(out, want)
 	})
@@ -57,7 +58,7 @@ func (r restoreTest) cutPower() {
 	r.must(r.c.CutPower())
 	for _, h := range r.c.Hosts {
 		<-h.MemberEnded()
-		until(r.T, h.Name+" is off", func() bool { return len(h.ServerProcesses()) == 0 })
+		await.True(r, h.Name+" is off", func() bool { return len(h.ServerProcesses()) == 0 })
 	}
 }
 
@@ -72,7 +73,7 @@ func (r restoreTest) write(sql string) error {
 	var conn *pgx.Conn
 	ctx, cancel := context.WithTimeout(r.Context(), startTimeout)
 	defer cancel()
-	until(r.T, "a client can write", func() bool {
+	await.True(r, "a client can write", func() bool {
 		var err error
 		if conn, err = pgx.ConnectConfig(ctx, r.c.ClientConfig(r.h2.IP, rig.ProxyPort, 5*time.Second)); err == nil {
 			if _, err = conn.Exec(ctx, "SELECT txid_current()"); err != nil {
@@ -106,7 +107,7 @@ func (r restoreTest) snapshot(h *rig.Host) (restore func()) {
 
 // awaitRecorded waits until the Raft log has the end of h1's WAL in the given format. No command shows those positions.
 func (r restoreTest) awaitRecorded(format string) {
-	until(r.T, "the WAL position is recorded", func() bool {
+	await.True(r, "the WAL position is recorded", func() bool {
 		end, _ := r.h1.Query(r.Context(), "SELECT (pg_current_wal_flush_lsn() - '0/0')::text")
 		log, _ := os.ReadFile(filepath.Join(r.w1.MemberDir, "raft.db"))
 		return end != "" && strings.Contains(string(log), fmt.Sprintf(format, end))
@@ -144,7 +145,7 @@ func TestRestoredPrimaryThatHasRun(t *testing.T) {
 	r.must(err)
 	r.boot(r.c.Hosts...)
 	r.shows("status", "the new WAL of h1 may have damaged the standbys")
-	until(t, "h2 has the missing rows", func() bool {
+	await.True(t, "h2 has the missing rows", func() bool {
 		n, _ := r.h2.QueryApp(t.Context(), "SELECT count(*)::text FROM pg_class WHERE relname = 'later'")
 		return n == "1"
 	})

@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -170,7 +171,7 @@ func TestRestartThreeServers(tt *testing.T) {
 	h2, h3 := t.in.Host("h2"), t.in.Host("h3")
 	// The read address goes to whichever standby reports first. It must be on h2, because h3 will fail to start,
 	// and the address leaves a failed standby and ends its sessions.
-	until(tt, "h2 has the read address", func() bool {
+	await.True(tt, "h2 has the read address", func() bool {
 		has, _ := h2.Net.Has(readAddress)
 		if !has {
 			out, err := h2.PCP(t.Context(), "vip", "move", readAddress, h2.Name)
@@ -210,7 +211,7 @@ func TestRestartThreeServers(tt *testing.T) {
 
 	t.edit("max_files_per_process = 900\narchive_command = 'secret'", h3)
 	t.restart(true, "restarted h3; h2 is the primary", "--pending")
-	until(tt, "status notes the difference", func() bool {
+	await.True(tt, "status notes the difference", func() bool {
 		all, _ := currentProblems(t.Context(), tt, h2)
 		all = slices.DeleteFunc(all, func(p pcp.Problem) bool { return p.Kind != "settings_differ" })
 		return len(all) == 1 && all[0].Node == "h3" && all[0].Note && strings.HasSuffix(all[0].Text, ": max_files_per_process is 900, but the default on h2")
@@ -231,7 +232,7 @@ func (t restartTest) interruptAtSwitchover() {
 		ended <- err
 	}()
 	defer cancel()
-	until(t.T, "the switchover begins", func() bool {
+	await.True(t, "the switchover begins", func() bool {
 		events, _ := t.in.Hosts[0].PCP(t.Context(), "events")
 		return strings.Contains(events, "switchover begins")
 	})

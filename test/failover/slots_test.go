@@ -2,6 +2,7 @@ package failover
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -16,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -60,28 +61,18 @@ func startProtectedTest(t *testing.T, o rig.Options) *slotsTest {
 	return startSlotsTest(t, o)
 }
 
-// eventually waits until get returns want.
-func (t *slotsTest) eventually(what, want string, get func(context.Context) (string, error)) {
+// awaitResult waits until get returns want.
+func (t *slotsTest) awaitResult(what, want string, get func(context.Context) (string, error)) {
 	t.Helper()
-	t.within(startTimeout, what, func(ctx context.Context) error {
+	await.Until(t, what, func(ctx context.Context) error {
 		got, err := get(ctx)
-		if err == nil && got != want {
-			err = fmt.Errorf("got %q, want %q", got, want)
-		}
-		return err
+		return cmp.Or(err, await.Equal(got, want))
 	})
-}
-
-func (t *slotsTest) within(limit time.Duration, what string, ask func(context.Context) error) {
-	t.Helper()
-	if err := late.Within(t.Context(), limit, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) }); err != nil {
-		late.Fatal(t.T, err)
-	}
 }
 
 func (t *slotsTest) awaitValue(h *rig.Host, sql, want string) {
 	t.Helper()
-	t.eventually(sql+" on "+h.Name, want, func(ctx context.Context) (string, error) { return h.Query(ctx, sql) })
+	t.awaitResult(sql+" on "+h.Name, want, func(ctx context.Context) (string, error) { return h.Query(ctx, sql) })
 }
 
 // summarize returns the name, state and copies of each slot.
@@ -97,7 +88,7 @@ func summarize(slots []pcp.Slot) string {
 // awaitSlots waits until the summary of pgproxy slots is want.
 func (t *slotsTest) awaitSlots(h *rig.Host, want string) {
 	t.Helper()
-	t.eventually("slots on "+h.Name, want, func(ctx context.Context) (string, error) {
+	t.awaitResult("slots on "+h.Name, want, func(ctx context.Context) (string, error) {
 		var slots []pcp.Slot
 		out, err := h.PCP(ctx, "slots", "-o", "json")
 		if err == nil {
@@ -116,7 +107,7 @@ func (t *slotsTest) awaitReady(h *rig.Host, copies string) {
 // awaitHealthy waits until status reports no problem.
 func (t *slotsTest) awaitHealthy(h *rig.Host) {
 	t.Helper()
-	t.within(startTimeout, "status reports no problem", func(ctx context.Context) error {
+	await.Until(t, "status reports no problem", func(ctx context.Context) error {
 		_, err := h.PCP(ctx, "status")
 		return err
 	})
@@ -137,13 +128,13 @@ func (t *slotsTest) deliver(primary *rig.Host, writer string, limit time.Duratio
 	began := time.Now()
 	_, err := primary.QueryApp(t.Context(), "SET synchronous_commit = local; INSERT INTO rows (writer, id) SELECT '"+writer+"', generate_series(1, 100)")
 	t.must(err)
-	t.within(limit, "the consumers have the rows of "+writer, func(ctx context.Context) error {
+	await.Until(t, "the consumers have the rows of "+writer, func(ctx context.Context) error {
 		err := t.consumers.Compare(ctx, primary)
 		if err != nil && limit < startTimeout { // only the time is in question, so drop the mark of late.Wrong
 			err = errors.New(err.Error())
 		}
 		return err
-	})
+	}, await.Limit(limit))
 	t.Logf("the rows of %s took %.1f s", writer, time.Since(began).Seconds())
 }
 
@@ -225,7 +216,7 @@ func (t *slotsTest) checkShown(h *rig.Host) {
 	t.Helper()
 	for metric, want := range map[string]string{"active": "1", "ready_copies": "2"} {
 		name := "pgproxy_logical_slot_" + metric + `{slot="subscription"}`
-		t.eventually(name, want, func(ctx context.Context) (string, error) {
+		t.awaitResult(name, want, func(ctx context.Context) (string, error) {
 			value, err := h.Metric(ctx, name)
 			return fmt.Sprint(value), err
 		})
@@ -233,7 +224,7 @@ func (t *slotsTest) checkShown(h *rig.Host) {
 	if got, err := h.Metric(t.Context(), `pgproxy_logical_slot_retained_bytes{slot="stream"}`); got <= 0 || err != nil {
 		t.Errorf("the slot retains %v bytes (%v), want more than 0", got, err)
 	}
-	t.eventually("the page shows the slots", "stream ready h2,h3; subscription ready h2,h3; connected", func(ctx context.Context) (string, error) {
+	t.awaitResult("the page shows the slots", "stream ready h2,h3; subscription ready h2,h3; connected", func(ctx context.Context) (string, error) {
 		slots, err := slotsOnPage(ctx, h)
 		if len(slots) == 0 {
 			return "", err
@@ -274,7 +265,7 @@ func (t *slotsTest) checkNoDifference(h *rig.Host) {
 	t.awaitValue(h, copying, "on on")
 	t.alter(h, "SET work_mem = '5MB'")
 	var notes []pcp.Problem
-	until(t.T, "status notes the difference", func() bool {
+	await.True(t, "status notes the difference", func() bool {
 		notes, _ = currentProblems(t.Context(), t.T, h)
 		notes = slices.DeleteFunc(notes, func(p pcp.Problem) bool { return p.Kind != "settings_differ" })
 		return slices.ContainsFunc(notes, func(p pcp.Problem) bool { return strings.Contains(p.Text, "work_mem") })
@@ -307,12 +298,12 @@ func TestProtectedSlotAhead(tt *testing.T) {
 	t.must(h1.SwitchOff())
 
 	var primary, standby *rig.Host
-	until(tt, "a standby is promoted", func() bool { return len(t.in.Primaries(t.Context())) == 1 })
+	await.True(tt, "a standby is promoted", func() bool { return len(t.in.Primaries(t.Context())) == 1 })
 	if primary, standby = t.in.Host("h2"), t.in.Host("h3"); t.in.Primaries(t.Context())[0] != primary {
 		primary, standby = standby, primary
 	}
 	t.awaitSlots(standby, "stream lost; subscription lost")
-	t.within(startTimeout, "clients are admitted", func(ctx context.Context) error {
+	await.Until(t, "clients are admitted", func(ctx context.Context) error {
 		nodes, err := t.in.Nodes(ctx)
 		if err == nil && !slices.ContainsFunc(nodes, func(n rig.Node) bool { return n.Role == "primary" && n.Status == "up" && n.Address != h1.IP+":5432" }) {
 			err = fmt.Errorf("the servers are %v", nodes)

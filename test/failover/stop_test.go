@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -92,14 +92,10 @@ func testStopOfTheHolder(ctx context.Context, t *testing.T, in *installation.Ins
 	told("who is idle", err)
 	// A client that reconnects while the virtual IP is moving may be refused or disconnected.
 	var again *pgx.Conn
-	if err := late.Within(ctx, startTimeout, func(ctx context.Context) error {
-		return rig.Poll(ctx, "a client is let in again", func(ctx context.Context) (err error) {
-			again, err = pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second))
-			return err
-		})
-	}); err != nil {
-		late.Fatal(t, err)
-	}
+	await.Until(t, "a client is let in again", func(ctx context.Context) (err error) {
+		again, err = pgx.ConnectConfig(ctx, in.ClientConfig(in.VIP, rig.ProxyPort, 2*time.Second))
+		return err
+	})
 	defer again.Close(context.WithoutCancel(ctx))
 	exec(again, "INSERT INTO stopped VALUES ('again')")
 	if now, err := in.Holders(); err != nil || len(now) != 1 || now[0] == holder {

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
@@ -52,14 +53,14 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 		return len(all) == 0 && code == 0
 	}
 	// status is also healthy before a synchronous standby is chosen
-	until(t, "a standby confirms commits", func() bool {
+	await.True(t, "a standby confirms commits", func() bool {
 		nodes, _ := h1.PCP(ctx, "nodes")
 		return strings.Contains(nodes, " sync ") && healthy()
 	})
 	// A new cluster changes the setting itself, to the standbys' unique names. The agent corrects a manual change
 	// during that time without reporting it, so the change is repeated.
 	var changed time.Time
-	until(t, "the agent reports a manual change", func() bool {
+	await.True(t, "the agent reports a manual change", func() bool {
 		if all, _ := currentProblems(ctx, t, h1); slices.ContainsFunc(all, func(p pcp.Problem) bool { return p.Kind == "synchronous_changed" }) {
 			return true
 		}
@@ -85,7 +86,7 @@ func testSynchronousProblems(ctx context.Context, t *testing.T, h1 *rig.Host) {
 	order("detach")
 	awaitProblems(ctx, t, h1, false, "unprotected h1")
 	order("attach")
-	until(t, "a standby confirms commits again", healthy)
+	await.True(t, "a standby confirms commits again", healthy)
 }
 
 // TestStrict checks that in strict mode writes wait if no standby responds, and that both the client and
@@ -100,12 +101,6 @@ func TestStrict(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*startTimeout)
 	defer cancel()
-	await := func(what string, ask func(context.Context) error) {
-		t.Helper()
-		if err := late.Within(ctx, startTimeout, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) }); err != nil {
-			late.Fatal(t, err)
-		}
-	}
 	h1, h2 := in.Hosts[0], in.Hosts[1]
 	says := func(verb, text string) func(context.Context) error {
 		return func(ctx context.Context) error {
@@ -116,7 +111,7 @@ func TestStrict(t *testing.T) {
 			return nil
 		}
 	}
-	await("h2 confirms commits", says("events", "synchronous: first 1 of [h2]"))
+	await.Until(t, "h2 confirms commits", says("events", "synchronous: first 1 of [h2]"))
 	cfg := in.ClientConfig(in.VIP, rig.ProxyPort, startTimeout)
 	notices := make(chan string, 10)
 	cfg.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notices <- n.Message }
@@ -147,7 +142,7 @@ func TestStrict(t *testing.T) {
 	case <-ctx.Done():
 		late.Fatal(t, errors.New("the client is not told why its write waits"))
 	}
-	await("status says so", says("status", "; COMMITS WAIT"))
+	await.Until(t, "status says so", says("status", "; COMMITS WAIT"))
 	if _, err := h1.Query(ctx, "SELECT count(pg_cancel_backend(pid)) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND usename = 'app'"); err != nil {
 		t.Fatal(err)
 	}
@@ -184,7 +179,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 	}
 	says := func(h *rig.Host, verb, text string) {
 		t.Helper()
-		until(t, text, func() bool {
+		await.True(t, text, func() bool {
 			got, _ := h.PCP(ctx, verb) // status exits with 1 if there is a problem
 			return strings.Contains(got, text)
 		})
@@ -222,7 +217,7 @@ func TestEndOfTheGuarantee(t *testing.T) {
 		must(os.WriteFile(h.Config, []byte(strings.Replace(string(text), "synchronous: on", "synchronous: off", 1)), 0o644))
 	}
 	says(h2, "events", "pgproxy no longer manages synchronous_standby_names")
-	until(t, "commits wait for nobody", func() bool {
+	await.True(t, "commits wait for nobody", func() bool {
 		names, err := h2.Query(ctx, "SHOW synchronous_standby_names")
 		return err == nil && names == ""
 	})

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -40,18 +40,11 @@ func startPairWith(t *testing.T, synchronous, watchdog string, started func(*pai
 	p := &pair{Installation: in, t: t, h1: in.Hosts[0], h2: in.Hosts[1]}
 	started(p)
 	p.whole(p.h1)
-	p.await("a table", func(ctx context.Context) error {
+	await.Until(p.t, "a table", func(ctx context.Context) error {
 		return p.exec(ctx, "CREATE TABLE IF NOT EXISTS taken (n int PRIMARY KEY)")
 	})
 	p.writes()
 	return p
-}
-
-func (p *pair) await(what string, ask func(context.Context) error) {
-	p.t.Helper()
-	if err := late.Within(p.t.Context(), startTimeout, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) }); err != nil {
-		late.Fatal(p.t, err)
-	}
 }
 
 func (p *pair) must(err error) {
@@ -64,7 +57,7 @@ func (p *pair) must(err error) {
 // says waits until the output of a query on h contains all texts.
 func (p *pair) says(h *rig.Host, verb string, texts ...string) {
 	p.t.Helper()
-	p.await(verb+" on "+h.Name, func(ctx context.Context) error {
+	await.Until(p.t, verb+" on "+h.Name, func(ctx context.Context) error {
 		got, _ := h.PCP(ctx, verb) // status fails if there is a problem
 		for _, text := range texts {
 			if !strings.Contains(got, text) {
@@ -80,7 +73,7 @@ func (p *pair) whole(h *rig.Host) {
 	p.t.Helper()
 	p.says(h, "watchdog", " follower ")
 	p.says(h, "nodes", " sync ")
-	p.await("no problem", func(ctx context.Context) error {
+	await.Until(p.t, "no problem", func(ctx context.Context) error {
 		_, err := h.PCP(ctx, "status")
 		return err
 	})
@@ -101,7 +94,7 @@ func (p *pair) exec(ctx context.Context, sql string) error {
 func (p *pair) writes() {
 	p.t.Helper()
 	p.rows++
-	p.await("a commit", func(ctx context.Context) error {
+	await.Until(p.t, "a commit", func(ctx context.Context) error {
 		return p.exec(ctx, fmt.Sprintf(`DO $$BEGIN INSERT INTO taken VALUES (%d) ON CONFLICT DO NOTHING;
 			ASSERT (SELECT count(*) FROM taken) = %[1]d, 'rows were lost'; END$$`, p.rows))
 	})
@@ -168,7 +161,7 @@ func TestTakeover(t *testing.T) {
 	}
 	p.writes()
 	p.must(p.h1.Net.Heal())
-	p.await("both servers are read-only", func(ctx context.Context) error {
+	await.Until(p.t, "both servers are read-only", func(ctx context.Context) error {
 		if all := p.Primaries(ctx); len(all) > 0 {
 			return fmt.Errorf("%s is a primary", all[0].Name)
 		}

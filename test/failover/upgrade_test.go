@@ -1,6 +1,7 @@
 package failover
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -78,19 +80,12 @@ func upgrade(t *testing.T, commit string, options rig.Options) {
 		}
 	}
 	if options.Sections != "" {
-		err := late.Within(ctx, startTimeout, func(ctx context.Context) error {
+		await.Until(t, "only the standby's unique name confirms commits", func(ctx context.Context) error {
 			const renamed = `SELECT current_setting('synchronous_standby_names') ~ '^FIRST 1 \("h._[0-9a-f]{8}"\)$'`
-			for ctx.Err() == nil {
-				if got, _ := in.Primaries(ctx)[0].Query(ctx, renamed); got == "t" {
-					return nil
-				}
-				w.AwaitWrite(time.Now())
-			}
-			return ctx.Err()
+			w.AwaitWrite(time.Now())
+			got, err := in.Primaries(ctx)[0].Query(ctx, renamed)
+			return cmp.Or(err, await.Equal(got, "t"))
 		})
-		if err != nil {
-			late.Fatal(t, fmt.Errorf("only the standby's unique name confirms commits: %w", err))
-		}
 	}
 	w.AwaitWrite(time.Now())
 	w.Finish(lostAtMost)
@@ -114,7 +109,7 @@ func checkMixedConfig(t configTest) {
 	t.run(h1, "config diff", false, "no differences", "h3 was not fully compared")
 	for _, h := range t.in.Hosts {
 		var out string
-		until(t.T, h.Name+" reports no problem", func() bool {
+		await.True(t, h.Name+" reports no problem", func() bool {
 			status, err := h.PCP(t.Context(), "status", "-o", "json")
 			out = status
 			return err == nil
@@ -144,11 +139,11 @@ func replaceWithProblem(ctx context.Context, t *testing.T, in *installation.Inst
 	primaries := in.Primaries(ctx)
 	standby := in.Hosts[slices.IndexFunc(in.Hosts, func(h *rig.Host) bool { return !slices.Contains(primaries, h) })].Name
 	others := slices.DeleteFunc(slices.Clone(in.Hosts), func(other *rig.Host) bool { return other == h })
-	await := func(hosts []*rig.Host, want ...string) {
+	awaitListed := func(hosts []*rig.Host, want ...string) {
 		t.Helper()
 		for _, asked := range hosts {
 			for _, program := range programs {
-				until(t, fmt.Sprintf("%s lists %q on %s", program, want, asked.Name), func() bool {
+				await.True(t, fmt.Sprintf("%s lists %q on %s", program, want, asked.Name), func() bool {
 					return slices.Equal(listedProblems(ctx, asked, program, "detached", "member_lost"), want)
 				})
 			}
@@ -157,8 +152,8 @@ func replaceWithProblem(ctx context.Context, t *testing.T, in *installation.Inst
 	if _, err := h.PCP(ctx, "detach", standby, "--for", "1s"); err != nil {
 		t.Fatal(err)
 	}
-	replace(ctx, t, h, func() { await(others, "detached "+standby, "member_lost "+h.Name) })
-	await(in.Hosts, "detached "+standby)
+	replace(ctx, t, h, func() { awaitListed(others, "detached "+standby, "member_lost "+h.Name) })
+	awaitListed(in.Hosts, "detached "+standby)
 	if _, err := h.PCP(ctx, "attach", standby); err != nil {
 		t.Fatal(err)
 	}

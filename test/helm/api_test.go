@@ -2,10 +2,12 @@ package helm
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -16,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
@@ -62,16 +65,14 @@ func start(t *testing.T, cmd *exec.Cmd, ready func() error) <-chan struct{} {
 			t.Logf("the log of %s ends with:\n%s", cmd.Path, log.Bytes()[max(log.Len()-2000, 0):])
 		}
 	})
-	deadline := time.After(patience)
-	for err := ready(); err != nil; err = ready() {
+	await.Until(t, cmd.Path+" is ready", func(context.Context) error {
 		select {
 		case <-ended:
-			t.Fatalf("%s has exited", cmd.Path)
-		case <-deadline:
-			t.Fatalf("%s is not ready: %v", cmd.Path, err)
-		case <-time.After(200 * time.Millisecond):
+			return await.Stop(errors.New("it has exited"))
+		default:
+			return ready()
 		}
-	}
+	}, await.Every(200*time.Millisecond))
 	return ended
 }
 

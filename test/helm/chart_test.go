@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/configs"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
@@ -135,10 +136,13 @@ func (a *api) runPod(t *testing.T, pod podSpec, binary string) {
 	check(t, process.Process.Signal(syscall.SIGTERM))
 	grace := time.AfterFunc(time.Duration(pod.TerminationGracePeriodSeconds)*time.Second, func() { _ = process.Process.Kill() })
 	defer grace.Stop()
-	for other, err := net.Dial("tcp", writer); err == nil; other, err = net.Dial("tcp", writer) {
-		_ = other.Close()
-		time.Sleep(50 * time.Millisecond)
-	}
+	await.True(t, "pgproxy stops listening", func() bool {
+		other, err := net.Dial("tcp", writer)
+		if err == nil {
+			_ = other.Close()
+		}
+		return err != nil
+	})
 	if _, err := conn.Exec(t.Context(), "COMMIT"); err != nil {
 		t.Errorf("COMMIT after SIGTERM: %v, want success", err)
 	}

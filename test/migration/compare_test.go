@@ -3,6 +3,7 @@ package migration
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"regexp"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -245,7 +247,7 @@ func (x comparison) compareCrowds(t *testing.T, c client) {
 		sql := begin + "SELECT pg_backend_pid()"
 		old, imported := x.gather(ctx, &wg, x.old, c, sql), x.gather(ctx, &wg, x.imported, c, sql)
 		last, since := "", time.Now()
-		for ; ; time.Sleep(10 * time.Millisecond) {
+		err := await.Poll(ctx, "both proxies serve equal numbers", func(context.Context) error {
 			before, connectionsBefore := old.count()
 			after, connectionsAfter := imported.count()
 			state := fmt.Sprintf("%d clients were served by %d server connections, and now %d by %d", before, connectionsBefore, after, connectionsAfter)
@@ -254,12 +256,12 @@ func (x comparison) compareCrowds(t *testing.T, c client) {
 			}
 			if before > 0 && before == after && (begin == "" || connectionsBefore == connectionsAfter) && time.Since(since) > steady {
 				t.Logf("%q: %s", sql, state)
-				break
+				return nil
 			}
-			if ctx.Err() != nil {
-				t.Errorf("%q by %+v: %s", sql, c, state)
-				break
-			}
+			return errors.New(state)
+		}, await.Every(10*time.Millisecond))
+		if err != nil {
+			t.Errorf("%q by %+v: %v", sql, c, err)
 		}
 		cancel()
 		wg.Wait()

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -152,15 +153,14 @@ func (p proxy) start(t *testing.T, ready func() bool, program string, args ...st
 			t.Logf("the log of %s ends with:\n%s", filepath.Base(program), text[max(len(text)-1500, 0):])
 		}
 	})
-	for deadline := time.After(patience); !ready(); {
+	await.True(t, program+" is ready", func() bool {
 		select {
 		case <-ended:
 			t.Fatalf("%s has exited", program)
-		case <-deadline:
-			t.Fatalf("%s is not ready", program)
-		case <-time.After(20 * time.Millisecond):
+		default:
 		}
-	}
+		return ready()
+	})
 }
 
 // accepts reports whether the proxy listens on the address of a transport.

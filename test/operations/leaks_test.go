@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -86,7 +87,7 @@ func TestNothingLeaks(t *testing.T) {
 		if _, err := operator.Reload(t.Context()); err == nil {
 			t.Fatalf("the fault at %s is not refused", place)
 		}
-		r.until("/readyz names "+place, func() bool { return strings.Contains(r.open("/readyz"), place) })
+		await.True(t, "/readyz names "+place, func() bool { return strings.Contains(r.open("/readyz"), place) })
 		r.awaitEvent("file_faulty", place)
 		r.searchOpenPort()
 		search(t, "the log", p.Log(), secretMark) // Search now, because Log returns only the end of the debug log.

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -71,26 +72,10 @@ func (r *running) edit(changes ...string) {
 	}
 }
 
-// until waits until so returns true, and fails the test after a minute. what describes the condition.
-func (r *running) until(what string, so func() bool) {
-	r.t.Helper()
-	ctx, done := context.WithTimeout(r.t.Context(), time.Minute)
-	defer done()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for !so() {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			r.t.Fatalf("not in time: %s", what)
-		}
-	}
-}
-
 // awaitEvent waits for an event of the given kind whose text contains part.
 func (r *running) awaitEvent(kind, part string) {
 	r.t.Helper()
-	r.until("an event "+kind+" contains "+part, func() bool {
+	await.True(r.t, "an event "+kind+" contains "+part, func() bool {
 		all, err := r.pcp.Events(r.t.Context())
 		return err == nil && slices.ContainsFunc(all, func(e pcp.Event) bool { return e.Kind == kind && strings.Contains(e.Text, part) })
 	})
@@ -164,7 +149,7 @@ func TestReload(t *testing.T) {
 
 	// pgproxy detects a changed file without a command.
 	r.edit("drain: 1s", "drain: 1s, max_clients: 1")
-	r.until("the new bound holds", func() bool {
+	await.True(t, "the new bound holds", func() bool {
 		conn, err := r.connect()
 		if err == nil {
 			_ = conn.Close(t.Context())
@@ -181,8 +166,8 @@ func TestReload(t *testing.T) {
 	// An invalid file is rejected, and all its errors are logged.
 	r.edit("max_clients: 1", "max_clients: 0, levitate: 1")
 	r.Signal(t, syscall.SIGHUP)
-	r.until("the fault is counted", func() bool { return r.metric("pgproxy_config_reload_success") == "0" })
-	r.until("the faults are in the log", func() bool {
+	await.True(t, "the fault is counted", func() bool { return r.metric("pgproxy_config_reload_success") == "0" })
+	await.True(t, "the faults are in the log", func() bool {
 		log := r.Log()
 		return strings.Contains(log, "levitate") && strings.Contains(log, "listen.max_clients: want 1 to")
 	})
@@ -247,21 +232,21 @@ func TestReloadBackends(t *testing.T) {
 		}
 	}
 	r.edit("weight: 0,", "weight: 3,")
-	r.until("the weights are others", func() bool { return nodes() == "0 up 0.750000\n1 up 0.250000\n" })
+	await.True(t, "the weights are others", func() bool { return nodes() == "0 up 0.750000\n1 up 0.250000\n" })
 	r.awaitEvent("node_changed", "weight 0 -> 3")
 	r.edit(standby, "")
 	if _, err := r.pcp.Reload(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	r.until("the standby is gone", func() bool { return nodes() == "0 up 1.000000\n" })
-	r.until("it is not probed any more", func() bool {
+	await.True(t, "the standby is gone", func() bool { return nodes() == "0 up 1.000000\n" })
+	await.True(t, "it is not probed any more", func() bool {
 		got, err := r.pcp.Health(t.Context())
 		return err == nil && len(got) == 1
 	})
 	r.edit("weight: 3,", "weight: 1,")
 	r.edit("\n  - {name", "\n"+standby+"  - {name")
 	r.Signal(t, syscall.SIGHUP)
-	r.until("the standby is back", func() bool { return nodes() == "0 up 0.500000\n1 up 0.500000\n" })
+	await.True(t, "the standby is back", func() bool { return nodes() == "0 up 0.500000\n1 up 0.500000\n" })
 }
 
 // TestPause checks that reads continue on the standby during a pause, and that writes wait until the resume
@@ -271,7 +256,7 @@ func TestPause(t *testing.T) {
 	ctx := t.Context()
 	writer, reader := r.mustConnect(), r.mustConnect()
 	first := r.mustConnect()
-	r.until("reads go to the standby", func() bool { // This requires the catalog to be loaded.
+	await.True(t, "reads go to the standby", func() bool { // This requires the catalog to be loaded.
 		var route, why string
 		if _, err := first.Exec(ctx, "SELECT count(*) FROM n"); err != nil {
 			t.Fatal(err)
@@ -297,7 +282,7 @@ func TestPause(t *testing.T) {
 		_, err := newcomer.Exec(ctx, "INSERT INTO n VALUES (2)")
 		queued <- err
 	}()
-	r.until("the write is queued", func() bool {
+	await.True(t, "the write is queued", func() bool {
 		all, err := r.pcp.Sessions(ctx)
 		if err != nil {
 			t.Fatal(err)

@@ -9,10 +9,9 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -62,11 +61,7 @@ pcp: {listen: %[4]q, unix_socket: %[1]s/s, token_file: %[5]s}`,
 		_, err = c.Nodes(t.Context())
 		return err
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	if err := rig.Poll(ctx, "the operator gets an answer", func(context.Context) error { return by(old) }); err != nil {
-		t.Fatal(err)
-	}
+	await.Until(t, "the operator gets an answer", func(context.Context) error { return by(old) })
 	write("token", next)
 	operator, err := pcp.NewClient(pcp.Target{Socket: dir + "/s"})
 	if err != nil {

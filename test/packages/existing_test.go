@@ -10,9 +10,9 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 // An inUse is a running primary with standbys and restrictive rules, which gets pgproxy.
@@ -72,9 +72,7 @@ func (s *inUse) checkAccess() {
 // query repeats sql as the application on the virtual IP until it succeeds, and returns the last result.
 func (s *inUse) query(sql string) (last *pgconn.Result) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
-	defer cancel()
-	if err := rig.Poll(ctx, sql, func(ctx context.Context) error {
+	await.Until(s.t, sql, func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 3*time.Second) // The virtual IP may still lead to a lost host.
 		defer cancel()
 		results, err := login{s.client, "app", "app", true, password}.query(ctx, "10.77.0.100:"+s.port, sql)
@@ -82,9 +80,7 @@ func (s *inUse) query(sql string) (last *pgconn.Result) {
 			last = results[len(results)-1]
 		}
 		return err
-	}); err != nil {
-		s.t.Fatal(err)
-	}
+	})
 	return last
 }
 

@@ -3,6 +3,7 @@ package packages
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,8 +14,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
@@ -143,12 +145,10 @@ func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
 			t.Errorf("remove the control group: %v\n%s", err, out)
 		}
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	err = rig.Poll(ctx, "systemd has started all", func(ctx context.Context) error {
+	err = await.Poll(t.Context(), "systemd has started all", func(ctx context.Context) error {
 		select {
 		case <-ended:
-			t.Fatalf("the machine has not booted:\n%s", said.String())
+			return await.Stop(errors.New("the machine has not booted"))
 		default:
 		}
 		children, err := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", cmd.Process.Pid))
@@ -165,7 +165,7 @@ func bootOn(t *testing.T, host *netlab.Host, name, debian string) *machine {
 		return nil
 	})
 	if err != nil {
-		t.Fatalf("%v\n%s", err, said.String())
+		late.Fatal(t, fmt.Errorf("%w\n%s", err, said.String()))
 	}
 	return m
 }
@@ -203,16 +203,11 @@ func (m *machine) runWithInput(typed, line string) string {
 // wait repeats a shell command until it succeeds, and returns its output.
 func (m *machine) wait(what, typed, line string) (out string) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), patience)
-	defer cancel()
-	err := rig.Poll(ctx, what, func(context.Context) (err error) {
+	await.Until(m.t, what, func(context.Context) (err error) {
 		if out, err = m.try(typed, line); err != nil {
 			return fmt.Errorf("%w: %s", err, out)
 		}
 		return nil
 	})
-	if err != nil {
-		m.t.Fatal(err)
-	}
 	return out
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 )
 
 func (s *site) timedSwitchover() {
@@ -121,9 +121,7 @@ func (s *site) excludeAndNotify() {
 
 	h1.run("kill -9 $(" + postmaster + ")")
 	h1.awaitHealthy("h3")
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
-	defer cancel()
-	err := rig.Poll(ctx, "a host has the message", func(context.Context) error {
+	await.Until(s.t, "a host has the message", func(context.Context) error {
 		var journals string
 		s.each(func(m *machine) { journals += m.run("journalctl -q -o cat -t pgproxy-event") })
 		if !regexp.MustCompile(`"kind":"failover".*"to":"h3"`).MatchString(journals) {
@@ -131,7 +129,4 @@ func (s *site) excludeAndNotify() {
 		}
 		return nil
 	})
-	if err != nil {
-		s.t.Error(err)
-	}
 }

@@ -9,9 +9,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 // A writer is a client that keeps inserting rows through the virtual IP, and reconnects after errors.
@@ -40,7 +40,7 @@ func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
 		return nil, err
 	}
 	cfg.DialFunc = w.dial
-	err = rig.Poll(ctx, "a client gets in", func(ctx context.Context) (err error) {
+	err = await.Poll(ctx, "a client gets in", func(ctx context.Context) (err error) {
 		conn, err = pgx.ConnectConfig(ctx, cfg)
 		return err
 	})

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 )
 
@@ -53,13 +53,13 @@ func (s *scenario) setPause(on bool) {
 	_, err := s.Members[0].Call(s.ctx, http.MethodPatch, "/config", fmt.Sprintf(`{"pause": %t}`, on))
 	s.must(err)
 	for _, m := range s.Members {
-		s.must(rig.Poll(s.ctx, m.Name+" knows of the pause", func(ctx context.Context) error {
+		await.Until(s.t, m.Name+" knows of the pause", func(ctx context.Context) error {
 			text, err := m.Call(ctx, http.MethodGet, "/patroni", "")
 			if err == nil && strings.Contains(string(text), `"pause": true`) != on {
 				err = fmt.Errorf("its status is %s", text)
 			}
 			return err
-		}))
+		})
 	}
 }
 
@@ -79,10 +79,10 @@ func TestMembersChange(t *testing.T) {
 	s.must(h3.StartPatroni())
 	s.await(p, "nodes", "h3")
 
-	s.must(rig.Poll(s.ctx, "h3 takes over", func(ctx context.Context) error {
+	await.Until(s.t, "h3 takes over", func(ctx context.Context) error {
 		_, err := h1.Call(ctx, http.MethodPost, "/switchover", `{"leader": "h1", "candidate": "h3"}`)
 		return err
-	}))
+	})
 	s.must(w.Await(s.ctx, time.Now(), h3))
 	s.wantNoLoss(w, h3)
 	s.await(p, "status", "primary h3", "!problem", "!quarantine")

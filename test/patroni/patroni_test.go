@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -96,9 +96,7 @@ func (s *scenario) writer(p *lab.Proxy) *lab.Writer {
 // absent. Any white space in the output counts as one space.
 func (s *scenario) await(p *lab.Proxy, command string, want ...string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.ctx, 90*time.Second)
-	defer cancel()
-	s.must(rig.Poll(ctx, "pgproxy "+command+" has the expected output", func(ctx context.Context) error {
+	await.Until(s.t, "pgproxy "+command+" has the expected output", func(ctx context.Context) error {
 		out, _ := p.Command(ctx, strings.Fields(command)...) // the exit status is not 0 if there is a problem
 		for _, text := range want {
 			if text, absent := strings.CutPrefix(text, "!"); strings.Contains(strings.Join(strings.Fields(out), " "), text) == absent {
@@ -107,7 +105,7 @@ func (s *scenario) await(p *lab.Proxy, command string, want ...string) {
 		}
 		s.t.Logf("%s: pgproxy %s\n%s", p.Name, command, out)
 		return nil
-	}))
+	})
 }
 
 // wantNoLoss stops the writer, and checks that the leader has all its rows and that its idle session works.
@@ -126,10 +124,10 @@ func (s *scenario) wantNoLoss(w *lab.Writer, leader *lab.Member) lab.Account {
 
 func (s *scenario) leader(candidates ...*lab.Member) (m *lab.Member) {
 	s.t.Helper()
-	s.must(rig.Poll(s.ctx, "there is a leader", func(ctx context.Context) (err error) {
+	await.Until(s.t, "there is a leader", func(ctx context.Context) (err error) {
 		m, err = lab.Leader(ctx, candidates...)
 		return err
-	}))
+	})
 	return m
 }
 
@@ -166,11 +164,11 @@ func TestFrozenLeader(t *testing.T) {
 		}
 		s.wantNoLoss(w, leader)
 	}
-	s.must(rig.Poll(s.ctx, "both hooks have received the failover", func(context.Context) error {
+	await.Until(s.t, "both hooks have received the failover", func(context.Context) error {
 		events, err := s.Read("events")
 		if err == nil && strings.Count(events, ": failover from h1 to "+leader.Name) != 2 {
 			err = fmt.Errorf("the events are:\n%s", events)
 		}
 		return err
-	}))
+	})
 }

@@ -5,8 +5,8 @@ import (
 	"net/http"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 )
 
@@ -34,14 +34,14 @@ func TestStandbyCluster(t *testing.T) {
 	for _, p := range []*lab.Proxy{early, s.pgproxy("late", sections...)} {
 		s.await(p, "nodes -o json", `"timeline": 2`, `!"timeline": 1`)
 		s.await(p, "status", "standby cluster", "!NO PRIMARY", "!WRITES FAIL", "!problem")
-		s.must(rig.Poll(s.ctx, p.Name+" reads the new row", func(ctx context.Context) error {
+		await.Until(s.t, p.Name+" reads the new row", func(ctx context.Context) error {
 			conn, err := s.Connect(ctx, p.Address(), "app")
 			if err != nil {
 				return err
 			}
 			defer conn.Close(ctx)
 			return conn.QueryRow(ctx, "SELECT id FROM rows WHERE writer = 'outside'").Scan(new(int))
-		}))
+		})
 	}
 
 	_, err = h1.Call(s.ctx, http.MethodPatch, "/config", `{"standby_cluster": null}`)

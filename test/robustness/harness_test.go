@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -81,7 +82,7 @@ func (r *rig) run(t *testing.T, name string, f func(*testing.T)) {
 // settled waits until pgproxy's resource usage is back to the level of before.
 func (r *rig) settled(t *testing.T, before usage) {
 	t.Helper()
-	await(t, func() error {
+	await.Until(t, "the usage is back at its earlier level", func(context.Context) error {
 		now, err := r.tryUsage(context.Background())
 		switch {
 		case err != nil:
@@ -253,7 +254,7 @@ func (r *rig) on(t *testing.T, s *pgtest.Server, format string, args ...any) {
 	conn, err := s.Conn(t.Context(), pgtest.AppDatabase, pgtest.Superuser)
 	must(t, err)
 	defer conn.Close(context.Background())
-	await(t, func() error {
+	await.Until(t, "the query is true", func(context.Context) error {
 		var ok bool
 		if err := conn.QueryRow(t.Context(), query).Scan(&ok); err != nil {
 			return err
@@ -263,26 +264,6 @@ func (r *rig) on(t *testing.T, s *pgtest.Server, format string, args ...any) {
 		}
 		return nil
 	})
-}
-
-// await calls f until it returns nil, and fails the test after hangTimeout.
-func await(t *testing.T, f func() error) {
-	t.Helper()
-	ctx, done := context.WithTimeout(context.Background(), hangTimeout)
-	defer done()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		err := f()
-		if err == nil {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			t.Fatalf("waited in vain: %v", err)
-		case <-tick.C:
-		}
-	}
 }
 
 func must(t *testing.T, err error) {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -41,7 +42,7 @@ func testMaxClients(t *testing.T, c *pgtest.Cluster) {
 		}
 	}
 	all[0].send(pgwire.AppendEmpty(nil, pgwire.Terminate))
-	await(t, func() error {
+	await.Until(t, "a client logs in", func(context.Context) error {
 		conn, err := pgconn.Connect(t.Context(), r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 		if err != nil {
 			return err
@@ -104,7 +105,7 @@ func testFewDescriptors(t *testing.T, c *pgtest.Cluster) {
 // unused waits until pgproxy has no clients, which means that the session of the readiness check has ended.
 func (r *rig) unused(t *testing.T) {
 	t.Helper()
-	await(t, func() error {
+	await.Until(t, "all sessions have ended", func(context.Context) error {
 		now, err := r.tryUsage(t.Context())
 		if err == nil && now.clients+now.used > 0 {
 			err = fmt.Errorf("%d clients and %d used server connections", now.clients, now.used)
@@ -137,7 +138,7 @@ func testMaxConnections(t *testing.T, c *pgtest.Cluster) {
 	// startup parameters.
 	all[0].send(pgwire.AppendEmpty(nil, pgwire.Terminate))
 	all[0].ends()
-	await(t, func() error {
+	await.Until(t, "another client logs in", func(context.Context) error {
 		conn, err := pgconn.Connect(t.Context(), r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser)+" application_name=another")
 		if err != nil {
 			return err
@@ -156,7 +157,7 @@ func testStartupTimeout(t *testing.T, c *pgtest.Cluster) {
 		Listen: "tls: {mode: disable}, drain: 1s, startup: {timeout: 3s}",
 	})}
 	var established *wire
-	await(t, func() (err error) { // Retry, because on a busy machine this login can time out too.
+	await.Until(t, "a login succeeds", func(context.Context) (err error) { // Retry, because on a busy machine this login can time out too.
 		established, err = tryWire(t, r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser))
 		return err
 	})

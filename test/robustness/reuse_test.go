@@ -1,6 +1,7 @@
 package robustness
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
@@ -8,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -123,7 +125,7 @@ func TestReuse(t *testing.T) {
 // pooled waits until the connection to the server process pid is idle in the pool.
 func (r *rig) pooled(t *testing.T, observer *pgx.Conn, pid string) {
 	t.Helper()
-	await(t, func() error {
+	await.Until(t, "the pools are as expected", func(context.Context) error {
 		results, err := observer.PgConn().Exec(t.Context(), "SHOW pool_pools").ReadAll()
 		if err != nil {
 			return err

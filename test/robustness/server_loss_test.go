@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -171,7 +172,7 @@ func (r *rig) lost(t *testing.T, s situation, w *wire, told string) {
 // awaitReads waits until a new session can read. It is called while the primary is down.
 func (r *rig) awaitReads(t *testing.T) {
 	t.Helper()
-	await(t, func() error {
+	await.Until(t, "a read succeeds", func(context.Context) error {
 		_, err := r.runOnce(t, "SELECT count(*) FROM t")
 		return err
 	})
@@ -194,7 +195,7 @@ func (r *rig) runOnce(t *testing.T, sql string) ([]*pgconn.Result, error) {
 // committed no rows.
 func (r *rig) servesAgain(t *testing.T) {
 	t.Helper()
-	await(t, func() error {
+	await.Until(t, "the rows of the lost sessions are gone", func(context.Context) error {
 		results, err := r.runOnce(t, "CREATE TEMP TABLE again AS SELECT 1; SELECT count(*) FROM t")
 		if err != nil {
 			return err
@@ -216,7 +217,7 @@ func TestStandbyLost(t *testing.T) {
 	rows.query("/* pgproxy: standby */ " + endless)
 	rows.expect(pgwire.DataRow)
 	const count = "/* pgproxy: standby */ SELECT count(*) FROM locked"
-	await(t, func() error { // pgproxy uses the primary until the standby is known to have the table.
+	await.Until(t, "the standby serves the read", func(context.Context) error { // pgproxy uses the primary until the standby is known to have the table.
 		waiting.value(count)
 		n, err := r.cluster.Standbys()[0].QueryValue(t.Context(), "postgres", "SELECT count(*) FROM pg_stat_activity WHERE query = '"+count+"'")
 		if err == nil && n != "1" {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -36,7 +37,7 @@ func testGraceful(t *testing.T, c *pgtest.Cluster) {
 
 	shuttingDown(t, "an idle session", idle.ends())
 	// pgproxy stops accepting connections.
-	await(t, func() error {
+	await.Until(t, "pgproxy stops listening", func(context.Context) error {
 		conn, err := net.Dial("tcp", r.proxy.Address())
 		if err != nil {
 			return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -187,7 +188,7 @@ func (n *neighbours) work(t *testing.T) {
 	t.Helper()
 	for _, nb := range n.clients {
 		want := nb.rounds.Load() + 20
-		await(t, func() error {
+		await.Until(t, "the neighbor makes progress", func(context.Context) error {
 			select {
 			case err := <-nb.failed:
 				nb.failed <- err
@@ -386,7 +387,7 @@ func testManyTransactions(t *testing.T, r *rig, n *neighbours) {
 			break
 		}
 	}
-	await(t, func() error {
+	await.Until(t, "all transactions are open", func(context.Context) error {
 		more, refused := openTransactions(t, r, greedyConnections-len(open))
 		open = append(open, more...)
 		return errors.Join(refused...)
@@ -577,7 +578,7 @@ func testTooManyClients(t *testing.T, r *rig, n *neighbours) {
 		})
 	}
 	n.work(t)
-	await(t, func() error {
+	await.Until(t, "the extra clients are refused", func(context.Context) error {
 		mu.Lock()
 		defer mu.Unlock()
 		// The neighbor uses one of the 105 slots.

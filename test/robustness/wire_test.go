@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/pgwire"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -51,7 +52,7 @@ func (r *rig) standbyWire(t *testing.T) *wire {
 	t.Helper()
 	name := fmt.Sprintf("reader %d", readers.Add(1))
 	w := openWire(t, r.proxy.DSN(pgtest.AppDatabase, pgtest.AppUser)+" application_name='"+name+"'")
-	await(t, func() error {
+	await.Until(t, "the session reads from the standby", func(context.Context) error {
 		w.value("/* pgproxy: standby */ SELECT count(*) FROM generate_series(1, 10)")
 		n, err := r.cluster.Standbys()[0].QueryValue(t.Context(), "postgres",
 			"SELECT count(*) FROM pg_stat_activity WHERE application_name = '"+name+"' AND query LIKE '%generate_series(1, 10)'")

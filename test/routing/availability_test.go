@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -29,9 +30,9 @@ func TestMaxLag(t *testing.T) {
 	f.pause(t, "h2")
 	must(t, f.Primary().Exec(t.Context(), pgtest.AppDatabase, "INSERT INTO t VALUES (1)"))
 	// Wait, because h3 also lags briefly while it replays the insert.
-	await(t, "that h2 is left, and h3 is not", func(context.Context) bool { return f.newSessions(t, p)["h3"] == 8 })
+	await.True(t, "h2 is left, and h3 is not", func() bool { return f.newSessions(t, p)["h3"] == 8 })
 	for _, conn := range old {
-		await(t, "that an old session reads on h3", func(context.Context) bool {
+		await.True(t, "an old session reads on h3", func() bool {
 			got := f.spread(t, conn, 10)
 			if got["h2"] > 0 {
 				t.Errorf("reads of an old session: got %v, want none on h2", got)
@@ -41,9 +42,9 @@ func TestMaxLag(t *testing.T) {
 	}
 	f.pause(t, "h3")
 	must(t, f.Primary().Exec(t.Context(), pgtest.AppDatabase, "INSERT INTO t VALUES (2)"))
-	await(t, "that h3 is left", func(context.Context) bool { return f.newSessions(t, p)["h1"] == 8 })
+	await.True(t, "h3 is left", func() bool { return f.newSessions(t, p)["h1"] == 8 })
 	f.resume(t, "h2", "h3")
-	await(t, "that both are taken again", func(context.Context) bool {
+	await.True(t, "both are taken again", func() bool {
 		got := f.newSessions(t, p)
 		return got["h2"] == 4 && got["h3"] == 4
 	})
@@ -74,10 +75,10 @@ func TestStandbyLost(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			stop := readContinuously(t, p)
 			must(t, end(t.Context(), f.Server("h2")))
-			await(t, "that h2 is down", func(ctx context.Context) bool { return f.node(ctx, t, p, "h2")["status"] == "down" })
-			await(t, "that all new sessions read on h3", func(context.Context) bool { return f.newSessions(t, p)["h3"] == 8 })
+			await.Until(t, "h2 is down", func(ctx context.Context) error { return await.Equal(f.node(ctx, t, p, "h2")["status"], "down") })
+			await.True(t, "all new sessions read on h3", func() bool { return f.newSessions(t, p)["h3"] == 8 })
 			must(t, f.Server("h2").Start(t.Context()))
-			await(t, "that h2 is taken again", func(context.Context) bool { return f.newSessions(t, p)["h2"] == 4 })
+			await.True(t, "h2 is taken again", func() bool { return f.newSessions(t, p)["h2"] == 4 })
 			stop()
 		})
 	}
@@ -185,10 +186,10 @@ func TestStandbyLostInMidStatement(t *testing.T) {
 // awaitHanging waits until hang_on_standby is sleeping on h2.
 func (f *fixture) awaitHanging(t *testing.T) {
 	t.Helper()
-	await(t, "that the statement hangs", func(ctx context.Context) bool {
+	await.Until(t, "the statement hangs", func(ctx context.Context) error {
 		n, err := f.Server("h2").QueryValue(ctx, "postgres", "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
 		must(t, err)
-		return n == "1"
+		return await.Equal(n, "1")
 	})
 }
 
@@ -196,7 +197,7 @@ func (f *fixture) awaitHanging(t *testing.T) {
 func (f *fixture) restart(t *testing.T, p *proxytest.Proxy, name string) {
 	t.Helper()
 	must(t, f.Server(name).Start(t.Context()))
-	await(t, "that "+name+" is taken again", func(context.Context) bool { return f.newSessions(t, p)[name] > 0 })
+	await.True(t, name+" is taken again", func() bool { return f.newSessions(t, p)[name] > 0 })
 }
 
 // TestPrimaryLost checks that old and new sessions can read while there is no primary, and that writes fail
@@ -215,10 +216,10 @@ func TestPrimaryLost(t *testing.T) {
 			old := connect(t, p)
 			// A session that last read from the primary could not safely switch to a standby after the
 			// primary is lost.
-			await(t, "that the session reads on a standby", func(context.Context) bool { return f.spread(t, old, 1)["h1"] == 0 })
+			await.True(t, "the session reads on a standby", func() bool { return f.spread(t, old, 1)["h1"] == 0 })
 			must(t, end(t.Context()))
-			await(t, "that h1 is down", func(ctx context.Context) bool { return f.node(ctx, t, p, "h1")["status"] == "down" })
-			await(t, "that new sessions read on each standby", func(context.Context) bool {
+			await.Until(t, "h1 is down", func(ctx context.Context) error { return await.Equal(f.node(ctx, t, p, "h1")["status"], "down") })
+			await.True(t, "new sessions read on each standby", func() bool {
 				got := f.newSessions(t, p)
 				return got["h2"] == 4 && got["h3"] == 4
 			})
@@ -232,9 +233,9 @@ func TestPrimaryLost(t *testing.T) {
 				}
 			}
 			must(t, f.Primary().Start(t.Context()))
-			await(t, "that h1 is up", func(ctx context.Context) bool { return f.node(ctx, t, p, "h1")["role"] == "primary" })
+			await.Until(t, "h1 is up", func(ctx context.Context) error { return await.Equal(f.node(ctx, t, p, "h1")["role"], "primary") })
 			for age, conn := range sessions {
-				await(t, "that the "+age+" session writes again", func(context.Context) bool {
+				await.True(t, "the "+age+" session writes again", func() bool {
 					_, err := queryValue(t.Context(), conn, simple, "", "INSERT INTO t VALUES (2)")
 					if err != nil && code(err) != "57P03" { // A login may take longer than hold.timeout.
 						t.Fatal(err)
@@ -253,7 +254,7 @@ func TestWritesWaitForThePrimary(t *testing.T) {
 	f := newFixture(t, "CREATE TABLE t (n int)")
 	p := f.start(t, proxytest.Options{Balance: "mode: statement", Health: quick, Sections: "hold: {timeout: 10m}\n"})
 	must(t, f.Primary().Kill(t.Context()))
-	await(t, "that h1 is down", func(ctx context.Context) bool { return f.node(ctx, t, p, "h1")["status"] == "down" })
+	await.Until(t, "h1 is down", func(ctx context.Context) error { return await.Equal(f.node(ctx, t, p, "h1")["status"], "down") })
 	const writers = 16
 	g, ctx := errgroup.WithContext(t.Context())
 	for i := range writers {

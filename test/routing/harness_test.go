@@ -15,11 +15,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
-// patience is the timeout for conditions that must eventually become true.
+// patience is the timeout for operations that must succeed.
 const patience = time.Minute
 
 // binary is the path of the pgproxy binary under test.
@@ -64,13 +65,16 @@ func (f *fixture) start(t *testing.T, o proxytest.Options) *proxytest.Proxy {
 func (f *fixture) awaitStandbys(t *testing.T, p *proxytest.Proxy) {
 	t.Helper()
 	f.count(t)
-	await(t, "a read on a standby", func(ctx context.Context) bool {
+	await.Until(t, "a standby serves a read", func(ctx context.Context) error {
 		conn := connect(t, p)
 		sql, tag := f.mark("SELECT abs(1)")
 		_, err := queryValue(ctx, conn, simple, "", sql)
 		must(t, err)
 		must(t, conn.Close(ctx))
-		return strings.Contains(f.role(t, tag), "standby")
+		if role := f.role(t, tag); !strings.Contains(role, "standby") {
+			return fmt.Errorf("the read ran on %q", role)
+		}
+		return nil
 	})
 }
 
@@ -215,22 +219,6 @@ func code(err error) string {
 		return err.Error()
 	}
 	return "no error"
-}
-
-// await waits until ask returns true, and fails the test after patience.
-func await(t *testing.T, what string, ask func(context.Context) bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for !ask(ctx) {
-		select {
-		case <-ctx.Done():
-			t.Fatalf("%s has not happened within %s", what, patience)
-		case <-tick.C:
-		}
-	}
 }
 
 func must(t *testing.T, err error) {

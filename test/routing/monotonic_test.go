@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -87,10 +88,10 @@ func TestCounterCanGoBack(t *testing.T) {
 func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 	f := newFixture(t, counterTables)
 	must(t, f.Primary().SetSynchronous(t.Context(), "h3"))
-	await(t, "that h3 is synchronous", func(ctx context.Context) bool {
+	await.Until(t, "h3 is synchronous", func(ctx context.Context) error {
 		state, err := f.Primary().QueryValue(ctx, "postgres", "SELECT sync_state FROM pg_stat_replication WHERE application_name = 'h3'")
 		must(t, err)
-		return state == "sync"
+		return await.Equal(state, "sync")
 	})
 	p := f.start(t, proxytest.Options{Balance: "mode: statement", Weights: map[string]int{"h2": 1}})
 	f.pause(t, "h3")
@@ -106,10 +107,10 @@ func TestCounterNeverGoesBackToThePrimary(t *testing.T) {
 		must(t, g.Wait())
 	}()
 	reader := connect(t, p)
-	await(t, "that h2 shows the increment", func(ctx context.Context) bool {
+	await.Until(t, "h2 shows the increment", func(ctx context.Context) error {
 		n, err := queryValue(ctx, reader, simple, "", "SELECT n FROM counter")
 		must(t, err)
-		return n == "1"
+		return await.Equal(n, "1")
 	})
 	// A write could depend on the increment, which is not yet visible on the primary.
 	if _, err := queryValue(t.Context(), reader, simple, "", "INSERT INTO note VALUES (1, 1)"); code(err) != "40001" {
@@ -161,7 +162,7 @@ func (f *fixture) watch(t *testing.T, p *proxytest.Proxy, at func(*testing.T, in
 		defer done.Store(true)
 		asked := make(map[string]bool)
 		f.count(t)
-		await(t, "a read on each standby", func(context.Context) bool {
+		await.True(t, "each standby serves a read", func() bool {
 			for name, n := range f.count(t, "/* watch ")[0] {
 				asked[name] = asked[name] || n > 0
 			}

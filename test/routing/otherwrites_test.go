@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -26,7 +27,7 @@ func TestWritesToOtherTables(t *testing.T) {
 		}
 		return f.count(t, "/* read */")[0]
 	}
-	await(t, "that reads go to a standby", func(context.Context) bool { return read()["h1"] == 0 })
+	await.True(t, "reads go to a standby", func() bool { return read()["h1"] == 0 })
 	f.pause(t, "h2", "h3")
 	for _, c := range []struct {
 		written string
@@ -53,13 +54,13 @@ func TestColumnsBehindAMigration(t *testing.T) {
 	f.pause(t, "h2", "h3")
 	_, err = queryValue(t.Context(), migration, simple, "", "ALTER TABLE item DROP old, ADD new int DEFAULT 9")
 	must(t, err)
-	await(t, "that the catalog is read again", func(ctx context.Context) bool {
+	await.Until(t, "the catalog is read again", func(ctx context.Context) error {
 		other := connect(t, p)
 		defer other.Close(ctx)
 		sql, tag := f.mark("SELECT 1")
 		_, err := queryValue(ctx, other, simple, "", sql)
 		must(t, err)
-		return f.role(t, tag) == "standby"
+		return await.Equal(f.role(t, tag), "standby")
 	})
 	for _, name := range []string{"", "named"} {
 		d, err := reader.Prepare(t.Context(), name, "SELECT * FROM item", nil)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -50,7 +51,7 @@ func TestOwnWrites(t *testing.T) {
 			got := f.count(t, "/* own */")[0]
 			t.Logf("reads: %v", got)
 			if phase.begin == nil && got["h2"]+got["h3"] == 0 { // The standbys lagged at every read so far.
-				await(t, "a read on a standby", func(context.Context) bool {
+				await.True(t, "a standby serves a read", func() bool {
 					if w.writeAndRead(t, 1) != 0 {
 						t.Error("a write was not seen")
 					}
@@ -103,7 +104,7 @@ func TestOwnWritesOfTheLastSession(t *testing.T) {
 			got := f.count(t, "/* own */")[0]
 			t.Logf("reads: %v", got)
 			if len(phase.paused) == 0 && got["h2"]+got["h3"] == 0 { // The standbys lagged at every read so far.
-				await(t, "a read on a standby", func(context.Context) bool {
+				await.True(t, "a standby serves a read", func() bool {
 					visit()
 					return f.count(t, "/* own */")[0]["h1"] == 0
 				})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -78,7 +79,7 @@ func TestReasons(t *testing.T) {
 		p := start(t, "transactions: until_write, consistency: eventual", "transaction, prepare: [{database: app}]", nil)
 		p.checkScripts(t, untilWriteReasons)
 		conn := connect(t, p.Proxy)
-		await(t, "a prepared read", func(context.Context) bool {
+		await.True(t, "a read is prepared", func() bool {
 			return p.run(t, conn, extended, "SELECT v FROM fixed") == "standby pgproxy"
 		})
 		p.check(t, conn, extended, "SELECT v + 1 FROM fixed", "standby infrequent")
@@ -95,12 +96,12 @@ func TestReasons(t *testing.T) {
 		for range 3 {
 			must(t, connect(t, p.Proxy).Exec(t.Context(), "SELECT pg_advisory_lock_shared(2)").Close())
 		}
-		await(t, "a hint about pins", func(context.Context) bool { return strings.Contains(p.command(t, "status"), pinned) })
+		await.True(t, "status gives a hint about pins", func() bool { return strings.Contains(p.command(t, "status"), pinned) })
 	})
 	t.Run("constants", func(t *testing.T) {
 		p := start(t, "transactions: primary, consistency: eventual", "transaction, prepare: [{constants: true}]", nil)
 		conn := connect(t, p.Proxy)
-		await(t, "a prepared read", func(context.Context) bool { return p.run(t, conn, simple, "TABLE fixed") == "standby pgproxy" })
+		await.True(t, "a read is prepared", func() bool { return p.run(t, conn, simple, "TABLE fixed") == "standby pgproxy" })
 		p.check(t, conn, simple, "SELECT v + 1 FROM fixed", "standby infrequent")
 		p.check(t, conn, simple, "TABLE fixed; TABLE fixed", "standby ineligible")
 		p.check(t, conn, simple, "BEGIN", "")
@@ -111,10 +112,10 @@ func TestReasons(t *testing.T) {
 	t.Run("weight", func(t *testing.T) {
 		p := start(t, "transactions: until_write, consistency: eventual", "session", map[string]int{"h1": 1, "h2": 1, "h3": 0})
 		conn := connect(t, p.Proxy)
-		await(t, "a transaction on the primary", func(ctx context.Context) bool {
+		await.Until(t, "a transaction runs on the primary", func(ctx context.Context) error {
 			must(t, conn.Exec(ctx, "ROLLBACK").Close())
 			must(t, conn.Exec(ctx, "BEGIN").Close())
-			return p.run(t, conn, simple, "TABLE fixed") == "weight simple_query"
+			return await.Equal(p.run(t, conn, simple, "TABLE fixed"), "weight simple_query")
 		})
 		p.check(t, conn, simple, "TABLE fixed", "weight simple_query")
 		rows, err := conn.Exec(t.Context(), "SHOW pgproxy_route").ReadAll()
@@ -134,7 +135,7 @@ func TestReasons(t *testing.T) {
 		for _, s := range f.Servers[1:] {
 			p.command(t, "detach", s.Name)
 		}
-		await(t, "a read without a standby", func(context.Context) bool { return p.run(t, conn, simple, "TABLE n") == "no_standby simple_query" })
+		await.True(t, "a read finds no standby", func() bool { return p.run(t, conn, simple, "TABLE n") == "no_standby simple_query" })
 		p.check(t, conn, simple, "BEGIN", "")
 		p.check(t, conn, simple, "TABLE n", "no_standby simple_before_write")
 	})

@@ -1,12 +1,14 @@
 package routing
 
 import (
+	"cmp"
 	"context"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -15,9 +17,9 @@ import (
 func (f *fixture) awaitOnStandbys(t *testing.T, sql, want string) {
 	t.Helper()
 	for _, s := range f.Standbys() {
-		await(t, sql+" = "+want, func(ctx context.Context) bool {
+		await.Until(t, sql+" = "+want, func(ctx context.Context) error {
 			got, err := s.QueryValue(ctx, pgtest.AppDatabase, sql)
-			return err == nil && got == want
+			return cmp.Or(err, await.Equal(got, want))
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -28,7 +29,7 @@ func TestMoves(t *testing.T) {
 		return got
 	}
 
-	await(t, "that a standby tells the time", func(context.Context) bool {
+	await.True(t, "a standby tells the time", func() bool {
 		marked, tag := f.mark("SELECT now()")
 		run(reader, marked)
 		return f.role(t, tag) == "standby"
@@ -36,7 +37,7 @@ func TestMoves(t *testing.T) {
 
 	t.Run("now() does not change in a transaction", func(t *testing.T) {
 		var before, v, after string
-		await(t, "a transaction without 40001", func(ctx context.Context) bool { // Retry if the standby is too slow.
+		await.Until(t, "a transaction ends without 40001", func(ctx context.Context) error { // Retry if the standby is too slow.
 			run(reader, "BEGIN READ ONLY")
 			defer run(reader, "COMMIT")
 			before = run(reader, "SELECT now()")
@@ -44,7 +45,10 @@ func TestMoves(t *testing.T) {
 			v = run(reader, "SELECT v FROM item")
 			var lost error
 			after, lost = queryValue(ctx, reader, simple, "", "SELECT now()")
-			return code(lost) != "40001"
+			if code(lost) == "40001" {
+				return lost
+			}
+			return nil
 		})
 		if v != "1" || after != before {
 			t.Errorf("v is %s, want 1; now() was %s and is %s", v, before, after)
@@ -73,7 +77,7 @@ func TestMoves(t *testing.T) {
 		}
 		clients := make([]*pgconn.PgConn, len(answers)+1) // These clients have only read from a standby.
 		for i := range clients {
-			await(t, "a client that a standby answers", func(context.Context) bool {
+			await.True(t, "a standby answers a client", func() bool {
 				clients[i] = connect(t, p)
 				marked, tag := f.mark("SELECT 1")
 				run(clients[i], marked)
@@ -86,11 +90,14 @@ func TestMoves(t *testing.T) {
 		run(writer, "CREATE TABLE job (id int)")
 		run(writer, "ALTER TYPE mood ADD VALUE 'b'")
 		run(writer, "CREATE OR REPLACE FUNCTION one() RETURNS int STABLE LANGUAGE sql AS 'SELECT 2'")
-		await(t, "that the catalog was read again", func(ctx context.Context) bool {
+		await.Until(t, "the catalog was read again", func(ctx context.Context) error {
 			run(writer, "SELECT 1")
 			rows, err := writer.Exec(ctx, "SHOW pgproxy_route").ReadAll()
 			must(t, err)
-			return !strings.Contains(string(rows[0].Rows[0][1]), "catalog")
+			if reason := string(rows[0].Rows[0][1]); strings.Contains(reason, "catalog") {
+				return errors.New(reason)
+			}
+			return nil
 		})
 		for i, a := range answers {
 			marked, tag := f.mark(a.sql)

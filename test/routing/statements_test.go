@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/datadriven"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -111,7 +112,7 @@ func (s *script) connect(t *testing.T, params map[string]string) {
 func (s *script) awaitReads(t *testing.T) {
 	t.Helper()
 	seen := make(map[string]bool)
-	await(t, "a read on each standby", func(ctx context.Context) bool {
+	await.Until(t, "each standby serves a read", func(ctx context.Context) error {
 		conn := connect(t, s.proxy) // New sessions are distributed across the standbys.
 		sql, tag := s.mark("SELECT now()")
 		_, err := queryValue(ctx, conn, simple, "", sql)
@@ -120,7 +121,10 @@ func (s *script) awaitReads(t *testing.T) {
 		for _, name := range s.ranOn(t, tag) {
 			seen[name] = seen[name] || name != s.Primary().Name
 		}
-		return seen["h2"] && seen["h3"]
+		if !seen["h2"] || !seen["h3"] {
+			return fmt.Errorf("the standbys that have served a read are %v", seen)
+		}
+		return nil
 	})
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -31,10 +32,10 @@ func TestCommitThatWaits(t *testing.T) {
 		_, err := queryValue(t.Context(), writer, simple, "", "UPDATE counter SET n = 1")
 		return err
 	})
-	await(t, "that the standbys have it", func(ctx context.Context) bool {
+	await.Until(t, "the standbys have it", func(ctx context.Context) error {
 		n, err := f.Server("h2").QueryValue(ctx, "app", "SELECT n FROM counter")
 		must(t, err)
-		return n == "1"
+		return await.Equal(n, "1")
 	})
 	for range 20 {
 		want("SELECT n FROM counter", "0")

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -74,12 +75,12 @@ func TestUntilWrite(t *testing.T) {
 			must(t, s.Exec(t.Context(), "postgres", "SELECT pg_reload_conf()"))
 		}
 		conn := connect(t, p)
-		await(t, "a transaction that starts on the primary", func(ctx context.Context) bool {
+		await.Until(t, "a transaction starts on the primary", func(ctx context.Context) error {
 			must(t, conn.Exec(ctx, "BEGIN").Close())
 			sql, tag := f.mark("SAVEPOINT a")
 			must(t, conn.Exec(ctx, sql).Close())
 			must(t, conn.Exec(ctx, "ROLLBACK").Close())
-			return f.role(t, tag) == "primary"
+			return await.Equal(f.role(t, tag), "primary")
 		})
 		f.runTransactions(t, connect(t, p), simple, "BEGIN; SELECT v FROM fixed -> primary; UPDATE n SET v = 0; ROLLBACK; "+
 			"BEGIN ISOLATION LEVEL READ COMMITTED; SELECT v FROM fixed -> standby; UPDATE n SET v = 0; ROLLBACK")
@@ -170,7 +171,7 @@ func (f *fixture) bindTime(t *testing.T, conn *pgconn.PgConn) {
 // loseStandbyInTransaction ends the transaction's process on the standby. The client must not notice.
 func (f *fixture) loseStandbyInTransaction(t *testing.T, conn *pgconn.PgConn) {
 	// On a slow machine, the idle transaction may leave its standby first.
-	await(t, "the loss of one standby's transaction", func(context.Context) bool {
+	await.True(t, "one standby's transaction is lost", func() bool {
 		f.runTransactions(t, conn, simple, "ROLLBACK; BEGIN; SAVEPOINT a; SET LOCAL work_mem = 999; SELECT v FROM fixed -> standby")
 		ended := 0
 		for _, s := range f.Servers[1:] {
@@ -194,10 +195,10 @@ func (f *fixture) checkTransactionShares(t *testing.T, p *proxytest.Proxy) {
 	for range 4 {
 		conn := connect(t, p)
 		// A session stays on a standby once it has reached one.
-		await(t, "a read on a standby", func(ctx context.Context) bool {
+		await.Until(t, "a standby serves a read", func(ctx context.Context) error {
 			first, tag := f.mark("SELECT 1")
 			must(t, conn.Exec(ctx, first).Close())
-			return f.role(t, tag) == "standby"
+			return await.Equal(f.role(t, tag), "standby")
 		})
 		for range 10 {
 			for _, sql := range []string{"BEGIN", sql, "COMMIT"} {

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
 
@@ -73,10 +74,10 @@ func TestReadsAreSplitByWeight(t *testing.T) {
 			// Loading the catalog after DDL may prune pages, which writes WAL that is flushed a moment later.
 			// Wait until reads go to the standbys.
 			first := connect(t, p)
-			await(t, "that reads go to standbys", func(ctx context.Context) bool {
+			await.Until(t, "reads go to standbys", func(ctx context.Context) error {
 				_, err := queryValue(ctx, first, simple, "", "SELECT v FROM item WHERE id = 1 /* first */")
 				must(t, err)
-				return f.count(t, "/* first */")[0]["h1"] == 0
+				return await.Equal(f.count(t, "/* first */")[0]["h1"], 0)
 			})
 			before := selects(t, p)
 			f.count(t)

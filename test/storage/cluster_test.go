@@ -18,7 +18,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/vishvananda/netns"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -221,14 +223,13 @@ func (c *cluster) awaitPrimary(host string, both bool) {
 	}
 }
 
-// await waits up to three minutes for a condition. On timeout it fails the test and prints the output of
-// status.
+// await waits for a condition that is expensive to check in a virtual machine. If the wait fails, it prints the output
+// of status.
 func (c *cluster) await(what string, is func() bool) {
 	c.t.Helper()
-	for late := time.Now().Add(3 * time.Minute); !is(); time.Sleep(500 * time.Millisecond) {
-		if time.Now().After(late) {
-			c.t.Fatalf("not seen that %s:\n%s", what, c.pcp("status"))
-		}
+	check := func(context.Context) error { return await.Equal(is(), true) }
+	if err := await.Poll(c.t.Context(), what, check, await.Every(500*time.Millisecond)); err != nil {
+		late.Fatal(c.t, fmt.Errorf("%w\n%s", err, c.pcp("status")))
 	}
 }
 

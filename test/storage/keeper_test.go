@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/drbd"
 	"github.com/pgproxy/pgproxy/internal/diskowner"
 	"github.com/pgproxy/pgproxy/internal/notify"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -124,13 +125,18 @@ func (k *keeperPair) awaitCurrent(hosts ...string) {
 	})
 }
 
+// await waits for a condition, and prints the reports and the record if the wait fails.
 func (k *keeperPair) await(who, what string, is func() bool) {
 	k.t.Helper()
-	for late := time.Now().Add(2 * time.Minute); !is(); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(late) {
-			k.t.Fatalf("%s: not seen that it %s; h1 %+v, h2 %+v, record %+v", who, what, k.keepers["h1"].Report(), k.keepers["h2"].Report(), k.mu.record)
+	await.Until(k.t, who+" "+what, func(context.Context) error {
+		if is() {
+			return nil
 		}
-	}
+		k.mu.Lock()
+		record := fmt.Sprintf("%+v", k.mu.record)
+		k.mu.Unlock()
+		return fmt.Errorf("h1 %+v, h2 %+v, record %s", k.keepers["h1"].Report(), k.keepers["h2"].Report(), record)
+	}, await.Every(100*time.Millisecond))
 }
 
 // appendLine appends a line to a file on the DRBD disk and syncs the file.

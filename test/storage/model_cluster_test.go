@@ -20,6 +20,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/failover/drbd"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
@@ -242,9 +243,7 @@ func (s *modelCluster) with(f func(*drbdpair.Pair)) {
 // await waits until pgproxy reports the server on host as the primary and as up.
 func (s *modelCluster) await(host string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), 90*time.Second)
-	defer cancel()
-	s.must(rig.Poll(ctx, host+" is the primary", func(ctx context.Context) error {
+	await.Until(s.t, host+" is the primary", func(ctx context.Context) error {
 		nodes, err := s.Nodes(ctx)
 		if err != nil {
 			return err
@@ -255,7 +254,7 @@ func (s *modelCluster) await(host string) {
 			}
 		}
 		return fmt.Errorf("it is not: %+v", nodes)
-	}))
+	})
 }
 
 // pcp runs a pgproxy-pcp command on the third host, and fails the test on an error.
@@ -292,24 +291,20 @@ func (s *modelCluster) powerOff(n int) {
 // date.
 func (s *modelCluster) awaitDisksInSync() {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	s.must(rig.Poll(ctx, "both disks have everything", func(ctx context.Context) error {
+	await.Until(s.t, "both disks have everything", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
 		events, err := s.Hosts[len(s.Hosts)-1].PCP(ctx, "events")
 		if last := strings.LastIndex(events, "its DRBD disk no longer receives writes"); err == nil && strings.LastIndex(events, "its DRBD disk is up to date") <= last {
 			err = errors.New("they do not")
 		}
 		return err
-	}))
+	})
 }
 
 // awaitProblem waits until status contains text and the metrics report a problem of the given kind for host.
 func (s *modelCluster) awaitProblem(kind, host, text string) {
 	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	s.must(rig.Poll(ctx, kind, func(ctx context.Context) error {
+	await.Until(s.t, kind, func(ctx context.Context) error {
 		status, err := s.Hosts[2].PCP(ctx, "status")
 		if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 || !strings.Contains(status, text) {
 			return fmt.Errorf("status ends with %w and says\n%s", err, status)
@@ -319,7 +314,7 @@ func (s *modelCluster) awaitProblem(kind, host, text string) {
 			err = errors.New("there is no such metric")
 		}
 		return err
-	}))
+	})
 }
 
 // TestOneServerOnTwoHosts takes a server on a simulated DRBD disk through a switchover, a crash, the loss of

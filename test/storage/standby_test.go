@@ -9,20 +9,11 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/drbdpair"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
-
-// until calls ask until it returns nil, and fails the test after a minute.
-func (s *modelCluster) until(what string, ask func(context.Context) error) {
-	s.t.Helper()
-	ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
-	defer cancel()
-	s.must(rig.Poll(ctx, what, ask))
-}
 
 // awaitStandbyFollows creates a table on the primary, and waits until the standby h3 has the table and is
 // reported as up.
@@ -31,7 +22,7 @@ func (s *modelCluster) awaitStandbyFollows(primary, table string) {
 	s.await(primary)
 	_, err := s.Host(primary).QueryApp(s.t.Context(), "CREATE TABLE "+table+" AS SELECT 1")
 	s.must(err)
-	s.until("h3 follows "+primary, func(ctx context.Context) error {
+	await.Until(s.t, "h3 follows "+primary, func(ctx context.Context) error {
 		if _, err := s.Host("h3").QueryApp(ctx, "TABLE "+table); err != nil {
 			return err
 		}
@@ -54,12 +45,12 @@ func (s *modelCluster) reconfigure(storage bool) {
 	for _, h := range s.hosts() {
 		s.must(h.StopMember(s.t.Context()))
 		s.must(h.StartMember())
-		s.until(h.Name+" is a member again", func(ctx context.Context) error {
+		await.Until(s.t, h.Name+" is a member again", func(ctx context.Context) error {
 			_, err := h.Get(ctx, "/readyz")
 			return err
 		})
 	}
-	s.until("the cluster has the files", func(ctx context.Context) error {
+	await.Until(s.t, "the cluster has the files", func(ctx context.Context) error {
 		events, err := s.Hosts[2].PCP(ctx, "events")
 		if err == nil && strings.LastIndex(events, "storage none -> drbd") > strings.LastIndex(events, "storage drbd -> none") != storage {
 			err = errors.New("it has not")
@@ -87,7 +78,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	t.Log("the host is lost while the other disk is behind: only an order has the standby take over")
 	s.with(func(p *drbdpair.Pair) { p.Cut(); p.Notice() })
 	s.awaitProblem("disk_behind", "h1", "h1: its DRBD disk lacks recent commits")
-	s.until("h2 writes again", func(context.Context) error {
+	await.Until(s.t, "h2 writes again", func(context.Context) error {
 		if s.Host("h2").ServerFrozen() {
 			return errors.New("it is frozen")
 		}
@@ -108,7 +99,7 @@ func TestStandbyTakesOverByOrder(t *testing.T) {
 	s.with((*drbdpair.Pair).Join)
 	s.must(s.Host("h2").StartMember())
 	s.awaitProblem("disk_aside", "h2", "h2: a standby has replaced the server")
-	s.until("both disks are up to date", func(ctx context.Context) error {
+	await.Until(s.t, "both disks are up to date", func(ctx context.Context) error {
 		s.with((*drbdpair.Pair).Sync)
 		nodes, err := s.Hosts[2].PCP(ctx, "nodes")
 		if err == nil && strings.Count(nodes, "up to date") != 2 {

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -18,14 +18,12 @@ func TestDiskWithoutWitness(t *testing.T) {
 	h2 := s.Hosts[1]
 	says := func(verb, text string) {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
-		defer cancel()
-		s.must(rig.Poll(ctx, text, func(ctx context.Context) error {
+		await.Until(s.t, text, func(ctx context.Context) error {
 			if out, _ := h2.PCP(ctx, verb); !strings.Contains(out, text) {
 				return fmt.Errorf("%s shows:\n%s", verb, out)
 			}
 			return nil
-		}))
+		})
 	}
 	s.await("h1")
 	w := write(t, s.connect)

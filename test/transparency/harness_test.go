@@ -2,6 +2,7 @@ package transparency
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/wirescript"
 )
@@ -110,28 +112,22 @@ func (e *environment) Await(ctx context.Context, query string) error {
 
 // awaitOn waits until the query is true on one of the servers.
 func (e *environment) awaitOn(ctx context.Context, query string, servers ...*pgtest.Server) error {
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	return await.Poll(ctx, query+" is true", func(ctx context.Context) error {
 		for _, s := range servers {
 			c, err := e.conn(ctx, s)
 			if err != nil {
-				return err
+				return await.Stop(err)
 			}
 			var ok bool
 			if err := c.QueryRow(ctx, query, pgx.QueryExecModeSimpleProtocol).Scan(&ok); err != nil {
-				return fmt.Errorf("ask server %s: %w", s.Name, err)
+				return await.Stop(fmt.Errorf("ask server %s: %w", s.Name, err))
 			}
 			if ok {
 				return nil
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("wait until %q is true: %w", query, ctx.Err())
-		case <-tick.C:
-		}
-	}
+		return errors.New("it is false")
+	}, await.Every(5*time.Millisecond)) // a script may wait for a statement that runs only briefly
 }
 
 // Catchup implements wirescript.Environment. It is like pgtest.Cluster.WaitForCatchup but reuses connections,

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -132,15 +133,11 @@ func (p *pair) same(batches ...batch) (last string) {
 // often is enough executions for pgproxy to prepare a statement, and for PostgreSQL to choose a generic plan.
 const often = 16
 
-// until repeats f until it returns true.
-func (p *pair) until(what string, f func() bool) {
-	p.t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !f(); {
-		if time.Now().After(deadline) {
-			p.t.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}
+// nonstop is for checks that cause the awaited state themselves: pgproxy prepares only the reads that repeat often.
+var nonstop = await.Every(0)
+
+// promptly ends a wait before pgproxy would reload the catalog and the defaults of a login anyway, after a minute.
+var promptly = await.Limit(30 * time.Second)
 
 // counted returns how many reads f has added to the metric for one way of running.
 func (p *pair) counted(run string, f func()) int {
@@ -157,7 +154,7 @@ func (p *pair) repeat(batches ...batch) func() {
 // prepared repeats the batches until pgproxy runs each repetition as a prepared statement.
 func (p *pair) prepared(batches ...batch) {
 	p.t.Helper()
-	p.until("the read is prepared", func() bool { return p.counted("prepared", p.repeat(batches...)) >= often })
+	await.True(p.t, "the read is prepared", func() bool { return p.counted("prepared", p.repeat(batches...)) >= often }, nonstop, promptly)
 }
 
 // unnamed repeats the batches, and checks that pgproxy prepares none of them.
@@ -183,9 +180,9 @@ func (p *pair) alter(sql string) {
 	p.t.Helper()
 	marker := fmt.Sprintf("marker_%d", time.Now().UnixNano())
 	p.exec(sql + "; CREATE TABLE public." + marker + " ()")
-	p.until("the new schema is known", func() bool {
+	await.True(p.t, "the new schema is known", func() bool {
 		return p.counted("prepared", func() { p.through.run(read("SELECT FROM public." + marker)) }) > 0
-	})
+	}, nonstop, promptly)
 }
 
 // onServer returns how many statements pgproxy has prepared for the only connection to the primary, among those

@@ -1,14 +1,15 @@
 package transparency
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
@@ -184,7 +185,7 @@ func queryValue(t *testing.T, c *pgx.Conn, sql string) string {
 // waits until no session is pinned.
 func awaitPinned(t *testing.T, operator *pcp.Client, want string) {
 	t.Helper()
-	await(t, "pinned by "+want, func(ctx context.Context) (string, bool, error) {
+	await.Until(t, "the sessions have the expected pins", func(ctx context.Context) error {
 		sessions, err := operator.Sessions(ctx)
 		var reasons []string
 		for _, s := range sessions {
@@ -192,27 +193,6 @@ func awaitPinned(t *testing.T, operator *pcp.Client, want string) {
 				reasons = append(reasons, p.Reason)
 			}
 		}
-		got := strings.Join(reasons, ", ")
-		return got, got == want, err
+		return cmp.Or(err, await.Equal(strings.Join(reasons, ", "), want))
 	})
-}
-
-// await calls f until it reports success, and fails the test after a minute.
-func await(t *testing.T, what string, f func(context.Context) (string, bool, error)) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		got, ok, err := f(ctx)
-		if ok && err == nil {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			t.Fatalf("wait for %s: got %q, %v", what, got, err)
-		case <-tick.C:
-		}
-	}
 }

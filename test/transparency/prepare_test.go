@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -96,10 +97,10 @@ func testShapes(p *pair) {
 
 func testErrors(p *pair) {
 	for _, wrong := range [][]string{{"x"}, {}, {"1", "2"}} {
-		p.until("a read with wrong values runs again", func() bool { // the prepared statement may just have expired
+		await.True(p.t, "a read with wrong values runs again", func() bool { // the prepared statement may just have expired
 			p.prepared(read(byKey, "1"))
 			return p.counted("again", func() { p.same(read(byKey, wrong...), execute("1")) }) > 0
-		})
+		}, nonstop, promptly)
 	}
 	if n := p.counted("again", p.repeat(read("SELECT missing FROM goods"), execute())); n == 0 || n > often/4 {
 		p.t.Errorf("%d of %d reads that always fail ran twice", n, often)
@@ -235,7 +236,7 @@ func (p *pair) pgproxy(binary string, args ...string) string {
 // noted waits until pgproxy status and pgproxy check both print text.
 func (p *pair) noted(binary, text string) {
 	p.t.Helper()
-	p.until("status and check say: "+text, func() bool {
+	await.True(p.t, "status and check say: "+text, func() bool {
 		return strings.Contains(p.pgproxy(binary, "status", "--socket", p.proxy.Socket), text) && strings.Contains(p.pgproxy(binary, "check", p.proxy.Config), text)
 	})
 }
@@ -278,7 +279,7 @@ func testReload(p *pair, binary string) {
 			p.t.Fatal(err)
 		}
 		p.proxy.Signal(p.t, syscall.SIGHUP)
-		p.until("the file is loaded", func() bool {
+		await.True(p.t, "the file is loaded", func() bool {
 			return strings.Contains(p.pgproxy(binary, "check", p.proxy.Config), "is running with this configuration")
 		})
 	}
@@ -316,13 +317,13 @@ func testPausedReplay(p *pair) {
 	must(p.cluster.PauseReplay(ctx, standby))
 	p.exec("SET TimeZone = 'UTC'; ALTER TABLE replayed ALTER at TYPE timestamptz")
 	// A read counts as unnamed only under a current catalog.
-	p.until("the standby runs the reads unnamed", func() bool {
+	await.True(p.t, "the standby runs the reads unnamed", func() bool {
 		return p.counted("unnamed", func() {
 			for range often {
 				p.through.run(b)
 			}
 		}) == often
-	})
+	}, nonstop, promptly)
 	must(p.cluster.ResumeReplay(ctx, standby))
 	must(p.cluster.WaitForCatchup(ctx))
 	p.prepared(b)
@@ -353,7 +354,7 @@ func testNewColumns(p *pair) {
 	}
 	for i := range 3 {
 		from := p.proxy.PrepareReads(p.t, "prepared")
-		p.until("the reads are prepared", func() bool { return p.t.Failed() || p.proxy.PrepareReads(p.t, "prepared") > from+500 })
+		await.True(p.t, "the reads are prepared", func() bool { return p.t.Failed() || p.proxy.PrepareReads(p.t, "prepared") > from+500 }, nonstop, promptly)
 		p.exec(fmt.Sprintf("ALTER TABLE widening ADD c%d int", i))
 	}
 }

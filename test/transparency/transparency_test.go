@@ -1,6 +1,8 @@
 package transparency
 
 import (
+	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -8,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/wirescript"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -159,11 +162,13 @@ func checkRun(t *testing.T, r *wirescript.Runner, s *wirescript.Script, want *wi
 func assertPrepared(t *testing.T, p *proxytest.Proxy, run func()) {
 	t.Helper()
 	before := p.PrepareReads(t, "prepared")
-	for deadline := time.Now().Add(30 * time.Second); p.PrepareReads(t, "prepared") < before+10; run() {
-		if time.Now().After(deadline) {
-			t.Fatalf("only %d reads were prepared", p.PrepareReads(t, "prepared")-before)
+	await.Until(t, "ten reads are prepared", func(context.Context) error {
+		run()
+		if n := p.PrepareReads(t, "prepared") - before; n < 10 {
+			return fmt.Errorf("only %d reads were prepared", n)
 		}
-	}
+		return nil
+	}, nonstop, promptly)
 }
 
 // assertBalanced checks that each standby served reads. Otherwise the run would not have tested load

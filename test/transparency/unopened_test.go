@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -20,7 +21,7 @@ func TestUnopenedTransactions(t *testing.T) {
 	run := func(t *testing.T, proxy *proxytest.Proxy, name string, f func(*pair)) {
 		t.Run(name, func(t *testing.T) {
 			p := newPair(t, c, proxy, pgtest.AppDatabase)
-			p.until("a read needs no transaction", func() bool { return p.unopened("BEGIN", "TABLE goods", "COMMIT") })
+			await.True(p.t, "a read needs no transaction", func() bool { return p.unopened("BEGIN", "TABLE goods", "COMMIT") }, nonstop, promptly)
 			f(p)
 		})
 	}
@@ -106,10 +107,10 @@ func testRefusedRead(p *pair) {
 		p.t.Fatal(err)
 	}
 	const onStandby = `pgproxy_balanced_transactions_total{route="standby"}`
-	p.until("reads use the standby", func() bool {
+	await.True(p.t, "reads use the standby", func() bool {
 		before := p.proxy.Metric(p.t, onStandby)
 		return p.unopened("BEGIN", "TABLE goods", "COMMIT") && p.proxy.Metric(p.t, onStandby) > before
-	})
+	}, nonstop, promptly)
 	p.unopened("BEGIN", "SAVEPOINT a", "SELECT refused()", "ROLLBACK TO a", "COMMIT", "/* pgproxy:primary */ TABLE misses")
 	p.through.want(p.t, "/* pgproxy:primary */ TABLE misses", "SELECT 0")
 }
@@ -220,7 +221,7 @@ func testHeldNotification(p *pair) {
 		p.t.Errorf("a notification arrived inside the transaction:\n%s", got)
 	}
 	got := p.through.run(simple("COMMIT"))
-	p.until("the notification arrives", func() bool {
+	await.True(p.t, "the notification arrives", func() bool {
 		got += p.through.run(simple("SELECT 1"))
 		return strings.Contains(got, "NotificationResponse")
 	})
@@ -231,10 +232,10 @@ func testDefaultLevel(p *pair) {
 	for _, owner := range []string{"DATABASE app", "ROLE app"} {
 		p.exec("RESET ROLE; ALTER " + owner + " SET default_transaction_isolation = 'repeatable read'")
 		var q *pair
-		p.until("a login has the new default", func() bool {
+		await.True(p.t, "a login has the new default", func() bool {
 			q = newPair(p.t, p.cluster, p.proxy, p.database)
 			return strings.Contains(q.through.run(simple("SHOW default_transaction_isolation")), "repeatable")
-		})
+		}, promptly)
 		for _, begin := range []string{"BEGIN", "BEGIN ISOLATION LEVEL READ COMMITTED"} {
 			q.same(simple(begin), read(byKey, "1"))
 			p.exec("UPDATE goods SET name = name || 's' WHERE id = 1")

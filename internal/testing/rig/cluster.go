@@ -376,11 +376,6 @@ func checkReady(nodes []Node) error {
 	return nil
 }
 
-// Poll is [await.Poll].
-func Poll(ctx context.Context, what string, ask func(context.Context) error) error {
-	return await.Poll(ctx, what, ask)
-}
-
 // CutPower simulates a power failure by killing all members and servers. It kills the members first, so that
 // none of them sees a server die. Use StartMember to bring a host back.
 func (c *Cluster) CutPower() error {

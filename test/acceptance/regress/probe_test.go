@@ -2,12 +2,15 @@ package regress
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -38,20 +41,23 @@ func (c *catalogProbe) await() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := c.proxy.Metric(c.t, proxytest.UnopenedTransactions)
-	for deadline := time.Now().Add(2 * time.Minute); !c.t.Failed(); <-time.After(30 * time.Millisecond) {
+	if err := await.Poll(c.t.Context(), "pgproxy has reloaded its catalog", func(ctx context.Context) error {
+		if c.t.Failed() {
+			return nil
+		}
 		for _, sql := range []string{"BEGIN", "SHOW pool_version", "COMMIT"} {
-			if err := c.conn.Exec(c.t.Context(), sql).Close(); err != nil {
-				c.t.Errorf("probe: %s: %v", sql, err)
+			if err := c.conn.Exec(ctx, sql).Close(); err != nil {
+				return await.Stop(fmt.Errorf("probe: %s: %w", sql, err))
 			}
 		}
 		if c.proxy.Metric(c.t, proxytest.UnopenedTransactions) > before {
 			c.counted++
-			return
+			return nil
 		}
 		// pgproxy reloads sooner for a session that calls an unknown function. The call fails.
-		_ = c.conn.Exec(c.t.Context(), "SELECT no_such_function()").Close()
-		if time.Now().After(deadline) {
-			c.t.Error("pgproxy has not reloaded its catalog within two minutes")
-		}
+		_ = c.conn.Exec(ctx, "SELECT no_such_function()").Close()
+		return errors.New("the probe's transaction was opened on a server")
+	}, await.Every(30*time.Millisecond)); err != nil {
+		c.t.Error(err) // this is not the test's goroutine
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -129,7 +130,7 @@ func TestSoak(t *testing.T) {
 		}
 	}
 	listeners := *clients / len(drivers) / 4 * len(drivers)
-	await(t, "all listeners listen", func() bool {
+	await.True(t, "all listeners listen", func() bool {
 		return sides["direct"].listening() == listeners && sides["proxy"].listening() == listeners
 	})
 
@@ -140,9 +141,11 @@ func TestSoak(t *testing.T) {
 		w.change()
 		<-tick.C
 	}
-	await(t, "all notifications arrive", func() bool {
-		return sides["direct"].missing(w.notified) == "" && sides["proxy"].missing(w.notified) == ""
-	})
+	if err := await.Poll(t.Context(), "all notifications arrive", func(context.Context) error {
+		return await.Equal(sides["direct"].missing(w.notified)+sides["proxy"].missing(w.notified), "")
+	}); err != nil {
+		t.Error(err) // the other results are still worth judging
+	}
 	for _, p := range programs {
 		p.stop(t)
 	}
@@ -177,23 +180,6 @@ func judge(t *testing.T, direct, proxy *journal) {
 	for _, kind := range slices.SortedFunc(maps.Keys(proxy.mu.errors), compareErrors) {
 		if !known[kind.text] {
 			t.Errorf("%5d through pgproxy only: %s (first %s)", proxy.mu.errors[kind], kind, proxy.mu.examples[kind])
-		}
-	}
-}
-
-// await waits until done returns true, and fails the test after a minute.
-func await(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for !done() {
-		select {
-		case <-ctx.Done():
-			t.Errorf("not so within a minute: %s", what)
-			return
-		case <-tick.C:
 		}
 	}
 }

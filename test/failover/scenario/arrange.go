@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -98,12 +99,12 @@ func primaryApart(ctx context.Context, r *Run) error {
 // awaitLeader waits until a member is the leader, and returns its host. There is no leader during an
 // election.
 func (r *Run) awaitLeader(ctx context.Context) (leader *rig.Host, err error) {
-	err = eventually(ctx, "a member leads", func(ctx context.Context) error {
+	err = await.Poll(ctx, "a member leads", func(ctx context.Context) error {
 		if leader = r.Cluster.Leader(ctx); leader == nil {
 			return errors.New("none does")
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 	return leader, err
 }
 
@@ -121,12 +122,12 @@ func (r *Run) leaderWithServer(ctx context.Context) (*rig.Host, error) {
 		if err := leader.StopMember(ctx); err != nil {
 			return nil, err
 		}
-		if err := eventually(ctx, "another member leads", func(ctx context.Context) error {
+		if err := await.Poll(ctx, "another member leads", func(ctx context.Context) error {
 			if r.Cluster.Leader(ctx) == nil {
 				return errors.New("none does")
 			}
 			return nil
-		}); err != nil {
+		}, await.Limit(waitTimeout)); err != nil {
 			return nil, err
 		}
 		if err := leader.StartMember(); err != nil {
@@ -143,12 +144,12 @@ func (r *Run) leaderWithServer(ctx context.Context) (*rig.Host, error) {
 // is not reliable: a member that has just restarted must first catch up with the Raft log, and a command that
 // timed out may still have taken effect.
 func (r *Run) moveAddress(ctx context.Context, to *rig.Host) error {
-	return eventually(ctx, to.Name+" holds the address", func(ctx context.Context) error {
+	return await.Poll(ctx, to.Name+" holds the address", func(ctx context.Context) error {
 		holders, err := r.Holders()
 		if err != nil || len(holders) == 1 && holders[0] == to {
 			return err
 		}
 		_, err = to.PCP(ctx, "vip", "move", r.VIP, to.Name)
 		return cmp.Or(err, fmt.Errorf("%s do", names(holders)))
-	})
+	}, await.Limit(waitTimeout))
 }

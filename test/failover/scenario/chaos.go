@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -133,13 +134,13 @@ func (c *Chaos) prepareReplication(ctx context.Context, cluster *rig.Cluster) er
 			}
 		}
 	}
-	return eventually(ctx, "the synchronous standbys are known", func(ctx context.Context) error {
+	return await.Poll(ctx, "the synchronous standbys are known", func(ctx context.Context) error {
 		text, err := cluster.Hosts[0].PCP(ctx, "events")
 		if err == nil && !strings.Contains(text, "synchronous: any 1 of ") {
 			err = errors.New("no event says so")
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // Round injects one or two faults and returns the rule violations in err. If the round fails only by
@@ -297,7 +298,7 @@ func (c *Chaos) settle(ctx context.Context, r *Run) error {
 		}
 		return r.membersVote(ctx)
 	}
-	return late.Within(ctx, settleTime, func(ctx context.Context) error { return rig.Poll(ctx, "the cluster has settled", look) })
+	return await.Poll(ctx, "the cluster has settled", look, await.Limit(settleTime))
 }
 
 // membersVote returns an error unless every member is the leader or a follower. A member that lost its

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
@@ -102,9 +103,9 @@ func (c *Consumers) Remove(ctx context.Context, primary *rig.Host, slot string) 
 			return err
 		}
 	}
-	return eventually(ctx, "the slot "+slot+" is dropped", func(ctx context.Context) error { // its WAL sender may still run
+	return await.Poll(ctx, "the slot "+slot+" is dropped", func(ctx context.Context) error { // its WAL sender may still run
 		return primary.Exec(ctx, "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '"+slot+"'")
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // Renew gives a consumer a new slot and a new copy of the rows ("A lost slot" in docs/logical-slots.md).

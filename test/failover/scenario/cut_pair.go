@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 )
 
@@ -18,12 +19,12 @@ func cutPair(ctx context.Context, r *Run) error {
 	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
-	if err := eventually(ctx, "a member leads that hears all", func(ctx context.Context) error {
+	if err := await.Poll(ctx, "a member leads that hears all", func(ctx context.Context) error {
 		if h := r.Cluster.Leader(ctx); h == nil || h == r.Leader || h == r.Primary {
 			return errors.New("none does")
 		}
 		return nil
-	}); err != nil {
+	}, await.Limit(waitTimeout)); err != nil {
 		return err
 	}
 	r.mark("another leads")

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -140,9 +141,9 @@ func (t target) troubleArchive(state rig.ArchiveState, hosts ...*rig.Host) injec
 			return err
 		}
 		// retried, because other work may terminate the session
-		return eventually(ctx, "two segments are complete", func(ctx context.Context) error {
+		return await.Poll(ctx, "two segments are complete", func(ctx context.Context) error {
 			return errors.Join(switchWAL(ctx, t.Primary), switchWAL(ctx, t.Primary))
-		})
+		}, await.Limit(waitTimeout))
 	}, func(context.Context) error { return set(rig.ArchiveWorks) })
 	s.lasts = t.lasts
 	return s
@@ -203,10 +204,10 @@ func loseUnarchived(t target) injection {
 			if err := t.awaitAcked(ctx, time.Now(), 1); err != nil {
 				return err
 			}
-			return eventually(ctx, lost.Name+" is copied anew", func(ctx context.Context) error {
+			return await.Poll(ctx, lost.Name+" is copied anew", func(ctx context.Context) error {
 				_, err := t.standby().PCP(ctx, "recover", lost.Name)
 				return err
-			})
+			}, await.Limit(waitTimeout))
 		},
 	}}
 	return s
@@ -239,7 +240,7 @@ func mentions(lines []statusLine, words ...string) bool {
 // awaitStatus checks rule 9: it waits until the output of pgproxy status on a standby's host satisfies ok.
 func (t target) awaitStatus(ctx context.Context, what string, ok func(status) bool) error {
 	began := time.Now()
-	err := eventually(ctx, "status "+what, func(ctx context.Context) error {
+	err := await.Poll(ctx, "status "+what, func(ctx context.Context) error {
 		s, err := readStatus(ctx, t.standby())
 		if err != nil {
 			return err
@@ -248,7 +249,7 @@ func (t target) awaitStatus(ctx context.Context, what string, ok func(status) bo
 			return fmt.Errorf("it has the problems %q and the notes %q", s.Trouble, s.Notes)
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 	if err != nil {
 		return late.Wrong(fmt.Errorf("rule 9: %w", err))
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -308,7 +309,7 @@ func promoteByHand(t target) injection {
 		},
 		end: func(context.Context) error { return nil }, // both servers accept writes for the duration of the fault
 		operate: func(ctx context.Context) error {
-			return eventually(ctx, standby.Name+" is a standby again", func(ctx context.Context) error {
+			return await.Poll(ctx, standby.Name+" is a standby again", func(ctx context.Context) error {
 				recovers, err := standby.Query(ctx, "SELECT pg_is_in_recovery()")
 				if err != nil || recovers == "t" {
 					return err
@@ -321,7 +322,7 @@ func promoteByHand(t target) injection {
 				}
 				_, err = t.other.PCP(ctx, "recover", standby.Name)
 				return errors.Join(errors.New("it is a primary"), err)
-			})
+			}, await.Limit(waitTimeout))
 		},
 	}
 }

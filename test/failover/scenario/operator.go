@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -169,9 +170,10 @@ func (o *operator) takeOver(ctx context.Context, h *rig.Host) error {
 	if err := each(others, (*rig.Host).SwitchOff); err != nil {
 		return err
 	}
-	for end := time.Now().Add(waitTimeout); ctx.Err() == nil && time.Now().Before(end) && !strings.Contains(statusOf(ctx, h), "takeover here"); {
-		sleep(ctx, lookEvery)
-	}
+	// If status never suggests the takeover, the command itself says why it refuses.
+	_ = await.Poll(ctx, "status suggests a takeover", func(ctx context.Context) error {
+		return await.Equal(strings.Contains(statusOf(ctx, h), "takeover here"), true)
+	}, await.Limit(waitTimeout), await.Every(lookEvery))
 	err := o.run(ctx, h, "takeover", "--yes")
 	if err != nil && strings.Contains(err.Error(), "takeover --accept-loss") {
 		err = o.run(ctx, h, "takeover", "--yes", "--accept-loss")

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -30,7 +31,7 @@ func graceOver(ctx context.Context, r *Run) error {
 	if err != nil || len(holders) != 1 {
 		return fmt.Errorf("%d holders (%w)", len(holders), err)
 	}
-	return eventually(ctx, "the primary is no new one", func(ctx context.Context) error {
+	return await.Poll(ctx, "the primary is no new one", func(ctx context.Context) error {
 		text, err := holders[0].PCP(ctx, "-o", "json", "nodes")
 		if err != nil {
 			return err
@@ -48,7 +49,7 @@ func graceOver(ctx context.Context, r *Run) error {
 			}
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // overload runs several times more busy sessions on the primary than its host has CPUs, while clients keep
@@ -86,7 +87,7 @@ func oneFailover(ctx context.Context, r *Run) error {
 
 // expectFailovers returns an error unless exactly the given number of failovers began after r.At.
 func (r *Run) expectFailovers(ctx context.Context, times int) error {
-	return eventually(ctx, "the events are there", func(ctx context.Context) error {
+	return await.Poll(ctx, "the events are there", func(ctx context.Context) error {
 		var last error
 		for _, h := range r.Hosts {
 			n, err := failovers(ctx, h, r.At)
@@ -99,7 +100,7 @@ func (r *Run) expectFailovers(ctx context.Context, times int) error {
 			last = errors.Join(last, err)
 		}
 		return last
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // failovers returns the number of failovers that began after since, according to the events of the member on

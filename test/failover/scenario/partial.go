@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
@@ -120,9 +121,9 @@ func (r *partialRound) prepare(ctx, writing context.Context) error {
 	}
 	r.Log("primary %s, standby %s, other %s; virtual IP on %s, leader %s",
 		r.Primary.Name, r.hosts[partial.Standby].Name, r.hosts[partial.Other].Name, r.Holder.Name, r.Leader.Name)
-	err := eventually(ctx, "the table exists", func(ctx context.Context) error {
+	err := await.Poll(ctx, "the table exists", func(ctx context.Context) error {
 		return connectWith(r.throughVIP).Exec(ctx, paddedTable)
-	})
+	}, await.Limit(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -274,25 +275,23 @@ func runStatus(ctx context.Context, h *rig.Host) partial.Status {
 
 // checkHistory waits until the command "history" shows the writer's outages on every member.
 func (r *partialRound) checkHistory(ctx context.Context, gaps []partial.Gap) error {
-	deadline := time.Now().Add(historyTimeout)
+	waiting, cancel := context.WithTimeout(ctx, historyTimeout)
+	defer cancel()
 	for _, h := range r.Hosts {
-		for {
-			text, err := h.PCP(ctx, "-o", "json", "history")
+		var text string
+		// The command uses ctx, so that each member is asked at least once.
+		if err := await.Poll(waiting, "the history on "+h.Name+" shows the outages", func(context.Context) (err error) {
+			if text, err = h.PCP(ctx, "-o", "json", "history"); err != nil {
+				return err
+			}
 			var entries []partial.Entry
-			if err == nil {
-				err = json.Unmarshal([]byte(text), &entries)
+			if err := json.Unmarshal([]byte(text), &entries); err != nil {
+				return err
 			}
-			if err == nil {
-				err = partial.Recorded(gaps, entries)
-			}
-			if err == nil {
-				break
-			}
-			if time.Now().After(deadline) || ctx.Err() != nil {
-				r.Log("history of %s:\n%s", h.Name, text)
-				return fmt.Errorf("%w (asked on %s)", err, h.Name)
-			}
-			sleep(ctx, time.Second)
+			return partial.Recorded(gaps, entries)
+		}, await.Every(time.Second)); err != nil {
+			r.Log("history of %s:\n%s", h.Name, text)
+			return err
 		}
 	}
 	return nil

@@ -8,23 +8,16 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/partial"
 )
 
-// pollSlowly is like rig.Poll, but pauses after each failed attempt. It is used for expensive checks, because
-// several test clusters share the CPUs.
-func pollSlowly(ctx context.Context, what string, ask func(context.Context) error) error {
-	return rig.Poll(ctx, what, func(ctx context.Context) error {
-		asking, cancel := context.WithTimeout(ctx, 10*time.Second)
-		defer cancel()
-		err := ask(asking)
-		if err != nil {
-			sleep(ctx, restartAfter)
-		}
-		return err
-	})
-}
+// These values apply to expensive checks. Their pause is long, because several test clusters share the CPUs.
+const (
+	attemptTimeout = 10 * time.Second
+	attemptPause   = 500 * time.Millisecond
+)
 
 // sleep waits for d, or until ctx is canceled.
 func sleep(ctx context.Context, d time.Duration) {
@@ -40,7 +33,9 @@ func sleep(ctx context.Context, d time.Duration) {
 func (r *partialRound) awaitHealthy(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
-	return pollSlowly(ctx, "the cluster is healthy", func(ctx context.Context) error {
+	return await.Poll(ctx, "the cluster is healthy", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
 		if err := restartMembers(ctx, r.Run); err != nil {
 			return err
 		}
@@ -56,7 +51,7 @@ func (r *partialRound) awaitHealthy(ctx context.Context) error {
 			}
 		}
 		return nil
-	})
+	}, await.Every(attemptPause))
 }
 
 // findRoles determines which host has each partial.Role, and stores the result in r.hosts.
@@ -142,7 +137,7 @@ func (r *partialRound) elect(ctx context.Context, want *rig.Host) error {
 		if err := leader.FreezeMember(); err != nil {
 			return err
 		}
-		err = rig.Poll(ctx, "another member leads", func(ctx context.Context) error {
+		err = await.Poll(ctx, "another member leads", func(ctx context.Context) error {
 			for _, h := range r.Hosts {
 				if h == leader {
 					continue

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -118,7 +119,7 @@ func dropPackets(ctx context.Context, from *netlab.Host, to *rig.Host, port int,
 	if err != nil {
 		return nil, err
 	}
-	return func(context.Context) error { return block.Remove() }, rig.Poll(ctx, "the link drops packets", func(ctx context.Context) error {
+	return func(context.Context) error { return block.Remove() }, await.Poll(ctx, "the link drops packets", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 		defer cancel()
 		if conn, err := from.DialContext(ctx, "tcp", net.JoinHostPort(to.IP, strconv.Itoa(dialed))); err == nil {
@@ -225,7 +226,9 @@ func (r *partialRound) setWrongPassword(ctx context.Context, h *rig.Host, which 
 		return undo, nil // a primary uses this password only after it has been replaced
 	}
 	terminate := fmt.Sprintf("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '%s' AND client_addr = '%s'", user, h.IP)
-	return undo, pollSlowly(ctx, "a server rejects the password", func(ctx context.Context) error {
+	return undo, await.Poll(ctx, "a server rejects the password", func(ctx context.Context) error {
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+		defer cancel()
 		if r.rejectedLogins(h, user) > before {
 			return nil
 		}
@@ -234,7 +237,7 @@ func (r *partialRound) setWrongPassword(ctx context.Context, h *rig.Host, which 
 			errs = append(errs, server.Exec(ctx, terminate))
 		}
 		return errors.Join(errs...)
-	})
+	}, await.Every(attemptPause))
 }
 
 // rejectedLogins returns the number of failed logins of a user from a host, according to the server logs.

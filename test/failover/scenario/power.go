@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -49,14 +50,14 @@ func cutPower(ctx context.Context, r *Run) error {
 			return err
 		}
 	}
-	if err := eventually(ctx, "the others wait for the primary's member (S11)", func(ctx context.Context) error {
+	if err := await.Poll(ctx, "the others wait for the primary's member (S11)", func(ctx context.Context) error {
 		for _, h := range others {
 			if status, _ := h.PCP(ctx, "status"); !strings.Contains(status, r.Primary.Name+", which may have taken over") {
 				return fmt.Errorf("%s shows: %s", h.Name, status)
 			}
 		}
 		return nil
-	}); err != nil {
+	}, await.Limit(waitTimeout)); err != nil {
 		return err
 	}
 	r.mark("the others are back")

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -41,7 +42,7 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 	archive := os.DirFS(r.ArchiveDir())
 	// This wait only gives the archiver time. Its error is ignored, because the archive is checked again
 	// below.
-	_ = eventually(ctx, "the archive is complete", func(context.Context) error { return path.holes(archive) })
+	_ = await.Poll(ctx, "the archive is complete", func(context.Context) error { return path.holes(archive) }, await.Limit(waitTimeout))
 	segments := path.segments()
 	c.Log("the restore needs %d segments of timelines %d to %d", len(segments), path.first.timeline, path.last.timeline)
 	var errs []error
@@ -70,13 +71,13 @@ func (c *Chaos) checkBackup(ctx context.Context, r *Run) error {
 // archiveProblemsEnd waits until status reports no archive problem. It is called when the archive is
 // complete.
 func archiveProblemsEnd(ctx context.Context, h *rig.Host) error {
-	err := eventually(ctx, "status has no problem with the complete archive", func(ctx context.Context) error {
+	err := await.Poll(ctx, "status has no problem with the complete archive", func(ctx context.Context) error {
 		s, err := readStatus(ctx, h)
 		if i := slices.IndexFunc(s.Trouble, statusLine.ofArchive); i >= 0 {
 			return errors.New(s.Trouble[i].Reason)
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 	if err != nil {
 		return fmt.Errorf("rule 10: %w", err)
 	}

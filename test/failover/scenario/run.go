@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -206,11 +207,13 @@ func (r *Run) mark(what string) { r.marks = append(r.marks, Mark{what, time.Sinc
 func (r *Run) locateRoles(ctx context.Context) error {
 	primaries := r.Primaries(ctx)
 	holders, err := r.Holders()
-	r.Leader = r.Cluster.Leader(ctx)
-	// an election is in progress
-	for deadline := time.Now().Add(waitTimeout); r.Leader == nil && time.Now().Before(deadline); {
-		r.Leader = r.Cluster.Leader(ctx)
-	}
+	// A missing leader is reported below, together with the other roles.
+	_ = await.Poll(ctx, "a member leads", func(ctx context.Context) error {
+		if r.Leader = r.Cluster.Leader(ctx); r.Leader == nil {
+			return errors.New("an election is in progress")
+		}
+		return nil
+	}, await.Limit(waitTimeout))
 	if err != nil || len(primaries) != 1 || len(holders) != 1 || r.Leader == nil {
 		return fmt.Errorf("look: %d primaries, %d holders, leader %v (%w)", len(primaries), len(holders), r.Leader != nil, err)
 	}
@@ -245,18 +248,13 @@ func (r *Run) awaitFirstWrite(ctx context.Context) error {
 	return nil
 }
 
-// eventually calls ask repeatedly until it returns nil, for at most waitTimeout.
-func eventually(ctx context.Context, what string, ask func(context.Context) error) error {
-	return late.Within(ctx, waitTimeout, func(ctx context.Context) error { return rig.Poll(ctx, what, ask) })
-}
-
 // settle waits until the cluster is healthy, as defined by settled.
 func (r *Run) settle(ctx context.Context) error {
-	return eventually(ctx, "the cluster has settled", func(ctx context.Context) error {
+	return await.Poll(ctx, "the cluster has settled", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 		defer cancel()
 		return r.settled(ctx)
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // settled returns nil if the cluster is healthy: there is one primary and all other servers stream from it,
@@ -466,7 +464,7 @@ func (r *Run) sameEverywhere(ctx context.Context, primary *rig.Host) error {
 // kernel retransmits it.
 func sameRows(ctx context.Context, what string, primary, standby func(context.Context, string) (string, error)) error {
 	const q = "SELECT count(*) || ' ' || coalesce(sum(hashtext(writer || id)), 0) FROM rows"
-	return eventually(ctx, what, func(ctx context.Context) error {
+	return await.Poll(ctx, what, func(ctx context.Context) error {
 		want, err := primary(ctx, q)
 		if err != nil {
 			return err
@@ -476,5 +474,5 @@ func sameRows(ctx context.Context, what string, primary, standby func(context.Co
 			err = late.Wrong(fmt.Errorf("%s, want %s", got, want))
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -131,7 +132,7 @@ func (r *Run) failedOver(ctx context.Context) error {
 	if err := r.awaitFirstWrite(ctx); err != nil {
 		return err
 	}
-	return eventually(ctx, "another server is the primary", func(ctx context.Context) error {
+	return await.Poll(ctx, "another server is the primary", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		for _, h := range r.Primaries(ctx) {
@@ -140,7 +141,7 @@ func (r *Run) failedOver(ctx context.Context) error {
 			}
 		}
 		return errors.New("none is")
-	})
+	}, await.Limit(waitTimeout))
 }
 
 func freezePrimary(ctx context.Context, r *Run) error {
@@ -155,7 +156,7 @@ func freezePostmaster(ctx context.Context, r *Run) error {
 		return err
 	}
 	// The writer's existing session keeps working until the probes have failed.
-	return eventually(ctx, "another server is the primary", func(ctx context.Context) error {
+	return await.Poll(ctx, "another server is the primary", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		for _, h := range r.Primaries(ctx) {
@@ -165,7 +166,7 @@ func freezePostmaster(ctx context.Context, r *Run) error {
 			}
 		}
 		return errors.New("none is")
-	})
+	}, await.Limit(waitTimeout))
 }
 
 func killLeader(ctx context.Context, r *Run) error {
@@ -190,14 +191,14 @@ func (r *Run) awaitVIPMoved(ctx context.Context) error {
 	gone := make(chan error, 1)
 	var after time.Duration
 	go func() {
-		gone <- eventually(ctx, "the address is gone from "+r.Holder.Name, func(context.Context) error {
+		gone <- await.Poll(ctx, "the address is gone from "+r.Holder.Name, func(context.Context) error {
 			has, err := r.Holder.Holds()
 			if err == nil && has {
 				err = late.Wrong(errors.New("its kernel has it"))
 			}
 			after = time.Since(r.At)
 			return err
-		})
+		}, await.Limit(waitTimeout))
 	}()
 	err := r.awaitFirstWrite(ctx)
 	if err := errors.Join(err, <-gone); err != nil {
@@ -277,7 +278,7 @@ func fence(ctx context.Context, r *Run) error {
 	if err := r.failedOver(ctx); err != nil {
 		return err
 	}
-	err := eventually(ctx, r.Primary.Name+" is fenced", func(ctx context.Context) error {
+	err := await.Poll(ctx, r.Primary.Name+" is fenced", func(ctx context.Context) error {
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		value, err := r.Primary.Query(ctx, "SELECT pg_is_in_recovery()")
@@ -285,7 +286,7 @@ func fence(ctx context.Context, r *Run) error {
 			err = late.Wrong(errors.New("it is a primary"))
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 	r.mark("fenced")
 	return err
 }
@@ -299,12 +300,12 @@ func killStandby(ctx context.Context, r *Run) error {
 		return err
 	}
 	// The agent restarts the standby.
-	return eventually(ctx, standby.Name+" runs again", func(context.Context) error {
+	return await.Poll(ctx, standby.Name+" runs again", func(context.Context) error {
 		if !standby.ServerRuns() {
 			return errors.New("it does not")
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // standby returns the last host in the list of servers that is not r.Primary.
@@ -322,12 +323,12 @@ func changeLeader(ctx context.Context, r *Run) error {
 	if err := r.Leader.KillMember(); err != nil {
 		return err
 	}
-	err := eventually(ctx, "another member leads", func(ctx context.Context) error {
+	err := await.Poll(ctx, "another member leads", func(ctx context.Context) error {
 		if h := r.Cluster.Leader(ctx); h == nil || h == r.Leader {
 			return errors.New("none does")
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 	r.mark("another leads")
 	if err != nil {
 		return err
@@ -370,13 +371,13 @@ func killTwice(ctx context.Context, r *Run) error {
 	}
 	// Wait for a standby to stream from the second primary. Otherwise the rows that it acknowledges would be
 	// lost when it is killed.
-	if err := eventually(ctx, "another server streams from "+next.Name, func(ctx context.Context) error {
+	if err := await.Poll(ctx, "another server streams from "+next.Name, func(ctx context.Context) error {
 		n, err := next.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'")
 		if err == nil && n == "0" {
 			err = errors.New("none does")
 		}
 		return err
-	}); err != nil {
+	}, await.Limit(waitTimeout)); err != nil {
 		return err
 	}
 	r.lost, r.Primary = r.Primary, next
@@ -427,7 +428,7 @@ func pauseLeader(ctx context.Context, r *Run) error {
 	}
 	thaw := time.NewTimer(pause)
 	defer thaw.Stop()
-	err := eventually(ctx, "another member leads", func(ctx context.Context) error {
+	err := await.Poll(ctx, "another member leads", func(ctx context.Context) error {
 		for _, h := range r.Hosts {
 			if value, err := r.metricUnlessFrozen(ctx, h); err == nil && value == 1 {
 				r.mark("another leads")
@@ -435,7 +436,7 @@ func pauseLeader(ctx context.Context, r *Run) error {
 			}
 		}
 		return errors.New("none does")
-	})
+	}, await.Limit(waitTimeout))
 	if err == nil {
 		var to *rig.Host
 		for _, h := range r.Servers() {
@@ -513,13 +514,13 @@ func recoverTablespace(ctx context.Context, r *Run) error {
 		return err
 	}
 	standby := r.standby()
-	return eventually(ctx, standby.Name+" has its table in the tablespace", func(ctx context.Context) error {
+	return await.Poll(ctx, standby.Name+" has its table in the tablespace", func(ctx context.Context) error {
 		n, err := standby.QueryApp(ctx, "SELECT count(*) || ' ' || bool_and(pg_tablespace_location(oid) LIKE '%/"+standby.Name+"/%') FROM spaced, pg_tablespace WHERE spcname = 'space'")
 		if err == nil && n != "1000 true" {
 			err = late.Wrong(fmt.Errorf("%s rows, in its own place", n))
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // recoverInterrupted starts a rebuild of a standby, kills that standby's pgproxy as soon as the new data
@@ -547,7 +548,7 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 		recovering <- err
 	}
 	go recover()
-	if err := eventually(ctx, "a new data directory is made", func(context.Context) error {
+	if err := await.Poll(ctx, "a new data directory is made", func(context.Context) error {
 		now, err := standby.BesideData()
 		if err == nil && len(now) <= len(before) {
 			err = fmt.Errorf("there are %v", now)
@@ -558,7 +559,7 @@ func recoverInterrupted(ctx context.Context, r *Run) error {
 		default:
 		}
 		return err
-	}); err != nil {
+	}, await.Limit(waitTimeout)); err != nil {
 		return errors.Join(err, <-recovering)
 	}
 	if err := standby.KillMember(); err != nil {

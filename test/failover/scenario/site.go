@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
 )
@@ -92,14 +93,14 @@ func addMember(ctx context.Context, all []*rig.Host, via, h *rig.Host) error {
 	if !h.HasServer {
 		args = append(args, "--witness")
 	}
-	return eventually(ctx, h.Name+" votes", func(ctx context.Context) error {
+	return await.Poll(ctx, h.Name+" votes", func(ctx context.Context) error {
 		if v, err := viewOf(ctx, via); err != nil || v.votes(h) {
 			return err
 		}
 		_, err := via.PCP(ctx, args...)
 		sleep(ctx, lookEvery)
 		return errors.Join(errors.New("it has no vote"), err)
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // drawForSite returns the injections of a round of the plan. A fault that can persist does so in half of the rounds,

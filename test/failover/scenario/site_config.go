@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
@@ -46,12 +47,12 @@ func setFatalValues(t target) injection {
 			return errors.Join(o.run(ctx, t.other, "config", "set", "postgresql.ssl=on"), t.host.KillServer())
 		},
 		operate: func(ctx context.Context) error {
-			err := eventually(ctx, "status reports the undone setting", func(ctx context.Context) error {
+			err := await.Poll(ctx, "status reports the undone setting", func(ctx context.Context) error {
 				if status := statusOf(ctx, t.other); !strings.Contains(status, "does not start with the shared value of ssl") {
 					return errors.New(status)
 				}
 				return nil
-			})
+			}, await.Limit(waitTimeout))
 			return errors.Join(err, o.run(ctx, t.other, "config", "unset", "postgresql.ssl"))
 		},
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/failover/internal/site"
@@ -125,14 +126,14 @@ func (c *Chaos) awaitReadySlots(ctx context.Context, r *Run) error {
 		return nil
 	}
 	began := time.Now()
-	err := eventually(ctx, "both slots are ready", func(ctx context.Context) error {
+	err := await.Poll(ctx, "both slots are ready", func(ctx context.Context) error {
 		slots, err := slotsOf(ctx, r.Primary)
 		if err == nil && (len(slots) != 2 || slots[0].State != "ready" || slots[1].State != "ready") {
 			sleep(ctx, lookEvery)
 			err = fmt.Errorf("pgproxy slots shows %+v", slots)
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -155,7 +156,7 @@ func (o *operator) checkConsumers(ctx context.Context, injections []injection) e
 	}
 	var unexcused error
 	began := time.Now()
-	err = eventually(ctx, "the consumers have the primary's rows", func(ctx context.Context) error {
+	err = await.Poll(ctx, "the consumers have the primary's rows", func(ctx context.Context) error {
 		slots, err := slotsOf(ctx, primary)
 		if err != nil && !o.chaos.key.lacksAgent() {
 			return err
@@ -177,7 +178,7 @@ func (o *operator) checkConsumers(ctx context.Context, injections []injection) e
 			sleep(ctx, lookEvery)
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 	if err != nil {
 		w.Stop()
 		return errors.Join(unexcused, fmt.Errorf("rule 15: %w\nthe last exit of pg_recvlogical: %s", err, cmp.Or(w.streamExit, "none")))

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -50,7 +51,7 @@ func (r *Run) synchronousStandby(ctx context.Context, primary *rig.Host) (*rig.H
 
 // awaitGuarantee waits until the cluster has recorded a synchronous standby other than lost.
 func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
-	return eventually(ctx, "another standby confirms commits", func(ctx context.Context) error {
+	return await.Poll(ctx, "another standby confirms commits", func(ctx context.Context) error {
 		leader := r.Cluster.Leader(ctx)
 		if leader == nil {
 			return errors.New("no member leads")
@@ -64,7 +65,7 @@ func (r *Run) awaitGuarantee(ctx context.Context, lost *rig.Host) error {
 			return fmt.Errorf("the last change is %q", strings.TrimSpace(last))
 		}
 		return nil
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // killInTurn kills the synchronous standby, waits until the other standby has become synchronous, and then

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 )
 
@@ -39,7 +40,7 @@ func (c *Chaos) leaksNothing(ctx context.Context, r *Run) error {
 		if err := h.Panicked(); err != nil {
 			return fmt.Errorf("rule 8: %w", err)
 		}
-		err := eventually(ctx, "the pgproxy of "+h.Name+" has given back what its clients had", func(ctx context.Context) error {
+		err := await.Poll(ctx, "the pgproxy of "+h.Name+" has given back what its clients had", func(ctx context.Context) error {
 			pids := h.MemberProcesses()
 			if len(pids) != 1 {
 				return fmt.Errorf("%d run", len(pids))
@@ -59,7 +60,7 @@ func (c *Chaos) leaksNothing(ctx context.Context, r *Run) error {
 				return nil
 			}
 			return now.exceeds(first)
-		})
+		}, await.Limit(waitTimeout))
 		if err != nil {
 			return fmt.Errorf("rule 8: %w", err)
 		}

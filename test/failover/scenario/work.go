@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
@@ -117,7 +118,9 @@ const workPart = "work"
 func (t target) work(what string, begin, end func(context.Context) error) injection {
 	s := injection{what: what, part: workPart, begin: begin, end: func(context.Context) error { return nil }}
 	if end != nil { // end is retried until its server is available again
-		s.operate = func(ctx context.Context) error { return eventually(ctx, "the end of: "+what, end) }
+		s.operate = func(ctx context.Context) error {
+			return await.Poll(ctx, "the end of: "+what, end, await.Limit(waitTimeout))
+		}
 	}
 	return s
 }
@@ -125,12 +128,12 @@ func (t target) work(what string, begin, end func(context.Context) error) inject
 // startStopped starts a server that an operator has stopped. It retries, because the agent may be starting
 // the server at the same time and may stop this instance first.
 func startStopped(ctx context.Context, h *rig.Host) error {
-	return eventually(ctx, "the server of "+h.Name+" runs again", func(ctx context.Context) error {
+	return await.Poll(ctx, "the server of "+h.Name+" runs again", func(ctx context.Context) error {
 		if h.ServerRuns() {
 			return nil
 		}
 		return h.StartServer(ctx)
-	})
+	}, await.Limit(waitTimeout))
 }
 
 func (t target) standby() *rig.Host {
@@ -146,13 +149,13 @@ func (t target) sleep() string { return fmt.Sprintf("SELECT pg_sleep(%g)", t.las
 // pg_sleep. Errors are ignored, because a fault may kill the server.
 func (t target) runInBackground(ctx context.Context, on *rig.Host, sql string) error {
 	t.wait.Go(func() { _, _ = on.Query(ctx, sql) })
-	return eventually(ctx, "somebody works on "+on.Name, func(ctx context.Context) error {
+	return await.Poll(ctx, "somebody works on "+on.Name, func(ctx context.Context) error {
 		n, err := on.Query(ctx, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")
 		if err == nil && n == "0" {
 			err = errors.New("nobody does")
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // onPrimary runs statements on the current primary.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
@@ -81,7 +82,7 @@ func noSecondTry(begin func(context.Context) error) func(context.Context) error 
 // awaitProtected waits until both standbys can confirm commits and status reports no problem other than
 // archive problems. Outside receivers of earlier rounds must therefore have disappeared from status.
 func (t target) awaitProtected(ctx context.Context) error {
-	return eventually(ctx, "the guarantee is in force", func(ctx context.Context) error {
+	return await.Poll(ctx, "the guarantee is in force", func(ctx context.Context) error {
 		s, err := readStatus(ctx, t.standby())
 		if err != nil {
 			return err
@@ -96,19 +97,19 @@ func (t target) awaitProtected(ctx context.Context) error {
 			err = fmt.Errorf("%s standbys may confirm commits", n)
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 }
 
 // confirmsNothing waits until the outside host is streaming, and checks that it cannot confirm commits.
 func (t target) confirmsNothing(ctx context.Context, from *rig.Host) error {
 	var confirms string
-	err := eventually(ctx, from.Name+" streams", func(ctx context.Context) (err error) {
+	err := await.Poll(ctx, from.Name+" streams", func(ctx context.Context) (err error) {
 		confirms, err = t.Primary.Query(ctx, "SELECT bool_or(sync_priority > 0) FROM pg_stat_replication WHERE "+streamsTo(from))
 		if err == nil && confirms == "" {
 			err = errors.New("it is not in pg_stat_replication")
 		}
 		return err
-	})
+	}, await.Limit(waitTimeout))
 	if err == nil && confirms == "t" {
 		err = errors.New("rule 9: synchronous_standby_names lets the stranger confirm commits")
 	}
@@ -145,13 +146,13 @@ func (t target) startCopy(ctx context.Context, _ string) (func(context.Context) 
 	if err := scratch.StartServer(ctx); err != nil {
 		return nil, err
 	}
-	err := eventually(ctx, "the copy has the slot of "+standby.Name, func(ctx context.Context) error {
+	err := await.Poll(ctx, "the copy has the slot of "+standby.Name, func(ctx context.Context) error {
 		n, err := t.Primary.Query(ctx, "SELECT count(*) FROM pg_stat_replication WHERE "+streamsTo(scratch))
 		if err != nil || n != "0" {
 			return err
 		}
 		return errors.Join(errors.New("it does not stream"), t.Primary.Exec(ctx, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE "+isStandby(standby)))
-	})
+	}, await.Limit(waitTimeout))
 	return func(context.Context) error { return scratch.DeleteData() }, err
 }
 
@@ -224,13 +225,13 @@ func subscription(t target) injection {
 		if err != nil {
 			return err
 		}
-		err = eventually(ctx, "a published row has arrived", func(ctx context.Context) error {
+		err = await.Poll(ctx, "a published row has arrived", func(ctx context.Context) error {
 			n, err := onPrimary(ctx, "SELECT count(*) FROM feed WHERE word = '"+word+"'")
 			if err == nil && n == "0" {
 				err = errors.New("the primary does not have it")
 			}
 			return err
-		})
+		}, await.Limit(waitTimeout))
 		if err != nil {
 			return err
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -57,12 +58,12 @@ func TestWriterAccountsForACrash(t *testing.T) {
 			func() error { return r.awaitAcked(ctx, time.Now(), 50) },
 			h1.KillServer,
 			func() error {
-				return eventually(ctx, "the server is gone", func(context.Context) error {
+				return await.Poll(ctx, "the server is gone", func(context.Context) error {
 					if len(h1.ServerProcesses()) > 0 {
 						return errors.New("it is there")
 					}
 					return nil
-				})
+				}, await.Limit(waitTimeout))
 			},
 			func() error { return h1.StartServer(ctx) },
 			func() error { return r.awaitAcked(ctx, time.Now(), 1) },

@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/patroni/internal/lab"
 )
 
@@ -99,10 +99,10 @@ func (f fault) run(ctx context.Context, o lab.Options, logs bool) (r result, err
 		}
 	}
 	var leader *lab.Member
-	if err := rig.Poll(ctx, "there is a leader", func(ctx context.Context) (err error) {
+	if err := await.Poll(ctx, "there is a leader", func(ctx context.Context) (err error) {
 		leader, err = lab.Leader(ctx, candidates...)
 		return err
-	}); err != nil {
+	}, await.Limit(runTimeout)); err != nil {
 		return r, err
 	}
 	if r.pgproxy, err = writers[0].Account(ctx, leader); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
@@ -106,7 +107,7 @@ func (l *Lab) start(ctx context.Context) (err error) {
 		"--listen-client-urls", clients, "--advertise-client-urls", clients); err != nil {
 		return err
 	}
-	if err := rig.Poll(ctx, "etcd listens", func(ctx context.Context) error { return l.reach(ctx, etcdIP+":2379") }); err != nil {
+	if err := await.Poll(ctx, "etcd listens", func(ctx context.Context) error { return l.reach(ctx, etcdIP+":2379") }); err != nil {
 		return err
 	}
 	for i := range 3 {
@@ -120,7 +121,7 @@ func (l *Lab) start(ctx context.Context) (err error) {
 			}
 		}
 	}
-	return rig.Poll(ctx, "both standbys stream", l.standbysReady)
+	return await.Poll(ctx, "both standbys stream", l.standbysReady)
 }
 
 func (l *Lab) reach(ctx context.Context, address string) error {
@@ -135,7 +136,7 @@ func (l *Lab) reach(ctx context.Context, address string) error {
 // no key, because all idle sessions insert the same rows.
 func (l *Lab) createDatabase(ctx context.Context) error {
 	h1 := l.Members[0]
-	if err := rig.Poll(ctx, "h1 is the leader", h1.leads); err != nil {
+	if err := await.Poll(ctx, "h1 is the leader", h1.leads); err != nil {
 		return err
 	}
 	setup, err := exec.CommandContext(ctx, l.path("pgproxy.bin"), "setup-sql").Output()

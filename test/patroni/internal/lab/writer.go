@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
-	"github.com/pgproxy/pgproxy/internal/testing/rig"
 )
 
 // WriteEvery is the interval between the rows of a Writer.
@@ -27,7 +27,7 @@ type Writer struct {
 // is called.
 func (l *Lab) StartWriter(ctx context.Context, p *Proxy) (*Writer, error) {
 	w := &Writer{lab: l}
-	if err := rig.Poll(ctx, p.Name+" accepts writes", func(ctx context.Context) (err error) {
+	if err := await.Poll(ctx, p.Name+" accepts writes", func(ctx context.Context) (err error) {
 		if w.idle, err = l.Connect(ctx, p.Address(), "app"); err != nil {
 			return err
 		}
