@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -102,18 +101,6 @@ func (r *routed) want(conn *pgconn.PgConn, sql, want string) {
 	r.t.Helper()
 	if got := r.run(conn, sql); got != want {
 		r.t.Errorf("%s: %q, want %q", sql, got, want)
-	}
-}
-
-// await polls until done returns true.
-func (r *routed) await(what string, done func() bool) {
-	r.t.Helper()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for deadline := time.Now().Add(time.Minute); !done(); <-tick.C {
-		if time.Now().After(deadline) {
-			r.t.Fatalf("timed out waiting until %s", what)
-		}
 	}
 }
 

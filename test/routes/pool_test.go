@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/pcp"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -13,7 +14,7 @@ import (
 // awaitWaiting waits until a client is queued for a server connection.
 func (r *routed) awaitWaiting() {
 	r.t.Helper()
-	r.await("a client is queued", func() bool {
+	await.True(r.t, "a client is queued", func() bool {
 		pools, err := r.operator.Pools(r.t.Context())
 		must(r.t, err)
 		return slices.ContainsFunc(pools, func(p pcp.Pool) bool { return p.Waiting > 0 })
@@ -66,7 +67,7 @@ func TestMinimumOfRoute(t *testing.T) {
 	p := start(t, 0, proxytest.Options{Sections: "routes: [{database: other, pool: {mode: transaction, min: 3}}]\n"})
 	p.want(p.connect("app", "anna"), "SELECT 1", "1")
 	conn := p.connect("other", "anna")
-	p.await("the route has its minimum", func() bool {
+	await.True(p.t, "the route has its minimum", func() bool {
 		return p.run(conn, "SELECT count(*) FILTER (WHERE datname = 'other') >= 3, count(*) FILTER (WHERE datname = 'app') "+
 			"FROM pg_stat_activity WHERE usename = 'anna'") == "t 1"
 	})
@@ -115,7 +116,7 @@ func TestBoundedSessionPoolWithStandby(t *testing.T) {
 	standby := p.pg.Standbys()[0]
 	must(t, p.pg.Primary().Kill(t.Context()))
 	must(t, p.pg.Promote(t.Context(), standby.Name))
-	p.await("pgproxy follows the promotion", func() bool {
+	await.True(p.t, "pgproxy follows the promotion", func() bool {
 		conn, err := p.dial("app", "bert", "")
 		return err == nil && p.run(conn, write) == ""
 	})

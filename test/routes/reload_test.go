@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -53,9 +54,9 @@ func TestMovedRouteNeverWritesToBoth(t *testing.T) {
 					}
 				})
 			}
-			p.await("the clients write", func() bool { return acknowledged.Load() > 10*clients })
+			await.True(p.t, "the clients write", func() bool { return acknowledged.Load() > 10*clients })
 			p.reload(routes("other"))
-			p.await("the sessions of all writers have ended", func() bool { return disconnected.Load() == clients })
+			await.True(p.t, "the sessions of all writers have ended", func() bool { return disconnected.Load() == clients })
 			impatient, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 			defer cancel()
 			if _, err := pgconn.Connect(impatient, p.DSN("shop", "bert")); !pgconn.Timeout(err) {

@@ -173,7 +173,7 @@ func TestRaceInKilledMember(t *testing.T) {
 	defer c.Close()
 	h1 := c.Host("h1")
 	must(t, errors.Join(c.Install(racy), h1.StartMember()))
-	await(t, "the race has happened", func(context.Context) error {
+	await.Until(t, "the race has happened", func(context.Context) error {
 		if last := tail(h1.MemberLog, 1); last != "done" {
 			return fmt.Errorf("the log ends with %q", last)
 		}
