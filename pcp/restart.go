@@ -228,7 +228,7 @@ func (s *Server) checkRestartable(state *cluster.State) error {
 	case state.OnDisk(primary.Name):
 		return conflict("restart does not support a DRBD disk; pgproxy promote restarts the server on the other host")
 	case state.Format < cluster.FourthRelease:
-		return conflict("restart requires all members to run this release; see pgproxy watchdog")
+		return conflict("restart requires all members to run release 1.0.1 or later; see pgproxy watchdog")
 	}
 	return nil
 }

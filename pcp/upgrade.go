@@ -234,7 +234,7 @@ func (run *upgradeRun) checkCluster(ctx context.Context) (plan UpgradePlan, err 
 	case len(status.Watchdog.Members) < 3 || len(state.Backends) < 2:
 		return plan, conflict("a rollback needs a standby and a majority without the primary's host; add a host or a witness%s", strings.Replace(pgupgrade.Manual, "; ", ", or ", 1))
 	case state.Format < cluster.FifthRelease:
-		return plan, conflict("an upgrade needs all members to run this release; see pgproxy watchdog")
+		return plan, conflict("an upgrade needs all members to run release 1.1.0 or later; see pgproxy watchdog")
 	case whyBusy(state) != "":
 		return plan, conflict("%s", whyBusy(state))
 	case state.UpPrimary() == nil || state.Paused != nil || state.FailoverOff:

@@ -171,7 +171,7 @@ func TestTakeoverNeedsTheFormatOfThisRelease(t *testing.T) {
 		g.leader().propose(configure("h1"))
 		g.members["h2"].stop()
 		time.Sleep(3 * time.Second)
-		wantError(t, g.members["h1"].Takeover(t.Context(), true, ""), "earlier release")
+		wantError(t, g.members["h1"].Takeover(t.Context(), true, ""), "release before 1.0.1")
 	})
 }
 

@@ -171,9 +171,9 @@ func TestCheck(t *testing.T) {
 				"data/raft.db": "",
 			},
 			stdout: "DIR/pgproxy.yaml: ok\n",
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
-				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; accepted only because this member was set up by the first release\n" +
-				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line; accepted only because this member was set up by the first release\n",
+			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
+				"warning: DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; accepted only because this member was set up by release 0.1.0\n" +
+				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/typed: the secret is too easy to guess; generate one with pgproxy keygen; to replace it without downtime, add the new secret on a second line; accepted only because this member was set up by release 0.1.0\n",
 		},
 		{
 			name: "secrets that are too short, one of them on the second line",
@@ -184,7 +184,7 @@ func TestCheck(t *testing.T) {
 				"secret":       clusterSecret + "hunter2\n",
 				"data/raft.db": "", // marks a member of the first release, which accepted weak secrets
 			},
-			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
+			stderr: "warning: DIR/pgproxy.yaml:1:1: auth.hba_file: is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md\n" +
 				"warning: DIR/pgproxy.yaml:8:30: watchdog.secret_file: contains two secrets, and both are accepted; remove the old one when all members use the new one\n" +
 				"DIR/pgproxy.yaml:6:7: pcp.token_file: secret file DIR/short: secret of 7 bytes is too short: generate one with pgproxy keygen\n" +
 				"DIR/pgproxy.yaml:8:30: watchdog.secret_file: secret file DIR/secret: secret of 7 bytes is too short: generate one with pgproxy keygen\n",

@@ -38,7 +38,7 @@ Later hosts can join from this host's subnet. If they will be in other subnets, 
 --allow. For further keys of pgproxy.yaml, such as the port, more networks or fence devices, write
 them to a file and pass it with --config. The hosts that join inherit them.
 
-If "pgproxy status" notes that an earlier release has set up the cluster, run the command with
+If "pgproxy status" notes that release 1.0.1 has set up the cluster, run the command with
 --update on each host that has a server.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c.Stdin, c.Stdout = cmd.InOrStdin(), cmd.OutOrStdout()

@@ -38,14 +38,15 @@ type Backend struct {
 // Command. A State keeps its level until every member can read a higher one, and a KindFormat command then
 // raises it.
 const (
+	// FirstRelease is the level of release 0.1.0.
 	FirstRelease = 2
-	// SecondRelease adds the history of failovers (State.Changes and State.Interruption), the stored WAL
+	// SecondRelease (0.2.0) adds the history of failovers (State.Changes and State.Interruption), the stored WAL
 	// positions (State.Logs), and one problem for each backend.
 	SecondRelease = 6
-	// ThirdRelease adds structured events and problems, managed synchronous standbys (State.Guarantee) and
+	// ThirdRelease (1.0.0) adds structured events and problems, managed synchronous standbys (State.Guarantee) and
 	// DRBD (State.Disk).
 	ThirdRelease = 7
-	// FourthRelease adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
+	// FourthRelease (1.0.1) adds outages to State.Changes, and the kinds of problems that fourthReleaseProblems
 	// lists.
 	FourthRelease = 8
 	// FifthRelease is the level of release 1.1.0. It stores causes as codes instead of texts.

@@ -46,7 +46,7 @@ func TestDiffers(t *testing.T) {
 	}
 }
 
-// TestPhrasesAreFrozen checks that the phrases are those of commit 3513649a. If it fails, restore them, and give the
+// TestPhrasesAreFrozen checks that the phrases are those of release 1.0.1. If it fails, restore them, and give the
 // new reason a code in package cause.
 func TestPhrasesAreFrozen(t *testing.T) {
 	const want = "acbea9807ed9a228c7e8c7e6766c1c6a9e619a0694d379698d6d0cca5492e1fc"

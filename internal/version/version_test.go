@@ -1,6 +1,7 @@
 package version
 
 import (
+	"errors"
 	"os"
 	"regexp"
 	"runtime"
@@ -41,5 +42,25 @@ func TestChangelogNamesVersion(t *testing.T) {
 	got := regexp.MustCompile(`(?m)^## .*`).Find(changelog)
 	if want := "## " + Short(""); string(got) != want {
 		t.Errorf("the newest entry of CHANGELOG.md is %q, want %q", got, want)
+	}
+}
+
+// TestChangelogSections checks that each release has a number and a row in the manual's table, and that its section
+// begins with the steps for an upgrade. The oldest release has no such steps.
+func TestChangelogSections(t *testing.T) {
+	changelog, err1 := os.ReadFile("../../CHANGELOG.md")
+	manual, err2 := os.ReadFile("../../docs/upgrades.md")
+	if err := errors.Join(err1, err2); err != nil {
+		t.Fatal(err)
+	}
+	const first = "### What you must do"
+	sections := regexp.MustCompile(`(?m)^## (.*)\n+(.*)`).FindAllStringSubmatch(string(changelog), -1)
+	for i, s := range sections {
+		if row := "| [" + s[1] + "]("; !strings.Contains(string(manual), row) {
+			t.Errorf("the table of releases in docs/upgrades.md lacks %s, want a row that begins with %q", s[1], row)
+		}
+		if i < len(sections)-1 && s[2] != first {
+			t.Errorf("the section %s of CHANGELOG.md begins with %q, want %q", s[1], s[2], first)
+		}
 	}
 }

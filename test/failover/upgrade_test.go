@@ -101,10 +101,10 @@ func checkMixedSharing(t configTest, round int) {
 	}
 }
 
-// checkMixedConfig checks the config commands while h1 runs this release, and h3 one that lacks them.
+// checkMixedConfig checks the config commands while h1 is upgraded, and h3 runs 1.0.1, which lacks them.
 func checkMixedConfig(t configTest) {
 	h1, h3 := t.in.Host("h1"), t.in.Host("h3")
-	t.run(h1, "config set pool.size=7", false, "requires all members to run this release")
+	t.run(h1, "config set pool.size=7", false, "requires all members to run release 1.1.0 or later")
 	t.run(h3, "config set pool.size=7", false, "this member runs an earlier release")
 	t.run(h1, "config diff", false, "no differences", "h3 was not fully compared")
 	for _, h := range t.in.Hosts {

@@ -202,7 +202,7 @@ func certificate(port string) string {
 	return "openssl s_client -starttls postgres -connect localhost:" + port + " </dev/null 2>/dev/null | openssl x509 -noout -subject -fingerprint"
 }
 
-// TestUpdateAfterEarlierInit follows the manual on a cluster that was set up by the last release whose init did not keep
+// TestUpdateAfterEarlierInit follows the manual on a cluster that release 1.0.1 has set up, whose init did not keep
 // the server's access rules. One host has joined it with the current release.
 func TestUpdateAfterEarlierInit(t *testing.T) {
 	pgtest.Long(t)

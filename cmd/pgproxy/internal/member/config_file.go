@@ -95,7 +95,7 @@ func checkFiles(f *configs.File, older bool) {
 		switch {
 		case err == nil:
 		case older && errors.Is(err, errWeakSecret):
-			f.AddWarning(path, "%v; accepted only because this member was set up by the first release", err)
+			f.AddWarning(path, "%v; accepted only because this member was set up by release 0.1.0", err)
 		default:
 			f.AddFault(path, "%v", err)
 		}
@@ -140,7 +140,7 @@ func checkFiles(f *configs.File, older bool) {
 
 	builtIn := c.Auth.HBAFile == "" && c.Auth.SharedRules == ""
 	if older && builtIn {
-		f.AddWarning("auth.hba_file", "is not set, and this member was set up by the first release, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
+		f.AddWarning("auth.hba_file", "is not set, and this member was set up by release 0.1.0, so superuser and replication logins are allowed from any host; restrict them with the HBA rules in docs/security.md")
 	}
 	var hba *auth.HBA
 	if c.Auth.SharedRules != "" {
