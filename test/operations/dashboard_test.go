@@ -50,3 +50,20 @@ func TestDashboard(t *testing.T) {
 		t.Errorf("promtool (Debian package prometheus): %v\n%s", err, out)
 	}
 }
+
+// TestDocumentedPrometheusJob checks that Prometheus accepts the manual's configuration, and finds the alert rules.
+func TestDocumentedPrometheusJob(t *testing.T) {
+	block := regexp.MustCompile("(?s)```yaml\n(rule_files:.*?)```").FindStringSubmatch(readFile(t, root+"/docs/monitoring.md"))
+	if block == nil {
+		t.Fatal("docs/monitoring.md has no YAML block that begins with rule_files, want one")
+	}
+	dir := t.TempDir()
+	for name, text := range map[string]string{"prometheus.yml": block[1], "pgproxy.rules.yml": readFile(t, root+"/deploy/prometheus/pgproxy.rules.yml")} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if out, err := exec.CommandContext(t.Context(), "promtool", "check", "config", filepath.Join(dir, "prometheus.yml")).CombinedOutput(); err != nil {
+		t.Errorf("promtool (Debian package prometheus): %v, want success\n%s", err, out)
+	}
+}
