@@ -51,6 +51,7 @@ build: ## build the static binaries in bin/
 package: build $(TOOLS)/nfpm ## build the deb and rpm packages for this machine in dist/
 	@mkdir -p dist
 	scripts/package.sh $(VERSION) $$(go env GOHOSTARCH) bin dist
+	@scripts/warn-old-go.sh "$$(go env GOVERSION)"
 
 # Run make test-all first. Without internet access, set VULNDB=file:///... (see CONTRIBUTING.md).
 release: $(TOOLS)/.release $(TOOLS)/nfpm ## build packages, archives and container images for amd64 and arm64 in dist/
