@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,8 +62,10 @@ func wantRefusal(t *testing.T, what string, conn *pgconn.PgConn, err error) {
 	if err == nil {
 		_ = conn.Close(t.Context())
 	}
-	if code(err) != "57P03" {
-		t.Errorf("%s: the login returned %v, want 57P03", what, err)
+	// A login to a server that times out has the same SQLSTATE.
+	const want = "the configuration has changed during the login; connect again (SQLSTATE 57P03)"
+	if err == nil || !strings.HasSuffix(err.Error(), want) {
+		t.Errorf("%s: the login returned %v, want %q", what, err, want)
 	}
 }
 
