@@ -5,6 +5,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -22,7 +23,7 @@ func TestPostgresChangedDefaults(t *testing.T) {
 		}
 	}
 	if err := primary.AwaitTrue(t.Context(), "SELECT current_setting('DateStyle') = 'SQL, DMY'"); err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 	for _, c := range []struct {
 		name       string

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -31,7 +32,7 @@ func TestWriteProbe(t *testing.T) {
 	await := func(query string) {
 		t.Helper()
 		if err := primary.AwaitTrue(t.Context(), query); err != nil {
-			t.Fatal(err)
+			late.Fatal(t, err)
 		}
 	}
 	probe := func(ctx context.Context) (code string, lsn cluster.LSN) {

@@ -30,6 +30,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/proxy/auth"
 )
@@ -192,7 +193,7 @@ func byPgproxy(t *testing.T, server *pgtest.Server, c sslCase) map[string]string
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -96,6 +97,6 @@ func value(t *testing.T, conn *pgconn.PgConn, sql string) string {
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 }

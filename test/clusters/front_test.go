@@ -18,6 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -227,6 +228,6 @@ func expectServer(t *testing.T, conn *pgconn.PgConn, s *pgtest.Server) {
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -100,6 +101,6 @@ func setUp(t *testing.T, s *pgtest.Server) {
 func must(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest/fake"
 )
 
@@ -33,7 +34,7 @@ type object = map[string]any
 func check(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
-		t.Fatal(err)
+		late.Fatal(t, err)
 	}
 }
 

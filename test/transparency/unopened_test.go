@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/proxytest"
 )
@@ -256,7 +257,7 @@ func testUnknownLevel(p *pair) {
 		}
 		// The postmaster signals its processes before it accepts another login.
 		if err := p.cluster.Primary().AwaitTrue(p.t.Context(), "SELECT current_setting('default_transaction_isolation') = '"+value+"'"); err != nil {
-			p.t.Fatal(err)
+			late.Fatal(p.t, err)
 		}
 	}
 	p.same(simple("BEGIN"), simple("SELECT count(*) FROM notes"))
@@ -271,7 +272,7 @@ func testIdleSession(p *pair) {
 	w.want(p.t, "BEGIN", `"T"`)
 	w.want(p.t, "TABLE goods", "anvil")
 	if err := p.cluster.Primary().AwaitTrue(p.t.Context(), "SELECT count(*) = 0 FROM pg_stat_activity WHERE application_name = 'idler'"); err != nil {
-		p.t.Fatal(err)
+		late.Fatal(p.t, err)
 	}
 	w.want(p.t, "TABLE goods", "anvil", `"TxStatus":"T"`)
 	w.want(p.t, "COMMIT", "COMMIT")
