@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 )
@@ -165,7 +167,7 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 
 // dataDir returns the data directory with symbolic links resolved. The server's processes have this path as
 // their working directory, and a rebuild renames this path.
-func (a *Agent) dataDir() string { return resolve(a.Paths().Data) }
+func (a *Agent) dataDir() string { return disk.Resolve(a.Paths().Data) }
 
 // Local returns the agent's current report for the leader.
 func (a *Agent) Local() *cluster.Local {
@@ -178,7 +180,7 @@ func (a *Agent) Local() *cluster.Local {
 	}
 	// Use the cached path, because resolving it may hang on the file system.
 	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
-	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && killed(dir, pid) {
+	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && datadir.Killed(dir, pid) {
 		// Report the postmaster's death right away. The rest of the report is updated by the next inspection.
 		l.Postmaster = cluster.PostmasterKilled
 	}
@@ -384,7 +386,7 @@ func (a *Agent) saveLayout(s inspection) error {
 	}
 	l.Startup = a.hostStartup(s.pid, a.savedLayout.Load().Startup)
 	wal := filepath.Join(dir, "pg_wal")
-	if target := resolve(wal); target != wal {
+	if target := disk.Resolve(wal); target != wal {
 		l.WALDirectory = target
 	}
 	links, err := os.ReadDir(filepath.Join(dir, "pg_tblspc"))

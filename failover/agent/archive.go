@@ -5,15 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -81,8 +81,8 @@ type archiveKeeper struct {
 // load reads the archive positions that pgproxy saved in its previous run. An unreadable file counts as
 // missing.
 func (k *archiveKeeper) load() {
-	position, _ := readJSON[archivePosition](k.a.files.archivePosition())
-	left, _ := readJSON[archivePosition](k.a.files.archiveLeft())
+	position, _ := disk.ReadJSON[archivePosition](k.a.files.archivePosition())
+	left, _ := disk.ReadJSON[archivePosition](k.a.files.archiveLeft())
 	k.position.Store(position)
 	k.formerPosition.Store(left)
 	k.failedAt = make(map[string]time.Time)
@@ -127,7 +127,7 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	v := archiveView{state: state, segmentSize: known.Segment, history: state.History}
 	var err error
 	if len(v.history) == 0 {
-		v.history, err = historyOf(k.a.dataDir(), state.Timeline)
+		v.history, err = datadir.HistoryOf(k.a.dataDir(), state.Timeline)
 	}
 	if err == nil {
 		v.kept, err = k.pruneKept(v, primary)
@@ -169,8 +169,8 @@ func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
 func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
 	first := v.segmentStart(end)
 	for _, name := range waiting {
-		if f := parseWALFile(name, v.segmentSize); f.segment {
-			first = min(first, f.start)
+		if f := datadir.ParseWALFile(name, v.segmentSize); f.Segment {
+			first = min(first, f.Start)
 		}
 	}
 	return first
@@ -181,20 +181,20 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 // PostgreSQL archives it first. No restore needs a partial segment or a backup history file, so those count
 // as archived once a later primary has archived past them.
 func (v archiveView) covers(a *cluster.Archived, name string) bool {
-	f := parseWALFile(name, v.segmentSize)
-	if a == nil || a.Timeline < f.timeline {
+	f := datadir.ParseWALFile(name, v.segmentSize)
+	if a == nil || a.Timeline < f.Timeline {
 		return false
 	}
 	if strings.HasSuffix(name, ".history") {
 		for _, fork := range v.history {
-			if fork.Timeline < f.timeline {
-				f.start = v.segmentStart(fork.End)
+			if fork.Timeline < f.Timeline {
+				f.Start = v.segmentStart(fork.End)
 			}
 		}
-	} else if !f.segment {
-		return a.Timeline > f.timeline && a.To > f.start
+	} else if !f.Segment {
+		return a.Timeline > f.Timeline && a.To > f.Start
 	}
-	return a.To > f.start && (a.Timeline == f.timeline || a.From <= f.start)
+	return a.To > f.Start && (a.Timeline == f.Timeline || a.From <= f.Start)
 }
 
 // dropArchived removes the files in keptWALDir that this server failed to archive and that another server has
@@ -212,7 +212,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 			continue
 		}
 		k.a.log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
-		err = errors.Join(err, remove(filepath.Join(k.keptWALDir(), name)))
+		err = errors.Join(err, disk.Remove(filepath.Join(k.keptWALDir(), name)))
 	}
 	return kept, err
 }
@@ -238,9 +238,9 @@ func (k *archiveKeeper) setPosition(p *archivePosition) error {
 		return nil
 	}
 	if p == nil {
-		return remove(k.a.files.archivePosition())
+		return disk.Remove(k.a.files.archivePosition())
 	}
-	return writeJSON(k.a.files.archivePosition(), p)
+	return disk.WriteJSON(k.a.files.archivePosition(), p)
 }
 
 // keepFrom returns the position from which a standby has to retain WAL for the archive. It returns 0 if the
@@ -250,7 +250,7 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 	if p == nil {
 		return 0
 	}
-	if _, filling := fullDisks([]string{k.a.walDir()}); filling != "" {
+	if _, filling := disk.Full([]string{k.a.walDir()}); filling != "" {
 		return 0
 	}
 	return p.To
@@ -311,34 +311,4 @@ func (a *Agent) walDir() string { return filepath.Join(a.dataDir(), "pg_wal") }
 // statusFile returns the path of a file in archive_status; suffix is ".ready" or ".done".
 func (k *archiveKeeper) statusFile(name, suffix string) string {
 	return filepath.Join(k.a.walDir(), "archive_status", name+suffix)
-}
-
-// readyFiles returns the names of the files that are marked .ready for the archiver, oldest first. An empty list
-// means that all WAL is archived, so a missing or unreadable directory is an error.
-func readyFiles(dataDir string) (names []string, err error) {
-	entries, err := os.ReadDir(filepath.Join(dataDir, "pg_wal", "archive_status"))
-	if err != nil {
-		return nil, fmt.Errorf("list the WAL that waits for the archiver: %w", err)
-	}
-	for _, e := range entries {
-		if name, ready := strings.CutSuffix(e.Name(), ".ready"); ready {
-			names = append(names, name)
-		}
-	}
-	return names, nil
-}
-
-// walFile is the parsed name of a file in pg_wal.
-type walFile struct {
-	timeline uint32      // 0 if the name is not that of a WAL file
-	segment  bool        // true for a complete segment, false for a history, backup history or partial file
-	start    cluster.LSN // WAL position at which the segment begins
-}
-
-func parseWALFile(name string, segment uint64) walFile {
-	part := func(i int) uint64 {
-		n, _ := strconv.ParseUint(name[min(len(name), 8*i):min(len(name), 8*i+8)], 16, 32)
-		return n
-	}
-	return walFile{timeline: uint32(part(0)), segment: len(name) == 24, start: cluster.LSN(part(1)<<32 + part(2)*segment)}
 }

@@ -12,9 +12,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -53,9 +55,9 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 		k.promoted, k.switchDue = time.Time{}, time.Now().Add(switchWait)
 	}
 	if k.formerPosition.Swap(nil) != nil {
-		err = remove(k.a.files.archiveLeft())
+		err = disk.Remove(k.a.files.archiveLeft())
 	}
-	ready, listErr := readyFiles(k.a.dataDir())
+	ready, listErr := datadir.ReadyFiles(k.a.dataDir())
 	if listErr != nil {
 		return errors.Join(err, listErr)
 	}
@@ -69,7 +71,7 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	if !k.switchDue.IsZero() && time.Now().After(k.switchDue) {
 		k.switchDue, err = time.Time{}, errors.Join(err, k.switchSegment(ctx))
 	}
-	inherited := slices.DeleteFunc(ready, func(name string) bool { return parseWALFile(name, v.segmentSize).timeline >= l.Timeline })
+	inherited := slices.DeleteFunc(ready, func(name string) bool { return datadir.ParseWALFile(name, v.segmentSize).Timeline >= l.Timeline })
 	if len(inherited)+len(v.kept) == 0 {
 		clear(k.failedAt)
 		return err
@@ -101,11 +103,11 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 		}
 	}
 	for n := uint64(from) / segment; ; n++ {
-		on := timelineOf(history, timeline, cluster.LSN((n+1)*segment-1))
+		on := datadir.TimelineOf(history, timeline, cluster.LSN((n+1)*segment-1))
 		if on == timeline {
 			return names
 		}
-		names = append(names, walFileName(on, n, segment))
+		names = append(names, datadir.WALFileName(on, n, segment))
 	}
 }
 
@@ -120,7 +122,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 		// It is unknown how far the previous primary archived. Report that as a possible hole, unless the
 		// cluster may still run an earlier pgproxy release, whose agents never report that position.
 		if v.state.Format >= cluster.FourthRelease {
-			err = k.recordHole("it is unknown how far the previous primary had archived", walFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
+			err = k.recordHole("it is unknown how far the previous primary had archived", datadir.WALFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}
@@ -131,10 +133,10 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	for _, name := range names {
 		switch {
 		case slices.Contains(v.kept, name):
-		case exists(filepath.Join(k.a.walDir(), name)):
+		case disk.Exists(filepath.Join(k.a.walDir(), name)):
 			err = errors.Join(err, k.markReady(name))
 		default:
-			missing, from = append(missing, name), max(from, parseWALFile(name, v.segmentSize).start+cluster.LSN(v.segmentSize))
+			missing, from = append(missing, name), max(from, datadir.ParseWALFile(name, v.segmentSize).Start+cluster.LSN(v.segmentSize))
 		}
 	}
 	if len(names) > 0 {
@@ -160,9 +162,9 @@ func (k *archiveKeeper) markOldSegmentsDone() {
 	timeline, segment, archived := k.a.deps.State().Timeline, k.a.savedLayout.Load().Segment, k.position.Load()
 	for _, e := range entries {
 		name := e.Name()
-		f := parseWALFile(name, segment)
-		old := f.timeline < timeline || archived != nil && archived.Timeline == f.timeline && f.start < archived.To
-		if f.segment && f.timeline > 0 && old && !exists(k.statusFile(name, ".done")) && !exists(k.statusFile(name, ".ready")) {
+		f := datadir.ParseWALFile(name, segment)
+		old := f.Timeline < timeline || archived != nil && archived.Timeline == f.Timeline && f.Start < archived.To
+		if f.Segment && f.Timeline > 0 && old && !disk.Exists(k.statusFile(name, ".done")) && !disk.Exists(k.statusFile(name, ".ready")) {
 			err = errors.Join(err, os.WriteFile(k.statusFile(name, ".done"), nil, 0o600))
 		}
 	}
@@ -186,7 +188,7 @@ func (k *archiveKeeper) markReady(name string) error {
 
 // wakeArchiver signals the archiver, which could otherwise sleep for up to a minute.
 func (k *archiveKeeper) wakeArchiver() error {
-	return k.a.eachProcess("archiver", func(pid int, _ string) error { return signal(pid, syscall.SIGUSR1) })
+	return datadir.Wake(k.a.dataDir(), "archiver")
 }
 
 // switchSegment switches to a new WAL segment, so that the current one is archived. That may be slow, so it
@@ -196,8 +198,8 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	_, err = queryRows(ctx, conn, "SELECT pg_switch_wal()")
+	defer query.Close(conn)
+	_, err = query.Rows(ctx, conn, "SELECT pg_switch_wal()")
 	return err
 }
 
@@ -207,12 +209,12 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 // moves a failing file to keptWALDir. When the archiver is working again, it hands those files back one at a
 // time.
 func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
-	row, err := query(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
+	row, err := query.Row(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
 		return fmt.Errorf("read pg_stat_archiver: %w", err)
 	}
-	r := rowReader{row: row}
-	failed, failedAt := r.text(), time.UnixMicro(int64(r.number()))
+	r := query.Reader{Row: row}
+	failed, failedAt := r.Text(), time.UnixMicro(int64(r.Number()))
 	marked, err := os.Stat(k.statusFile(failed, ".ready"))
 	failing := err == nil && failedAt.After(marked.ModTime())
 	if failing {
@@ -226,7 +228,7 @@ func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, in
 	if i := k.nextDue(kept); i >= 0 && !failing && len(inherited) == 0 {
 		err = errors.Join(err, k.handToArchiver(kept[i]))
 	}
-	return errors.Join(err, r.err)
+	return errors.Join(err, r.Err)
 }
 
 // nextDue returns the index of the first WAL file in kept whose archiving has not failed within
@@ -240,8 +242,8 @@ func (k *archiveKeeper) nextDue(kept []string) int {
 func (k *archiveKeeper) handToArchiver(name string) error {
 	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
 	err := k.markReady(name)
-	if err == nil && !exists(placed) {
-		err = copyToDisk(kept, placed)
+	if err == nil && !disk.Exists(placed) {
+		err = disk.Copy(kept, placed)
 	}
 	// Mark the file again, because the archiver removes a .ready file whose WAL file does not exist.
 	if err == nil {
@@ -250,7 +252,7 @@ func (k *archiveKeeper) handToArchiver(name string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(remove(kept), k.wakeArchiver())
+	return errors.Join(disk.Remove(kept), k.wakeArchiver())
 }
 
 // archiveHole describes WAL that may be missing from the archive.
@@ -262,16 +264,16 @@ type archiveHole struct {
 
 func (k *archiveKeeper) recordHole(text string, files ...string) error {
 	hole := archiveHole{Text: text, Files: files, At: time.Now()}
-	if earlier, _ := readJSON[archiveHole](k.a.files.archiveHole()); earlier != nil {
+	if earlier, _ := disk.ReadJSON[archiveHole](k.a.files.archiveHole()); earlier != nil {
 		hole.Files = slices.Concat(earlier.Files, files)
 	}
-	return writeJSON(k.a.files.archiveHole(), hole)
+	return disk.WriteJSON(k.a.files.archiveHole(), hole)
 }
 
 // openHole returns the recorded hole in the archive, or nil. It removes the record once another server has
 // archived the missing WAL, or a base backup has been taken of this server.
 func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHole, error) {
-	hole, err := readJSON[archiveHole](k.a.files.archiveHole())
+	hole, err := disk.ReadJSON[archiveHole](k.a.files.archiveHole())
 	if hole == nil {
 		return nil, err
 	}
@@ -280,7 +282,7 @@ func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHo
 		closed = closed || backend != k.a.deps.Backend && !slices.ContainsFunc(hole.Files, func(name string) bool { return !v.covers(l.Archived, name) })
 	}
 	if closed {
-		return nil, remove(k.a.files.archiveHole())
+		return nil, disk.Remove(k.a.files.archiveHole())
 	}
 	return hole, nil
 }

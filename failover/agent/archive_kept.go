@@ -13,7 +13,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -36,35 +38,35 @@ const (
 // logged, so that a full disk does not keep a standby down.
 func (k *archiveKeeper) keepUnarchived(ctx context.Context) {
 	dir := k.a.dataDir()
-	ready, listErr := readyFiles(dir)
+	ready, listErr := datadir.ReadyFiles(dir)
 	// Copy nothing after a rewind or a base backup, because the files in pg_wal may then come from another
 	// server. There is also nothing to do if the server does not archive.
-	if k.a.files.marked(dir) || isUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
+	if k.a.files.marked(dir) || datadir.IsUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
 		return
 	}
 	c, err := k.a.readControl(ctx)
-	if err != nil || !c.wasPrimary() {
+	if err != nil || !c.WasPrimary() {
 		return
 	}
 	// This server was a second primary in a split brain. The cluster has different WAL under the same
 	// timeline number, so this server's files must not be archived.
-	if k.a.deps.State().WasSplitBrain(c.timeline, k.a.deps.Backend) {
+	if k.a.deps.State().WasSplitBrain(c.Timeline, k.a.deps.Backend) {
 		return
 	}
 	if listErr != nil {
 		k.a.log.Error("could not save unarchived WAL; it may be missing from the archive", "err", listErr)
 		return
 	}
-	if err := k.keepForArchive(ready, c.segmentSize); err != nil {
+	if err := k.keepForArchive(ready, c.SegmentSize); err != nil {
 		k.a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
-	left := archivePosition{SystemID: c.systemID, Archived: cluster.Archived{Timeline: c.timeline, From: math.MaxUint64}}
-	if p := k.position.Load(); p != nil && p.Own && p.SystemID == c.systemID && p.Timeline == c.timeline {
+	left := archivePosition{SystemID: c.SystemID, Archived: cluster.Archived{Timeline: c.Timeline, From: math.MaxUint64}}
+	if p := k.position.Load(); p != nil && p.Own && p.SystemID == c.SystemID && p.Timeline == c.Timeline {
 		left.From = p.From
 	}
 	k.formerPosition.Store(&left)
-	if err := writeJSON(k.a.files.archiveLeft(), left); err != nil {
+	if err := disk.WriteJSON(k.a.files.archiveLeft(), left); err != nil {
 		k.a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
@@ -79,13 +81,13 @@ func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 		return nil
 	}
 	to := k.keptWALDir()
-	if err := checkDiskSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
+	if err := disk.CheckSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
 		err := os.MkdirAll(to, 0o700)
 		if err == nil {
-			err = copyToDisk(filepath.Join(k.a.walDir(), name), filepath.Join(to, name))
+			err = disk.Copy(filepath.Join(k.a.walDir(), name), filepath.Join(to, name))
 		}
 		if err == nil {
 			err = os.Rename(k.statusFile(name, ".ready"), k.statusFile(name, ".done"))
@@ -100,30 +102,10 @@ func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 // keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
 // pg_wal, until they are archived.
 func (k *archiveKeeper) keptWALDir() string {
-	if dir := k.a.dataDir(); k.a.checkSiblingDir(dir) == nil {
+	if dir := k.a.dataDir(); disk.CheckSibling(dir) == nil {
 		return dir + unarchivedSuffix
 	}
 	return k.a.files.path("unarchived")
-}
-
-func copyToDisk(from, to string) error {
-	source, err := os.Open(from)
-	if errors.Is(err, fs.ErrNotExist) {
-		// The file has been archived and removed in the meantime.
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("copy file: %w", err)
-	}
-	defer source.Close()
-	return atomicfile.Replace(to, source, 0o600, nil)
-}
-
-// onHistory reports whether the whole file belongs to the given timeline history. The segment that contains
-// the fork does not: its end was discarded, and its beginning is in the first segment of the next timeline.
-func (f walFile) onHistory(history []cluster.Fork, segment uint64) bool {
-	left, ancestor := cluster.LeftAt(history, f.timeline)
-	return ancestor && (!f.segment || f.start+cluster.LSN(segment) <= left)
 }
 
 // pruneKept removes the files in keptWALDir that contain WAL past a timeline fork, which a failover has
@@ -142,13 +124,13 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 		return nil, errors.New("the saved WAL cannot be archived yet, because the timeline history is unknown")
 	}
 	for _, e := range entries {
-		switch f := parseWALFile(e.Name(), v.segmentSize); {
-		case strings.HasSuffix(e.Name(), ".tmp") || f.timeline == 0:
-		case f.onHistory(v.history, v.segmentSize), primary && f.timeline == v.state.Timeline:
+		switch f := datadir.ParseWALFile(e.Name(), v.segmentSize); {
+		case strings.HasSuffix(e.Name(), ".tmp") || f.Timeline == 0:
+		case f.OnHistory(v.history, v.segmentSize), primary && f.Timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
 			k.a.log.Info("discarding a saved WAL file instead of archiving it, because it is not part of the timeline history of the cluster", "file", e.Name())
-			err = errors.Join(err, remove(filepath.Join(dir, e.Name())))
+			err = errors.Join(err, disk.Remove(filepath.Join(dir, e.Name())))
 		}
 	}
 	// Remove the empty directory only while the agent runs no step, because a step may be about to copy WAL
@@ -172,7 +154,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
 	defer cancel()
-	row, err := query(bounded, &k.a.localConn, "SHOW archive_command")
+	row, err := query.Row(bounded, &k.a.localConn, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
@@ -188,7 +170,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 			continue
 		}
 		k.a.log.Info("archived a saved WAL file", "file", name)
-		if err := remove(filepath.Join(k.keptWALDir(), name)); err != nil {
+		if err := disk.Remove(filepath.Join(k.keptWALDir(), name)); err != nil {
 			return err
 		}
 		kept = slices.Delete(kept, i, i+1)
@@ -203,11 +185,11 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
 	}
 	placed, ready := filepath.Join(k.a.walDir(), name), k.statusFile(name, ".ready")
-	if !exists(placed) {
-		defer func() { err = errors.Join(err, remove(placed)) }()
+	if !disk.Exists(placed) {
+		defer func() { err = errors.Join(err, disk.Remove(placed)) }()
 	}
-	defer func() { err = errors.Join(err, remove(ready)) }()
-	if err := errors.Join(copyToDisk(filepath.Join(k.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	defer func() { err = errors.Join(err, disk.Remove(ready)) }()
+	if err := errors.Join(disk.Copy(filepath.Join(k.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)
@@ -229,7 +211,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 }
 
 func pageHeaderOf(file *os.File) []byte {
-	header := make([]byte, pageHeader)
+	header := make([]byte, datadir.PageHeader)
 	// A history file may be shorter than a page header.
 	n, _ := file.ReadAt(header, 0)
 	return header[:n]

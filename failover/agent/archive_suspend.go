@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -42,8 +44,8 @@ func (k *archiveKeeper) suspendArchiving(ctx context.Context) error {
 	if err := k.a.alterSystem(ctx, empty); err != nil {
 		return err
 	}
-	return pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &k.a.localConn, "SHOW archive_command")
+	return poll.Until(ctx, func() (bool, error) {
+		row, err := query.Row(ctx, &k.a.localConn, "SHOW archive_command")
 		return err == nil && row[0] == "", err
 	})
 }

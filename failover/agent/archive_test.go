@@ -11,6 +11,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -43,7 +45,7 @@ func (w archiveWorld) switchWAL(server string) string {
 
 // setFile creates or removes a file whose presence makes archiving fail.
 func (w archiveWorld) setFile(path string, there bool) {
-	err := remove(path)
+	err := disk.Remove(path)
 	if there {
 		err = os.WriteFile(path, nil, 0o600)
 	}
@@ -57,7 +59,7 @@ func (w archiveWorld) outage(on bool) { w.setFile(filepath.Join(w.dir, "outage")
 func (w archiveWorld) awaitArchived(h *host, names ...string) {
 	w.t.Helper()
 	h.wait(fmt.Sprint("the archive has ", names), func(*cluster.Local) bool {
-		return !slices.ContainsFunc(names, func(name string) bool { return !exists(filepath.Join(w.dir, name)) })
+		return !slices.ContainsFunc(names, func(name string) bool { return !disk.Exists(filepath.Join(w.dir, name)) })
 	})
 }
 
@@ -90,21 +92,21 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w.outage(true)
 	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
 	w.loseH1()
-	err := copyToDisk(filepath.Join(h1.agent.walDir(), names[0]), filepath.Join(w.dir, names[0]))
+	err := disk.Copy(filepath.Join(h1.agent.walDir(), names[0]), filepath.Join(w.dir, names[0]))
 	if err = errors.Join(err, os.Rename(h1.agent.archive.statusFile(names[0], ".ready"), h1.agent.archive.statusFile(names[0], ".done"))); err != nil {
 		t.Fatal(err)
 	}
 	w.outage(false)
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
-	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return exists(filepath.Join(h2.agent.archive.keptWALDir(), names[0])) })
-	if refused := parseWALFile(names[0], h2.agent.savedLayout.Load().Segment).start; l.Archived.To > refused || len(l.Problems) > 0 {
+	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return disk.Exists(filepath.Join(h2.agent.archive.keptWALDir(), names[0])) })
+	if refused := datadir.ParseWALFile(names[0], h2.agent.savedLayout.Load().Segment).Start; l.Archived.To > refused || len(l.Problems) > 0 {
 		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
 	}
 	h1.run()
 	for _, h := range w.hosts {
 		h.wait("no WAL is kept", func(l *cluster.Local) bool {
-			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !exists(h.agent.archive.keptWALDir())
+			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !disk.Exists(h.agent.archive.keptWALDir())
 		})
 	}
 }
@@ -141,7 +143,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h1.run()
 	w.awaitArchived(h1, lacked)
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
-	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !exists(h1.agent.archive.keptWALDir()) })
+	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !disk.Exists(h1.agent.archive.keptWALDir()) })
 
 	// pg_rewind has left the segment with the fork in pg_wal. A checkpoint on a primary would archive it.
 	h1.waitStreaming("h2")
@@ -154,10 +156,10 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h1.wait("the old segments are removed", func(*cluster.Local) bool {
 		w.switchWAL("h1")
 		w.exec("h1", "CHECKPOINT")
-		return !exists(filepath.Join(h1.cfg.DataDirectory, "pg_wal", discarded[0]))
+		return !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "pg_wal", discarded[0]))
 	})
 	for _, name := range discarded {
-		if exists(filepath.Join(w.dir, name)) {
+		if disk.Exists(filepath.Join(w.dir, name)) {
 			t.Errorf("%s is past the fork, and is in the archive", name)
 		}
 	}
@@ -175,7 +177,7 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	last := w.value("h1", "SELECT pg_walfile_name(pg_current_wal_lsn())")
 	w.alone.Store(true)
 	h1.wait("fenced", func(l *cluster.Local) bool { return l.Fenced && l.Server == cluster.ServerStandby && l.Task == "" })
-	if exists(filepath.Join(w.dir, last)) {
+	if disk.Exists(filepath.Join(w.dir, last)) {
 		t.Errorf("the fence has archived %s", last)
 	}
 	w.alone.Store(false)
@@ -198,14 +200,14 @@ func TestUnarchivedBefore(t *testing.T) {
 		}
 		next := cluster.LSN(rapid.IntRange(0, int(end/segment)).Draw(t, "from")) * segment
 		for _, name := range unarchivedBefore(next, history, uint32(len(history)+1), segment) {
-			f := parseWALFile(name, segment)
-			if !f.onHistory(history, segment) {
+			f := datadir.ParseWALFile(name, segment)
+			if !f.OnHistory(history, segment) {
 				t.Fatalf("%s is not on %v", name, history)
 			}
-			if !f.segment {
+			if !f.Segment {
 				continue
 			}
-			if older := (walFile{timeline: f.timeline - 1, segment: true, start: f.start}); f.start != next || older.onHistory(history, segment) {
+			if older := (datadir.WALFile{Timeline: f.Timeline - 1, Segment: true, Start: f.Start}); f.Start != next || older.OnHistory(history, segment) {
 				t.Fatalf("%s follows %v in %v", name, next, history)
 			}
 			next += segment
@@ -222,15 +224,15 @@ func TestCovers(t *testing.T) {
 	v := archiveView{segmentSize: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
 	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
 	for name, want := range map[string]bool{
-		walFileName(1, 3, segment):              false, // older than the WAL that the server inherited
-		walFileName(1, 4, segment):              true,
-		walFileName(2, 6, segment):              true,
-		walFileName(2, 7, segment):              false,
-		walFileName(3, 6, segment):              false,
-		"00000002.history":                      true,
-		"00000003.history":                      false,
-		walFileName(1, 5, segment) + ".partial": true,
-		walFileName(2, 5, segment) + ".partial": false,
+		datadir.WALFileName(1, 3, segment):              false, // older than the WAL that the server inherited
+		datadir.WALFileName(1, 4, segment):              true,
+		datadir.WALFileName(2, 6, segment):              true,
+		datadir.WALFileName(2, 7, segment):              false,
+		datadir.WALFileName(3, 6, segment):              false,
+		"00000002.history":                              true,
+		"00000003.history":                              false,
+		datadir.WALFileName(1, 5, segment) + ".partial": true,
+		datadir.WALFileName(2, 5, segment) + ".partial": false,
 	} {
 		if got := v.covers(second, name); got != want || v.covers(nil, name) {
 			t.Errorf("%s is covered: %t", name, got)
@@ -279,7 +281,7 @@ func TestSwitchoverNeedsNoArchive(t *testing.T) {
 		}
 		h.waitTrue("SELECT current_setting('restore_command') <> ''")
 	}
-	if exists(hangs + ".asked") {
+	if disk.Exists(hangs + ".asked") {
 		t.Error("a server has asked the archive")
 	}
 }
@@ -314,7 +316,7 @@ func TestLostDirectoryArchivesNothing(t *testing.T) {
 	h1 := w.hosts["h1"]
 	k, segment := &h1.agent.archive, h1.agent.savedLayout.Load().Segment
 	w.outage(true)
-	waiting := parseWALFile(w.switchWAL("h1"), segment).start
+	waiting := datadir.ParseWALFile(w.switchWAL("h1"), segment).Start
 	l := h1.wait("the next segment has begun", func(l *cluster.Local) bool { return l.End >= waiting+cluster.LSN(segment) })
 	h1.stop()
 	h1.killServer(t)

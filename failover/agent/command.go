@@ -49,6 +49,7 @@ func commandError(err error) error {
 type notStartedError struct{ err error }
 
 func (e *notStartedError) Error() string { return e.err.Error() }
+
 func (e *notStartedError) Unwrap() error { return e.err }
 
 // runChild runs cmd and calls line for each line of its output. The child process is killed when pgproxy

@@ -10,6 +10,10 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 )
 
 // An option on the postgres command line overrides all configuration files. The agent distinguishes three
@@ -25,7 +29,7 @@ import (
 const portOption = "--PORT="
 
 func isOwnOption(option string) bool {
-	return isLimitOption(option) || strings.HasPrefix(option, portOption)
+	return datadir.IsLimitOption(option) || strings.HasPrefix(option, portOption)
 }
 
 // portOptions returns the option that makes the server listen on the port of agent.connect. It returns nil if
@@ -103,7 +107,7 @@ func forgetOwnOptions(dataDir string) error {
 	if without == string(content) {
 		return nil
 	}
-	return writeFile(path, []byte(without))
+	return disk.Write(path, []byte(without))
 }
 
 // overrides caches the description of the settings whose command-line values override the configuration
@@ -123,7 +127,7 @@ const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, s
 // overriddenSettings describes the settings for which the command line of the running server overrides a
 // different value in its configuration files.
 func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string, error) {
-	rows, err := queryRows(ctx, &a.localConn, commandLineQuery)
+	rows, err := query.Rows(ctx, &a.localConn, commandLineQuery)
 	if err != nil {
 		return "", fmt.Errorf("read the server's command-line settings: %w", err)
 	}

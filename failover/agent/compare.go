@@ -139,5 +139,5 @@ func (a *Agent) ownWALExtent(ctx context.Context) (*cluster.WALExtent, error) {
 	if err != nil {
 		return nil, err
 	}
-	return readWALExtent(a.dataDir(), control.checkpoint)
+	return readWALExtent(a.dataDir(), control.Checkpoint)
 }

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -57,8 +58,8 @@ type comparedRules struct {
 	at      time.Time
 }
 
-func (a *Agent) readComparedSettings(ctx context.Context, conn execer) (c comparedSettings, err error) {
-	rows, err := queryRows(ctx, conn, comparedSettingsQuery)
+func (a *Agent) readComparedSettings(ctx context.Context, conn query.Conn) (c comparedSettings, err error) {
+	rows, err := query.Rows(ctx, conn, comparedSettingsQuery)
 	if err != nil {
 		return c, fmt.Errorf("read the server's settings: %w", err)
 	}
@@ -79,13 +80,13 @@ func (a *Agent) readComparedSettings(ctx context.Context, conn execer) (c compar
 
 // readComparedRules reads the HBA rules and the user name maps. conn must not be localConn: the server resolves the
 // names of RADIUS servers while it parses the rules, which would block a promotion while DNS is down.
-func (a *Agent) readComparedRules(ctx context.Context, conn execer) (c comparedRules, err error) {
+func (a *Agent) readComparedRules(ctx context.Context, conn query.Conn) (c comparedRules, err error) {
 	if c.rules, err = a.hbaRules(ctx, conn); err != nil {
 		return c, err
 	}
 	c.digests = cluster.Values{cluster.ServerRules: a.digest(strings.Join(c.rules, "\n"))}
 	if a.savedLayout.Load().Version >= 150000 {
-		rows, err := queryRows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings")
+		rows, err := query.Rows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings")
 		if err != nil {
 			return c, fmt.Errorf("read the server's user name maps: %w", err)
 		}
@@ -108,7 +109,7 @@ func (a *Agent) InvalidHBALine() (place string, readAt time.Time) {
 
 // updateRules reads the rules for the report if they are old or invalid, or if the server has reloaded.
 func (f *problemFinder) updateRules(ctx context.Context) error {
-	row, err := query(ctx, &f.a.localConn, "SELECT extract(epoch FROM pg_conf_load_time())")
+	row, err := query.Row(ctx, &f.a.localConn, "SELECT extract(epoch FROM pg_conf_load_time())")
 	if last := f.rules.Load(); err != nil || last != nil && last.invalid == "" && last.loaded == row[0] && time.Since(last.at) < rulesInterval {
 		return err
 	}
@@ -116,12 +117,12 @@ func (f *problemFinder) updateRules(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	rules, err := f.a.readComparedRules(ctx, conn)
 	if err != nil {
 		return err
 	}
-	invalid, err := query(ctx, conn, invalidLineQuery)
+	invalid, err := query.Row(ctx, conn, invalidLineQuery)
 	if err == nil {
 		rules.invalid, rules.loaded, rules.at = invalid[0], row[0], time.Now()
 		f.rules.Store(&rules)
@@ -155,8 +156,8 @@ const hbaRulesQuery = `SELECT CASE WHEN error IS NOT NULL THEN '(a line with an 
 	array_to_string(options, ' '), EXISTS (SELECT FROM unnest(options) o WHERE o !~ '^(map|clientcert|clientname)=') FROM pg_hba_file_rules`
 
 // hbaRules returns the rules in the server's HBA file, in order.
-func (a *Agent) hbaRules(ctx context.Context, conn execer) (rules []string, err error) {
-	rows, err := queryRows(ctx, conn, hbaRulesQuery)
+func (a *Agent) hbaRules(ctx context.Context, conn query.Conn) (rules []string, err error) {
+	rows, err := query.Rows(ctx, conn, hbaRulesQuery)
 	if err != nil {
 		return nil, fmt.Errorf("read the server's HBA rules: %w", err)
 	}
@@ -180,7 +181,7 @@ func (a *Agent) Describe(ctx context.Context) (*cluster.ServerConfiguration, err
 	if err != nil {
 		return nil, err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	c, err := a.readComparedSettings(ctx, conn)
 	if err != nil {
 		return nil, err

@@ -13,6 +13,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -65,7 +67,7 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 	if err := os.RemoveAll(f.configurationCopy()); err != nil {
 		return fmt.Errorf("save configuration files: %w", err)
 	}
-	return rename(fresh, f.configurationCopy())
+	return disk.Rename(fresh, f.configurationCopy())
 }
 
 // hasConfigFiles reports whether dir contains the configuration files that the server reads from its data
@@ -77,7 +79,7 @@ func (l *layout) hasConfigFiles(dir string) bool {
 	}
 	for _, file := range []string{l.ConfigFile, l.HBAFile, filepath.Join(l.DataDirectory, "postgresql.auto.conf")} {
 		rel, err := filepath.Rel(l.DataDirectory, file)
-		if err == nil && filepath.IsLocal(rel) && !exists(filepath.Join(dir, rel)) {
+		if err == nil && filepath.IsLocal(rel) && !disk.Exists(filepath.Join(dir, rel)) {
 			return false
 		}
 	}
@@ -107,7 +109,7 @@ func (f files) restoreConfiguration(dataDir string) error {
 // itself. It removes the source's configuration files only if this server has saved ones to replace them.
 func (f files) removeSourceFiles(dataDir string) error {
 	names, err := userFiles(dataDir)
-	if exists(f.configurationCopy()) {
+	if disk.Exists(f.configurationCopy()) {
 		var entries []fs.DirEntry
 		entries, err = os.ReadDir(dataDir)
 		for _, e := range entries {
@@ -127,7 +129,7 @@ func (f files) removeSourceFiles(dataDir string) error {
 
 // copyBackConfiguration copies the saved configuration files into dataDir, overwriting existing ones.
 func (f files) copyBackConfiguration(dataDir string) error {
-	if !exists(f.configurationCopy()) {
+	if !disk.Exists(f.configurationCopy()) {
 		return nil
 	}
 	if err := copyConfiguration(f.configurationCopy(), dataDir); err != nil {
@@ -150,7 +152,7 @@ func copyConfiguration(from, to string) error {
 			if err != nil {
 				return err
 			}
-			return errors.Join(remove(target), os.Symlink(link, target))
+			return errors.Join(disk.Remove(target), os.Symlink(link, target))
 		}
 		content, err := os.ReadFile(filepath.Join(from, rel))
 		if errors.Is(err, fs.ErrPermission) {
@@ -227,7 +229,7 @@ func logDirectory(dataDir string) string {
 	if !filepath.IsAbs(file) {
 		file = filepath.Join(dataDir, file)
 	}
-	return resolve(filepath.Dir(file))
+	return disk.Resolve(filepath.Dir(file))
 }
 
 // setReplication writes primary_conninfo and primary_slot_name for a stopped standby.
@@ -256,7 +258,7 @@ func writeSettings(dataDir string, settings []setting, reset ...string) error {
 	if bytes.Equal(b.Bytes(), content) {
 		return nil
 	}
-	return writeFile(path, b.Bytes())
+	return disk.Write(path, b.Bytes())
 }
 
 // alterSystem writes settings to postgresql.auto.conf of the running server, removes the names in reset, and
@@ -265,7 +267,7 @@ func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...st
 	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
 		return err
 	}
-	_, err := query(ctx, &a.localConn, "SELECT pg_reload_conf()")
+	_, err := query.Row(ctx, &a.localConn, "SELECT pg_reload_conf()")
 	return err
 }
 
@@ -284,9 +286,9 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 	}
 	// Send each statement separately, because ALTER SYSTEM cannot run inside a transaction block.
 	for _, change := range changes {
-		_, err := queryRows(ctx, &a.localConn, "ALTER SYSTEM "+change)
+		_, err := query.Rows(ctx, &a.localConn, "ALTER SYSTEM "+change)
 		// A more severe error means that the session has ended, not that the command is disallowed.
-		if pg, refused := asPgError(err); refused && pg.SeverityUnlocalized == "ERROR" {
+		if pg, refused := query.PgError(err); refused && pg.SeverityUnlocalized == "ERROR" {
 			err = writeSettings(a.dataDir(), settings, reset...)
 		}
 		if err != nil {
@@ -294,44 +296,4 @@ func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...s
 		}
 	}
 	return nil
-}
-
-// setSignal creates or removes standby.signal, which determines the role in which the server starts. It
-// always removes recovery.signal.
-func setSignal(dataDir string, standby bool) error {
-	if err := remove(filepath.Join(dataDir, "recovery.signal")); err != nil {
-		return err
-	}
-	path := filepath.Join(dataDir, "standby.signal")
-	if !standby {
-		return remove(path)
-	}
-	return writeFile(path, nil)
-}
-
-// othersWrite is a permission bit that makes PostgreSQL refuse to start on a data directory (checkDataDir in
-// miscinit.c). The bit grants no actual access, because other users still cannot enter the directory.
-const othersWrite = 0o002
-
-// setStartable allows or prevents any start of a server on dataDir, by changing the permissions of the
-// directory.
-func setStartable(dataDir string, startable bool) error {
-	info, err := os.Stat(dataDir)
-	if err != nil {
-		return fmt.Errorf("examine data directory: %w", err)
-	}
-	mode := info.Mode() | othersWrite
-	if startable {
-		mode &^= othersWrite
-	}
-	if err := os.Chmod(dataDir, mode); err != nil {
-		return fmt.Errorf("change mode of data directory: %w", err)
-	}
-	return atomicfile.SyncDir(dataDir)
-}
-
-// startable reports whether dataDir exists and setStartable has not blocked it.
-func startable(dataDir string) bool {
-	info, err := os.Stat(dataDir)
-	return err == nil && info.Mode().Perm()&othersWrite == 0
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -66,7 +68,7 @@ func TestKeepAndRestore(t *testing.T) {
 	if err := f.restoreConfiguration(fresh); err != nil {
 		t.Fatal(err)
 	}
-	if !exists(filepath.Join(fresh, "extra.conf")) {
+	if !disk.Exists(filepath.Join(fresh, "extra.conf")) {
 		t.Error("what the copy brought is gone although there was nothing to put in its place")
 	}
 	before := configSignature(old)
@@ -113,7 +115,7 @@ func TestLogsAreNoConfiguration(t *testing.T) {
 		// The directory is saved, because the server cannot create nested log directories.
 		"var/logs": true,
 	} {
-		if exists(filepath.Join(f.configurationCopy(), name)) != kept {
+		if disk.Exists(filepath.Join(f.configurationCopy(), name)) != kept {
 			t.Errorf("%s: it should be kept: %t", name, kept)
 		}
 	}
@@ -148,7 +150,7 @@ func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 	if err := f.saveConfiguration(old, &layout{DataDirectory: old, ConfigFile: "/etc/postgresql.conf", HBAFile: "/etc/pg_hba.conf"}); err != nil {
 		t.Fatal(err)
 	}
-	if !exists(filepath.Join(f.configurationCopy(), "postgresql.auto.conf")) {
+	if !disk.Exists(filepath.Join(f.configurationCopy(), "postgresql.auto.conf")) {
 		t.Error("nothing is kept of a server whose configuration lies elsewhere")
 	}
 }
@@ -254,7 +256,7 @@ func TestMove(t *testing.T) {
 			if i >= stop {
 				break
 			}
-			if err := rename(step[0], step[1]); err != nil {
+			if err := disk.Rename(step[0], step[1]); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -264,14 +266,14 @@ func TestMove(t *testing.T) {
 		for _, d := range s.Dirs {
 			fresh, err1 := os.ReadFile(filepath.Join(d, "which"))
 			old, err2 := os.ReadFile(filepath.Join(d+oldSuffix, "which"))
-			if err1 != nil || err2 != nil || string(fresh) != newSuffix || string(old) != "" || exists(d+newSuffix) {
+			if err1 != nil || err2 != nil || string(fresh) != newSuffix || string(old) != "" || disk.Exists(d+newSuffix) {
 				t.Errorf("after %d steps: %s is %q, its old one %q: %v, %v", stop, d, fresh, old, err1, err2)
 			}
 		}
 		if got, err := f.read(data); err != nil || got.Rebuilt != 7 || !got.Left || got.Marker {
 			t.Errorf("after %d steps: %+v, %v", stop, got, err)
 		}
-		if err := a.removeLeftovers(); err != nil || exists(data+oldSuffix) || exists(space+oldSuffix) {
+		if err := a.removeLeftovers(); err != nil || disk.Exists(data+oldSuffix) || disk.Exists(space+oldSuffix) {
 			t.Errorf("after %d steps: the old directories are left: %v", stop, err)
 		}
 	}
@@ -296,7 +298,7 @@ func TestMoveWithoutOldTablespace(t *testing.T) {
 		if err := a.moveIntoPlace(&swap{Phase: swapMoving, Dirs: withLeftovers([]string{data}, []string{space, data})}); err != nil {
 			t.Errorf("left %t: %v", left, err)
 		}
-		if err := a.removeLeftovers(); err != nil || exists(space+oldSuffix) {
+		if err := a.removeLeftovers(); err != nil || disk.Exists(space+oldSuffix) {
 			t.Errorf("left %t: it is still there: %v", left, err)
 		}
 	}
@@ -354,7 +356,7 @@ func TestLeftoversOnReadOnlyDisk(t *testing.T) {
 	if got, err := a.files.read(data); err != nil || got.Moving || !got.Left {
 		t.Errorf("half a copy would take the place of the server: %+v, %v", got, err)
 	}
-	if err := errors.Join(os.Chmod(filepath.Dir(data), 0o700), a.removeLeftovers()); err != nil || exists(half) {
+	if err := errors.Join(os.Chmod(filepath.Dir(data), 0o700), a.removeLeftovers()); err != nil || disk.Exists(half) {
 		t.Errorf("it is still there: %v", err)
 	}
 }
@@ -396,10 +398,10 @@ func TestPermissionsAfterRewind(t *testing.T) {
 		t.Fatal(err)
 	}
 	a := &Agent{cfg: Config{DataDirectory: data}, files: files{dir: t.TempDir()}}
-	if err := errors.Join(a.files.mark(data, marker{}), setStartable(data, false)); err != nil {
+	if err := errors.Join(a.files.mark(data, marker{}), datadir.SetStartable(data, false)); err != nil {
 		t.Fatal(err)
 	}
-	if startable(data) {
+	if datadir.Startable(data) {
 		t.Error("anybody can start it")
 	}
 	if err := a.clearMarkers(); err != nil { // the step that runs when the server streams

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/loginlog"
@@ -31,18 +32,6 @@ func (a *Agent) localConfig() (*pgconn.Config, error) {
 	return cfg, nil
 }
 
-// execer runs SQL statements. It is implemented by connection and persistentConn.
-type execer interface {
-	exec(ctx context.Context, sql string) ([]*pgconn.Result, error)
-}
-
-// connection is a short-lived connection that the agent opens for one purpose.
-type connection struct{ *pgconn.PgConn }
-
-func (c connection) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
-	return c.Exec(ctx, sql).ReadAll()
-}
-
 // logIn connects to the named backend, and logs a failure.
 func (a *Agent) logIn(ctx context.Context, backend string, cfg *pgconn.Config) (*pgconn.PgConn, error) {
 	conn, err := pgconn.ConnectConfig(ctx, cfg)
@@ -55,16 +44,16 @@ func (a *Agent) noteLogin(ctx context.Context, backend string, cfg *pgconn.Confi
 }
 
 // connect opens a new superuser connection to the local server.
-func (a *Agent) connect(ctx context.Context) (connection, error) {
+func (a *Agent) connect(ctx context.Context) (query.Session, error) {
 	cfg, err := a.localConfig()
 	if err != nil {
-		return connection{}, err
+		return query.Session{}, err
 	}
 	conn, err := a.logIn(ctx, a.deps.Backend, cfg)
 	if err != nil {
-		return connection{}, fmt.Errorf("connect to the local server: %w", err)
+		return query.Session{}, fmt.Errorf("connect to the local server: %w", err)
 	}
-	return connection{conn}, nil
+	return query.Session{conn}, nil
 }
 
 // sessionSetupSQL applies the settings that cannot be sent as startup parameters. transaction_timeout exists
@@ -92,10 +81,10 @@ func setSessionParams(cfg *pgconn.Config) {
 
 // connectTo opens a connection to another server as the replication role. If replication is set, it is a
 // physical replication connection.
-func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication bool) (connection, error) {
+func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication bool) (query.Session, error) {
 	cfg, err := libpq.ParseConfig(a.conninfo(b))
 	if err != nil {
-		return connection{}, fmt.Errorf("connect to %s: %w", b.Name, err)
+		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
 	}
 	cfg.ConnectTimeout = connectTimeout
 	if password := *a.password.Load(); password != "" {
@@ -110,9 +99,9 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	}
 	conn, err := a.logIn(ctx, b.Name, cfg)
 	if err != nil {
-		return connection{}, fmt.Errorf("connect to %s: %w", b.Name, err)
+		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
 	}
-	return connection{conn}, nil
+	return query.Session{conn}, nil
 }
 
 // conninfo returns the primary_conninfo with which the local server replicates from b. A WAL receiver needs
@@ -150,47 +139,4 @@ func quoteConninfo(value string) string {
 		return value
 	}
 	return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value) + "'"
-}
-
-// query runs a query that returns exactly one row, and returns its columns as text. NULL becomes "".
-func query(ctx context.Context, conn execer, sql string) ([]string, error) {
-	rows, err := queryRows(ctx, conn, sql)
-	if err != nil {
-		return nil, err
-	}
-	if len(rows) != 1 {
-		return nil, fmt.Errorf("query %q: %d rows", sql, len(rows))
-	}
-	return rows[0], nil
-}
-
-// queryRows runs one or more statements and returns the rows of the last one as text.
-func queryRows(ctx context.Context, conn execer, sql string) ([][]string, error) {
-	results, err := conn.exec(ctx, sql)
-	if err != nil {
-		return nil, fmt.Errorf("query: %w", err)
-	}
-	if len(results) == 0 {
-		return nil, nil
-	}
-	return textRows(results[len(results)-1]), nil
-}
-
-func textRows(r *pgconn.Result) [][]string {
-	rows := make([][]string, len(r.Rows))
-	for i, row := range r.Rows {
-		rows[i] = make([]string, len(row))
-		for j, v := range row {
-			rows[i][j] = string(v)
-		}
-	}
-	return rows
-}
-
-// closeConn closes a connection, waiting at most one second for the server.
-func closeConn(conn connection) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	// The caller already has its results, so an error does not matter.
-	_ = conn.Close(ctx)
 }

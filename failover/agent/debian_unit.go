@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 )
 
 // unitStopTimeout limits the wait for Debian's unit to finish stopping.
@@ -22,7 +24,7 @@ func (a *Agent) awaitUnitStopped(ctx context.Context) {
 	unit := "postgresql@" + filepath.Base(filepath.Dir(dir)) + "-" + filepath.Base(dir) + ".service"
 	bounded, cancel := context.WithTimeout(ctx, unitStopTimeout)
 	defer cancel()
-	err := pollUntil(bounded, func() (bool, error) {
+	err := poll.Until(bounded, func() (bool, error) {
 		// systemd keeps this link until the unit is inactive. systemctl would need D-Bus, which a host may lack.
 		_, err := os.Lstat("/run/systemd/units/invocation:" + unit)
 		return err != nil, nil

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -102,9 +103,9 @@ func (d *diskProbe) writeError() string {
 
 func (d *diskProbe) write(dir string) {
 	errorText := ""
-	if exists(filepath.Join(dir, "PG_VERSION")) {
-		wal := resolve(filepath.Join(dir, "pg_wal"))
-		full, _ := fullDisks(serverDirs(dir))
+	if disk.Exists(filepath.Join(dir, "PG_VERSION")) {
+		wal := disk.Resolve(filepath.Join(dir, "pg_wal"))
+		full, _ := disk.Full(serverDirs(dir))
 		errorText = cmp.Or(full, describeWriteError(dir, writeProbeFile(filepath.Join(dir, probeFile))), describeWriteError(wal, createUnnamed(wal)))
 	}
 	d.mu.Lock()

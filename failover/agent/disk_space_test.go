@@ -2,7 +2,6 @@ package agent
 
 import (
 	"errors"
-	"strings"
 	"testing"
 )
 
@@ -14,14 +13,5 @@ func TestFullDiskIsNotFinal(t *testing.T) {
 	other := errors.New("run postgres: exit status 1: FATAL:  invalid page")
 	if _, ok := errors.AsType[*finalError](finalUnlessFull(other)); !ok {
 		t.Errorf("%v is tried again", other)
-	}
-}
-
-func TestRoom(t *testing.T) {
-	if err := checkDiskSpace(t.TempDir(), "a rewind", 1<<60); err == nil || !strings.Contains(err.Error(), "not enough free space for a rewind") {
-		t.Errorf("an exabyte is there: %v", err)
-	}
-	if err := checkDiskSpace(t.TempDir(), "a rewind", 0); err != nil {
-		t.Error(err)
 	}
 }

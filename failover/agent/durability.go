@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -53,7 +54,7 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 	if err != nil {
 		return nil
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	found, _ := a.durabilityProblems(ctx, conn, new(commitLevel), true)
 	var lines []string
 	for _, p := range found {
@@ -65,12 +66,12 @@ func (a *Agent) Weaknesses(ctx context.Context) []string {
 // durabilityProblems finds the settings that let a failover lose acknowledged commits despite synchronous
 // replication. The settings of roles, databases and subscriptions are the same on all servers, so a standby
 // reports them only if the catalogs argument is true.
-func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
-	results, err := conn.exec(ctx, durabilityQuery)
+func (a *Agent) durabilityProblems(ctx context.Context, conn query.Conn, level *commitLevel, catalogs bool) ([]cluster.Problem, error) {
+	results, err := conn.Run(ctx, durabilityQuery)
 	if err != nil {
 		return nil, fmt.Errorf("check for settings that weaken synchronous replication: %w", err)
 	}
-	server, promised := textRows(results[0])[0], a.deps.Bounds().Synchronous
+	server, promised := query.Text(results[0])[0], a.deps.Bounds().Synchronous
 	safe := waitsForFlush
 	if !promised && server[0] != "t" {
 		if a.cfg.Storage == nil {
@@ -89,10 +90,10 @@ func (a *Agent) durabilityProblems(ctx context.Context, conn execer, level *comm
 	if !safe(level.value) {
 		serverWide = append(serverWide, serverWeakness("synchronous_commit", level.value, level.source, "on"))
 	}
-	for _, row := range textRows(results[1]) {
+	for _, row := range query.Text(results[1]) {
 		others = append(others, serverWeakness(row[0], row[1], row[2], row[3]))
 	}
-	for _, row := range textRows(results[2]) {
+	for _, row := range query.Text(results[2]) {
 		switch {
 		case safe(row[1]), !catalogs && server[1] != "t":
 		case row[0] == "":
@@ -146,9 +147,9 @@ func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 	if err != nil {
 		return commitLevel{}, fmt.Errorf("read synchronous_commit: %w", err)
 	}
-	conn := connection{pg}
-	defer closeConn(conn)
-	row, err := query(ctx, conn, `SELECT CASE WHEN source IN ('default', 'configuration file', 'command line') THEN setting
+	conn := query.Session{pg}
+	defer query.Close(conn)
+	row, err := query.Row(ctx, conn, `SELECT CASE WHEN source IN ('default', 'configuration file', 'command line') THEN setting
 		ELSE coalesce((SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = s.name ORDER BY seqno DESC LIMIT 1), 'on') END, source
 		FROM pg_settings s WHERE name = 'synchronous_commit'`)
 	if err != nil {

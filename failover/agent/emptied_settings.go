@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
@@ -54,7 +55,7 @@ type emptiedSettings struct {
 }
 
 // pending reports whether settings are saved and have not been restored yet.
-func (e *emptiedSettings) pending() bool { return exists(e.file) }
+func (e *emptiedSettings) pending() bool { return disk.Exists(e.file) }
 
 // save records the values that the given settings have in postgresql.auto.conf. It keeps an existing record,
 // because the agent may already have emptied them.
@@ -72,21 +73,21 @@ func (e *emptiedSettings) save(dataDir string, settings []setting) error {
 		was[s.name] = savedSetting{set, value}
 	}
 	if e.only != "" {
-		return writeJSON(e.file, was[e.only])
+		return disk.WriteJSON(e.file, was[e.only])
 	}
-	return writeJSON(e.file, was)
+	return disk.WriteJSON(e.file, was)
 }
 
 // load returns the saved values by name, or nil if there are none.
 func (e *emptiedSettings) load() (map[string]savedSetting, error) {
 	if e.only == "" {
-		was, err := readJSON[map[string]savedSetting](e.file)
+		was, err := disk.ReadJSON[map[string]savedSetting](e.file)
 		if was == nil {
 			return nil, err
 		}
 		return *was, err
 	}
-	was, err := readJSON[savedSetting](e.file)
+	was, err := disk.ReadJSON[savedSetting](e.file)
 	if was == nil {
 		return nil, err
 	}
@@ -104,5 +105,5 @@ func (e *emptiedSettings) restore(change func(set []setting, reset ...string) er
 	if err := change(set, reset...); err != nil {
 		return fmt.Errorf("restore %s: %w", strings.Join(slices.Sorted(maps.Keys(was)), " and "), err)
 	}
-	return remove(e.file)
+	return disk.Remove(e.file)
 }

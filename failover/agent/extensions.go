@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -81,8 +83,8 @@ func (a *Agent) serverIdle() bool {
 
 // check visits up to limit databases whose last visit is older than age, and returns the installed extensions.
 // unchecked counts the databases that it has never been able to read.
-func (c *extensionChecker) check(ctx context.Context, conn execer, age time.Duration, limit int) (all []cluster.Extension, unchecked int, err error) {
-	names, err := queryRows(ctx, conn, "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2") // -2: half dropped
+func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.Duration, limit int) (all []cluster.Extension, unchecked int, err error) {
+	names, err := query.Rows(ctx, conn, "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2") // -2: half dropped
 	if err != nil {
 		return nil, 0, fmt.Errorf("list the databases: %w", err)
 	}
@@ -130,23 +132,23 @@ func (c *extensionChecker) visit(ctx context.Context, database string) ([][]stri
 	if err != nil {
 		return nil, err
 	}
-	defer closeConn(connection{pg})
-	return queryRows(ctx, connection{pg}, extensionsQuery)
+	defer query.Close(query.Session{pg})
+	return query.Rows(ctx, query.Session{pg}, extensionsQuery)
 }
 
 // findExtensionFiles looks for the files of the extensions, whose libraries are given by name of the extension.
-func findExtensionFiles(ctx context.Context, conn execer, libraries map[string][]string) (all []cluster.Extension, err error) {
+func findExtensionFiles(ctx context.Context, conn query.Conn, libraries map[string][]string) (all []cluster.Extension, err error) {
 	if len(libraries) == 0 {
 		return nil, nil
 	}
-	row, err := query(ctx, conn, `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR'), `+libraryDirectory+`,
+	row, err := query.Row(ctx, conn, `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR'), `+libraryDirectory+`,
 		(SELECT string_agg(name, '/') FROM pg_available_extensions)`)
 	if err != nil {
 		return nil, fmt.Errorf("list the available extensions: %w", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(libraries)) {
 		e := cluster.Extension{Name: name, Missing: !slices.Contains(strings.Split(row[2], "/"), name)}
-		if exists(filepath.Join(row[0], "extension", name+".control")) {
+		if disk.Exists(filepath.Join(row[0], "extension", name+".control")) {
 			e.Files = append(e.Files, name+".control")
 		}
 		for _, library := range slices.Compact(slices.Sorted(slices.Values(libraries[name]))) {
@@ -171,7 +173,7 @@ func findLibrary(dir, name string) (file string, missing bool) {
 		return "", false
 	}
 	for _, file := range []string{name + ".so", name} {
-		if exists(filepath.Join(dir, file)) {
+		if disk.Exists(filepath.Join(dir, file)) {
 			return file, false
 		}
 	}

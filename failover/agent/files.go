@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,8 +9,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
-	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
 // files gives access to the agent's state files in data_dir/agent.
@@ -57,16 +57,23 @@ func (f files) path(name string) string {
 	return filepath.Join(f.dir, name)
 }
 
-func (f files) passfile() string         { return f.path("pgpass") }
+func (f files) passfile() string { return f.path("pgpass") }
+
 func (f files) syncListNameFile() string { return f.path("application_name") }
 
 // syncNames returns the path of a file that exists while pgproxy manages synchronous_standby_names.
-func (f files) syncNames() string         { return f.path("synchronous_standby_names") }
-func (f files) ownsSyncNames() bool       { return exists(f.syncNames()) }
-func (f files) archivePosition() string   { return f.path("archive_position.json") }
-func (f files) archiveLeft() string       { return f.path("archive_left.json") }
-func (f files) archiveHole() string       { return f.path("archive_hole.json") }
-func (f files) sharedSettings() string    { return f.path("shared_settings.json") }
+func (f files) syncNames() string { return f.path("synchronous_standby_names") }
+
+func (f files) ownsSyncNames() bool { return disk.Exists(f.syncNames()) }
+
+func (f files) archivePosition() string { return f.path("archive_position.json") }
+
+func (f files) archiveLeft() string { return f.path("archive_left.json") }
+
+func (f files) archiveHole() string { return f.path("archive_hole.json") }
+
+func (f files) sharedSettings() string { return f.path("shared_settings.json") }
+
 func (f files) configurationCopy() string { return f.path("configuration") }
 
 // prepare creates the agent's directory and the password file that the server and PostgreSQL's tools read.
@@ -75,17 +82,17 @@ func (f files) prepare(user, password string) error {
 		return fmt.Errorf("create the agent's directory: %w", err)
 	}
 	if password == "" {
-		return remove(f.passfile())
+		return disk.Remove(f.passfile())
 	}
 	escape := strings.NewReplacer(`\`, `\\`, `:`, `\:`)
-	return writeFile(f.passfile(), fmt.Appendf(nil, "*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password)))
+	return disk.Write(f.passfile(), fmt.Appendf(nil, "*:*:*:%s:%s\n", escape.Replace(user), escape.Replace(password)))
 }
 
 // read returns what the agent has recorded on disk about rewinds, rebuilds and fencing. Next needs that to
 // choose a step.
 func (f files) read(dataDir string) (Files, error) {
 	var out Files
-	m, err := readJSON[marker](f.path("marker.json"))
+	m, err := disk.ReadJSON[marker](f.path("marker.json"))
 	if err != nil {
 		return Files{}, err
 	}
@@ -95,11 +102,11 @@ func (f files) read(dataDir string) (Files, error) {
 	out.Marker = f.marked(dataDir)
 	// A rewind has finished only if the directory is startable and has all of the following files.
 	// standby.signal is written last.
-	out.Rewound = startable(dataDir)
+	out.Rewound = datadir.Startable(dataDir)
 	for _, name := range []string{markerInData, "backup_label", "standby.signal"} {
-		out.Rewound = out.Rewound && exists(filepath.Join(dataDir, name))
+		out.Rewound = out.Rewound && disk.Exists(filepath.Join(dataDir, name))
 	}
-	out.Fenced = exists(f.path("fenced"))
+	out.Fenced = disk.Exists(f.path("fenced"))
 	swap, err := f.swap()
 	if err != nil {
 		return Files{}, err
@@ -122,11 +129,11 @@ func (f files) read(dataDir string) (Files, error) {
 // copies of the marker: pg_rewind removes the one in the data directory, and the one in pgproxy's data_dir
 // may be lost.
 func (f files) marked(dataDir string) bool {
-	return exists(f.path("marker.json")) || exists(filepath.Join(dataDir, markerInData))
+	return disk.Exists(f.path("marker.json")) || disk.Exists(filepath.Join(dataDir, markerInData))
 }
 
 func (f files) mark(dataDir string, m marker) error {
-	if err := writeJSON(f.path("marker.json"), m); err != nil {
+	if err := disk.WriteJSON(f.path("marker.json"), m); err != nil {
 		return err
 	}
 	return f.markData(dataDir)
@@ -135,41 +142,41 @@ func (f files) mark(dataDir string, m marker) error {
 // markData writes the file that marks a rewind or rebuild in progress into the data directory. It does
 // nothing if the directory has no PG_VERSION.
 func (f files) markData(dataDir string) error {
-	if !exists(filepath.Join(dataDir, "PG_VERSION")) {
+	if !disk.Exists(filepath.Join(dataDir, "PG_VERSION")) {
 		return nil
 	}
-	return writeFile(filepath.Join(dataDir, markerInData), nil)
+	return disk.Write(filepath.Join(dataDir, markerInData), nil)
 }
 
 // unmark allows the server to start on dataDir again, and removes both files that mark a rewind or rebuild in
 // progress. The marker in the data directory is removed last, so that it remains if unmark is interrupted and
 // pgproxy's data_dir is then lost.
 func (f files) unmark(dataDir string) error {
-	if err := setStartable(dataDir, true); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := datadir.SetStartable(dataDir, true); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := remove(f.path("marker.json")); err != nil {
+	if err := disk.Remove(f.path("marker.json")); err != nil {
 		return err
 	}
-	return remove(filepath.Join(dataDir, markerInData))
+	return disk.Remove(filepath.Join(dataDir, markerInData))
 }
 
 func (f files) setFenced(fenced bool) error {
 	if fenced {
-		return writeFile(f.path("fenced"), nil)
+		return disk.Write(f.path("fenced"), nil)
 	}
-	return remove(f.path("fenced"))
+	return disk.Remove(f.path("fenced"))
 }
 
 func (f files) setRebuilt(id uint64) error {
-	return writeFile(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
+	return disk.Write(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
 }
 
 // plan.MirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
 // outside the cluster. Each was created as a copy of a slot on the primary, or dates from when this server
 // was the primary.
 func (f files) mirroredSlots() (plan.MirroredSlots, error) {
-	all, err := readJSON[plan.MirroredSlots](f.path("copied_slots.json"))
+	all, err := disk.ReadJSON[plan.MirroredSlots](f.path("copied_slots.json"))
 	if all == nil || err != nil {
 		return nil, err
 	}
@@ -177,87 +184,15 @@ func (f files) mirroredSlots() (plan.MirroredSlots, error) {
 }
 
 func (f files) setMirroredSlots(all plan.MirroredSlots) error {
-	return writeJSON(f.path("copied_slots.json"), all)
+	return disk.WriteJSON(f.path("copied_slots.json"), all)
 }
 
 func (f files) layout() (layout, error) {
-	l, err := readJSON[layout](f.path("server.json"))
+	l, err := disk.ReadJSON[layout](f.path("server.json"))
 	if l == nil || err != nil {
 		return layout{}, err
 	}
 	return *l, nil
 }
 
-func (f files) setLayout(l layout) error { return writeJSON(f.path("server.json"), l) }
-
-// readJSON decodes the JSON file at path. It returns nil and no error if the file does not exist.
-func readJSON[T any](path string) (*T, error) {
-	content, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read file: %w", err)
-	}
-	v := new(T)
-	if err := json.Unmarshal(content, v); err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
-	}
-	return v, nil
-}
-
-func writeJSON(path string, v any) error {
-	content, err := json.MarshalIndent(v, "", "\t")
-	if err != nil {
-		return fmt.Errorf("write %s: %w", path, err)
-	}
-	return writeFile(path, append(content, '\n'))
-}
-
-// writeFile replaces a file atomically and durably. Only the server's user can read the new file.
-func writeFile(path string, content []byte) error { return atomicfile.Write(path, content, 0o600) }
-
-// remove removes a file if it exists, and syncs its directory.
-func remove(path string) error {
-	err := os.Remove(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("remove file: %w", err)
-	}
-	return atomicfile.SyncDir(filepath.Dir(path))
-}
-
-// rename renames a file or directory, and syncs both parent directories.
-func rename(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return fmt.Errorf("rename: %w", err)
-	}
-	if err := atomicfile.SyncDir(filepath.Dir(from)); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(filepath.Dir(to))
-}
-
-// resolve returns path with symbolic links resolved. Unlike filepath.EvalSymlinks, it also works if the file
-// or the target of a link does not exist.
-func resolve(path string) string {
-	for range 40 { // the kernel's limit for following symbolic links
-		if real, err := filepath.EvalSymlinks(path); err == nil {
-			return real
-		}
-		link, err := os.Readlink(path)
-		if err != nil {
-			break
-		}
-		if !filepath.IsAbs(link) {
-			link = filepath.Join(filepath.Dir(path), link)
-		}
-		path = link
-	}
-	if parent, err := filepath.EvalSymlinks(filepath.Dir(path)); err == nil {
-		return filepath.Join(parent, filepath.Base(path))
-	}
-	return filepath.Clean(path)
-}
+func (f files) setLayout(l layout) error { return disk.WriteJSON(f.path("server.json"), l) }

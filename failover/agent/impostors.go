@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -300,7 +301,7 @@ func (k *syncKeeper) watchImpostors(ctx context.Context, w *impostorWatch, v *Gu
 		}
 		k.a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
-		if _, err := queryRows(ctx, &k.a.localConn, end); err != nil {
+		if _, err := query.Rows(ctx, &k.a.localConn, end); err != nil {
 			return fmt.Errorf("terminate the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}
@@ -363,14 +364,14 @@ func (k *syncKeeper) queryStandby(ctx context.Context, b *cluster.Backend) stand
 	if err != nil {
 		return standbyStatus{err: err}
 	}
-	defer closeConn(conn)
-	row, err := query(ctx, conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()")
+	defer query.Close(conn)
+	row, err := query.Row(ctx, conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver), pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()")
 	if err != nil {
 		return standbyStatus{err: err}
 	}
-	r := rowReader{row: row}
-	answer := standbyStatus{receiver: r.text() == "t", streamed: r.lsn()}
-	answer.walEnd, answer.err = max(answer.streamed, r.lsn()), r.err
+	r := query.Reader{Row: row}
+	answer := standbyStatus{receiver: r.Text() == "t", streamed: r.LSN()}
+	answer.walEnd, answer.err = max(answer.streamed, r.LSN()), r.Err
 	return answer
 }
 

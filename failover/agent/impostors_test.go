@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -153,7 +154,7 @@ func TestCopyOfStandbyIsFoundOut(t *testing.T) {
 		}
 	}
 	run("pg_basebackup", "-D", dir, "-d", h2.cfg.Connect, "-c", "fast", "--no-sync")
-	t.Cleanup(func() { _ = killAll(context.Background(), dir) })
+	t.Cleanup(func() { _ = datadir.KillAll(context.Background(), dir) })
 	h2.stop()
 	if err := h2.server.Stop(t.Context(), pgtest.StopFast); err != nil {
 		t.Fatal(err)

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -16,6 +15,9 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion"
@@ -74,8 +76,8 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	dir := a.dataDir()
 	a.inspectedDir.Store(&dir)
-	s.StandbySignal = exists(filepath.Join(dir, "standby.signal"))
-	s.Backup = isUnstartedBackup(dir)
+	s.StandbySignal = disk.Exists(filepath.Join(dir, "standby.signal"))
+	s.Backup = datadir.IsUnstartedBackup(dir)
 	s.files, s.filesErr = a.files.read(dir)
 	if s.filesErr == nil {
 		s.files.Upgrade, s.filesErr = a.upgrade.files()
@@ -86,7 +88,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 			s.dataDirCreated = time.Unix(st.Ctim.Unix())
 		}
 	}
-	pid, orphans, err := findServer(ctx, dir)
+	pid, orphans, err := datadir.FindServer(ctx, dir)
 	if err != nil {
 		s.State, s.err = cluster.ServerUnknown, errors.Join(err, s.filesErr)
 		return s
@@ -95,11 +97,11 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	a.postmasterPID.Store(int64(pid))
 	switch {
 	case pid != 0:
-		if s.postmaster = cluster.PostmasterRunning; stopping(dir) {
+		if s.postmaster = cluster.PostmasterRunning; datadir.Stopping(dir) {
 			s.postmaster, s.Stopping = cluster.PostmasterStopping, true
 			// A smart shutdown would wait for the agent's connection.
 			a.localConn.close()
-			if c, err := a.readControl(ctx); err == nil && c.clean() {
+			if c, err := a.readControl(ctx); err == nil && c.Clean() {
 				// The WAL is complete, and the postmaster is only waiting for the archiver.
 				s.State = cluster.ServerStopped
 				s.err = a.inspectControl(ctx, dir, &s)
@@ -113,7 +115,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 	case orphans:
 		// The postmaster was killed, but its children are still running and can still change data.
 		s.State, s.err = cluster.ServerHung, errors.New("the postmaster has exited, but other server processes are still running")
-	case !exists(filepath.Join(dir, "PG_VERSION")):
+	case !disk.Exists(filepath.Join(dir, "PG_VERSION")):
 		s.State = cluster.ServerMissing
 	default:
 		s.State = cluster.ServerStopped
@@ -147,7 +149,7 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	}
 	s.Follows = a.upstreamBackend(settings["primary_conninfo"], settings["primary_slot_name"])
 	// If the processes cannot be listed, the standby counts as not streaming.
-	_ = a.eachProcess("walreceiver", func(_ int, title string) error {
+	_ = datadir.EachProcess(dir, "walreceiver", func(_ int, title string) error {
 		_, position, _ := strings.Cut(title, " streaming ")
 		s.Streamed, _ = cluster.ParseLSN(position)
 		return nil
@@ -155,17 +157,6 @@ func (a *Agent) inspectSettings(dir string, s *inspection) {
 	if s.NoHotStandby = pgconf.IsOff(settings["hot_standby"]); s.NoHotStandby {
 		s.err = errors.New("the standby has hot_standby = off, so it follows the primary but serves no reads and is never promoted")
 	}
-}
-
-// isUnstartedBackup reports whether dir holds a base backup, or the result of pg_rewind, that has not been
-// started yet. Before PostgreSQL 15, a server also has a backup_label during an exclusive backup. If it
-// crashes then, postmaster.opts distinguishes it from a base backup. postmaster.pid cannot be used for that,
-// because a failed start removes it.
-func isUnstartedBackup(dir string) bool {
-	path := filepath.Join(dir, "backup_label")
-	label, err := os.ReadFile(path)
-	ownBackup := err == nil && bytes.Contains(label, []byte("BACKUP METHOD: pg_start_backup\n")) && exists(filepath.Join(dir, "postmaster.opts"))
-	return exists(path) && !ownBackup
 }
 
 // errorText returns why the inspection is incomplete, or "". If a rebuild is pending, it returns only errors
@@ -190,32 +181,32 @@ func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) e
 	if err != nil {
 		return err
 	}
-	end, timeline, err := c.end(dir)
+	end, timeline, err := c.End(dir)
 	if exhaustion.Caused(err) {
 		return err
 	}
-	clean := c.clean()
+	clean := c.Clean()
 	if err != nil {
 		// The shutdown checkpoint is unreadable, so treat the server as crashed. A rewind determines where
 		// its WAL ends.
 		clean = false
-		end, timeline = c.checkpoint, c.timeline
+		end, timeline = c.Checkpoint, c.Timeline
 	}
 	if err := a.inspectHistory(dir, timeline, s); err != nil {
 		return err
 	}
-	s.Clean, s.WasPrimary, s.SystemID, s.Rewindable = clean, c.wasPrimary(), c.systemID, c.rewindable
+	s.Clean, s.WasPrimary, s.SystemID, s.Rewindable = clean, c.WasPrimary(), c.SystemID, c.Rewindable
 	s.End, s.Timeline = end, timeline
 	return err
 }
 
 // inspectHistory reads the history files of the server's own timeline and of the cluster's current timeline.
 func (a *Agent) inspectHistory(dir string, timeline uint32, s *inspection) (err error) {
-	if s.History, err = historyOf(dir, timeline); err != nil {
+	if s.History, err = datadir.HistoryOf(dir, timeline); err != nil {
 		return err
 	}
 	s.RecordedTimeline = a.deps.State().Timeline
-	s.Recorded, err = historyOf(dir, s.RecordedTimeline)
+	s.Recorded, err = datadir.HistoryOf(dir, s.RecordedTimeline)
 	return err
 }
 
@@ -249,42 +240,42 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 		s.State, s.err = stateOf(err), err
 		return
 	}
-	r := rowReader{row: textRows(results[0])[0]}
-	s.layout.DataDirectory, s.layout.ConfigFile = r.text(), r.text()
-	s.layout.HBAFile, s.layout.IdentFile = r.text(), r.text()
-	s.layout.Version, s.layout.Segment, s.layout.ArchiveMode = int(r.number()), r.number(), r.text()
-	conninfo, slot := r.text(), r.text()
-	a.recordOriginalName(r.text(), conninfo, r.text())
-	s.Rewindable = r.text() == "t"
+	r := query.Reader{Row: query.Text(results[0])[0]}
+	s.layout.DataDirectory, s.layout.ConfigFile = r.Text(), r.Text()
+	s.layout.HBAFile, s.layout.IdentFile = r.Text(), r.Text()
+	s.layout.Version, s.layout.Segment, s.layout.ArchiveMode = int(r.Number()), r.Number(), r.Text()
+	conninfo, slot := r.Text(), r.Text()
+	a.recordOriginalName(r.Text(), conninfo, r.Text())
+	s.Rewindable = r.Text() == "t"
 	// The system identifier is unsigned in pg_control, but SQL returns it as a bigint.
-	id, err := strconv.ParseInt(r.text(), 10, 64)
+	id, err := strconv.ParseInt(r.Text(), 10, 64)
 	if err != nil {
 		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read system identifier: %w", err)
 		return
 	}
 	s.SystemID = uint64(id)
-	s.Receiver = r.text() == "t"
-	status, received := r.text(), uint32(r.number())
-	waits := r.text()
-	s.Delayed = r.text() == "t"
-	restores := r.text() == "t" && s.layout.Version >= reloadsRestoreCommand
+	s.Receiver = r.Text() == "t"
+	status, received := r.Text(), uint32(r.Number())
+	waits := r.Text()
+	s.Delayed = r.Text() == "t"
+	restores := r.Text() == "t" && s.layout.Version >= reloadsRestoreCommand
 
 	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.dataDir() {
 		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
 		return
 	}
 
-	r.row = textRows(results[1])[0]
-	flushed, inserted, walFile := r.lsn(), r.lsn(), r.text()
+	r.Row = query.Text(results[1])[0]
+	flushed, inserted, walFile := r.LSN(), r.LSN(), r.Text()
 	a.disk.recordFlush(flushed, inserted)
-	receivedTo, replayed := r.lsn(), r.lsn()
-	control := max(uint32(r.number()), uint32(r.number()))
+	receivedTo, replayed := r.LSN(), r.LSN()
+	control := max(uint32(r.Number()), uint32(r.Number()))
 	dir := a.dataDir()
 	if walFile != "" {
 		s.State, s.End = cluster.ServerPrimary, flushed
 		tli, err := strconv.ParseUint(walFile[:8], 16, 32)
 		if err != nil {
-			r.fail(err)
+			r.Fail(err)
 		}
 		s.Timeline = uint32(tli)
 	} else {
@@ -307,18 +298,18 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 			s.Insufficient, s.err = a.insufficientSettings(ctx)
 		}
 		if s.Timeline = received; received == 0 {
-			newest, err := timelineAt(dir, s.End, s.layout.Segment)
+			newest, err := datadir.TimelineAt(dir, s.End, s.layout.Segment)
 			if err != nil {
-				r.fail(err)
+				r.Fail(err)
 			}
 			s.Timeline = max(newest, control)
 		}
 	}
 	if err := a.inspectHistory(dir, s.Timeline, s); err != nil {
-		r.fail(err)
+		r.Fail(err)
 	}
-	if r.err != nil {
-		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read the server's status: %w", r.err)
+	if r.Err != nil {
+		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("read the server's status: %w", r.Err)
 	}
 }
 
@@ -337,7 +328,7 @@ var walWaitEvents = map[string]bool{
 const pauseWaitEvent = "RecoveryPause"
 
 func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
-	results, err := a.localConn.exec(ctx, inspectQuery)
+	results, err := a.localConn.Run(ctx, inspectQuery)
 	if err != nil {
 		return nil, fmt.Errorf("query the local server: %w", err)
 	}
@@ -347,11 +338,9 @@ func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
 	return results, nil
 }
 
-func asPgError(err error) (*pgconn.PgError, bool) { return errors.AsType[*pgconn.PgError](err) }
-
 // stateOf maps the error of a connection or query to the state of a server whose postmaster is running.
 func stateOf(err error) cluster.ServerState {
-	if pg, ok := asPgError(err); ok {
+	if pg, ok := query.PgError(err); ok {
 		if pg.Code == pgerrcode.CannotConnectNow { // the server is starting up, shutting down, or not yet consistent
 			return cluster.ServerStarting
 		}
@@ -396,57 +385,4 @@ func (a *Agent) slotOn(b *cluster.Backend) string {
 		return ""
 	}
 	return plan.SlotName(a.deps.Backend)
-}
-
-// rowReader reads the columns of a row in order and remembers the first error.
-type rowReader struct {
-	row []string
-	err error
-}
-
-func (r *rowReader) fail(err error) {
-	if r.err == nil {
-		r.err = err
-	}
-}
-
-func (r *rowReader) text() string {
-	if len(r.row) == 0 {
-		r.fail(errors.New("a column is missing"))
-		return ""
-	}
-	v := r.row[0]
-	r.row = r.row[1:]
-	return v
-}
-
-// number reads the next column as an unsigned integer. It returns 0 for NULL.
-func (r *rowReader) number() uint64 {
-	v := r.text()
-	if v == "" {
-		return 0
-	}
-	n, err := strconv.ParseUint(v, 10, 64)
-	if err != nil {
-		r.fail(err)
-	}
-	return n
-}
-
-// lsn reads the next column as a WAL position. It returns 0 for NULL.
-func (r *rowReader) lsn() cluster.LSN {
-	v := r.text()
-	if v == "" {
-		return 0
-	}
-	l, err := cluster.ParseLSN(v)
-	if err != nil {
-		r.fail(err)
-	}
-	return l
-}
-
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
 }

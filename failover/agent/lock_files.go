@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
@@ -22,7 +24,7 @@ import (
 // PostgreSQL.
 func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	path := pgproc.PIDFile(dir)
-	lock, err := readLockFile(path)
+	lock, err := datadir.ReadLockFile(path)
 	if lock.PID <= 0 || lock.DataDirectory == "" || syscall.Kill(lock.PID, 0) != nil {
 		return err
 	}
@@ -31,17 +33,17 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	}
 	if lock.SocketDirectory != "" {
 		socket := filepath.Join(lock.SocketDirectory, fmt.Sprintf(".s.PGSQL.%d.lock", lock.Port))
-		other, err := readLockFile(socket)
+		other, err := datadir.ReadLockFile(socket)
 		if err != nil {
 			return err
 		}
 		if other.PID == lock.PID && other.DataDirectory == lock.DataDirectory {
-			if err := remove(socket); err != nil {
+			if err := disk.Remove(socket); err != nil {
 				return err
 			}
 		}
 	}
-	if now, err := readLockFile(path); now != lock {
+	if now, err := datadir.ReadLockFile(path); now != lock {
 		// The file has changed, so another program is starting the server.
 		return err
 	}
@@ -49,7 +51,7 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 		return err
 	}
 	a.log.Info("removing the stale lock file of a dead postmaster", "pid", lock.PID)
-	return remove(path)
+	return disk.Remove(path)
 }
 
 // checkNoListener returns an error unless it is certain that no server listens at agent.connect. A server can
@@ -60,7 +62,7 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 	defer cancel()
 	conn, err := a.connect(ctx)
 	if err == nil {
-		closeConn(conn)
+		query.Close(conn)
 	} else if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
 		return nil
 	} else if _, said := errors.AsType[*pgconn.PgError](err); !said {
@@ -68,13 +70,4 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 		return fmt.Errorf("postmaster.pid exists, and it is unknown whether that server is running: %w", err)
 	}
 	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
-}
-
-// readLockFile is like pgproc.ReadLockFile, but a missing file counts as empty.
-func readLockFile(path string) (pgproc.LockFile, error) {
-	lock, err := pgproc.ReadLockFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
-	return lock, err
 }

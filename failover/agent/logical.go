@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -57,21 +58,21 @@ type logicalServer struct {
 }
 
 func (k *logicalKeeper) read(ctx context.Context) (s logicalServer, err error) {
-	results, err := k.a.localConn.exec(ctx, logicalQuery)
+	results, err := k.a.localConn.Run(ctx, logicalQuery)
 	if err != nil {
 		return s, fmt.Errorf("list the logical slots: %w", err)
 	}
-	var r rowReader
-	for _, r.row = range textRows(results[0]) {
+	var r query.Reader
+	for _, r.Row = range query.Text(results[0]) {
 		s.slots = append(s.slots, cluster.SlotState{
-			Name: r.text(), Database: r.text(), Plugin: r.text(), Consumer: r.text(), Retained: r.number(),
-			Failover: r.text() == "true", Synced: r.text() == "true", Invalid: r.text() == "t",
+			Name: r.Text(), Database: r.Text(), Plugin: r.Text(), Consumer: r.Text(), Retained: r.Number(),
+			Failover: r.Text() == "true", Synced: r.Text() == "true", Invalid: r.Text() == "t",
 		})
 	}
-	r.row = textRows(results[1])[0]
-	s.listed = strings.FieldsFunc(strings.ToLower(r.text()), func(c rune) bool { return strings.ContainsRune(", \t\"", c) })
-	s.copies, s.supports, s.decodes, s.usable = r.text() == "t", r.text() == "t", r.text() == "t", strings.Fields(r.text())
-	return s, r.err
+	r.Row = query.Text(results[1])[0]
+	s.listed = strings.FieldsFunc(strings.ToLower(r.Text()), func(c rune) bool { return strings.ContainsRune(", \t\"", c) })
+	s.copies, s.supports, s.decodes, s.usable = r.Text() == "t", r.Text() == "t", r.Text() == "t", strings.Fields(r.Text())
+	return s, r.Err
 }
 
 // LogicalSlots returns the current logical slots of the running server.
@@ -175,7 +176,7 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 	}
 	if missing {
 		// A copy becomes ready only after its slot has passed a record of the running transactions.
-		_, logErr := query(ctx, &k.a.localConn, "SELECT pg_log_standby_snapshot()")
+		_, logErr := query.Row(ctx, &k.a.localConn, "SELECT pg_log_standby_snapshot()")
 		err = errors.Join(err, logErr)
 	}
 	lost := state.Logical.LostNames(func(l cluster.LostSlot) bool { return l.Drop && l.Timeline == state.Timeline })

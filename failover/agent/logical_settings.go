@@ -6,8 +6,11 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"syscall"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -41,8 +44,8 @@ func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s
 	if !k.trackMissing(slices.DeleteFunc(record.Names(), func(name string) bool { return !record.Slot(name).Protected || own.Valid(name) != nil })) {
 		return nil
 	}
-	// The worker sleeps for up to 30 seconds. This signal only wakes it.
-	return k.a.eachProcess("slotsync", func(pid int, _ string) error { return signal(pid, syscall.SIGUSR1) })
+	// The worker sleeps for up to 30 seconds.
+	return datadir.Wake(k.a.dataDir(), "slotsync")
 }
 
 func (k *logicalKeeper) startCopying(ctx context.Context, state *cluster.State) error {
@@ -74,7 +77,7 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	if !protects {
 		standbys = nil
 	}
-	want, owns := plan.StandbySlots(listed, standbys), exists(marker)
+	want, owns := plan.StandbySlots(listed, standbys), disk.Exists(marker)
 	if owns == protects && (!protects || slices.Equal(want, listed)) {
 		return nil
 	}
@@ -88,7 +91,7 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 		return nil // the change of the state causes another check
 	}
 	if !owns {
-		if err := writeFile(marker, nil); err != nil {
+		if err := disk.Write(marker, nil); err != nil {
 			return err
 		}
 	}
@@ -102,7 +105,7 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	if err != nil || protects {
 		return err
 	}
-	return remove(marker)
+	return disk.Remove(marker)
 }
 
 // set changes settings, and waits until the server has reloaded them.
@@ -113,8 +116,8 @@ func (k *logicalKeeper) set(ctx context.Context, settings []setting) error {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
 	for _, s := range settings {
-		err := pollUntil(ctx, func() (bool, error) {
-			row, err := query(ctx, &k.a.localConn, "SELECT current_setting("+sqlquote.Literal(s.name)+")")
+		err := poll.Until(ctx, func() (bool, error) {
+			row, err := query.Row(ctx, &k.a.localConn, "SELECT current_setting("+sqlquote.Literal(s.name)+")")
 			return err == nil && row[0] == s.value, err
 		})
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -133,10 +136,10 @@ func (k *logicalKeeper) preparePromotion(ctx context.Context, slots *cluster.Slo
 	if err != nil || !s.supports {
 		return err
 	}
-	_, err = queryRows(ctx, &k.a.localConn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
+	_, err = query.Rows(ctx, &k.a.localConn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
 	if len(slots.Standbys) == 0 {
 		return err
 	}
 	list := strings.Join(plan.StandbySlots(s.listed, slots.Standbys), ", ")
-	return errors.Join(err, writeFile(k.a.files.path(standbySlotsSetting), nil), k.a.alterSystem(ctx, []setting{{standbySlotsSetting, list}}))
+	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.alterSystem(ctx, []setting{{standbySlotsSetting, list}}))
 }

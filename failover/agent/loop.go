@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -474,7 +475,7 @@ func (l *loop) recordFailure(s Step, err error) {
 		t.Count++
 		wait = min(time.Second<<min(t.Count-1, 6), time.Minute)
 	}
-	if _, ok := errors.AsType[*diskSpaceError](err); ok && s.Action == ActionRewind {
+	if _, ok := errors.AsType[*disk.SpaceError](err); ok && s.Action == ActionRewind {
 		wait = min(wait, diskSpaceRetryInterval)
 	}
 	_, t.Final = errors.AsType[*finalError](err)

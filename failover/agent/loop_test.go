@@ -10,6 +10,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -124,7 +125,7 @@ func TestReportWhileStopping(t *testing.T) {
 // primary back off to a minute.
 func TestFailedStepsWait(t *testing.T) {
 	l := newLoop(idleAgent(t))
-	full := checkDiskSpace(t.TempDir(), "it", 1<<60)
+	full := disk.CheckSpace(t.TempDir(), "it", 1<<60)
 	for _, c := range []struct {
 		action Action
 		err    error

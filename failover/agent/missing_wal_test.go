@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -257,7 +259,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	h2.stop()
 	h3.run()
 	history := filepath.Join(h3.cfg.DataDirectory, "pg_wal", "00000002.history")
-	if err := pollUntil(t.Context(), func() (bool, error) { return exists(history), nil }); err != nil {
+	if err := poll.Until(t.Context(), func() (bool, error) { return disk.Exists(history), nil }); err != nil {
 		t.Fatal(err)
 	}
 	h2.killServer(t)

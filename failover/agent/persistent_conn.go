@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgprobe"
 )
@@ -33,7 +35,7 @@ type persistentConn struct {
 		connectingSince time.Time
 		lastResponse    time.Time // when the server last responded to a login with an error
 
-		postmaster, process activity // activity of the postmaster and of the process that serves conn
+		postmaster, process datadir.Activity // activity of the postmaster and of the process that serves conn
 	}
 }
 
@@ -60,7 +62,7 @@ type connectAttempt struct {
 
 // exec runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
 // query stays pending on the connection.
-func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result, error) {
+func (c *persistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	for {
 		c.mu.Lock()
 		conn := c.mu.conn
@@ -77,7 +79,7 @@ func (c *persistentConn) exec(ctx context.Context, sql string) ([]*pgconn.Result
 		}
 		// Return errors that the server reported, except AdminShutdown. That error may have ended only this
 		// session, so the query is retried on a new connection.
-		if pgErr, ok := asPgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown {
+		if pgErr, ok := query.PgError(err); ok && pgErr.Code != pgerrcode.AdminShutdown {
 			return nil, err
 		}
 		conn.Close()
@@ -114,11 +116,11 @@ func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.opening = nil
-	if _, answered := asPgError(o.err); answered {
+	if _, answered := query.PgError(o.err); answered {
 		c.mu.connectingSince, c.mu.lastResponse = time.Time{}, time.Now()
 	}
 	if o.err == nil {
-		c.mu.conn, c.mu.connectingSince, c.mu.process = conn, time.Time{}, activity{}
+		c.mu.conn, c.mu.connectingSince, c.mu.process = conn, time.Time{}, datadir.Activity{}
 	}
 }
 
@@ -148,25 +150,25 @@ func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.Pr
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	e := &cluster.ProcessEvidence{Answered: since(now, c.mu.lastResponse), Unanswered: since(now, c.mu.connectingSince)}
-	state := stateOfProcess(dir, postmaster)
-	if state.unknown() {
+	state := datadir.StateOfProcess(dir, postmaster)
+	if state.Unknown() {
 		return nil
 	}
-	c.mu.postmaster = c.mu.postmaster.observe(now, state, state.stopped())
-	e.Frozen = since(now, c.mu.postmaster.idle)
+	c.mu.postmaster = c.mu.postmaster.Observe(now, state, state.Stopped())
+	e.Frozen = since(now, c.mu.postmaster.Idle)
 	conn := c.mu.conn
 	if conn == nil || conn.Ended() {
 		e.Idle = e.Frozen
 		return e
 	}
-	state, q := stateOfProcess(dir, conn.PID()), conn.Question()
+	state, q := datadir.StateOfProcess(dir, conn.PID()), conn.Question()
 	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
 	// Decide whether the server process is ignoring a pending query. A statement that has begun may
 	// legitimately sleep for a long time, for example on a lock. So a sleeping process counts as idle only if
 	// it has not begun to respond, which a healthy process does as soon as it is scheduled.
-	idle := !q.Asked.IsZero() && (state.stopped() || state.sleeps() && !q.Begun)
-	c.mu.process = c.mu.process.observe(now, state, idle)
-	e.Idle = since(now, c.mu.process.idle)
+	idle := !q.Asked.IsZero() && (state.Stopped() || state.Sleeps() && !q.Begun)
+	c.mu.process = c.mu.process.Observe(now, state, idle)
+	e.Idle = since(now, c.mu.process.Idle)
 	return e
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
@@ -108,7 +109,7 @@ func (w *world) newHost(s *pgtest.Server) *host {
 		ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 		defer cancel()
 		for _, dir := range []string{s.DataDir, s.DataDir + oldSuffix} {
-			if err := killAll(ctx, dir); err != nil {
+			if err := datadir.KillAll(ctx, dir); err != nil {
 				w.t.Errorf("kill server %s: %v", s.Name, err)
 			}
 			pgproc.FreeMemory(dir)
@@ -296,7 +297,7 @@ func (h *host) streams(source string) bool {
 // postmasterOf returns the process ID of the postmaster in dir, or 0 if there is none.
 func postmasterOf(t *testing.T, dir string) int {
 	t.Helper()
-	pid, err := postmaster(dir)
+	pid, err := datadir.Postmaster(dir)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
@@ -54,7 +57,7 @@ func (c Config) Lacks() []Lack {
 	if len(missing) > 0 {
 		all = append(all, Lack{"agent.bin_directory", "cannot run " + strings.Join(missing, ", ")})
 	}
-	if c.ConfigFile != "" && !exists(c.ConfigFile) {
+	if c.ConfigFile != "" && !disk.Exists(c.ConfigFile) {
 		all = append(all, Lack{"agent.config_file", "there is no " + c.ConfigFile})
 	}
 	unknown, err := libpq.UnknownKeywords(c.Replication.Options)
@@ -130,10 +133,10 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 	}
 	var asked sync.WaitGroup
 	var all []string
-	var own limits
+	var own datadir.Limits
 	var err error
 	asked.Go(func() { all, own, err = a.checkLocalPrerequisites(ctx, backends) })
-	refusals, theirs := make([]string, 2*len(backends)), make([]limits, len(backends))
+	refusals, theirs := make([]string, 2*len(backends)), make([]datadir.Limits, len(backends))
 	found := make([]cluster.Observation, len(backends)) // the servers at the replication addresses
 	for i := range backends {
 		b := &backends[i]
@@ -142,7 +145,7 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 		}
 		asked.Go(func() { refusals[2*i] = a.loginError(ctx, b, "replication", nil) })
 		asked.Go(func() {
-			refusals[2*i+1] = a.loginError(ctx, b, "database postgres, for pg_rewind", func(ctx context.Context, conn connection) {
+			refusals[2*i+1] = a.loginError(ctx, b, "database postgres, for pg_rewind", func(ctx context.Context, conn query.Session) {
 				// A result stays zero if its query fails.
 				theirs[i], _ = queryLimits(ctx, conn)
 				if a.addressOf(b) != b.Address {
@@ -159,7 +162,7 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 			}
 		}
 	}
-	if err == nil && own != (limits{}) {
+	if err == nil && own != (datadir.Limits{}) {
 		all = append(all, a.lowLimits(own, backends, theirs)...)
 	}
 	// Remove duplicates. Each server is tried with two logins, and an unreachable one yields the same message
@@ -168,12 +171,12 @@ func (a *Agent) checkPrerequisites(ctx context.Context, backends []cluster.Backe
 	return append(all, slices.DeleteFunc(refusals, func(r string) bool { return r == "" })...), err
 }
 
-// lowLimits returns a message for each setting in standbyLimits, such as max_connections, that is lower on
+// lowLimits returns a message for each setting in datadir.StandbyLimits, such as max_connections, that is lower on
 // the local server than on another server. A standby must not have a lower value than its primary, and any
 // other server may become the primary.
-func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limits) []string {
+func (a *Agent) lowLimits(own datadir.Limits, backends []cluster.Backend, theirs []datadir.Limits) []string {
 	var all []string
-	for i, l := range standbyLimits {
+	for i, l := range datadir.StandbyLimits {
 		most, on := own[i], ""
 		for j := range theirs {
 			if theirs[j][i] > most {
@@ -181,7 +184,7 @@ func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limit
 			}
 		}
 		if on != "" {
-			all = append(all, fmt.Sprintf("%s: %s is %d, but %d on %s: a standby must not have a lower value than its primary", a.deps.Backend, l.name, own[i], most, on))
+			all = append(all, fmt.Sprintf("%s: %s is %d, but %d on %s: a standby must not have a lower value than its primary", a.deps.Backend, l.Name, own[i], most, on))
 		}
 	}
 	return all
@@ -189,26 +192,26 @@ func (a *Agent) lowLimits(own limits, backends []cluster.Backend, theirs []limit
 
 // checkLocalPrerequisites checks the settings of the local server (PostgreSQL manual, "Replication" and
 // "pg_rewind"). It also checks the replication role, which is the same on all servers.
-func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, limits, error) {
+func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, datadir.Limits, error) {
 	others := len(backends) - 1
 	conn, err := a.connect(ctx)
 	if err != nil {
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	if text := TooOld(a.deps.Backend, conn.PgConn); text != "" {
-		return []string{text}, limits{}, nil // the queries below would fail
+		return []string{text}, datadir.Limits{}, nil // the queries below would fail
 	}
 	own, err := queryLimits(ctx, conn)
 	if err != nil {
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	}
 	known := strings.Builder{}
 	for i := range backends {
 		known.WriteString(sqlquote.Literal(backends[i].Name) + ", ")
 	}
 	known.WriteString("''")
-	row, err := query(ctx, conn, `SELECT
+	row, err := query.Row(ctx, conn, `SELECT
 		current_user, current_setting('is_superuser'), current_setting('wal_level'), current_setting('hot_standby'), current_setting('full_page_writes'),
 		current_setting('wal_log_hints') = 'on' OR current_setting('data_checksums') = 'on',
 		current_setting('max_wal_senders'), current_setting('max_replication_slots'),
@@ -225,7 +228,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		(SELECT source = 'command line' FROM pg_settings WHERE name = 'synchronous_standby_names'),
 		current_setting('server_version_num')`)
 	if err != nil {
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	}
 	var all []string
 	add := func(format string, args ...any) {
@@ -236,8 +239,8 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if shared && others == 0 {
 		addForStandbys = func(string, ...any) {}
 	}
-	r := rowReader{row: row}
-	if user, super := r.text(), r.text(); super != "on" {
+	r := query.Reader{Row: row}
+	if user, super := r.Text(), r.Text(); super != "on" {
 		add("the role %s in agent.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
 	}
 	if err := a.checkReplaceable(); err != nil && !shared {
@@ -253,42 +256,42 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 		}
 		return nil
 	})
-	if level := r.text(); level == "minimal" {
+	if level := r.Text(); level == "minimal" {
 		addForStandbys("wal_level is minimal: no standby can replicate from this server")
 	}
-	if r.text() == "off" && !shared {
+	if r.Text() == "off" && !shared {
 		add("hot_standby is off: as a standby, this server cannot be queried and is never promoted")
 	}
-	if r.text() == "off" {
+	if r.Text() == "off" {
 		addForStandbys("full_page_writes is off: no other server can be rewound from this one")
 	}
-	if r.text() == "f" && !shared {
+	if r.Text() == "f" && !shared {
 		add("data checksums and wal_log_hints are both off: after a crash as the primary, this server needs a rebuild instead of a rewind")
 	}
-	senders, slots, foreign := r.number(), r.number(), r.number()
+	senders, slots, foreign := r.Number(), r.Number(), r.Number()
 	if want := uint64(others) + 2; senders < want {
 		addForStandbys("max_wal_senders is %d: as the primary, this server needs %d, one for each standby and two for a base backup", senders, want)
 	}
 	if want := uint64(others) + foreign; slots < want {
 		addForStandbys("max_replication_slots is %d: this server needs %d, one for each other server plus %d for slots that are not pgproxy's", slots, want, foreign)
 	}
-	if receivers := r.text(); receivers != "" { // receivers such as pg_receivewal and logical subscribers
+	if receivers := r.Text(); receivers != "" { // receivers such as pg_receivewal and logical subscribers
 		add("synchronous_standby_names lets %s confirm commits, but it is not a standby: commits that only it has are lost in a failover", receivers)
 	}
-	if unknownStandbys := r.text(); unknownStandbys != "" {
+	if unknownStandbys := r.Text(); unknownStandbys != "" {
 		add("synchronous_standby_names lets %s confirm commits, but it is not in backends: a failover waits for an operator, because that standby may be the only one with a commit", unknownStandbys)
 	}
-	names, namesErr := cluster.ParseSyncNames(r.text())
-	if targets := r.text(); targets != "" {
+	names, namesErr := cluster.ParseSyncNames(r.Text())
+	if targets := r.Text(); targets != "" {
 		add("%s is left from a restore: if this server is started as a standby outside pgproxy, WAL replay stops at that target", targets)
 	}
-	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && exists(filepath.Join(data, "standby.signal")) {
+	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && disk.Exists(filepath.Join(data, "standby.signal")) {
 		add("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0].name)
 	}
-	if fixed := r.text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
+	if fixed := r.Text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
 		add("synchronous_standby_names is set on the command line: as the primary, this server would not wait for the standbys that pgproxy chooses (failover.synchronous)")
 	}
-	if update := releaseWithSyncFix(r.number()); update != "" && a.deps.Bounds().Synchronous {
+	if update := releaseWithSyncFix(r.Number()); update != "" && a.deps.Bounds().Synchronous {
 		add("this PostgreSQL version does not wait for synchronous standbys for a moment after each start (failover.synchronous): update it to PostgreSQL %s", update)
 	}
 	// Check that synchronous_standby_names would list enough other servers if this one became the primary.
@@ -300,23 +303,23 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	copies, err := a.files.mirroredSlots()
 	if err != nil {
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	}
 	idle, err := idleSlots(ctx, conn, idleSlotThreshold, copies)
 	if err != nil {
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	}
 	for _, text := range idle {
 		add("%s", text)
 	}
 	role := a.cfg.Replication.User
-	rights, err := queryRows(ctx, conn, `SELECT rolcanlogin AND (rolreplication OR rolsuper), bool_and(has_function_privilege(r.oid, f, 'EXECUTE'))
+	rights, err := query.Rows(ctx, conn, `SELECT rolcanlogin AND (rolreplication OR rolsuper), bool_and(has_function_privilege(r.oid, f, 'EXECUTE'))
 		FROM pg_roles r, unnest(ARRAY['pg_ls_dir(text,boolean,boolean)', 'pg_stat_file(text,boolean)',
 			'pg_read_binary_file(text)', 'pg_read_binary_file(text,bigint,bigint,boolean)']) f
 		WHERE rolname = `+sqlquote.Literal(role)+` GROUP BY r.oid, rolcanlogin, rolreplication, rolsuper`)
 	switch {
 	case err != nil:
-		return nil, limits{}, err
+		return nil, datadir.Limits{}, err
 	case len(rights) == 0:
 		addForStandbys("there is no role %q (agent.replication.user)", role)
 	case rights[0][0] != "t":
@@ -324,7 +327,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	case rights[0][1] != "t":
 		addForStandbys("the role %q lacks the privileges that pg_rewind needs: as a superuser, run the output of `pgproxy setup-sql --replication %s`", role, role)
 	}
-	return all, own, r.err
+	return all, own, r.Err
 }
 
 // VersionNeeded is the end of each text that TooOld returns.
@@ -362,12 +365,12 @@ func releaseWithSyncFix(version uint64) (newer string) {
 //   - an unreachable server while health checks are running, because they report it, unless they reach the
 //     server and only its replication address is unreachable;
 //   - an unreachable DRBD host, because only one of the two hosts runs a server.
-func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, use func(context.Context, connection)) string {
+func (a *Agent) loginError(ctx context.Context, b *cluster.Backend, purpose string, use func(context.Context, query.Session)) string {
 	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
 	defer cancel()
 	conn, err := a.connectTo(ctx, b, use == nil)
 	if err == nil {
-		defer closeConn(conn)
+		defer query.Close(conn)
 		if use != nil {
 			use(ctx, conn)
 		}

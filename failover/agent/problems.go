@@ -11,8 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -35,11 +36,6 @@ const settingsQuery = `SELECT (SELECT string_agg(name, ', ' ORDER BY name) FROM 
 	OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) s WHERE lower(s) = 'synchronous_commit=remote_apply')`
 
 const (
-	// diskFullBytes is the free space below which a disk counts as full, because PostgreSQL cannot create
-	// another WAL segment.
-	diskFullBytes = 16 << 20
-	// diskFillingPercent is the percentage of free space below which a disk counts as nearly full.
-	diskFillingPercent = 5
 	// archiveDelayThreshold is how long WAL may wait for a working archiver before the agent reports a
 	// problem.
 	archiveDelayThreshold = 5 * time.Minute
@@ -116,26 +112,26 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, _ := fullDisks(tablespaces(f.a.dataDir()))
+	full, _ := disk.Full(tablespaces(f.a.dataDir()))
 	// Report a full tablespace here, because the test writes that detect other write failures do not touch
 	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
-	if _, filling := fullDisks(serverDirs(f.a.dataDir())); filling != "" {
+	if _, filling := disk.Full(serverDirs(f.a.dataDir())); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
-		row, err := query(ctx, &f.a.localConn, problemQuery)
+		row, err := query.Row(ctx, &f.a.localConn, problemQuery)
 		if err != nil {
 			return fmt.Errorf("check the server for problems: %w", err)
 		}
-		r := rowReader{row: row}
-		if f.readOnly.Store(r.text() == "t"); f.readOnly.Load() && full == "" {
+		r := query.Reader{Row: row}
+		if f.readOnly.Store(r.Text() == "t"); f.readOnly.Load() && full == "" {
 			add(cluster.ProblemWritesFail, "default_transaction_read_only is on")
 		}
-		names, waiting := r.text(), r.number()
-		standbys := strings.FieldsFunc(r.text(), func(c rune) bool { return c == '\n' })
+		names, waiting := r.Text(), r.Number()
+		standbys := strings.FieldsFunc(r.Text(), func(c rune) bool { return c == '\n' })
 		if waiting > 0 && tooFewStandbys(names, f.a.deps.State().NotDown(standbys)) {
 			add(cluster.ProblemCommitsWait, names)
 		}
@@ -143,17 +139,17 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 			add(cluster.ProblemReceiverLost, strings.Join(lost, ", "))
 		}
 		status := filepath.Join(f.a.dataDir(), "pg_wal", "archive_status")
-		file, waited := r.text(), time.Duration(0)
+		file, waited := r.Text(), time.Duration(0)
 		// Ignore the delay during the first 30 seconds after a start, while the archiver catches up on older
 		// files.
-		if r.text() == "t" {
+		if r.Text() == "t" {
 			waited = oldestReadyAge(status)
 		}
 		f.reportedArchiveDelay = delayToReport(f.reportedArchiveDelay, waited)
 		// Do not report an archiving failure for a file of an earlier timeline. archiveKeeper retries such
 		// files, and reports them itself if the failure persists.
-		inherited := f.a.deps.Managed && parseWALFile(file, 0).timeline < s.Timeline
-		if !inherited && exists(filepath.Join(status, file+".ready")) {
+		inherited := f.a.deps.Managed && datadir.ParseWALFile(file, 0).Timeline < s.Timeline
+		if !inherited && disk.Exists(filepath.Join(status, file+".ready")) {
 			add(cluster.ProblemArchiveFails, file)
 		} else if f.reportedArchiveDelay > 0 {
 			add(cluster.ProblemArchiveLate, fmt.Sprintf("%.0f minutes", f.reportedArchiveDelay.Minutes()))
@@ -163,7 +159,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	row, err := query(ctx, &f.a.localConn, settingsQuery)
+	row, err := query.Row(ctx, &f.a.localConn, settingsQuery)
 	if err != nil {
 		return fmt.Errorf("check the server for problems: %w", err)
 	}
@@ -254,7 +250,7 @@ type replayProgress struct {
 // whyNoReplay returns the reason why a standby has not replayed its WAL for replayStallThreshold. It returns
 // "" if replay is progressing, has nothing to do, or waits because of recovery_min_apply_delay.
 func (f *problemFinder) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
-	row, err := query(ctx, &f.a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
+	row, err := query.Row(ctx, &f.a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
 	if err != nil {
 		return "", err
@@ -284,24 +280,4 @@ func tablespaces(dir string) []string {
 // serverDirs returns the directories of a server that may be on different disks.
 func serverDirs(dir string) []string {
 	return append([]string{dir, filepath.Join(dir, "pg_wal")}, tablespaces(dir)...)
-}
-
-// fullDisks checks the file systems of dirs. full describes one that is full or read-only, and filling is the
-// path of a directory whose disk is nearly full. Either may be "".
-func fullDisks(dirs []string) (full, filling string) {
-	for _, d := range dirs {
-		var st unix.Statfs_t
-		if unix.Statfs(d, &st) != nil || st.Blocks == 0 {
-			continue
-		}
-		switch free := st.Bavail * uint64(st.Bsize); {
-		case st.Flags&unix.ST_RDONLY != 0:
-			full = "the file system of " + resolve(d) + " is read-only"
-		case free < diskFullBytes:
-			full, filling = "the disk of "+resolve(d)+" is full", resolve(d)
-		case st.Bavail*100/st.Blocks < diskFillingPercent:
-			filling = resolve(d)
-		}
-	}
-	return full, filling
 }

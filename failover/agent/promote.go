@@ -11,6 +11,9 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -31,7 +34,7 @@ const (
 // background. It uses the persistent connection, because the server may no longer accept new logins.
 func (a *Agent) promote(ctx context.Context, t *task) error {
 	// Open the persistent connection if necessary.
-	if _, err := query(ctx, &a.localConn, "SELECT 1"); err != nil {
+	if _, err := query.Row(ctx, &a.localConn, "SELECT 1"); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
 	if err := a.reserveRecordedTimeline(); err != nil {
@@ -71,8 +74,8 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		"SELECT CASE WHEN pg_is_in_recovery() AND pg_is_wal_replay_paused() THEN pg_wal_replay_resume()::text END",
 		"SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END",
 	} {
-		row, err := query(ctx, &a.localConn, sql)
-		if pg, ok := asPgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
+		row, err := query.Row(ctx, &a.localConn, sql)
+		if pg, ok := query.PgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
 			// Recovery is ending, because a previous agent process has already started the promotion.
 			continue
 		}
@@ -93,10 +96,10 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 			a.background.Go(func() { a.deps.Ended(strings.Join(sessions, ", ")) })
 		}
 	}()
-	err := pollUntil(ctx, func() (bool, error) {
+	err := poll.Until(ctx, func() (bool, error) {
 		bounded, cancel := context.WithTimeout(ctx, promoteQueryTimeout)
 		defer cancel()
-		row, err := query(bounded, &a.localConn, "SELECT pg_is_in_recovery()")
+		row, err := query.Row(bounded, &a.localConn, "SELECT pg_is_in_recovery()")
 		if err != nil || row[0] == "f" {
 			return err == nil, err
 		}
@@ -105,7 +108,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		}
 		if !woken && time.Since(began) >= wakeDelay {
 			woken = true
-			if _, err := query(bounded, &a.localConn, "SELECT pg_reload_conf()"); err != nil {
+			if _, err := query.Row(bounded, &a.localConn, "SELECT pg_reload_conf()"); err != nil {
 				return false, err
 			}
 		}
@@ -142,7 +145,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 // share one list, or if it came with a base backup. Commits would then wait forever for the primary itself.
 // The rest of the list is unchanged.
 func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
-	row, err := query(ctx, &a.localConn, "SHOW synchronous_standby_names")
+	row, err := query.Row(ctx, &a.localConn, "SHOW synchronous_standby_names")
 	if err != nil {
 		return err
 	}
@@ -169,14 +172,14 @@ func (a *Agent) reserveRecordedTimeline() error {
 		return nil
 	}
 	path := filepath.Join(a.dataDir(), "pg_wal", fmt.Sprintf("%08X.history", state.Timeline))
-	if exists(path) {
+	if disk.Exists(path) {
 		return nil
 	}
 	var text strings.Builder
 	for _, f := range state.History {
 		fmt.Fprintf(&text, "%d\t%s\tknown to the cluster\n", f.Timeline, f.End)
 	}
-	if err := writeFile(path, []byte(text.String())); err != nil {
+	if err := disk.Write(path, []byte(text.String())); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
 	return nil

@@ -12,6 +12,10 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -48,7 +52,7 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	if err != nil {
 		return err
 	}
-	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || exists(a.dataDir()+newSuffix) && old.checkDirs() == nil) {
+	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || disk.Exists(a.dataDir()+newSuffix) && old.checkDirs() == nil) {
 		// An earlier attempt left a complete base backup. Use it, even if the operator has since requested
 		// another rebuild.
 		old.Recovery = t.step.Recovery
@@ -118,7 +122,7 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 func withLeftovers(dirs, former []string) []string {
 	var all []string
 	for _, d := range former {
-		if !slices.Contains(dirs, d) && exists(d+oldSuffix) {
+		if !slices.Contains(dirs, d) && disk.Exists(d+oldSuffix) {
 			all = append(all, d)
 		}
 	}
@@ -133,16 +137,16 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 	if err != nil {
 		return rebuildPlan{}, err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	p := rebuildPlan{data: a.dataDir()}
 	known := *a.savedLayout.Load()
 	p.wal = known.WALDirectory
-	if wal := filepath.Join(p.data, "pg_wal"); resolve(wal) != wal {
-		p.wal = resolve(wal)
-	} else if !exists(wal) && known.DataDirectory == "" {
+	if wal := filepath.Join(p.data, "pg_wal"); disk.Resolve(wal) != wal {
+		p.wal = disk.Resolve(wal)
+	} else if !disk.Exists(wal) && known.DataDirectory == "" {
 		p.wal = a.firstWALDirectory(ctx, source)
 	}
-	rows, err := queryRows(ctx, conn, `SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`)
+	rows, err := query.Rows(ctx, conn, `SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE oid NOT IN (1663, 1664)`)
 	if err != nil {
 		return rebuildPlan{}, fmt.Errorf("list tablespaces of %s: %w", source.Name, err)
 	}
@@ -176,7 +180,7 @@ func (a *Agent) firstWALDirectory(ctx context.Context, source *cluster.Backend) 
 		a.log.Warn("pg_wal is a symbolic link on the source server, but its target cannot be used on this host; pg_wal will be inside the data directory", "source", source.Name, "target", l.WALDirectory, "err", err)
 		return ""
 	}
-	return resolve(l.WALDirectory)
+	return disk.Resolve(l.WALDirectory)
 }
 
 // recreateSlot drops and recreates this server's replication slot on source for a base backup, and returns
@@ -194,9 +198,9 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 	if err != nil {
 		return "", err
 	}
-	defer closeConn(conn)
-	err = pollUntil(bounded, func() (bool, error) {
-		rows, err := queryRows(bounded, conn, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+	defer query.Close(conn)
+	err = poll.Until(bounded, func() (bool, error) {
+		rows, err := query.Rows(bounded, conn, `SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
 			WHERE NOT active AND slot_name = `+sqlquote.Literal(slot))
 		return len(rows) > 0, err
 	})
@@ -214,7 +218,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 func (a *Agent) useSlot(ctx context.Context, slot string) {
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	if row, err := query(ctx, &a.localConn, "SHOW primary_conninfo"); err == nil {
+	if row, err := query.Row(ctx, &a.localConn, "SHOW primary_conninfo"); err == nil {
 		_ = a.setUpstream(ctx, row[0], slot)
 	}
 }
@@ -224,7 +228,7 @@ func (a *Agent) useSlot(ctx context.Context, slot string) {
 func (a *Agent) localTablespace(data string, known layout, oid, source string) (link, local string) {
 	at := filepath.Join(data, "pg_tblspc", oid)
 	if link, err := os.Readlink(at); err == nil {
-		return link, resolve(at)
+		return link, disk.Resolve(at)
 	}
 	link = source
 	if dir, ok := known.Tablespaces[oid]; ok {
@@ -232,13 +236,13 @@ func (a *Agent) localTablespace(data string, known layout, oid, source string) (
 	} else if dir, ok := a.cfg.Tablespaces[source]; ok {
 		link = dir
 	}
-	return link, resolve(link)
+	return link, disk.Resolve(link)
 }
 
 // querySizes fills in the sizes of the data directory and the tablespaces. They stay 0 if the role is not
 // allowed to read them.
-func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
-	rows, err := queryRows(ctx, conn, "SELECT oid, pg_tablespace_size(oid) FROM pg_tablespace")
+func (p *rebuildPlan) querySizes(ctx context.Context, conn query.Conn) error {
+	rows, err := query.Rows(ctx, conn, "SELECT oid, pg_tablespace_size(oid) FROM pg_tablespace")
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == pgerrcode.InsufficientPrivilege {
 		return nil
 	}
@@ -246,8 +250,8 @@ func (p *rebuildPlan) querySizes(ctx context.Context, conn execer) error {
 		return fmt.Errorf("read the tablespace sizes of the source server: %w", err)
 	}
 	for _, row := range rows {
-		r := rowReader{row: row}
-		oid, bytes := r.text(), r.number()
+		r := query.Reader{Row: row}
+		oid, bytes := r.Text(), r.Number()
 		inside := true
 		for i := range p.tablespaces {
 			if p.tablespaces[i].oid == oid {
@@ -282,7 +286,7 @@ func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
 		if err := a.checkSiblingDir(dir); err != nil {
 			return err
 		}
-		on, err := device(filepath.Dir(dir))
+		on, err := disk.Device(filepath.Dir(dir))
 		if err != nil {
 			return err
 		}
@@ -313,7 +317,7 @@ func (a *Agent) beginSideBySide(p rebuildPlan, s *swap) error {
 		if bytes == 0 {
 			continue
 		}
-		if err := checkDiskSpace(at[on], "a base backup", bytes+backupSpareBytes); err != nil {
+		if err := disk.CheckSpace(at[on], "a base backup", bytes+backupSpareBytes); err != nil {
 			return fmt.Errorf("%w; %s", err, a.inPlaceHint())
 		}
 	}
@@ -332,7 +336,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 			return err
 		}
 	}
-	if exists(p.data) {
+	if disk.Exists(p.data) {
 		if err := a.checkUserFiles(p.data); err != nil {
 			return err
 		}
@@ -352,14 +356,14 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
-	if exists(p.data) {
+	if disk.Exists(p.data) {
 		if err := a.putAsideUserFiles(p.data); err != nil {
 			return errors.Join(err, restoreUserFiles(p.data))
 		}
 	}
 	// An earlier rebuild whose server never streamed has left the previous data directory behind. Save the
 	// files in it that do not belong to PostgreSQL, before it is removed below.
-	if exists(p.data + oldSuffix) {
+	if disk.Exists(p.data + oldSuffix) {
 		if err := rescueUserFiles(p.data+oldSuffix, p.data+asideSuffix); err != nil {
 			return err
 		}
@@ -383,7 +387,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := os.MkdirAll(p.data, 0o700); err != nil {
 		return fmt.Errorf("create data directory: %w", err)
 	}
-	return setStartable(p.data, false)
+	return datadir.SetStartable(p.data, false)
 }
 
 // runBaseBackup runs pg_basebackup into the new directories, or into the original ones if inPlace is set.
@@ -450,7 +454,7 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	}
 	// The backup may have copied the file that marks a rewind on the source server. It does not apply to this
 	// server.
-	if err := remove(filepath.Join(dir, markerInData)); err != nil {
+	if err := disk.Remove(filepath.Join(dir, markerInData)); err != nil {
 		return err
 	}
 	for _, t := range p.tablespaces {
@@ -466,14 +470,14 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	if err := a.setReplication(dir, a.conninfo(source), a.slotOn(source)); err != nil {
 		return err
 	}
-	return setSignal(dir, true)
+	return datadir.SetSignal(dir, true)
 }
 
 // saveCurrentConfiguration saves the server's current configuration files. It does nothing while the marker
 // file of a rewind or an in-place rebuild exists, because the files may then be those of the source server.
 func (a *Agent) saveCurrentConfiguration() error {
 	dir := a.dataDir()
-	if a.files.marked(dir) || !exists(filepath.Join(dir, "PG_VERSION")) {
+	if a.files.marked(dir) || !disk.Exists(filepath.Join(dir, "PG_VERSION")) {
 		return nil
 	}
 	return a.files.saveConfiguration(dir, a.savedLayout.Load())
@@ -481,7 +485,7 @@ func (a *Agent) saveCurrentConfiguration() error {
 
 // relink changes the target of a symbolic link.
 func relink(link, to string) error {
-	if err := remove(link); err != nil {
+	if err := disk.Remove(link); err != nil {
 		return err
 	}
 	if err := os.Symlink(to, link); err != nil {

@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
@@ -40,13 +43,13 @@ const (
 	swapDone    swapPhase = "done"    // the new directories are in place; the old ones remain until the server streams
 )
 
-func (f files) swap() (*swap, error) { return readJSON[swap](f.path("rebuild.json")) }
+func (f files) swap() (*swap, error) { return disk.ReadJSON[swap](f.path("rebuild.json")) }
 
 func (f files) setSwap(s *swap) error {
 	if s == nil {
-		return remove(f.path("rebuild.json"))
+		return disk.Remove(f.path("rebuild.json"))
 	}
-	return writeJSON(f.path("rebuild.json"), s)
+	return disk.WriteJSON(f.path("rebuild.json"), s)
 }
 
 // resumeRebuild completes or rolls back a rebuild that was interrupted when pgproxy was killed. It runs when
@@ -72,7 +75,7 @@ func (a *Agent) resumeRebuild() error {
 		// No rebuild is recorded. Remove any leftover base backup, which is safe because no server has run on
 		// it.
 		return removeAll(dir + newSuffix)
-	case s.Phase == swapMoving && exists(dir+newSuffix) && len(running) > 0:
+	case s.Phase == swapMoving && disk.Exists(dir+newSuffix) && len(running) > 0:
 		// The old server has been started again, so discard the base backup. Nothing has been moved yet,
 		// because the old data directory is the first to be renamed.
 		a.log.Warn("rebuild: the old server is running again; removing the base backup", "after", "an interruption")
@@ -111,7 +114,7 @@ func (a *Agent) removeNewDirs(s *swap) error {
 // the old directories of an earlier rebuild whose server never streamed. It is nil if there are none.
 func (a *Agent) leftoversOf(s *swap) *swap {
 	for _, d := range s.Dirs {
-		if exists(d + oldSuffix) {
+		if disk.Exists(d + oldSuffix) {
 			return &swap{Phase: swapDone, Dirs: s.Dirs}
 		}
 	}
@@ -131,7 +134,7 @@ func (e *missingDirError) Error() string {
 func (s *swap) checkDirs() error {
 	data := s.Dirs[len(s.Dirs)-1]
 	for _, d := range s.Dirs {
-		if !exists(d) && !exists(d+newSuffix) && (d == data || !exists(d+oldSuffix)) {
+		if !disk.Exists(d) && !disk.Exists(d+newSuffix) && (d == data || !disk.Exists(d+oldSuffix)) {
 			return &missingDirError{d}
 		}
 	}
@@ -147,7 +150,7 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 		return err
 	}
 	data := s.Dirs[len(s.Dirs)-1]
-	if exists(data + newSuffix) {
+	if disk.Exists(data + newSuffix) {
 		if err := putAside(data); err != nil {
 			return err
 		}
@@ -156,19 +159,19 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 	// would keep the port and the socket in use.
 	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
 	defer cancel()
-	if err := killAll(ctx, data+oldSuffix); err != nil {
+	if err := datadir.KillAll(ctx, data+oldSuffix); err != nil {
 		return fmt.Errorf("kill old server: %w", err)
 	}
 	// Free the old server's shared memory, because the new server may need as much.
 	pgproc.FreeMemory(data + oldSuffix)
 	for _, d := range s.Dirs {
-		if !exists(d + newSuffix) {
+		if !disk.Exists(d + newSuffix) {
 			continue
 		}
 		if err := putAside(d); err != nil {
 			return err
 		}
-		if err := rename(d+newSuffix, d); err != nil {
+		if err := disk.Rename(d+newSuffix, d); err != nil {
 			return err
 		}
 	}
@@ -187,12 +190,12 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 
 func putAside(dir string) error {
 	switch {
-	case !exists(dir):
+	case !disk.Exists(dir):
 		return nil
-	case exists(dir + oldSuffix):
+	case disk.Exists(dir + oldSuffix):
 		return errors.Join(rescueUserFiles(dir, dir+oldSuffix), removeAll(dir))
 	}
-	return rename(dir, dir+oldSuffix)
+	return disk.Rename(dir, dir+oldSuffix)
 }
 
 // removeLeftovers removes the directories that a finished or abandoned rebuild has left.
@@ -208,7 +211,7 @@ func (a *Agent) removeLeftovers() error {
 		}
 	}
 	data := s.Dirs[len(s.Dirs)-1]
-	if exists(data+oldSuffix) && exists(data) {
+	if disk.Exists(data+oldSuffix) && disk.Exists(data) {
 		names, err := userFiles(data + oldSuffix)
 		if err == nil {
 			err = moveUserFiles(data+oldSuffix, data, names)
@@ -253,11 +256,11 @@ func emptyDir(dir string) error {
 // checkRefillable returns an error if dir cannot be emptied, or cannot be created, for an in-place rebuild.
 // As a side effect, it removes empty subdirectories that this user cannot access.
 func checkRefillable(dir string) error {
-	if _, err := isMountPoint(mountTable, dir); err != nil {
+	if _, err := disk.IsMountPoint(disk.MountTable, dir); err != nil {
 		return err
 	}
 	there := dir
-	for !exists(there) {
+	for !disk.Exists(there) {
 		there = filepath.Dir(there)
 	}
 	const all = unix.R_OK | unix.W_OK | unix.X_OK
@@ -289,7 +292,7 @@ func (a *Agent) checkReplaceable() error {
 		return fmt.Errorf("list tablespaces: %w", err)
 	}
 	for _, link := range append(links, filepath.Join(data, "pg_wal")) {
-		if dir := resolve(link); dir != link {
+		if dir := disk.Resolve(link); dir != link {
 			dirs = append(dirs, dir)
 		}
 	}
@@ -301,52 +304,37 @@ func (a *Agent) checkReplaceable() error {
 	return nil
 }
 
-// checkSiblingDir returns an error if no directory can be created next to dir and renamed to replace it.
+// checkSiblingDir returns an error if no base backup can be created next to dir and renamed to replace it.
 func (a *Agent) checkSiblingDir(dir string) error {
-	itself, err := isMountPoint(mountTable, dir)
+	err := disk.CheckSibling(dir)
+	if refused, ok := errors.AsType[*disk.NoSiblingError](err); ok {
+		return final("cannot create a base backup next to %s: %w; %s", dir, refused, a.inPlaceHint())
+	}
+	return err
+}
+
+// killBaseBackups kills the pg_basebackup processes that a killed pgproxy left writing into dir.
+// pg_basebackup dies with pgproxy, but its child that receives WAL does not exit immediately, and would write
+// into the next backup.
+func killBaseBackups(dir string) error {
+	all, err := pgproc.All()
 	if err != nil {
 		return err
 	}
-	if itself {
-		return final("cannot create a base backup next to %s: it is a mount point; %s", dir, a.inPlaceHint())
-	}
-	if err := unix.Access(filepath.Dir(dir), unix.W_OK|unix.X_OK); err != nil {
-		return final("cannot create a base backup next to %s: %w; %s", dir, err, a.inPlaceHint())
+	for _, pid := range all {
+		content, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		if err != nil {
+			continue // the process has exited
+		}
+		args := strings.Split(string(content), "\x00")
+		if filepath.Base(args[0]) != "pg_basebackup" ||
+			// Leave other processes alone, including an operator's own pg_basebackup.
+			!slices.Contains(args, dir) || !slices.Contains(args, backupLabel) {
+			continue
+		}
+		if err := datadir.Signal(pid, syscall.SIGKILL); err != nil {
+			return err
+		}
 	}
 	return nil
-}
-
-// mountTable is the file that lists the mount points that this process sees (proc_pid_mountinfo(5)).
-const mountTable = "/proc/self/mountinfo"
-
-var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
-// isMountPoint reports whether dir is a mount point. It returns an error if there is a mount point below dir,
-// because that can be neither moved nor removed.
-func isMountPoint(table, dir string) (itself bool, err error) {
-	content, err := os.ReadFile(table)
-	if err != nil {
-		return false, fmt.Errorf("list mount points: %w", err)
-	}
-	for line := range strings.Lines(string(content)) {
-		point := mountEscapes.Replace(strings.Fields(line)[4])
-		if strings.HasPrefix(point, dir+"/") {
-			return false, fmt.Errorf("a rebuild cannot replace %s, because %s is a mount point: mount that disk elsewhere, and create a symbolic link to a directory on it",
-				dir, point)
-		}
-		itself = itself || point == dir
-	}
-	return itself, nil
-}
-
-func device(path string) (uint64, error) {
-	info, err := os.Stat(path)
-	if err != nil {
-		return 0, fmt.Errorf("examine directory: %w", err)
-	}
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return 0, fmt.Errorf("cannot determine which file system holds the directory %s", path)
-	}
-	return uint64(st.Dev), nil
 }

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -29,7 +31,7 @@ func (w *world) awaitRebuilt(name string, id uint64) {
 	h.waitStreaming(w.log.State().Primary)
 	w.do(cluster.Command{Kind: cluster.KindRecovered, Backend: name})
 	h.wait("clean", func(l *cluster.Local) bool {
-		return l.Task == "" && l.Trouble == "" && !exists(h.cfg.DataDirectory+newSuffix) && !exists(h.cfg.DataDirectory+oldSuffix)
+		return l.Task == "" && l.Trouble == "" && !disk.Exists(h.cfg.DataDirectory+newSuffix) && !disk.Exists(h.cfg.DataDirectory+oldSuffix)
 	})
 }
 
@@ -48,7 +50,7 @@ func TestRebuildDeleted(t *testing.T) {
 	h2.stop()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.RemoveAll(h2.cfg.DataDirectory); err != nil {
@@ -145,7 +147,7 @@ func TestInPlaceOnDiskOfItsOwn(t *testing.T) {
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2", InPlace: true})
 	h2.run()
 	l := h2.wait("refused", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "no data was removed") })
-	if !exists(filepath.Join(h2.cfg.DataDirectory, "PG_VERSION")) {
+	if !disk.Exists(filepath.Join(h2.cfg.DataDirectory, "PG_VERSION")) {
 		t.Error("the data is gone")
 	}
 	w.do(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: l.Trouble})
@@ -178,7 +180,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	}
 	h2.run()
 	h2.waitStreaming("h1") // the old server is untouched
-	if exists(half) {
+	if disk.Exists(half) {
 		t.Error("half a copy is left")
 	}
 
@@ -195,7 +197,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	if err := h2.agent.resumeRebuild(); err != nil {
 		t.Fatal(err)
 	}
-	if exists(half) || exists(data+oldSuffix) || postmasterOf(t, data) == 0 {
+	if disk.Exists(half) || disk.Exists(data+oldSuffix) || postmasterOf(t, data) == 0 {
 		t.Error("the directory of a server that runs was moved")
 	}
 	w.do(cluster.Command{Kind: cluster.KindRecovered, Backend: "h2"})
@@ -220,17 +222,17 @@ func TestRebuildInterrupted(t *testing.T) {
 
 	// The disk is mounted only after pgproxy has started.
 	w.interruptMove(h2)
-	disk := filepath.Join(filepath.Dir(data), "disk")
+	unmounted := filepath.Join(filepath.Dir(data), "disk")
 	if err := os.WriteFile(filepath.Join(half, "this copy"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := rename(half, disk); err != nil {
+	if err := disk.Rename(half, unmounted); err != nil {
 		t.Fatal(err)
 	}
 	h2.run()
 	l := h2.wait("away", func(l *cluster.Local) bool { return strings.Contains(l.Trouble, "its disk may not be mounted") })
 	w.refuse.Store(true) // until the operator has repeated the recover command
-	if err := rename(disk, half); err != nil {
+	if err := disk.Rename(unmounted, half); err != nil {
 		t.Fatal(err)
 	}
 	w.do(cluster.Command{Kind: cluster.KindRecoverFailed, Backend: "h2", Reason: l.Trouble})
@@ -239,7 +241,7 @@ func TestRebuildInterrupted(t *testing.T) {
 	h2.wait("told", func(l *cluster.Local) bool { return l.Recovery == id && l.Task == "" })
 	w.refuse.Store(false)
 	w.awaitRebuilt("h2", id)
-	if !exists(filepath.Join(data, "this copy")) {
+	if !disk.Exists(filepath.Join(data, "this copy")) {
 		t.Error("another copy was made")
 	}
 }
@@ -256,14 +258,14 @@ func (w *world) interruptMove(h *host) {
 	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
 	defer cancel()
 	data := h.cfg.DataDirectory
-	if err := killAll(ctx, data); err != nil {
+	if err := datadir.KillAll(ctx, data); err != nil {
 		w.t.Fatal(err)
 	}
 	s.Phase = swapMoving
 	if err := h.agent.files.setSwap(s); err != nil {
 		w.t.Fatal(err)
 	}
-	if err := rename(data, data+oldSuffix); err != nil {
+	if err := disk.Rename(data, data+oldSuffix); err != nil {
 		w.t.Fatal(err)
 	}
 	w.refuse.Store(false)
@@ -286,7 +288,7 @@ func (w *world) recoverUntilCopied(h *host) {
 func (h *host) waitCopied() {
 	h.w.t.Helper()
 	h.wait("copied", func(*cluster.Local) bool {
-		return exists(filepath.Join(h.cfg.DataDirectory+newSuffix, "standby.signal"))
+		return disk.Exists(filepath.Join(h.cfg.DataDirectory+newSuffix, "standby.signal"))
 	})
 }
 
@@ -325,7 +327,7 @@ func TestRecoverWhileCopying(t *testing.T) {
 	h2.waitLayoutSaved()
 	h2.stop()
 	h2.killServer(t)
-	if err := writeFile(filepath.Join(h2.cfg.DataDirectory, markerInData), nil); err != nil {
+	if err := disk.Write(filepath.Join(h2.cfg.DataDirectory, markerInData), nil); err != nil {
 		t.Fatal(err)
 	}
 	// Withhold confirmation, or the rebuild might finish before the recover command.
@@ -345,7 +347,7 @@ func TestPromotedWhileCopying(t *testing.T) {
 	h2.waitStreaming("h1")
 	h2.waitLayoutSaved()
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
-	if !w.poll(func(context.Context) bool { return exists(begun) }) {
+	if !w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
 		w.failTimeout("a copy has begun")
 	}
 	h1.stop()
@@ -355,7 +357,7 @@ func TestPromotedWhileCopying(t *testing.T) {
 		t.Errorf("the new primary is %+v", b)
 	}
 	h2.wait("nothing left to do", func(l *cluster.Local) bool { return l.Task == "" && l.Trouble == "" })
-	if exists(h2.cfg.DataDirectory + newSuffix) {
+	if disk.Exists(h2.cfg.DataDirectory + newSuffix) {
 		t.Error("what was copied is still there")
 	}
 }

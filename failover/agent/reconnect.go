@@ -8,6 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -46,9 +48,9 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 	if err != nil {
 		return err
 	}
-	defer closeConn(lockConn)
+	defer query.Close(lockConn)
 	// The idle timeout makes the server release the lock if this host fails.
-	_, err = queryRows(ctx, lockConn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
+	_, err = query.Rows(ctx, lockConn, fmt.Sprintf(`BEGIN; SET LOCAL lock_timeout = %d; SET LOCAL idle_in_transaction_session_timeout = %d;
 		SELECT pg_advisory_xact_lock(%d)`, reconnectTimeout.Milliseconds(), 2*reconnectTimeout.Milliseconds(), reconnectLockKey))
 	if err != nil {
 		return fmt.Errorf("wait for another standby to finish reconnecting: %w", err)
@@ -73,19 +75,19 @@ func (a *Agent) reconnectExclusively(ctx context.Context, source *cluster.Backen
 
 // awaitStreaming waits until a WAL receiver with a process ID other than before is streaming. If slot is not
 // "", it also waits until that receiver has caught up with the source.
-func (a *Agent) awaitStreaming(ctx context.Context, sourceConn execer, slot, before string) error {
-	is := func(conn execer, sql string) func() (bool, error) {
+func (a *Agent) awaitStreaming(ctx context.Context, sourceConn query.Conn, slot, before string) error {
+	is := func(conn query.Conn, sql string) func() (bool, error) {
 		return func() (bool, error) {
-			row, err := query(ctx, conn, sql)
+			row, err := query.Row(ctx, conn, sql)
 			return err == nil && row[0] == "t", err
 		}
 	}
-	err := pollUntil(ctx, is(&a.localConn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
+	err := poll.Until(ctx, is(&a.localConn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
 	if err != nil || slot == "" {
 		return err
 	}
 	// Call the function directly, because pg_stat_replication would show the sessions as of the start of the
 	// transaction.
-	return pollUntil(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
+	return poll.Until(ctx, is(sourceConn, `SELECT EXISTS (SELECT FROM pg_stat_get_wal_senders() w JOIN pg_replication_slots s ON s.active_pid = w.pid
 		WHERE s.slot_name = `+sqlquote.Literal(slot)+` AND coalesce(w.state, 'streaming') = 'streaming')`))
 }

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -63,7 +65,7 @@ func (h *host) waitTrue(sql string) {
 // waitLayoutSaved waits until the agent has saved the layout that it needs when its server is down.
 func (h *host) waitLayoutSaved() {
 	h.w.t.Helper()
-	h.wait("remembered", func(*cluster.Local) bool { return exists(filepath.Join(h.dir, "agent", "server.json")) })
+	h.wait("remembered", func(*cluster.Local) bool { return disk.Exists(filepath.Join(h.dir, "agent", "server.json")) })
 }
 
 // TestRewindInterrupted checks that a data directory with the marker of an unfinished rewind is always
@@ -77,7 +79,7 @@ func TestRewindInterrupted(t *testing.T) {
 	h2.stop()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
 	if err := h2.agent.files.mark(h2.cfg.DataDirectory, marker{}); err != nil {
@@ -121,11 +123,11 @@ func TestStoppedWhileRewinding(t *testing.T) {
 	begun := filepath.Join(t.TempDir(), "begun")
 	h1.replaceProgram(t, "pg_rewind", ": >"+begun+"\nexec sleep 1000\n")
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return exists(begun) }) {
+	if !h1.w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
 		h1.w.failTimeout("a rewind has begun")
 	}
 	h1.stop()
-	if !exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
+	if !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("it would come up as a primary")
 	}
 }
@@ -168,7 +170,7 @@ func killedBeforeSync(t *testing.T, program string) {
 		h1.w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h1", InPlace: true})
 	}
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return exists(copied) }) {
+	if !h1.w.poll(func(context.Context) bool { return disk.Exists(copied) }) {
 		h1.w.failTimeout("the files are copied")
 	}
 	h1.stop() // the agent does not clean up
@@ -195,10 +197,10 @@ func TestKilledWhileReplaying(t *testing.T) {
 	postgres := filepath.Join(h1.cfg.BinDirectory, "postgres") + ` "$@"`
 	h1.replaceProgram(t, "postgres", `case "$*" in --single*) `+postgres+" && : >"+replayed+" && exec sleep 1000 ;; esac\nexec "+postgres+"\n")
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return exists(replayed) }) {
+	if !h1.w.poll(func(context.Context) bool { return disk.Exists(replayed) }) {
 		h1.w.failTimeout("it has replayed its log")
 	}
-	if !exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
+	if !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("it would come up as a primary")
 	}
 }
@@ -211,7 +213,7 @@ func TestStoppedAfterRewind(t *testing.T) {
 	programs, begun := h1.cfg.BinDirectory, filepath.Join(t.TempDir(), "begun")
 	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // sleeps for less than pidFileTimeout
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return exists(begun) }) {
+	if !h1.w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
 		h1.w.failTimeout("it is started")
 	}
 	h1.stop()
@@ -295,7 +297,7 @@ func rewindFromArchive(t *testing.T, prepare func(*host)) {
 		t.Error("the old primary has kept what the new one does not have")
 	}
 	conf := filepath.Join(h1.cfg.DataDirectory, "postgresql.conf")
-	if there, its := exists(conf), w.value("h1", "SHOW config_file") == conf; there != its {
+	if there, its := disk.Exists(conf), w.value("h1", "SHOW config_file") == conf; there != its {
 		t.Errorf("a postgresql.conf in the data directory: %t; it is the server's: %t", there, its)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -22,11 +24,11 @@ var errNotProven = errors.New("pgproxy cannot rule out that another client uses 
 // findReplaced returns the replication slot that this standby used before pgproxy adopted it, so that the
 // slot can be dropped. conn is a connection to the server that has the slot. It returns "" if the standby
 // already uses one of pgproxy's slots, or if the slot cannot be attributed to this standby with certainty.
-func (k *slotKeeper) findReplaced(ctx context.Context, conn execer, before receiver) (string, error) {
+func (k *slotKeeper) findReplaced(ctx context.Context, conn query.Conn, before receiver) (string, error) {
 	if before.slot == "" || strings.HasPrefix(before.slot, plan.SlotPrefix) {
 		return "", nil
 	}
-	rows, err := queryRows(ctx, conn, `SELECT FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
+	rows, err := query.Rows(ctx, conn, `SELECT FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
 		WHERE s.slot_type = 'physical' AND s.slot_name = `+sqlquote.Literal(before.slot)+`
 			AND r.client_addr = inet_client_addr() AND r.application_name = `+sqlquote.Literal(before.name))
 	if err != nil {
@@ -39,19 +41,19 @@ func (k *slotKeeper) findReplaced(ctx context.Context, conn execer, before recei
 }
 
 // dropReplacedSlot waits until the slot that slotKeeper.findReplaced returned is inactive, and then drops it.
-func dropReplacedSlot(ctx context.Context, conn execer, slot string) error {
+func dropReplacedSlot(ctx context.Context, conn query.Conn, slot string) error {
 	if slot == "" {
 		return errNotProven
 	}
 	name := sqlquote.Literal(slot)
-	err := pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, conn, "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_name = "+name+")")
+	err := poll.Until(ctx, func() (bool, error) {
+		row, err := query.Row(ctx, conn, "SELECT NOT EXISTS (SELECT FROM pg_replication_slots WHERE active AND slot_name = "+name+")")
 		return err == nil && row[0] == "t", err
 	})
 	if err != nil {
 		return err
 	}
-	_, err = query(ctx, conn, "SELECT pg_drop_replication_slot("+name+")")
+	_, err = query.Row(ctx, conn, "SELECT pg_drop_replication_slot("+name+")")
 	return err
 }
 
@@ -77,8 +79,8 @@ const idleSlotThreshold = 1 << 30
 // reports physical slots that retain at least threshold bytes, such as the slot of a standby that was down
 // when pgproxy adopted it. It also reports logical slots that are left on a former primary. It skips the
 // slots that PostgreSQL 17 synchronizes, and those that the agent has copied from the primary to a standby.
-func idleSlots(ctx context.Context, conn execer, threshold uint64, copied plan.MirroredSlots) ([]string, error) {
-	rows, err := queryRows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
+func idleSlots(ctx context.Context, conn query.Conn, threshold uint64, copied plan.MirroredSlots) ([]string, error) {
+	rows, err := query.Rows(ctx, conn, fmt.Sprintf(`SELECT slot_name, slot_type, pg_is_in_recovery() FROM (
 			SELECT slot_name, slot_type, coalesce((to_jsonb(r) ->> 'synced')::bool, false) AS synced,
 				pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn) AS held
 			FROM pg_replication_slots r WHERE NOT active AND NOT starts_with(slot_name, '%s')) s

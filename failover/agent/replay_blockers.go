@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 )
 
 // blockersQuery finds the sessions that block WAL replay: those that hold a lock that the startup process
@@ -28,7 +30,7 @@ const blockersQuery = `WITH startup AS (
 // also returns the current replay position. before is the position that the previous call returned, or "" for
 // the first call.
 func (a *Agent) blockers(ctx context.Context, before string, end bool) (replayed string, names []string, err error) {
-	row, err := query(ctx, &a.localConn, fmt.Sprintf(blockersQuery, before, end))
+	row, err := query.Row(ctx, &a.localConn, fmt.Sprintf(blockersQuery, before, end))
 	if err != nil {
 		return "", nil, err
 	}

@@ -12,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
@@ -35,8 +37,8 @@ func (a *Agent) detach(ctx context.Context) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
-	err := pollUntil(bounded, func() (bool, error) {
-		row, err := query(bounded, &a.localConn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+	err := poll.Until(bounded, func() (bool, error) {
+		row, err := query.Row(bounded, &a.localConn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 		return err == nil && row[0] == "0", err
 	})
 	if err != nil {
@@ -63,7 +65,7 @@ func (a *Agent) follow(ctx context.Context, source *cluster.Backend) error {
 // streaming, reconnect first verifies that source accepts its login and has its slot. It also ensures that
 // only one standby at a time interrupts its stream.
 func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change func() error) error {
-	receivers, err := queryRows(ctx, &a.localConn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+	receivers, err := query.Rows(ctx, &a.localConn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 	if err != nil {
 		return err
 	}
@@ -104,8 +106,8 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	err := pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &a.localConn, "SELECT current_setting('primary_conninfo'), current_setting('primary_slot_name')")
+	err := poll.Until(ctx, func() (bool, error) {
+		row, err := query.Row(ctx, &a.localConn, "SELECT current_setting('primary_conninfo'), current_setting('primary_slot_name')")
 		return err == nil && row[0] == conninfo && row[1] == slot, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -122,8 +124,8 @@ func (a *Agent) checkpoint(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	if _, err := queryRows(ctx, conn, "CHECKPOINT"); err != nil {
+	defer query.Close(conn)
+	if _, err := query.Rows(ctx, conn, "CHECKPOINT"); err != nil {
 		return fmt.Errorf("run checkpoint: %w", err)
 	}
 	return nil
@@ -140,18 +142,18 @@ func (a *Agent) checkpointOn(ctx context.Context, source *cluster.Backend, timel
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	_, denied := queryRows(ctx, conn, "CHECKPOINT")
+	defer query.Close(conn)
+	_, denied := query.Rows(ctx, conn, "CHECKPOINT")
 	if pg, ok := errors.AsType[*pgconn.PgError](denied); denied != nil && (!ok || pg.Code != pgerrcode.InsufficientPrivilege) {
 		return fmt.Errorf("run checkpoint on %s: %w", source.Name, denied)
 	}
-	err = pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, conn, "SELECT timeline_id FROM pg_control_checkpoint()")
+	err = poll.Until(ctx, func() (bool, error) {
+		row, err := query.Row(ctx, conn, "SELECT timeline_id FROM pg_control_checkpoint()")
 		if err != nil {
 			return false, err
 		}
-		r := rowReader{row: row}
-		return r.number() >= uint64(timeline), r.err
+		r := query.Reader{Row: row}
+		return r.Number() >= uint64(timeline), r.Err
 	})
 	if err != nil {
 		return fmt.Errorf("wait for a checkpoint on %s: %w", source.Name, err)
@@ -168,7 +170,7 @@ func (a *Agent) walRemovedOn(ctx context.Context, source *cluster.Backend, end c
 	if err != nil {
 		return false, err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	from := end - end%cluster.LSN(max(1, segment))
 	conn.Frontend().SendQuery(&pgproto3.Query{String: fmt.Sprintf("START_REPLICATION PHYSICAL %s TIMELINE %d", from, timeline)})
 	if err := conn.Frontend().Flush(); err != nil {

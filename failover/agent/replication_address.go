@@ -10,6 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -42,7 +43,7 @@ func (a *Agent) checkSameServer(ctx context.Context, b *cluster.Backend) error {
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	found, err := Identify(ctx, conn.PgConn)
 	if err != nil {
 		return fmt.Errorf("verify the replication_address of %s: %w", b.Name, err)
@@ -61,15 +62,15 @@ func (a *Agent) compareServers(b *cluster.Backend, found, probed cluster.Observa
 
 // Identify returns an observation with the system identifier and the start time of the server behind conn.
 func Identify(ctx context.Context, conn *pgconn.PgConn) (cluster.Observation, error) {
-	row, err := query(ctx, connection{conn}, `SELECT system_identifier, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
+	row, err := query.Row(ctx, query.Session{conn}, `SELECT system_identifier, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
 		FROM pg_control_system()`)
 	if err != nil {
 		return cluster.Observation{}, err
 	}
-	r := rowReader{row: row}
-	id, err := strconv.ParseInt(r.text(), 10, 64) // PostgreSQL shows the unsigned identifier as a bigint
-	started := time.UnixMicro(int64(r.number()))
-	if err := errors.Join(err, r.err); err != nil {
+	r := query.Reader{Row: row}
+	id, err := strconv.ParseInt(r.Text(), 10, 64) // PostgreSQL shows the unsigned identifier as a bigint
+	started := time.UnixMicro(int64(r.Number()))
+	if err := errors.Join(err, r.Err); err != nil {
 		return cluster.Observation{}, err
 	}
 	return cluster.Observation{Ready: true, SystemID: uint64(id), PostmasterAt: started}, nil

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -42,7 +44,7 @@ func (a *Agent) drainStandby(ctx context.Context, t *task) error {
 		if g != nil && len(g.Standbys) > 0 && (g.By(a.deps.Backend) != nil || !g.InForce) && time.Since(began) < restartHandoverTimeout {
 			continue
 		}
-		row, err := query(ctx, &a.localConn, busySessionsQuery)
+		row, err := query.Row(ctx, &a.localConn, busySessionsQuery)
 		if err != nil || row[0] == "f" || time.Since(began) >= restartDrainTimeout {
 			return err
 		}
@@ -70,7 +72,7 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	if err != nil {
 		return check, err
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	if err := a.checkStartFiles(ctx, conn, options); err != nil {
 		return check, err
 	}
@@ -83,7 +85,7 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	if check.Files, err = a.restartFiles(ctx, conn); err != nil {
 		return check, err
 	}
-	row, err := query(ctx, conn, postmasterStartQuery)
+	row, err := query.Row(ctx, conn, postmasterStartQuery)
 	if err != nil {
 		return check, err
 	}
@@ -93,12 +95,12 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 
 // checkStartFiles returns an error if the settings or the HBA file are invalid, or a library to preload is
 // missing.
-func (a *Agent) checkStartFiles(ctx context.Context, conn execer, options []string) error {
+func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn, options []string) error {
 	libraries, err := a.configuredValue(ctx, options, "shared_preload_libraries")
 	if err != nil {
 		return err
 	}
-	row, err := query(ctx, conn, invalidLineQuery+", "+libraryDirectory)
+	row, err := query.Row(ctx, conn, invalidLineQuery+", "+libraryDirectory)
 	if err != nil {
 		return err
 	}
@@ -120,8 +122,8 @@ func checkLibraries(setting, list, dir string) error {
 	return nil
 }
 
-// restartLimits returns the values of standbyLimits now and after a restart.
-func (a *Agent) restartLimits(ctx context.Context, conn execer, options []string) ([]cluster.Limit, error) {
+// restartLimits returns the values of datadir.StandbyLimits now and after a restart.
+func (a *Agent) restartLimits(ctx context.Context, conn query.Conn, options []string) ([]cluster.Limit, error) {
 	running, err := queryLimits(ctx, conn)
 	if err != nil {
 		return nil, err
@@ -130,25 +132,25 @@ func (a *Agent) restartLimits(ctx context.Context, conn execer, options []string
 	if err != nil {
 		return nil, err
 	}
-	all := make([]cluster.Limit, len(standbyLimits))
-	for i, l := range standbyLimits {
-		value, err := a.configuredValue(ctx, options, l.name)
+	all := make([]cluster.Limit, len(datadir.StandbyLimits))
+	for i, l := range datadir.StandbyLimits {
+		value, err := a.configuredValue(ctx, options, l.Name)
 		if err != nil {
 			return nil, err
 		}
 		configured, err := strconv.ParseUint(value, 10, 31)
 		if err != nil {
-			return nil, fmt.Errorf("read %s: %w", l.name, err)
+			return nil, fmt.Errorf("read %s: %w", l.Name, err)
 		}
-		all[i] = cluster.Limit{Name: l.name, Running: running[i], Configured: configured, Replayed: c.limits[i]}
+		all[i] = cluster.Limit{Name: l.Name, Running: running[i], Configured: configured, Replayed: c.Limits[i]}
 	}
 	return all, nil
 }
 
 // pendingSettings returns the sorted names of the settings that a restart would change. They include the limits
 // that the agent has raised on the command line.
-func pendingSettings(ctx context.Context, conn execer, limits []cluster.Limit) (names []string, err error) {
-	rows, err := queryRows(ctx, conn, pendingQuery)
+func pendingSettings(ctx context.Context, conn query.Conn, limits []cluster.Limit) (names []string, err error) {
+	rows, err := query.Rows(ctx, conn, pendingQuery)
 	if err != nil {
 		return nil, err
 	}
@@ -169,8 +171,8 @@ const restartFilesQuery = `SELECT DISTINCT ON (s.name) s.name, f.setting, vartyp
 	JOIN pg_settings s ON lower(s.name) = lower(f.name) WHERE context = 'postmaster' ORDER BY s.name, seqno DESC`
 
 // restartFiles returns the value of cluster.RestartCheck.Files.
-func (a *Agent) restartFiles(ctx context.Context, conn execer) (cluster.Values, error) {
-	rows, err := queryRows(ctx, conn, restartFilesQuery)
+func (a *Agent) restartFiles(ctx context.Context, conn query.Conn) (cluster.Values, error) {
+	rows, err := query.Rows(ctx, conn, restartFilesQuery)
 	all := make(cluster.Values)
 	for _, row := range rows {
 		if isCompared(row[0]) {

@@ -9,6 +9,10 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 )
 
 // A standby runs restore_command when it starts and whenever its stream breaks. That can get in the way:
@@ -57,7 +61,7 @@ func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 		timeline, parseErr := strconv.ParseUint(strings.TrimSuffix(filepath.Base(file), ".history"), 16, 32)
 		if parseErr == nil && uint32(timeline) > state.Timeline {
 			a.log.Warn("removing the history file of a timeline that does not belong to the cluster", "history", file)
-			dropped, err = true, errors.Join(err, remove(file))
+			dropped, err = true, errors.Join(err, disk.Remove(file))
 		}
 	}
 	return dropped, err
@@ -81,7 +85,7 @@ func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 func (a *Agent) disableRestore(ctx context.Context) error {
 	a.restoreCommand.Lock()
 	defer a.restoreCommand.Unlock()
-	row, err := query(ctx, &a.localConn, "SHOW restore_command")
+	row, err := query.Row(ctx, &a.localConn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
@@ -117,7 +121,7 @@ func (a *Agent) reenableRestore(ctx context.Context) error {
 // down the server, which is then restarted without restore_command. seen records when each child of the
 // startup process was first seen; the caller keeps it between calls.
 func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) error {
-	row, err := query(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
+	row, err := query.Row(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
 	// There is no startup process, so the promotion has finished.
 	if err != nil || row[0] == "" {
 		return err
@@ -143,7 +147,7 @@ func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) err
 				continue
 			}
 			a.log.Warn("killing restore_command, because it delays the promotion and the standby needs nothing from the archive")
-			err = errors.Join(err, parseErr, signal(pid, syscall.SIGKILL))
+			err = errors.Join(err, parseErr, datadir.Signal(pid, syscall.SIGKILL))
 		}
 	}
 	return err

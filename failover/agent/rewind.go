@@ -11,6 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -22,7 +25,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	a.preventPrimaryStart()
 	// Check the disk space first, because a rewind that fails halfway leaves an unusable data directory.
 	for _, dir := range []string{a.dataDir(), filepath.Join(a.dataDir(), "pg_wal")} {
-		if err := checkDiskSpace(dir, "a rewind", rewindSpareBytes); err != nil {
+		if err := disk.CheckSpace(dir, "a rewind", rewindSpareBytes); err != nil {
 			return err
 		}
 	}
@@ -68,7 +71,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		if _, ok := errors.AsType[*finalError](err); ok {
 			// The WAL that the rewound server needs is gone, so only a rebuild helps. Prevent the server from
 			// being started meanwhile.
-			return errors.Join(err, setStartable(dir, false))
+			return errors.Join(err, datadir.SetStartable(dir, false))
 		}
 		return err
 	}
@@ -95,12 +98,12 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	row, err := query(ctx, conn, "SHOW data_checksums")
+	defer query.Close(conn)
+	row, err := query.Row(ctx, conn, "SHOW data_checksums")
 	if err != nil {
 		return fmt.Errorf("read data_checksums on %s: %w", source.Name, err)
 	}
-	if c.checksums != (row[0] == "on") {
+	if c.Checksums != (row[0] == "on") {
 		return final("data_checksums is %s on %s, which differs from this server", row[0], source.Name)
 	}
 	return nil
@@ -140,7 +143,7 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 		return err
 	}
 	dir := a.dataDir()
-	if err := errors.Join(a.files.mark(dir, marker{}), setStartable(dir, false)); err != nil {
+	if err := errors.Join(a.files.mark(dir, marker{}), datadir.SetStartable(dir, false)); err != nil {
 		// The rewind has not begun, so remove any marker file that was written before the error.
 		return errors.Join(err, a.files.unmark(dir))
 	}
@@ -177,7 +180,7 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 			err = a.markStandby()
 		}
 		if err == nil {
-			err = setStartable(dir, true)
+			err = datadir.SetStartable(dir, true)
 		}
 		if err == nil {
 			return nil
@@ -202,7 +205,7 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if c.clean() {
+	if c.Clean() {
 		return nil
 	}
 	if err := a.removeStaleLocks(ctx, a.dataDir()); err != nil {
@@ -211,7 +214,7 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 	args := slices.Concat([]string{"--single", "-F", "-D", a.Paths().Data, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.configOption(), []string{"template1"})
 	// Single-user mode does not support standby.signal, so remove the file. Recreate it as soon as replay has
 	// begun, so that the server cannot be started as a primary if pgproxy is killed meanwhile.
-	if err := setSignal(a.dataDir(), false); err != nil {
+	if err := datadir.SetSignal(a.dataDir(), false); err != nil {
 		return err
 	}
 	// With empty input, postgres exits right after recovery.
@@ -240,15 +243,15 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 // there. undo removes the temporary file.
 func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err error) {
 	path := filepath.Join(a.dataDir(), "postgresql.conf")
-	if a.configFile() == "" || exists(path) {
+	if a.configFile() == "" || disk.Exists(path) {
 		return func() {}, nil
 	}
 	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
 	if err == nil {
-		err = writeFile(path, []byte(pgconf.FormatLine("restore_command", command)))
+		err = disk.Write(path, []byte(pgconf.FormatLine("restore_command", command)))
 	}
 	return func() {
-		if err := remove(path); err != nil {
+		if err := disk.Remove(path); err != nil {
 			a.log.Warn("could not remove the temporary postgresql.conf for pg_rewind", "err", err)
 		}
 	}, err

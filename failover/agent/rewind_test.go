@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 )
@@ -173,7 +174,7 @@ func TestRewoundToItsEnd(t *testing.T) {
 	}
 	for _, whole := range []bool{false, true} {
 		if whole {
-			if err := setSignal(data, true); err != nil {
+			if err := datadir.SetSignal(data, true); err != nil {
 				t.Fatal(err)
 			}
 		}

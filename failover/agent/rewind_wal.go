@@ -7,10 +7,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -35,7 +36,7 @@ func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.
 	if err != nil {
 		return err
 	}
-	missing, gone, err := a.findMissingWAL(ctx, source, from, t.state.Timeline, c.segmentSize)
+	missing, gone, err := a.findMissingWAL(ctx, source, from, t.state.Timeline, c.SegmentSize)
 	if err != nil {
 		a.log.Warn("could not check whether the source has the WAL that the rewound server needs", "err", err)
 	}
@@ -61,9 +62,9 @@ func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend,
 		return false, err
 	}
 	if from == 0 {
-		from = c.redo
+		from = c.Redo
 	}
-	missing, gone, err := a.findMissingWAL(ctx, source, from, timeline, c.segmentSize)
+	missing, gone, err := a.findMissingWAL(ctx, source, from, timeline, c.SegmentSize)
 	return a.missingWAL.observe(a.postmasterPID.Load(), missing, gone) >= archiveRestoreTimeout && gone, err
 }
 
@@ -74,7 +75,7 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 	if now, err := a.configuredValue(ctx, a.configOption(), "primary_conninfo"); err != nil || now == conninfo {
 		return err
 	}
-	pid, err := postmaster(a.dataDir())
+	pid, err := datadir.Postmaster(a.dataDir())
 	if err != nil || pid == 0 {
 		return err
 	}
@@ -82,7 +83,7 @@ func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) err
 	if err := a.setReplication(a.dataDir(), conninfo, a.slotOn(source)); err != nil {
 		return err
 	}
-	return signal(pid, syscall.SIGHUP)
+	return datadir.Signal(pid, syscall.SIGHUP)
 }
 
 // missingWALWait records since when a rewound server has been waiting for WAL that its source has removed.
@@ -103,7 +104,7 @@ func (w *missingWALWait) observe(postmaster int64, missing cluster.LSN, gone boo
 // findMissingWAL returns the first gap in this server's WAL, searching from the given position, and whether
 // source has removed that WAL.
 func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
-	history, err := historyOf(a.dataDir(), timeline)
+	history, err := datadir.HistoryOf(a.dataDir(), timeline)
 	if err != nil {
 		return 0, false, err
 	}
@@ -141,20 +142,9 @@ func replaysFrom(dataDir string) (cluster.LSN, error) {
 func firstMissing(dataDir string, history []cluster.Fork, from cluster.LSN, timeline uint32, segment uint64) (cluster.LSN, uint32) {
 	for {
 		next := from - from%cluster.LSN(segment) + cluster.LSN(segment)
-		if !exists(filepath.Join(dataDir, "pg_wal", walFileName(timelineOf(history, timeline, next-1), uint64(from)/segment, segment))) {
-			return from, timelineOf(history, timeline, from)
+		if !disk.Exists(filepath.Join(dataDir, "pg_wal", datadir.WALFileName(datadir.TimelineOf(history, timeline, next-1), uint64(from)/segment, segment))) {
+			return from, datadir.TimelineOf(history, timeline, from)
 		}
 		from = next
 	}
-}
-
-// timelineOf returns the timeline that contains a WAL position, given the current timeline and its history.
-func timelineOf(history []cluster.Fork, timeline uint32, at cluster.LSN) uint32 {
-	for _, f := range slices.Backward(history) {
-		if at >= f.End {
-			break
-		}
-		timeline = f.Timeline
-	}
-	return timeline
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -38,7 +39,7 @@ func TestFirstMissing(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if at, timeline := firstMissing(dir, parseHistory(history), 2*segment+40, 3, segment); at != c.want || timeline != c.timeline {
+		if at, timeline := firstMissing(dir, datadir.ParseHistory(history), 2*segment+40, 3, segment); at != c.want || timeline != c.timeline {
 			t.Errorf("%s: %v on timeline %d, want %v on %d", c.name, at, timeline, c.want, c.timeline)
 		}
 	}

@@ -12,6 +12,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
@@ -39,6 +43,7 @@ const (
 type configurationError struct{ err error }
 
 func (e *configurationError) Error() string { return e.err.Error() }
+
 func (e *configurationError) Unwrap() error { return e.err }
 
 // start starts the server in the role that its signal files specify. It returns once the server has finished
@@ -47,10 +52,10 @@ func (a *Agent) start(ctx context.Context) error {
 	dir := a.dataDir()
 	orphans, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
-	if err := awaitGone(orphans, dir); err != nil && ctx.Err() != nil {
+	if err := datadir.AwaitGone(orphans, dir); err != nil && ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
-		return fmt.Errorf("start server: processes of the previous server have not exited: %s", processesIn(dir))
+		return fmt.Errorf("start server: processes of the previous server have not exited: %s", datadir.ProcessesIn(dir))
 	}
 	if err := a.removeStaleLocks(ctx, dir); err != nil {
 		return fmt.Errorf("start server: %w", err)
@@ -58,7 +63,7 @@ func (a *Agent) start(ctx context.Context) error {
 	began := &task{step: Step{Action: ActionStartPrimary}, state: a.deps.State()}
 	return a.shared.guardStart(ctx, func(retry bool) error {
 		// The leader's confirmation for the start of a primary has expired during the first attempt (S3).
-		if retry && !exists(filepath.Join(dir, "standby.signal")) {
+		if retry && !disk.Exists(filepath.Join(dir, "standby.signal")) {
 			if err := a.confirm(ctx, began); err != nil {
 				return err
 			}
@@ -98,7 +103,7 @@ func (a *Agent) startOnce(ctx context.Context, dir string) error {
 	began, seen := time.Now(), false
 	// A canceled start returns only when the postmaster can be found or will not appear. Otherwise the next step
 	// would take the server for stopped while pg_ctl starts it.
-	return pollUntil(context.WithoutCancel(ctx), func() (bool, error) {
+	return poll.Until(context.WithoutCancel(ctx), func() (bool, error) {
 		select {
 		case <-ended:
 			seen = true
@@ -106,7 +111,7 @@ func (a *Agent) startOnce(ctx context.Context, dir string) error {
 		}
 		// Look for the postmaster only after checking whether pg_ctl has exited. If pg_ctl had exited by
 		// then, a missing postmaster means that the start failed.
-		pid, err := postmaster(dir)
+		pid, err := datadir.Postmaster(dir)
 		switch alive := pid != 0; {
 		case err != nil:
 			return false, err
@@ -125,10 +130,10 @@ func (a *Agent) startOnce(ctx context.Context, dir string) error {
 		defer cancel()
 		conn, err := a.connect(asked)
 		if err == nil {
-			closeConn(conn)
+			query.Close(conn)
 			return true, nil
 		}
-		if pg, ok := asPgError(err); ok {
+		if pg, ok := query.PgError(err); ok {
 			// Remember the text of this refusal, so that it is not reported as the cause of a failed start.
 			// The built-in English text does not match if the server logs in another language.
 			refusals = append(refusals, pg.Message)
@@ -144,23 +149,6 @@ func (a *Agent) beforeServing(ctx context.Context) {
 	}
 }
 
-// processesIn lists the server's processes with their command lines, for an error message.
-func processesIn(dir string) string {
-	pids, err := pgproc.In(dir)
-	if err != nil {
-		return err.Error()
-	}
-	all := make([]string, 0, len(pids))
-	for _, pid := range pids {
-		name, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		if err != nil {
-			continue // the process has exited
-		}
-		all = append(all, fmt.Sprintf("%d (%s)", pid, strings.TrimSpace(strings.ReplaceAll(string(name), "\x00", " "))))
-	}
-	return strings.Join(all, ", ")
-}
-
 // launch starts the server with agent.start_command, or else with pg_ctl and the host's usual options. The
 // returned channel is closed when pg_ctl exits. It is nil if agent.start_command was used.
 func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
@@ -174,7 +162,7 @@ func (a *Agent) launch(ctx context.Context) (ended <-chan struct{}, err error) {
 	args := []string{"start", "-w", "-t", fmt.Sprint(int(startWatchTime.Seconds())), "-s", "-D", a.Paths().Data, "-l", a.logFile()}
 	args = append(args, host.Control...)
 	options := slices.Concat(a.configOption(), host.Options)
-	if raised := a.configuredShortages(ctx, options).options(); len(raised) > 0 {
+	if raised := a.configuredShortages(ctx, options).Options(); len(raised) > 0 {
 		a.log.Warn("starting the standby with higher settings than configured, to match its primary", "options", strings.Join(raised, " "))
 		options = slices.Concat(options, raised)
 	}
@@ -319,7 +307,7 @@ func (a *Agent) stopFast(ctx context.Context, within time.Duration) error {
 // shutDown requests a fast shutdown and waits up to the given time until done returns true.
 func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() (bool, error)) error {
 	dir := a.dataDir()
-	pid, err := postmaster(dir)
+	pid, err := datadir.Postmaster(dir)
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}
@@ -327,7 +315,7 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 	requestDone := make(chan error, 1)
 	go func() { requestDone <- a.requestStop(ctx, pid) }()
 	requestReturned := false
-	err = pollUntil(ctx, func() (bool, error) {
+	err = poll.Until(ctx, func() (bool, error) {
 		select {
 		case err := <-requestDone:
 			if requestReturned = true; err != nil {
@@ -343,7 +331,7 @@ func (a *Agent) shutDown(ctx context.Context, within time.Duration, done func() 
 		<-requestDone
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("the server has not stopped within %v: %s", within, processesIn(dir))
+		err = fmt.Errorf("the server has not stopped within %v: %s", within, datadir.ProcessesIn(dir))
 	}
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
@@ -368,17 +356,17 @@ func (a *Agent) requestStop(ctx context.Context, pid int) error {
 		// shutdown, systemctl waits for pgproxy to exit, while pgproxy waits for the server to move to the
 		// other host. The signal breaks that deadlock.
 		if a.deps.Disk != nil || a.hostStops.Load() {
-			defer time.AfterFunc(stopCommandWait, func() { _ = signal(pid, syscall.SIGINT) }).Stop()
+			defer time.AfterFunc(stopCommandWait, func() { _ = datadir.Signal(pid, syscall.SIGINT) }).Stop()
 		}
 		if err := a.shell(ctx, a.cfg.StopCommand); err != nil {
 			return err
 		}
-		if now, err := postmaster(a.dataDir()); now != pid || err != nil || stopping(a.dataDir()) {
+		if now, err := datadir.Postmaster(a.dataDir()); now != pid || err != nil || datadir.Stopping(a.dataDir()) {
 			return err
 		}
 		a.log.Warn("agent.stop_command left the server running; stopping it with a signal")
 	}
-	return signal(pid, syscall.SIGINT)
+	return datadir.Signal(pid, syscall.SIGINT)
 }
 
 // walSenderTimeout is how long the shutdown in a switchover waits for WAL receivers other than the target.
@@ -389,29 +377,29 @@ const walSenderTimeout = time.Second
 // received the remaining WAL, such as a slow consumer or a frozen standby. It never disconnects the backend
 // named target.
 func (a *Agent) stopClean(ctx context.Context, target string) error {
-	row, err := query(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(plan.SlotName(target)))
+	row, err := query.Row(ctx, &a.localConn, "SELECT max(active_pid) FROM pg_replication_slots WHERE slot_name = "+sqlquote.Literal(plan.SlotName(target)))
 	if err != nil {
 		return fmt.Errorf("stop server: %w", err)
 	}
 	spared, _ := strconv.Atoi(row[0]) // 0 if the target has no WAL sender
 	dir, began, checkedAt := a.dataDir(), time.Now(), time.Time{}
 	return a.shutDown(ctx, a.cfg.StopTimeout, func() (bool, error) {
-		if time.Since(checkedAt) < 20*pollInterval {
+		if time.Since(checkedAt) < 20*poll.Interval {
 			return false, nil
 		}
 		checkedAt = time.Now()
-		pid, err := postmaster(dir)
-		if err != nil || pid != 0 && !stopping(dir) {
+		pid, err := datadir.Postmaster(dir)
+		if err != nil || pid != 0 && !datadir.Stopping(dir) {
 			return false, err
 		}
 		c, err := a.readControl(ctx)
 		switch {
 		case err != nil:
 			return false, err
-		case c.clean():
+		case c.Clean():
 			return true, nil
 		case pid == 0:
-			return false, fmt.Errorf("the server exited without a clean shutdown; pg_control shows the state %s", c.state)
+			return false, fmt.Errorf("the server exited without a clean shutdown; pg_control shows the state %s", c.State)
 		case time.Since(began) >= walSenderTimeout:
 			return false, a.endSenders(spared)
 		}
@@ -422,38 +410,25 @@ func (a *Agent) stopClean(ctx context.Context, target string) error {
 // endSenders terminates all WAL senders except the one with the given process ID. A shutdown would otherwise
 // wait for them indefinitely.
 func (a *Agent) endSenders(except int) error {
-	return a.eachProcess("walsender", func(pid int, title string) error {
+	return datadir.EachProcess(a.dataDir(), "walsender", func(pid int, title string) error {
 		if pid == except {
 			return nil
 		}
 		a.log.Warn("terminating a WAL sender that delays the shutdown", "process", title)
-		return signal(pid, syscall.SIGTERM)
+		return datadir.Signal(pid, syscall.SIGTERM)
 	})
-}
-
-// eachProcess calls visit for each server process whose title contains word.
-func (a *Agent) eachProcess(word string, visit func(pid int, title string) error) error {
-	pids, err := pgproc.In(a.dataDir())
-	for _, pid := range pids {
-		cmdline, readErr := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-		title := strings.TrimRight(string(cmdline), "\x00 ")
-		if readErr == nil && strings.HasPrefix(title, "postgres: ") && slices.Contains(strings.Fields(title), word) {
-			err = errors.Join(err, visit(pid, title))
-		}
-	}
-	return err
 }
 
 // endLingering waits for a server that has shut down but whose postmaster is still running, usually because
 // of the archiver. If the processes have not exited after wait, it stops them by force.
 func (a *Agent) endLingering(ctx context.Context, wait time.Duration) error {
-	pid, err := postmaster(a.dataDir())
+	pid, err := datadir.Postmaster(a.dataDir())
 	if pid == 0 || err != nil {
 		return err
 	}
 	bounded, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	if err := awaitGone(bounded, a.dataDir()); err == nil || ctx.Err() != nil {
+	if err := datadir.AwaitGone(bounded, a.dataDir()); err == nil || ctx.Err() != nil {
 		return err
 	}
 	return a.stopHard(ctx)
@@ -479,20 +454,20 @@ func (a *Agent) stopHard(ctx context.Context) error {
 		return err
 	}
 	a.log.Warn("fast shutdown failed; trying an immediate shutdown", "err", err)
-	if pid, err := postmaster(dir); pid != 0 && err == nil {
-		if err := signal(pid, syscall.SIGQUIT); err != nil {
+	if pid, err := datadir.Postmaster(dir); pid != 0 && err == nil {
+		if err := datadir.Signal(pid, syscall.SIGQUIT); err != nil {
 			return fmt.Errorf("stop server: %w", err)
 		}
 		immediate, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 		defer cancel()
-		if awaitGone(immediate, dir) == nil {
+		if datadir.AwaitGone(immediate, dir) == nil {
 			return nil
 		}
 		a.log.Warn("immediate shutdown failed; sending SIGKILL")
 	}
 	killed, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
-	if err := killAll(killed, dir); err != nil {
+	if err := datadir.KillAll(killed, dir); err != nil {
 		return fmt.Errorf("kill server: %w", err)
 	}
 	return nil
@@ -502,7 +477,7 @@ func (a *Agent) stopHard(ctx context.Context) error {
 func (a *Agent) kill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	if err := killAll(ctx, a.dataDir()); err != nil {
+	if err := datadir.KillAll(ctx, a.dataDir()); err != nil {
 		return fmt.Errorf("kill server: %w", err)
 	}
 	return nil
@@ -512,17 +487,17 @@ func (a *Agent) kill(ctx context.Context) error {
 func (a *Agent) markStandby() error {
 	// Never create standby.signal on a DRBD disk, because the host that takes the disk over must start the
 	// server as a primary.
-	if a.deps.Disk != nil || !exists(filepath.Join(a.dataDir(), "PG_VERSION")) {
+	if a.deps.Disk != nil || !disk.Exists(filepath.Join(a.dataDir(), "PG_VERSION")) {
 		return nil
 	}
-	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), setSignal(a.dataDir(), true))
+	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), datadir.SetSignal(a.dataDir(), true))
 }
 
 // preventPrimaryStart creates standby.signal for a stopped server before a long step, because the host may
 // start the old server meanwhile. A failure, such as a full disk, is only logged and does not prevent the
 // step.
 func (a *Agent) preventPrimaryStart() {
-	if pid, err := postmaster(a.dataDir()); pid != 0 || err != nil {
+	if pid, err := datadir.Postmaster(a.dataDir()); pid != 0 || err != nil {
 		// The server may be running, and standby.signal cannot change the role of a running server.
 		return
 	}

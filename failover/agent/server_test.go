@@ -9,6 +9,9 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/fakeproc"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -37,7 +40,7 @@ func TestStopOrphans(t *testing.T) {
 	if err := os.Mkdir(a.cfg.DataDirectory, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	startIn(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; read x'", a.dataDir(), postgresIn(t)), nil)
+	fakeproc.Start(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; read x'", a.dataDir(), fakeproc.Postgres(t)), nil)
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
 	if err := a.stopHard(ctx); err != nil {
@@ -78,7 +81,7 @@ func TestCanceledStart(t *testing.T) {
 		if err := a.startOnce(ctx, a.dataDir()); !errors.Is(err, context.Canceled) {
 			t.Errorf("the start returned %v, want %v", err, context.Canceled)
 		}
-		pid, err := postmaster(a.dataDir())
+		pid, err := datadir.Postmaster(a.dataDir())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -94,7 +97,7 @@ func TestCanceledStart(t *testing.T) {
 	ctx, cancel = context.WithCancel(t.Context())
 	go func() {
 		defer cancel()
-		w.poll(func(context.Context) bool { return exists(begun) })
+		w.poll(func(context.Context) bool { return disk.Exists(begun) })
 	}()
 	if launched, running := start(ctx); !launched || !running {
 		t.Errorf("canceled during pg_ctl: pg_ctl ran = %v, the server runs = %v, want both", launched, running)

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
@@ -158,7 +159,7 @@ func (k *sharedKeeper) reject(doc *cluster.Shared, undone entries, step cluster.
 func (k *sharedKeeper) load() {
 	k.busy.Lock()
 	defer k.busy.Unlock()
-	if r, err := readJSON[sharedRecord](k.a.files.sharedSettings()); err != nil {
+	if r, err := disk.ReadJSON[sharedRecord](k.a.files.sharedSettings()); err != nil {
 		k.a.log.Warn("could not read the record of the shared settings; the host's own values are forgotten", "err", err)
 	} else if r != nil {
 		k.record = *r
@@ -176,7 +177,7 @@ func (k *sharedKeeper) save() error {
 	if text == k.saved {
 		return nil
 	}
-	if err := writeJSON(k.a.files.sharedSettings(), k.record); err != nil {
+	if err := disk.WriteJSON(k.a.files.sharedSettings(), k.record); err != nil {
 		return err
 	}
 	k.saved = text

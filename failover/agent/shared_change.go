@@ -14,6 +14,10 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -34,7 +38,7 @@ func (e *rejectedError) Unwrap() error { return e.err }
 
 func (e *rejectedError) Error() string {
 	text := e.err.Error()
-	if pg, ok := asPgError(e.err); ok {
+	if pg, ok := query.PgError(e.err); ok {
 		text = strings.Join(slices.DeleteFunc([]string{pg.Message, pg.Detail, pg.Hint}, func(s string) bool { return s == "" }), "; ")
 	}
 	if e.step == cluster.RejectedLogin {
@@ -51,7 +55,7 @@ func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
 	if len(settings) == 0 || !a.serverIdle() {
 		return nil
 	}
-	row, err := query(ctx, &a.localConn, "SELECT current_setting('allow_alter_system', true), "+libraryDirectory)
+	row, err := query.Row(ctx, &a.localConn, "SELECT current_setting('allow_alter_system', true), "+libraryDirectory)
 	if err != nil {
 		return err
 	}
@@ -110,8 +114,8 @@ func (k *sharedKeeper) change(ctx context.Context, changes entries, keep bool) e
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	row, err := query(ctx, conn, postmasterStartQuery)
+	defer query.Close(conn)
+	row, err := query.Row(ctx, conn, postmasterStartQuery)
 	if err != nil {
 		return err
 	}
@@ -142,25 +146,25 @@ func (k *sharedKeeper) change(ctx context.Context, changes entries, keep bool) e
 
 // alter writes the entries with ALTER SYSTEM, and waits until the server has reloaded them. Unlike editAutoConf, it
 // takes an error of that command as final.
-func (k *sharedKeeper) alter(ctx context.Context, conn execer, changes entries) error {
+func (k *sharedKeeper) alter(ctx context.Context, conn query.Conn, changes entries) error {
 	for _, name := range changes.names() {
 		err := k.alterOne(ctx, conn, name, changes[name])
-		if pg, ok := asPgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
+		if pg, ok := query.PgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
 			return &rejectedError{cluster.RejectedValue, err}
 		}
 		if err != nil {
 			return err
 		}
 	}
-	before, err := query(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time()), pg_reload_conf()")
+	before, err := query.Row(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time()), pg_reload_conf()")
 	if err != nil {
 		return err
 	}
 	// The postmaster reloads before it signals the sessions.
 	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
 	defer cancel()
-	err = pollUntil(ctx, func() (bool, error) {
-		now, err := query(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time())")
+	err = poll.Until(ctx, func() (bool, error) {
+		now, err := query.Row(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time())")
 		return err == nil && now[0] != before[0], err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -169,7 +173,7 @@ func (k *sharedKeeper) alter(ctx context.Context, conn execer, changes entries) 
 	return err
 }
 
-func (k *sharedKeeper) alterOne(ctx context.Context, conn execer, name string, entry savedSetting) error {
+func (k *sharedKeeper) alterOne(ctx context.Context, conn query.Conn, name string, entry savedSetting) error {
 	arguments := elements(name, entry.Value)
 	if entry.Set && len(arguments) == 0 { // ALTER SYSTEM would write a list with one empty element
 		return k.write(entries{name: entry})
@@ -177,7 +181,7 @@ func (k *sharedKeeper) alterOne(ctx context.Context, conn execer, name string, e
 	if strings.Contains(name, ".") {
 		// Before PostgreSQL 17, ALTER SYSTEM knows the setting of a library that is not loaded only if the session has set it.
 		literal := sqlquote.Literal(name)
-		if _, err := conn.exec(ctx, "SELECT set_config("+literal+", '', false) WHERE current_setting("+literal+", true) IS NULL"); err != nil {
+		if _, err := conn.Run(ctx, "SELECT set_config("+literal+", '', false) WHERE current_setting("+literal+", true) IS NULL"); err != nil {
 			return err
 		}
 	}
@@ -189,7 +193,7 @@ func (k *sharedKeeper) alterOne(ctx context.Context, conn execer, name string, e
 		}
 		statement = "ALTER SYSTEM SET " + quoted + " = " + strings.Join(arguments, ", ")
 	}
-	_, err := conn.exec(ctx, statement)
+	_, err := conn.Run(ctx, statement)
 	return err
 }
 
@@ -197,7 +201,7 @@ func (k *sharedKeeper) alterOne(ctx context.Context, conn execer, name string, e
 func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
 	conn, err := k.a.connect(ctx)
 	if err == nil {
-		if closeConn(conn); asMonitor {
+		if query.Close(conn); asMonitor {
 			err = k.a.deps.Login(ctx)
 		}
 	}
@@ -209,16 +213,16 @@ func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
 
 // blame returns the error of a change that has been undone. A failed login counts against the values only if the same
 // server, on which conn is open, accepts logins again without them.
-func (k *sharedKeeper) blame(ctx context.Context, conn execer, asMonitor bool, failure error) error {
+func (k *sharedKeeper) blame(ctx context.Context, conn query.Conn, asMonitor bool, failure error) error {
 	rejected, ok := errors.AsType[*rejectedError](failure)
 	if !ok || rejected.step != cluster.RejectedLogin {
 		return failure
 	}
 	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
 	defer cancel()
-	err := pollUntil(ctx, func() (bool, error) {
+	err := poll.Until(ctx, func() (bool, error) {
 		works := k.tryLogins(ctx, asMonitor) == nil
-		_, err := conn.exec(ctx, "SELECT")
+		_, err := conn.Run(ctx, "SELECT")
 		return works && err == nil, err
 	})
 	if err != nil {
@@ -229,7 +233,7 @@ func (k *sharedKeeper) blame(ctx context.Context, conn execer, asMonitor bool, f
 
 // isPassing reports whether an error comes from the load or the state of the server, and not from a setting.
 func isPassing(err error) bool {
-	if pg, ok := asPgError(err); ok {
+	if pg, ok := query.PgError(err); ok {
 		return pgerrcode.IsInsufficientResources(pg.Code) || pgerrcode.IsOperatorIntervention(pg.Code) || pg.Code == pgerrcode.IOError
 	}
 	return stateOf(err) != cluster.ServerStarting || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
@@ -241,14 +245,14 @@ func (k *sharedKeeper) undoUnverified() error {
 		return nil
 	}
 	// A rebuild waits for an empty directory, and then installs the saved configuration files.
-	if exists(filepath.Join(k.a.dataDir(), "PG_VERSION")) {
+	if disk.Exists(filepath.Join(k.a.dataDir(), "PG_VERSION")) {
 		if err := k.write(k.record.Unverified); err != nil {
 			return err
 		}
 	}
-	pid, err := postmaster(k.a.dataDir())
+	pid, err := datadir.Postmaster(k.a.dataDir())
 	if pid != 0 {
-		err = signal(pid, syscall.SIGHUP)
+		err = datadir.Signal(pid, syscall.SIGHUP)
 	}
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -135,11 +136,11 @@ func (k *sharedKeeper) confirmStart(ctx context.Context) error {
 	if len(k.record.Started) == 0 {
 		return nil
 	}
-	row, err := query(ctx, &k.a.localConn, postmasterStartQuery)
+	row, err := query.Row(ctx, &k.a.localConn, postmasterStartQuery)
 	if err != nil || row[0] == k.record.Postmaster {
 		return err
 	}
-	overridden, err := query(ctx, &k.a.localConn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
+	overridden, err := query.Row(ctx, &k.a.localConn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -55,7 +58,7 @@ func (h *host) expectShared(rejected string, settings ...string) {
 func (h *host) crashAndRestart(meanwhile func()) {
 	h.w.t.Helper()
 	h.stop()
-	if err := killAll(h.w.t.Context(), h.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(h.w.t.Context(), h.cfg.DataDirectory); err != nil {
 		h.w.t.Fatal(err)
 	}
 	meanwhile()
@@ -92,7 +95,7 @@ func TestSharedSettings(t *testing.T) {
 		}
 	}
 	h.expectShared("", "work_mem=9MB", "session_preload_libraries=")
-	if row, err := query(t.Context(), &h.agent.localConn, settingsQuery); err != nil || row[0] != "" {
+	if row, err := query.Row(t.Context(), &h.agent.localConn, settingsQuery); err != nil || row[0] != "" {
 		t.Errorf("after the trials, the pending settings are %q, %v; want none", row, err)
 	}
 
@@ -105,7 +108,7 @@ func TestSharedSettings(t *testing.T) {
 	h.stop()
 	record := h.agent.shared.record
 	record.Unverified = entries{"local_preload_libraries": {}}
-	if err := writeJSON(h.agent.files.sharedSettings(), record); err != nil {
+	if err := disk.WriteJSON(h.agent.files.sharedSettings(), record); err != nil {
 		t.Fatal(err)
 	}
 	w.exec("h1", "ALTER SYSTEM SET local_preload_libraries = nosuch")

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -29,9 +30,9 @@ const slotQuery = `SELECT slot_name, restart_lsn,
 func readSlots(rows [][]string) []plan.Slot {
 	all := make([]plan.Slot, 0, len(rows))
 	for _, row := range rows {
-		r := rowReader{row: row}
+		r := query.Reader{Row: row}
 		all = append(all, plan.Slot{
-			Name: r.text(), Restart: r.lsn(), RetainedBytes: r.number(), Active: r.text() == "t", Lost: r.text() == "t", HasXmin: r.text() == "t",
+			Name: r.Text(), Restart: r.LSN(), RetainedBytes: r.Number(), Active: r.Text() == "t", Lost: r.Text() == "t", HasXmin: r.Text() == "t",
 		})
 	}
 	return all
@@ -56,12 +57,12 @@ type slotKeeper struct {
 // update applies the changes that plan.NextSlots returns to the local server. It uses the persistent
 // connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (k *slotKeeper) update(ctx context.Context, last inspection) error {
-	results, err := k.a.localConn.exec(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+	results, err := k.a.localConn.Run(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("read the replication slots: %w", err)
 	}
-	slots := readSlots(textRows(results[0]))
+	slots := readSlots(query.Text(results[0]))
 	k.trackUnused(slots, last.State == cluster.ServerPrimary)
 	v := plan.SlotView{
 		Backend: k.a.deps.Backend, State: k.a.deps.State(), Standby: last.State == cluster.ServerStandby,
@@ -70,10 +71,10 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 	if v.Mirrored, err = k.a.files.mirroredSlots(); err != nil {
 		return err
 	}
-	r := rowReader{row: textRows(results[1])[0]}
-	v.Checkpoint, v.Redo, v.MaxSlots = r.lsn(), r.lsn(), int(r.number())
+	r := query.Reader{Row: query.Text(results[1])[0]}
+	v.Checkpoint, v.Redo, v.MaxSlots = r.LSN(), r.LSN(), int(r.Number())
 	if v.Standby {
-		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.lsn(), k.a.archive.keepFrom(), time.Now()
+		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.LSN(), k.a.archive.keepFrom(), time.Now()
 		for _, o := range k.a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.Timeline && time.Since(o.At) < maxObservationAge {
 				v.Replayed[o.Backend] = o.ReplayLSN
@@ -206,15 +207,15 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 
 func (k *slotKeeper) change(ctx context.Context, c plan.SlotChange) error {
 	if c.Advance != "" {
-		_, err := k.a.localConn.exec(ctx, slotSQL(c))
+		_, err := k.a.localConn.Run(ctx, slotSQL(c))
 		return err
 	}
 	conn, err := k.a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	_, err = query(ctx, conn, slotSQL(c))
+	defer query.Close(conn)
+	_, err = query.Row(ctx, conn, slotSQL(c))
 	return err
 }
 
@@ -247,8 +248,8 @@ func (k *slotKeeper) create(ctx context.Context, source *cluster.Backend) error 
 	if err != nil {
 		return err
 	}
-	defer closeConn(conn)
-	row, err := query(ctx, conn, "SHOW synchronous_standby_names")
+	defer query.Close(conn)
+	row, err := query.Row(ctx, conn, "SHOW synchronous_standby_names")
 	if err == nil {
 		err = k.a.matchSyncList(row[0])
 	}
@@ -262,7 +263,7 @@ func (k *slotKeeper) create(ctx context.Context, source *cluster.Backend) error 
 	if there, err := hasSlot(ctx, conn, slot); there || err != nil {
 		return err
 	}
-	_, err = queryRows(ctx, conn, "CREATE_REPLICATION_SLOT "+slot+" PHYSICAL RESERVE_WAL")
+	_, err = query.Rows(ctx, conn, "CREATE_REPLICATION_SLOT "+slot+" PHYSICAL RESERVE_WAL")
 	if pg, ok := errors.AsType[*pgconn.PgError](err); ok && pg.Code == pgerrcode.DuplicateObject {
 		return nil
 	}
@@ -275,12 +276,12 @@ func (k *slotKeeper) create(ctx context.Context, source *cluster.Backend) error 
 // hasSlot reports whether a slot exists, using a replication connection, which cannot run SQL. It always
 // returns false before PostgreSQL 15, which lacks READ_REPLICATION_SLOT. The caller then tries to create the
 // slot, which leaves an error in the server log if the slot exists.
-func hasSlot(ctx context.Context, conn connection, slot string) (bool, error) {
+func hasSlot(ctx context.Context, conn query.Session, slot string) (bool, error) {
 	var major int
 	if _, err := fmt.Sscanf(conn.ParameterStatus("server_version"), "%d", &major); err != nil || major < 15 {
 		return false, nil
 	}
-	row, err := query(ctx, conn, "READ_REPLICATION_SLOT "+slot)
+	row, err := query.Row(ctx, conn, "READ_REPLICATION_SLOT "+slot)
 	if err != nil {
 		return false, fmt.Errorf("look up replication slot %s: %w", slot, err)
 	}

@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -32,7 +34,7 @@ const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHER
 func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
-		row, err := query(ctx, &k.a.localConn, oldestCommitQuery)
+		row, err := query.Row(ctx, &k.a.localConn, oldestCommitQuery)
 		if err != nil {
 			return fmt.Errorf("find commits that wait for a standby: %w", err)
 		}
@@ -67,7 +69,7 @@ func (k *syncKeeper) endStuckSender(pid int) error {
 		return err
 	}
 	k.a.log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
-	return errors.Join(signal(pid, syscall.SIGTERM), signal(pid, syscall.SIGCONT))
+	return errors.Join(datadir.Signal(pid, syscall.SIGTERM), datadir.Signal(pid, syscall.SIGCONT))
 }
 
 // stalls tracks the progress of a primary's standbys, by process ID of the WAL sender. The state "streaming"

@@ -12,95 +12,46 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/run"
 )
 
-// standbyLimits are the settings that must be at least as high on a standby as on its primary. Otherwise the
-// standby does not start, or pauses replay (PostgreSQL manual, "Hot Standby", "Administrator's Overview").
-var standbyLimits = [...]struct {
-	name    string
-	control string // label of the setting in the output of pg_controldata
-}{
-	{"max_connections", "max_connections setting"},
-	{"max_worker_processes", "max_worker_processes setting"},
-	{"max_wal_senders", "max_wal_senders setting"},
-	{"max_prepared_transactions", "max_prepared_xacts setting"},
-	{"max_locks_per_transaction", "max_locks_per_xact setting"},
-}
-
-// limits holds the values of standbyLimits on one server.
-type limits [len(standbyLimits)]uint64
-
-// shortage is a setting that is lower on a standby than on its primary.
-type shortage struct {
-	name         string
-	own, primary uint64
-}
-
-type shortages []shortage
-
-func (own limits) below(primary limits) shortages {
-	var all shortages
-	for i, l := range standbyLimits {
-		if own[i] < primary[i] {
-			all = append(all, shortage{l.name, own[i], primary[i]})
-		}
-	}
-	return all
-}
-
-// String describes the shortages. It returns "" if there are none.
-func (all shortages) String() string {
-	texts := make([]string, len(all))
-	for i, s := range all {
-		texts[i] = fmt.Sprintf("%s is %d, but %d on the primary", s.name, s.own, s.primary)
-	}
-	return strings.Join(texts, ", ")
-}
-
-// options returns the postgres options that raise the settings to the primary's values.
-func (all shortages) options() []string {
-	options := make([]string, len(all))
-	for i, s := range all {
-		options[i] = limitOption(s.name) + fmt.Sprint(s.primary)
-	}
-	return options
-}
-
 func limitsQuery() string {
-	columns := make([]string, len(standbyLimits))
-	for i, l := range standbyLimits {
-		columns[i] = "current_setting('" + l.name + "')"
+	columns := make([]string, len(datadir.StandbyLimits))
+	for i, l := range datadir.StandbyLimits {
+		columns[i] = "current_setting('" + l.Name + "')"
 	}
 	return "SELECT " + strings.Join(columns, ", ")
 }
 
-func queryLimits(ctx context.Context, conn execer) (limits, error) {
-	row, err := query(ctx, conn, limitsQuery())
+func queryLimits(ctx context.Context, conn query.Conn) (datadir.Limits, error) {
+	row, err := query.Row(ctx, conn, limitsQuery())
 	if err != nil {
-		return limits{}, err
+		return datadir.Limits{}, err
 	}
 	return parseLimits(row)
 }
 
-func parseLimits(row []string) (limits, error) {
-	var own limits
-	r := rowReader{row: row}
+func parseLimits(row []string) (datadir.Limits, error) {
+	var own datadir.Limits
+	r := query.Reader{Row: row}
 	for i := range own {
-		own[i] = r.number()
+		own[i] = r.Number()
 	}
-	return own, r.err
+	return own, r.Err
 }
 
 // insufficientSettings describes the settings that are lower on the running standby than on its primary, or
 // returns "". It reads the primary's values from the control file, where replay stores them before comparing
 // them (xlog_redo in xlog.c).
 func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
-	results, err := a.localConn.exec(ctx, limitsQuery())
+	results, err := a.localConn.Run(ctx, limitsQuery())
 	if err != nil {
 		return "", fmt.Errorf("query the local server: %w", err)
 	}
-	own, err := parseLimits(textRows(results[0])[0])
+	own, err := parseLimits(query.Text(results[0])[0])
 	if err != nil {
 		return "", err
 	}
@@ -108,7 +59,7 @@ func (a *Agent) insufficientSettings(ctx context.Context) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return own.below(c.limits).String(), nil
+	return own.Below(c.Limits).String(), nil
 }
 
 // checkRestart returns an error if the running standby could not be restarted with limits as high as the
@@ -130,8 +81,8 @@ func (a *Agent) checkRestart(ctx context.Context) error {
 
 // configuredShortages returns the settings that the configuration of a stopped standby sets lower than its
 // primary had them. It returns nil for a server without standby.signal.
-func (a *Agent) configuredShortages(ctx context.Context, options []string) shortages {
-	if !exists(filepath.Join(a.dataDir(), "standby.signal")) {
+func (a *Agent) configuredShortages(ctx context.Context, options []string) datadir.Shortages {
+	if !disk.Exists(filepath.Join(a.dataDir(), "standby.signal")) {
 		return nil
 	}
 	c, err := a.readControl(ctx)
@@ -139,11 +90,11 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 		// The server reports the error itself when it starts.
 		return nil
 	}
-	own := c.limits
+	own := c.Limits
 	var asked sync.WaitGroup
-	for i, l := range standbyLimits {
+	for i, l := range datadir.StandbyLimits {
 		asked.Go(func() {
-			value, err := a.configuredValue(ctx, options, l.name)
+			value, err := a.configuredValue(ctx, options, l.Name)
 			n, parseErr := strconv.ParseUint(value, 10, 31)
 			if err == nil && parseErr == nil {
 				own[i] = n
@@ -151,7 +102,7 @@ func (a *Agent) configuredShortages(ctx context.Context, options []string) short
 		})
 	}
 	asked.Wait()
-	return own.below(c.limits)
+	return own.Below(c.Limits)
 }
 
 // configuredValue returns the value that the configuration files and options give to a setting. The server
@@ -172,16 +123,11 @@ func (a *Agent) configuredValue(ctx context.Context, options []string, name stri
 // attempts produce the same error text.
 var logPrefix = regexp.MustCompile(`(?m)^.*?((?:LOG|FATAL|DETAIL|HINT): )`)
 
-// limitOption returns the prefix of the option with which the agent raises a limit. PostgreSQL accepts
-// hyphens in place of underscores. The agent uses that unusual spelling to distinguish its own options from
-// the host's.
-func limitOption(name string) string { return "--" + strings.ReplaceAll(name, "_", "-") + "=" }
-
-func isLimitOption(option string) bool {
-	for _, l := range standbyLimits {
-		if strings.HasPrefix(option, limitOption(l.name)) {
-			return true
-		}
+// readControl runs pg_controldata and parses its output.
+func (a *Agent) readControl(ctx context.Context) (datadir.Control, error) {
+	out, err := a.command(ctx, "pg_controldata", "-D", a.Paths().Data).Output()
+	if err != nil {
+		return datadir.Control{}, fmt.Errorf("run pg_controldata: %w", commandError(err))
 	}
-	return false
+	return datadir.ParseControl(string(out))
 }

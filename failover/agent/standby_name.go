@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
@@ -61,7 +62,7 @@ func (a *Agent) matchSyncList(list string) error {
 		if name == now {
 			return nil
 		}
-		if err := writeFile(a.files.syncListNameFile(), []byte(name)); err != nil {
+		if err := disk.Write(a.files.syncListNameFile(), []byte(name)); err != nil {
 			return fmt.Errorf("save the standby's application_name: %w", err)
 		}
 		a.log.Info("changing application_name to the name that synchronous_standby_names lists for this standby", "application_name", name, "before", now)

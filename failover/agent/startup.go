@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -132,7 +133,7 @@ func serverOptions(args []string) []string {
 // cluster has files next to postgresql.conf that only pg_ctlcluster(1) reads.
 func isDebianCluster(configFile string) bool {
 	dir := filepath.Dir(configFile)
-	return configFile != "" && (exists(filepath.Join(dir, "environment")) || exists(filepath.Join(dir, "pg_ctl.conf")))
+	return configFile != "" && (disk.Exists(filepath.Join(dir, "environment")) || disk.Exists(filepath.Join(dir, "pg_ctl.conf")))
 }
 
 // debianLogFile returns the server log that pg_ctlcluster would use. That is the target of the link `log`
@@ -147,7 +148,7 @@ func debianLogFile(configFile string) string {
 
 // writable reports whether file can be written, or can be created if it does not exist.
 func writable(file string) bool {
-	if exists(file) {
+	if disk.Exists(file) {
 		return unix.Access(file, unix.W_OK) == nil
 	}
 	return unix.Access(filepath.Dir(file), unix.W_OK|unix.X_OK) == nil

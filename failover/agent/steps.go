@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -19,6 +20,7 @@ const leaseLength = time.Second
 type finalError struct{ err error }
 
 func (e *finalError) Error() string { return e.err.Error() }
+
 func (e *finalError) Unwrap() error { return e.err }
 
 func final(format string, args ...any) error { return &finalError{fmt.Errorf(format, args...)} }
@@ -29,6 +31,7 @@ type unconfirmedError struct{ err error }
 func (e *unconfirmedError) Error() string {
 	return fmt.Sprintf("not confirmed by the leader: %v", e.err)
 }
+
 func (e *unconfirmedError) Unwrap() error { return e.err }
 
 var errStateChanged = errors.New("the cluster state has changed")
@@ -188,7 +191,7 @@ func (a *Agent) startPrimary(ctx context.Context) error {
 			return fmt.Errorf("remove postmaster.pid of the other DRBD host: %w", err)
 		}
 	}
-	if err := setSignal(a.dataDir(), false); err != nil {
+	if err := datadir.SetSignal(a.dataDir(), false); err != nil {
 		return err
 	}
 	if err := a.start(ctx); err != nil {

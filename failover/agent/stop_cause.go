@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 )
 
 // bootID returns a string that changes with each start of the machine or container. An operator's manual
@@ -34,9 +36,9 @@ func (f files) stopCause() StopCause {
 
 func (f files) setStopCause(cause StopCause) error {
 	if cause != StoppedByOperator && cause != StoppedFilled {
-		return remove(f.path("stopped"))
+		return disk.Remove(f.path("stopped"))
 	}
-	return writeFile(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
+	return disk.Write(f.path("stopped"), fmt.Appendf(nil, "%d %s\n", cause, bootID()))
 }
 
 // saveStopCause writes the current StopCause to disk if it is StoppedByOperator or StoppedFilled. For any

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -97,10 +99,10 @@ func TestSwitchoverSeenEnding(t *testing.T) {
 	if logger < 0 {
 		t.Fatalf("no logger among %v: %v", pids, err)
 	}
-	if err := signal(pids[logger], syscall.SIGSTOP); err != nil {
+	if err := datadir.Signal(pids[logger], syscall.SIGSTOP); err != nil {
 		t.Fatal(err)
 	}
-	resume := sync.OnceFunc(func() { _ = signal(pids[logger], syscall.SIGCONT) })
+	resume := sync.OnceFunc(func() { _ = datadir.Signal(pids[logger], syscall.SIGCONT) })
 	defer resume()
 	w.orderStop("h2")
 	h1.wait("only the logger is left", func(l *cluster.Local) bool {
@@ -162,7 +164,7 @@ func TestFrozenPrimary(t *testing.T) {
 	if l.Clean || h1.hasProcesses() {
 		t.Errorf("the frozen primary is %+v", *l)
 	}
-	if !exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
+	if !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("whoever starts it now starts a primary")
 	}
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhaseDetach})
@@ -195,7 +197,7 @@ func TestFence(t *testing.T) {
 
 	// pgproxy is restarted and reaches no leader.
 	h1.wait("settled", func(*cluster.Local) bool {
-		return h1.agent.savedLayout.Load().PrimaryOf == 1 && !exists(h1.agent.files.path("fenced"))
+		return h1.agent.savedLayout.Load().PrimaryOf == 1 && !disk.Exists(h1.agent.files.path("fenced"))
 	})
 	h1.stop()
 	w.alone.Store(true)
@@ -269,7 +271,7 @@ func TestColdStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	h2.waitStreaming("h1")
-	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
 	h2.wait("stopped", func(l *cluster.Local) bool { return l.Server != cluster.ServerStandby })
@@ -311,7 +313,7 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 		// Simulate an operator who terminates all sessions during a query of the agent.
 		if name == "h1" {
 			w.exec("h1", "CREATE SEQUENCE times")
-			if _, err := a.localConn.exec(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
+			if _, err := a.localConn.Run(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
 				t.Errorf("a session that was ended is not opened again: %v", err)
 			}
 		}
@@ -334,7 +336,7 @@ func TestLogGone(t *testing.T) {
 	h2.stop()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := killAll(ctx, h2.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(ctx, h2.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
 	h1.waitTrue("SELECT NOT bool_or(active) FROM pg_replication_slots")
@@ -369,7 +371,7 @@ func TestDebianLayout(t *testing.T) {
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped })
 	w.failover("h2")
 	h1.waitStreaming("h2")
-	if exists(filepath.Join(h1.cfg.DataDirectory, "postgresql.conf")) {
+	if disk.Exists(filepath.Join(h1.cfg.DataDirectory, "postgresql.conf")) {
 		t.Error("the rewound server has a postgresql.conf in its data directory")
 	}
 	if got, want := w.value("h1", "SHOW config_file"), filepath.Join(filepath.Dir(h1.dir), "etc", "postgresql.conf"); got != want {
@@ -433,7 +435,7 @@ func (h *host) killServer(t *testing.T) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := killAll(ctx, h.cfg.DataDirectory); err != nil {
+	if err := datadir.KillAll(ctx, h.cfg.DataDirectory); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -462,7 +464,7 @@ func TestReplacedPrimaryStarted(t *testing.T) {
 	}
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped && l.Clean })
 	w.failover("h2")
-	if !w.poll(func(context.Context) bool { return exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) }) {
+	if !w.poll(func(context.Context) bool { return disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) }) {
 		t.Fatal("it would come up as a primary")
 	}
 	if err := h1.server.Start(t.Context()); err != nil {

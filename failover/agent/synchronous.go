@@ -9,6 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -213,23 +216,23 @@ func (k *syncKeeper) confirmGuarantee(ctx context.Context, seen *cluster.State) 
 // readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
 // of a primary.
 func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := k.a.localConn.exec(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+	results, err := k.a.localConn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
 	if err != nil {
 		return 0, fmt.Errorf("read pg_stat_replication: %w", err)
 	}
-	r := rowReader{row: textRows(results[0])[0]}
-	v.Setting, flushed = r.text(), r.lsn()
-	for _, r.row = range textRows(results[1]) {
+	r := query.Reader{Row: query.Text(results[0])[0]}
+	v.Setting, flushed = r.Text(), r.LSN()
+	for _, r.Row = range query.Text(results[1]) {
 		v.Senders = append(v.Senders, Sender{
-			Name: r.text(), Slot: r.text(), Streams: r.text() == "t", Priority: int(r.number()), Flush: r.lsn(), Replay: r.lsn(), PID: int(r.number()),
-			Counts: r.text() == "t", Address: r.text(),
+			Name: r.Text(), Slot: r.Text(), Streams: r.Text() == "t", Priority: int(r.Number()), Flush: r.LSN(), Replay: r.LSN(), PID: int(r.Number()),
+			Counts: r.Text() == "t", Address: r.Text(),
 		})
 	}
-	if r.err != nil {
-		return 0, fmt.Errorf("read pg_stat_replication: %w", r.err)
+	if r.Err != nil {
+		return 0, fmt.Errorf("read pg_stat_replication: %w", r.Err)
 	}
 	return flushed, nil
 }
@@ -239,7 +242,7 @@ var errCommandLine = errors.New("synchronous_standby_names cannot be changed, be
 
 // setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
 func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
-	row, err := query(ctx, &k.a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+	row, err := query.Row(ctx, &k.a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
@@ -249,7 +252,7 @@ func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
 		return errCommandLine
 	}
 	if !k.a.files.ownsSyncNames() {
-		if err := writeFile(k.a.files.syncNames(), nil); err != nil {
+		if err := disk.Write(k.a.files.syncNames(), nil); err != nil {
 			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
@@ -258,8 +261,8 @@ func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
 	defer cancel()
-	err = pollUntil(ctx, func() (bool, error) {
-		row, err := query(ctx, &k.a.localConn, "SHOW synchronous_standby_names")
+	err = poll.Until(ctx, func() (bool, error) {
+		row, err := query.Row(ctx, &k.a.localConn, "SHOW synchronous_standby_names")
 		return err == nil && row[0] == value, err
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
@@ -278,7 +281,7 @@ func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) er
 		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
 	k.a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
-	return remove(k.a.files.syncNames())
+	return disk.Remove(k.a.files.syncNames())
 }
 
 // writeTest commits a transaction that changes no data, verifies that the commit waits for a standby, and
@@ -291,13 +294,13 @@ func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 	if err != nil {
 		return 0, err
 	}
-	defer closeConn(writer)
+	defer query.Close(writer)
 	watcher, err := k.a.connect(ctx)
 	if err != nil {
 		return 0, err
 	}
-	defer closeConn(watcher)
-	if _, err := queryRows(ctx, writer, "SET synchronous_commit = on"); err != nil {
+	defer query.Close(watcher)
+	if _, err := query.Rows(ctx, writer, "SET synchronous_commit = on"); err != nil {
 		return 0, err
 	}
 	ended := false
@@ -308,18 +311,18 @@ func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.a.cfg.Timeout)
 		defer cancel()
-		_, _ = queryRows(ctx, &k.a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = query.Rows(ctx, &k.a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {
 		written := make(chan error, 1)
 		k.a.background.Go(func() {
-			_, err := queryRows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
+			_, err := query.Rows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
 			written <- err
 		})
-		row, err := query(ctx, watcher, watch)
+		row, err := query.Row(ctx, watcher, watch)
 		if err == nil && row[0] == "t" {
-			if row, err = query(ctx, watcher, "SELECT pg_current_wal_flush_lsn()"); err != nil {
+			if row, err = query.Row(ctx, watcher, "SELECT pg_current_wal_flush_lsn()"); err != nil {
 				return 0, err
 			}
 			select {
@@ -330,8 +333,8 @@ func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 				cancel()
 				<-written
 			}
-			r := rowReader{row: row}
-			return r.lsn(), r.err
+			r := query.Reader{Row: row}
+			return r.LSN(), r.Err
 		}
 		if err = errors.Join(err, <-written); err != nil {
 			return 0, fmt.Errorf("verify that a commit waits for a synchronous standby: %w", err)

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
@@ -60,7 +62,7 @@ func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
 	if p == nil || p.Switched && k.a.Paths() != p.Old {
 		return UpgradeFiles{Known: err == nil}, err
 	}
-	recorded, err := readJSON[UpgradeFiles](k.path("progress.json"))
+	recorded, err := disk.ReadJSON[UpgradeFiles](k.path("progress.json"))
 	if recorded != nil {
 		f = *recorded
 	}
@@ -68,7 +70,9 @@ func (k *upgradeKeeper) files() (f UpgradeFiles, err error) {
 	return f, err
 }
 
-func (k *upgradeKeeper) record(f UpgradeFiles) error { return writeJSON(k.path("progress.json"), f) }
+func (k *upgradeKeeper) record(f UpgradeFiles) error {
+	return disk.WriteJSON(k.path("progress.json"), f)
+}
 
 // host returns the means to upgrade to the given version. progress may be nil.
 func (k *upgradeKeeper) host(version int, progress func(step string)) (*pgupgrade.Host, error) {
@@ -89,15 +93,15 @@ func (k *upgradeKeeper) host(version int, progress func(step string)) (*pgupgrad
 // stopPrivate stops a server that pg_upgrade or a rehearsal has started. It prefers a clean shutdown, which keeps the
 // rows of unlogged tables.
 func stopPrivate(ctx context.Context, dir string) error {
-	dir = resolve(dir)
-	if pid, _ := postmaster(dir); pid != 0 && signal(pid, syscall.SIGINT) == nil {
+	dir = disk.Resolve(dir)
+	if pid, _ := datadir.Postmaster(dir); pid != 0 && datadir.Signal(pid, syscall.SIGINT) == nil {
 		fast, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 		defer cancel()
-		_ = awaitGone(fast, dir) // killAll ends the remaining processes
+		_ = datadir.AwaitGone(fast, dir) // datadir.KillAll ends the remaining processes
 	}
 	killed, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
 	defer cancel()
-	return killAll(killed, dir)
+	return datadir.KillAll(killed, dir)
 }
 
 // runStep runs a step of an upgrade, or what an upgrade adds to ActionCheckpoint.
@@ -221,7 +225,7 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 
 // install puts the converted data of the primary in place, and records the work that follows its start.
 func (k *upgradeKeeper) install(h *pgupgrade.Host) error {
-	if err := errors.Join(h.Install(), writeFile(k.path("analyze"), nil)); err != nil {
+	if err := errors.Join(h.Install(), disk.Write(k.path("analyze"), nil)); err != nil {
 		return err
 	}
 	if k.a.savedLayout.Load().ArchiveMode == "off" {
@@ -254,7 +258,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		case <-time.After(wait):
 		}
 		wait = inspectInterval
-		if !k.archiving.pending() && !exists(k.path("analyze")) || !k.a.serverIdle() {
+		if !k.archiving.pending() && !disk.Exists(k.path("analyze")) || !k.a.serverIdle() {
 			continue
 		}
 		h, err := k.host(0, nil)
@@ -284,14 +288,14 @@ func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) e
 
 // analyze completes the planner's statistics. It tries once, because autovacuum also does that in time.
 func (k *upgradeKeeper) analyze(ctx context.Context, h *pgupgrade.Host) error {
-	if !exists(k.path("analyze")) {
+	if !disk.Exists(k.path("analyze")) {
 		return nil
 	}
 	err := h.Analyze(ctx)
 	if ctx.Err() != nil {
 		return err
 	}
-	return errors.Join(err, remove(k.path("analyze")))
+	return errors.Join(err, disk.Remove(k.path("analyze")))
 }
 
 // report adds the failure of the operator's command to l.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
@@ -113,7 +114,7 @@ func (k *upgradeKeeper) circumstances(loseSlots bool) pgupgrade.Circumstances {
 // room for a rebuild next to it. The primary needs that room for a rollback.
 func (k *upgradeKeeper) checkDirectories(p *pgupgrade.Plan, bytes uint64) error {
 	a, dir := k.a, p.Old.Data
-	mounted, err := isMountPoint(mountTable, dir)
+	mounted, err := disk.IsMountPoint(disk.MountTable, dir)
 	foreign, listErr := userFiles(dir)
 	foreign = slices.DeleteFunc(foreign, isLogDirectory)
 	switch wal := filepath.Join(dir, "pg_wal"); {
@@ -121,10 +122,10 @@ func (k *upgradeKeeper) checkDirectories(p *pgupgrade.Plan, bytes uint64) error 
 		return errors.Join(err, listErr)
 	case a.cfg.StartCommand != "":
 		return errors.New("the agent has a start_command" + pgupgrade.Manual)
-	case mounted || resolve(wal) != wal:
+	case mounted || disk.Resolve(wal) != wal:
 		return fmt.Errorf("%s is a mount point, or it or its pg_wal is a symbolic link%s", dir, pgupgrade.Manual)
 	case len(foreign) > 0:
 		return fmt.Errorf("%s has files that do not belong to PostgreSQL: %s; move them elsewhere", dir, strings.Join(foreign, ", "))
 	}
-	return checkDiskSpace(filepath.Dir(p.New.Data), "a second copy of the data", bytes+backupSpareBytes)
+	return disk.CheckSpace(filepath.Dir(p.New.Data), "a second copy of the data", bytes+backupSpareBytes)
 }

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -164,7 +165,7 @@ func TestReplacedSlot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer closeConn(conn)
+	defer query.Close(conn)
 	idle, err := idleSlots(t.Context(), conn, 0, nil)
 	if err != nil || len(idle) != 1 || !strings.Contains(idle[0], "pg_drop_replication_slot('backup')") {
 		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 uses its own slot

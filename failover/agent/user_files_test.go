@@ -4,6 +4,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 )
 
 // TestForeignSurvives checks that user files survive a rewind, which copies the source's files and removes
@@ -32,7 +34,7 @@ func TestForeignSurvives(t *testing.T) {
 	if err := a.putAsideUserFiles(dir); err != nil {
 		t.Fatal(err)
 	}
-	if exists(filepath.Join(dir, "dumps")) || exists(filepath.Join(dir, "log")) || !exists(filepath.Join(dir, "autoprewarm.blocks")) {
+	if disk.Exists(filepath.Join(dir, "dumps")) || disk.Exists(filepath.Join(dir, "log")) || !disk.Exists(filepath.Join(dir, "autoprewarm.blocks")) {
 		t.Error("not all is put aside, or too much")
 	}
 	write("dumps/source", maxConfigFileSize+1)
@@ -71,7 +73,7 @@ func TestForeignSurvives(t *testing.T) {
 	if err := a.files.setSwap(&swap{Phase: swapDone, Dirs: []string{dir}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.removeLeftovers(); err != nil || exists(dir+oldSuffix) {
+	if err := a.removeLeftovers(); err != nil || disk.Exists(dir+oldSuffix) {
 		t.Errorf("the old directory: %v", err)
 	}
 	check(map[string]int{"dumps/sunday": maxConfigFileSize + 1, "log/today": 3, "log/today.before": 7})

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -25,14 +27,14 @@ type localWALEnd struct {
 // findWALEnd records the end of the WAL of a running, detached standby. It does nothing if the standby has
 // already read all of its local WAL, because SQL then reports the position.
 func (a *Agent) findWALEnd(ctx context.Context) error {
-	row, err := query(ctx, &a.localConn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
+	row, err := query.Row(ctx, &a.localConn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
 	if err != nil {
 		return err
 	}
-	r := rowReader{row: row}
-	unread, replayed, segment := r.text() == "t", r.lsn(), r.number()
-	if r.err != nil || !unread || replayed == 0 {
-		return r.err
+	r := query.Reader{Row: row}
+	unread, replayed, segment := r.Text() == "t", r.LSN(), r.Number()
+	if r.Err != nil || !unread || replayed == 0 {
+		return r.Err
 	}
 	end, err := a.walEndAfter(ctx, replayed, segment)
 	if err != nil {
@@ -71,7 +73,7 @@ func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint6
 // ignoring timelines before the given one. It returns "" if there is no such file. It skips preallocated and
 // recycled files, whose first page has a different WAL address.
 func newestSegment(dir string, timeline uint32, number, segment uint64) (file string, found uint32, err error) {
-	suffix := walFileName(0, number, segment)[8:]
+	suffix := datadir.WALFileName(0, number, segment)[8:]
 	matches, err := filepath.Glob(filepath.Join(dir, "????????"+suffix))
 	if err != nil {
 		return "", 0, err
@@ -123,5 +125,5 @@ func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) 
 		return 0, err
 	}
 	length, err := strconv.ParseUint(m[1], 10, 32)
-	return recordEnd(start, uint32(length), segment), err
+	return datadir.RecordEnd(start, uint32(length), segment), err
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
@@ -81,7 +82,7 @@ func TestFailoverDuringWork(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(archive, "open"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if !w.poll(func(ctx context.Context) bool { return exists(filepath.Join(archive, segment)) }) {
+	if !w.poll(func(ctx context.Context) bool { return disk.Exists(filepath.Join(archive, segment)) }) {
 		w.failTimeout("%s is not in the archive", segment)
 	}
 }

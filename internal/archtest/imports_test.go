@@ -80,7 +80,13 @@ var imports = map[string]struct {
 	"watchdog":                     {[]string{"internal/cluster", "internal/identity", "internal/takeover", "watchdog/lease"}, "sibling components are connected only in cmd/pgproxy"},
 	"watchdog/lease":               {[]string{"internal/cluster"}, "leases are computed only from times that the caller passes in"},
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
-	"failover/agent":               {[]string{"internal/cluster", "internal/pgupgrade", "internal/pgwire", "failover/drbd", "failover/internal/plan"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
+	"failover/agent":               {[]string{"internal/cluster", "internal/pgupgrade", "internal/pgwire", "failover/agent/internal/...", "failover/drbd", "failover/internal/plan"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
+
+	// The layers below the agent, from the bottom up. No rule admits failover/agent, so none of them can name Agent.
+	"failover/agent/internal":         {nil, "a package below the agent needs a rule that gives its layer"},
+	"failover/agent/internal/datadir": {[]string{"internal/cluster", agent + "disk", agent + "poll"}, "it only needs the files and processes of a data directory"},
+	"failover/agent/internal/query":   {[]string{"internal/cluster"}, "it uses the connection that its caller passes in"},
+
 	"failover/internal/plan":       {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},
 	"failover/drbd":                {nil, "it manages one DRBD disk according to the ownership record that its caller passes in"},
 	"pcp":                          {[]string{"internal/cluster", "internal/diagnosis", "internal/identity", "internal/pgupgrade", "internal/public"}, "the operator API reaches other components only through its own interfaces"},
@@ -96,6 +102,9 @@ var imports = map[string]struct {
 	"test":                         {[]string{"..."}, "end-to-end tests may import any package"},
 }
 
+// agent is the prefix of the packages below failover/agent.
+const agent = "failover/agent/internal/"
+
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.
 var shared = []string{
@@ -106,7 +115,7 @@ var shared = []string{
 // testOnly lists the test support packages outside test/. Binaries that run on database hosts must not link
 // them. Test rigs are in internal/testing, and a helper that builds input for one package is next to that
 // package.
-var testOnly = []string{"internal/cluster/clustertest", "internal/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
+var testOnly = []string{agent + "fakeproc", "internal/cluster/clustertest", "internal/exhaustion/exhaustiontest", "internal/testing/...", "lb/lbtest"}
 
 // laboratory is the only binary in cmd that does not run on database hosts.
 const laboratory = "cmd/pgproxy-demo"

@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"fmt"
@@ -13,10 +13,10 @@ type processState struct {
 	cpuTime string // user and system CPU time, in clock ticks
 }
 
-// stateOfProcess returns the state of process pid. The state is unknown unless the working directory of the
+// StateOfProcess returns the state of process pid. The state is unknown unless the working directory of the
 // process is the data directory dir. That excludes a process ID from another container, which either does not
 // exist here or names an unrelated process.
-func stateOfProcess(dir string, pid int) processState {
+func StateOfProcess(dir string, pid int) processState {
 	if pid == 0 {
 		return processState{}
 	}
@@ -39,30 +39,30 @@ func parseProcessState(stat string) processState {
 	return processState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
 }
 
-func (s processState) unknown() bool { return s.letter == 0 }
+func (s processState) Unknown() bool { return s.letter == 0 }
 
-// stopped reports whether the process was stopped by a signal or a debugger.
-func (s processState) stopped() bool { return s.letter == 'T' || s.letter == 't' }
+// Stopped reports whether the process was stopped by a signal or a debugger.
+func (s processState) Stopped() bool { return s.letter == 'T' || s.letter == 't' }
 
-// sleeps reports whether the process is waiting for something other than disk I/O.
-func (s processState) sleeps() bool { return s.letter == 'S' || s.letter == 'I' }
+// Sleeps reports whether the process is waiting for something other than disk I/O.
+func (s processState) Sleeps() bool { return s.letter == 'S' || s.letter == 'I' }
 
-// activity tracks a process across successive observations.
-type activity struct {
+// Activity tracks a process across successive observations.
+type Activity struct {
 	last processState
-	// idle is the time since which every observation has found the process idle with unchanged CPU time. It
+	// Idle is the time since which every observation has found the process idle with unchanged CPU time. It
 	// is zero if the process is not idle.
-	idle time.Time
+	Idle time.Time
 }
 
-// observe returns the activity updated with a new observation.
-func (a activity) observe(now time.Time, s processState, idle bool) activity {
-	next := activity{last: s, idle: a.idle}
+// Observe returns the activity updated with a new observation.
+func (a Activity) Observe(now time.Time, s processState, idle bool) Activity {
+	next := Activity{last: s, Idle: a.Idle}
 	switch {
 	case !idle:
-		next.idle = time.Time{}
-	case a.idle.IsZero() || a.last.cpuTime != s.cpuTime:
-		next.idle = now
+		next.Idle = time.Time{}
+	case a.Idle.IsZero() || a.last.cpuTime != s.cpuTime:
+		next.Idle = now
 	}
 	return next
 }

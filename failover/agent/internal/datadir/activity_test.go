@@ -1,4 +1,4 @@
-package agent
+package datadir
 
 import (
 	"testing"
@@ -22,7 +22,7 @@ func TestParseProcessState(t *testing.T) {
 // finds that it has run.
 func TestActivity(t *testing.T) {
 	begin := time.Now()
-	a := activity{}
+	a := Activity{}
 	for i, step := range []struct {
 		state processState
 		idle  bool
@@ -36,13 +36,13 @@ func TestActivity(t *testing.T) {
 		{processState{'R', "2+1"}, false, -1},
 		{processState{'T', "2+1"}, true, 6},
 	} {
-		a = a.observe(begin.Add(time.Duration(i)*time.Second), step.state, step.idle)
+		a = a.Observe(begin.Add(time.Duration(i)*time.Second), step.state, step.idle)
 		want := time.Time{}
 		if step.since >= 0 {
 			want = begin.Add(time.Duration(step.since) * time.Second)
 		}
-		if !a.idle.Equal(want) {
-			t.Errorf("look %d: idle since %v, want %v", i, a.idle.Sub(begin), want.Sub(begin))
+		if !a.Idle.Equal(want) {
+			t.Errorf("look %d: idle since %v, want %v", i, a.Idle.Sub(begin), want.Sub(begin))
 		}
 	}
 }
