@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -59,11 +61,11 @@ type Agent struct {
 	logical     logicalKeeper
 	upgrade     upgradeKeeper
 
-	// autoConf keeps a direct edit of postgresql.auto.conf from overwriting one of the agent's ALTER SYSTEM commands.
-	// Those hold it for reading, because the server orders them.
-	autoConf sync.RWMutex
+	autoConf *autoconf.File
 
-	restoreCommand emptiedSettings // saved value of restore_command while the agent has disabled it
+	restoreCommand *autoconf.Override // empties restore_command
+	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
+	restoreCommandMu sync.Mutex
 
 	// password is the password of agent.replication.user, or "" if the role needs none. The pointer is never
 	// nil.
@@ -147,22 +149,30 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &Agent{
-		cfg: cfg, deps: deps, log: deps.Logger.With("backend", deps.Backend), metrics: m,
-		files: files{dir: filepath.Join(deps.DataDir, "agent")}, inspectRequests: make(chan chan struct{}),
-	}
+	a := assemble(cfg, deps, filepath.Join(deps.DataDir, "agent"))
+	a.metrics = m
+	return a, nil
+}
+
+// assemble connects the parts of an Agent. dir is the directory of its own files, or "" if it has none, as in Missing.
+func assemble(cfg Config, deps Deps, dir string) *Agent {
+	log := cmp.Or(deps.Logger, slog.New(slog.DiscardHandler)).With("backend", deps.Backend)
+	a := &Agent{cfg: cfg, deps: deps, log: log, files: files{dir: dir}, inspectRequests: make(chan chan struct{})}
 	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
 	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a, a.shared.a, a.upgrade.a = a, a, a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
-	a.logical.a, a.logical.copying.file, a.logical.disconnected = a, a.files.path("copying_settings.json"), make(map[string]bool)
-	a.archive.suspended.file = a.files.path("archive_command.json")
-	a.restoreCommand.file, a.restoreCommand.only = a.files.path("restore_command.json"), "restore_command"
+	a.autoConf = autoconf.New(a.dataDir, &a.localConn, log)
+	a.logical.a, a.logical.disconnected = a, make(map[string]bool)
+	a.logical.copying = a.autoConf.NewOverride(a.files.path("copying_settings.json"), copyingSettings.Names()...)
+	a.archive.suspended = a.autoConf.NewOverride(a.files.path("archive_command.json"), noArchiving.Names()...)
+	a.upgrade.archiving = a.autoConf.NewOverride(a.upgrade.path("archiving.json"), noArchiving.Names()...)
+	a.restoreCommand = a.autoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
 	a.originalName.Store(new(string))
 	a.savedLayout.Store(&layout{})
 	a.local.Store(&localReport{Local: cluster.Local{Backend: deps.Backend}, at: time.Now()})
-	return a, nil
+	return a
 }
 
 // dataDir returns the data directory with symbolic links resolved. The server's processes have this path as
@@ -367,7 +377,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		gone, checkErr := a.walRemovedOn(ctx, source, s.End, s.Timeline, s.layout.Segment)
 		// The agent has disabled restore_command, but the archive may still have the WAL. Enable the command
 		// again before declaring the WAL lost.
-		if gone && a.restoreCommand.pending() {
+		if gone && a.restoreCommand.Active() {
 			return false, errors.Join(err, a.reenableRestore(ctx))
 		}
 		return gone, errors.Join(err, checkErr)

@@ -9,9 +9,11 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -57,9 +59,8 @@ type archiveKeeper struct {
 	// began. It is set once the WAL that the server left unarchived has been copied out of pg_wal.
 	formerPosition atomic.Pointer[archivePosition]
 	reported       atomic.Pointer[archiveReport]
-	// suspended holds the archive settings while archiving is suspended. It is locked while the server is
-	// being stopped for that purpose.
-	suspended emptiedSettings
+	suspended      *autoconf.Override // empties the archive settings
+	stopping       sync.Mutex         // held while the server is being stopped with archiving suspended
 
 	// promoted is when the server was first seen as a new primary. It is zero unless the server still has to
 	// take over the unarchived WAL of earlier timelines.

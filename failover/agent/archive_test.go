@@ -297,7 +297,7 @@ func TestNeedlessOverridesAreRemoved(t *testing.T) {
 			conf.Close()
 		}
 		if err == nil {
-			err = writeSettings(h.cfg.DataDirectory, neutralTargets)
+			err = assemble(h.cfg, Deps{}, "").autoConf.Write(h.cfg.DataDirectory, neutralTargets)
 		}
 		if err != nil {
 			t.Fatal(err)

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"testing"
 	"time"
 
@@ -35,17 +34,12 @@ func TestComparisonAwaitsALateStandby(t *testing.T) {
 		{"it never reports", nil, cluster.Comparison{Blind: true}},
 	} {
 		reports := cluster.Reports{"h1": {}}
-		comparer := &walComparer{a: &Agent{
-			cfg:   Config{DataDirectory: data, BinDirectory: binaries(t).Dir, Timeout: time.Minute},
-			files: files{dir: t.TempDir()}, log: slog.New(slog.DiscardHandler),
-			deps: Deps{
-				Backend: "h1", Managed: true, Nudge: func() {},
-				State:        func() *cluster.State { return s },
-				Reports:      func(context.Context) (map[string]cluster.Reported, error) { return reports, nil },
-				Observations: func() map[string]cluster.Observation { return nil },
-			},
-		}}
-		comparer.a.savedLayout.Store(&layout{})
+		comparer := &walComparer{a: assemble(Config{DataDirectory: data, BinDirectory: binaries(t).Dir, Timeout: time.Minute}, Deps{
+			Backend: "h1", Managed: true, Nudge: func() {},
+			State:        func() *cluster.State { return s },
+			Reports:      func(context.Context) (map[string]cluster.Reported, error) { return reports, nil },
+			Observations: func() map[string]cluster.Observation { return nil },
+		}, t.TempDir())}
 		if err := comparer.compare(t.Context()); !errors.Is(err, errComparisonPending) {
 			t.Errorf("%s: the first comparison returned %v, want %v", c.name, err, errComparisonPending)
 		}

@@ -67,7 +67,7 @@ func (a *Agent) readComparedSettings(ctx context.Context, conn query.Conn) (c co
 	for _, row := range rows {
 		switch name, value, text := row[0], row[1], row[2] == "string"; {
 		case !isCompared(strings.ToLower(name)):
-		case isCopyingSetting(name) && (a.deps.State().Logical.Protects() || a.logical.copying.pending()): // they follow the role
+		case a.logical.controls(name):
 		case row[3] == "t" && (!text && !earlierOmitted.MatchString(name) || slices.Contains(earlierTexts, name)):
 			c.earlier[name] = value
 		case text && value == "(disabled)" && name == "archive_command": // shown while archive_mode is off
@@ -172,7 +172,7 @@ func (a *Agent) hbaRules(ctx context.Context, conn query.Conn) (rules []string, 
 
 // emptiesSettings reports whether the agent has emptied restore_command or the archive settings for a while.
 func (a *Agent) emptiesSettings() bool {
-	return a.restoreCommand.pending() || a.archive.suspended.pending()
+	return a.autoConf.Overridden("restore_command") || a.autoConf.Overridden("archive_command")
 }
 
 // Describe returns the current configuration of the running server, for a comparison with other servers.

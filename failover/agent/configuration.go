@@ -2,7 +2,6 @@ package agent
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -13,15 +12,10 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
-
-// setting is one name and value in a PostgreSQL configuration file.
-type setting struct{ name, value string }
 
 // maxConfigFileSize is the size in bytes above which a file is assumed to be a log file rather than
 // configuration.
@@ -77,7 +71,7 @@ func (l *layout) hasConfigFiles(dir string) bool {
 		// The server has never been seen running, so its files are unknown.
 		return true
 	}
-	for _, file := range []string{l.ConfigFile, l.HBAFile, filepath.Join(l.DataDirectory, "postgresql.auto.conf")} {
+	for _, file := range []string{l.ConfigFile, l.HBAFile, autoconf.Path(l.DataDirectory)} {
 		rel, err := filepath.Rel(l.DataDirectory, file)
 		if err == nil && filepath.IsLocal(rel) && !disk.Exists(filepath.Join(dir, rel)) {
 			return false
@@ -230,70 +224,4 @@ func logDirectory(dataDir string) string {
 		file = filepath.Join(dataDir, file)
 	}
 	return disk.Resolve(filepath.Dir(file))
-}
-
-// setReplication writes primary_conninfo and primary_slot_name for a stopped standby.
-func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
-	return writeStandbySettings(dataDir, a.configFile(), setting{"primary_conninfo", conninfo}, setting{"primary_slot_name", slot})
-}
-
-// writeSettings edits postgresql.auto.conf directly, as ALTER SYSTEM would. It writes settings, removes the
-// names in reset, and keeps all other lines.
-func writeSettings(dataDir string, settings []setting, reset ...string) error {
-	path := filepath.Join(dataDir, "postgresql.auto.conf")
-	content, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read settings: %w", err)
-	}
-	var b bytes.Buffer
-	for line := range strings.Lines(string(content)) {
-		name, _ := pgconf.ParseLine(line)
-		if !slices.ContainsFunc(settings, func(s setting) bool { return s.name == name }) && !slices.Contains(reset, name) {
-			b.WriteString(strings.TrimRight(line, "\r\n") + "\n")
-		}
-	}
-	for _, s := range settings {
-		b.WriteString(pgconf.FormatLine(s.name, s.value))
-	}
-	if bytes.Equal(b.Bytes(), content) {
-		return nil
-	}
-	return disk.Write(path, b.Bytes())
-}
-
-// alterSystem writes settings to postgresql.auto.conf of the running server, removes the names in reset, and
-// reloads the configuration.
-func (a *Agent) alterSystem(ctx context.Context, settings []setting, reset ...string) error {
-	if err := a.editAutoConf(ctx, settings, reset...); err != nil {
-		return err
-	}
-	_, err := query.Row(ctx, &a.localConn, "SELECT pg_reload_conf()")
-	return err
-}
-
-// editAutoConf is like alterSystem, but does not reload. It uses ALTER SYSTEM, which locks the file against
-// concurrent changes. If the server rejects that command (allow_alter_system, from PostgreSQL 17 on), it
-// rejects it for all users, so the file can safely be written directly.
-func (a *Agent) editAutoConf(ctx context.Context, settings []setting, reset ...string) error {
-	a.autoConf.RLock()
-	defer a.autoConf.RUnlock()
-	var changes []string
-	for _, s := range settings {
-		changes = append(changes, "SET "+s.name+" = "+sqlquote.Literal(s.value))
-	}
-	for _, name := range reset {
-		changes = append(changes, "RESET "+name)
-	}
-	// Send each statement separately, because ALTER SYSTEM cannot run inside a transaction block.
-	for _, change := range changes {
-		_, err := query.Rows(ctx, &a.localConn, "ALTER SYSTEM "+change)
-		// A more severe error means that the session has ended, not that the command is disallowed.
-		if pg, refused := query.PgError(err); refused && pg.SeverityUnlocalized == "ERROR" {
-			err = writeSettings(a.dataDir(), settings, reset...)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }

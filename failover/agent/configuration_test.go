@@ -36,8 +36,7 @@ func tree(t *testing.T, names ...string) string {
 // files.
 func TestHalfRewoundConfiguration(t *testing.T) {
 	data := tree(t, "PG_VERSION", "postgresql.conf")
-	a := &Agent{cfg: Config{DataDirectory: data}, files: files{dir: t.TempDir()}}
-	a.savedLayout.Store(&layout{})
+	a := assemble(Config{DataDirectory: data}, Deps{}, t.TempDir())
 	if err := a.saveCurrentConfiguration(); err != nil {
 		t.Fatal(err)
 	}
@@ -167,8 +166,7 @@ func TestSetReplication(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(conf), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{}
-	a.savedLayout.Store(&layout{})
+	a := assemble(Config{}, Deps{}, "")
 	for range 2 {
 		if err := a.setReplication(dir, `host=h passfile='/a b\c'`, "pgproxy_h2"); err != nil {
 			t.Fatal(err)
@@ -183,7 +181,7 @@ func TestSetReplication(t *testing.T) {
 }
 
 func TestConninfo(t *testing.T) {
-	a := &Agent{files: files{dir: "/var/lib/pgproxy/agent"}, deps: Deps{Backend: "it's h2"}}
+	a := assemble(Config{}, Deps{Backend: "it's h2"}, "/var/lib/pgproxy/agent")
 	a.password.Store(new("x"))
 	a.cfg.Replication = ReplicationConfig{User: "repl", Options: "sslmode=require"}
 	for address, want := range map[string]struct {
@@ -233,7 +231,7 @@ func TestMove(t *testing.T) {
 		if err := f.prepare("repl", "x"); err != nil {
 			t.Fatal(err)
 		}
-		a := &Agent{files: f}
+		a := assemble(Config{}, Deps{}, f.dir)
 		space, data := filepath.Join(dir, "space"), filepath.Join(dir, "data")
 		s := &swap{Recovery: 7, Phase: swapMoving, Dirs: []string{space, data}}
 		for _, d := range s.Dirs {
@@ -284,7 +282,7 @@ func TestMove(t *testing.T) {
 func TestMoveWithoutOldTablespace(t *testing.T) {
 	for _, left := range []bool{false, true} {
 		dir := t.TempDir()
-		a := &Agent{files: files{dir: dir}}
+		a := assemble(Config{}, Deps{}, dir)
 		space, data := filepath.Join(dir, "space"), filepath.Join(dir, "data")
 		dirs := []string{data, data + newSuffix}
 		if left {
@@ -308,10 +306,10 @@ func TestMoveWithoutOldTablespace(t *testing.T) {
 // place.
 func TestMoveWaitsForDisk(t *testing.T) {
 	dir := t.TempDir()
-	a := &Agent{files: files{dir: dir}, deps: Deps{Confirm: func(context.Context, string) error {
+	a := assemble(Config{}, Deps{Confirm: func(context.Context, string) error {
 		t.Error("it would be stopped")
 		return errors.New("not now")
-	}}}
+	}}, dir)
 	space, data := filepath.Join(dir, "space"), filepath.Join(dir, "data")
 	if err := os.Mkdir(data+oldSuffix, 0o700); err != nil {
 		t.Fatal(err)
@@ -326,7 +324,7 @@ func TestMoveWaitsForDisk(t *testing.T) {
 
 // TestBeginBelowRoot checks that the data directory may be directly below the root directory.
 func TestBeginBelowRoot(t *testing.T) {
-	a := &Agent{cfg: Config{DataDirectory: "/no-such-pgdata"}, files: files{dir: t.TempDir()}}
+	a := assemble(Config{DataDirectory: "/no-such-pgdata"}, Deps{}, t.TempDir())
 	if err := a.resumeRebuild(); err != nil {
 		t.Error(err)
 	}
@@ -375,7 +373,7 @@ func TestDirectoriesBehindLinks(t *testing.T) {
 	if err := errors.Join(os.Symlink("disk/main", link), os.Symlink(filepath.Join(disk, "space"), space)); err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{cfg: Config{DataDirectory: link}}
+	a := assemble(Config{DataDirectory: link}, Deps{}, "")
 	for range 2 {
 		if got, want := a.dataDir(), filepath.Join(disk, "main"); got != want {
 			t.Errorf("the data directory is %s, not %s", got, want)
@@ -397,7 +395,7 @@ func TestPermissionsAfterRewind(t *testing.T) {
 	if err := os.Chmod(data, usual); err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{cfg: Config{DataDirectory: data}, files: files{dir: t.TempDir()}}
+	a := assemble(Config{DataDirectory: data}, Deps{}, t.TempDir())
 	if err := errors.Join(a.files.mark(data, marker{}), datadir.SetStartable(data, false)); err != nil {
 		t.Fatal(err)
 	}

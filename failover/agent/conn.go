@@ -53,7 +53,7 @@ func (a *Agent) connect(ctx context.Context) (query.Session, error) {
 	if err != nil {
 		return query.Session{}, fmt.Errorf("connect to the local server: %w", err)
 	}
-	return query.Session{conn}, nil
+	return query.Session{PgConn: conn}, nil
 }
 
 // sessionSetupSQL applies the settings that cannot be sent as startup parameters. transaction_timeout exists
@@ -101,7 +101,7 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	if err != nil {
 		return query.Session{}, fmt.Errorf("connect to %s: %w", b.Name, err)
 	}
-	return query.Session{conn}, nil
+	return query.Session{PgConn: conn}, nil
 }
 
 // conninfo returns the primary_conninfo with which the local server replicates from b. A WAL receiver needs

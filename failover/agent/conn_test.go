@@ -29,10 +29,10 @@ func TestFailedLoginIsLogged(t *testing.T) {
 		{func(a *Agent) { _, _ = a.connectTo(t.Context(), other, true) }, "server=h2 user=repl"},
 	} {
 		var log strings.Builder
-		a := &Agent{deps: Deps{Backend: "h1"}, log: slog.New(slog.NewTextHandler(&log, nil))}
-		a.cfg.Connect = "user=postgres sslmode=disable host=" + host + " port=" + port
-		a.cfg.Replication.User, a.cfg.Replication.Options = "repl", "sslmode=disable"
-		a.password.Store(new(""))
+		a := assemble(Config{
+			Connect:     "user=postgres sslmode=disable host=" + host + " port=" + port,
+			Replication: ReplicationConfig{User: "repl", Options: "sslmode=disable"},
+		}, Deps{Backend: "h1", Logger: slog.New(slog.NewTextHandler(&log, nil))}, "")
 		tt.open(a)
 		tt.open(a)
 		if got := log.String(); strings.Count(got, "no pg_hba.conf entry") != 1 || !strings.Contains(got, tt.want) {

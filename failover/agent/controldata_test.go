@@ -23,9 +23,8 @@ func TestLogNotRead(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(data, "pg_wal", "000000010000000000000003"), log, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	a := &Agent{cfg: Config{DataDirectory: data, BinDirectory: bin}, files: files{dir: t.TempDir()}}
+	a := assemble(Config{DataDirectory: data, BinDirectory: bin}, Deps{}, t.TempDir())
 	a.deps.State = func() *cluster.State { return &cluster.State{Timeline: 1} }
-	a.savedLayout.Store(&layout{})
 	writeProgram(t, filepath.Join(bin, "pg_controldata"), cleanControl)
 	var s inspection
 	if err := a.inspectControl(t.Context(), data, &s); err != nil || !s.Clean || s.SystemID != 7 || s.End != 0x30000A0 {

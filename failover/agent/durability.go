@@ -147,7 +147,7 @@ func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 	if err != nil {
 		return commitLevel{}, fmt.Errorf("read synchronous_commit: %w", err)
 	}
-	conn := query.Session{pg}
+	conn := query.Session{PgConn: pg}
 	defer query.Close(conn)
 	row, err := query.Row(ctx, conn, `SELECT CASE WHEN source IN ('default', 'configuration file', 'command line') THEN setting
 		ELSE coalesce((SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = s.name ORDER BY seqno DESC LIMIT 1), 'on') END, source

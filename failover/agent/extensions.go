@@ -132,8 +132,8 @@ func (c *extensionChecker) visit(ctx context.Context, database string) ([][]stri
 	if err != nil {
 		return nil, err
 	}
-	defer query.Close(query.Session{pg})
-	return query.Rows(ctx, query.Session{pg}, extensionsQuery)
+	defer query.Close(query.Session{PgConn: pg})
+	return query.Rows(ctx, query.Session{PgConn: pg}, extensionsQuery)
 }
 
 // findExtensionFiles looks for the files of the extensions, whose libraries are given by name of the extension.

@@ -118,7 +118,7 @@ func (k *logicalKeeper) flag(ctx context.Context, s cluster.SlotState) error {
 	if err != nil {
 		return err
 	}
-	defer query.Close(query.Session{pg})
+	defer query.Close(query.Session{PgConn: pg})
 	// Send the command first, so that it gets the slot before the consumer has reconnected.
 	altered := pg.Exec(ctx, "ALTER_REPLICATION_SLOT "+pgx.Identifier{s.Name}.Sanitize()+" (FAILOVER true)")
 	if rows[0][0] == "t" {

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -143,7 +144,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 // inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.
 // It determines the standby's source, the streamed WAL position, and whether hot_standby is off.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
-	settings, err := pgconf.Read(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")), filepath.Join(dir, "postgresql.auto.conf"))
+	settings, err := pgconf.Read(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir))
 	if err != nil {
 		return
 	}

@@ -53,7 +53,7 @@ func TestZombiePostmaster(t *testing.T) {
 // another container may hang, or the agent may have no file descriptor left to connect.
 func TestSilentServer(t *testing.T) {
 	dir := t.TempDir()
-	a := &Agent{cfg: Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}}
+	a := assemble(Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}, Deps{}, "")
 	if err := a.checkNoListener(t.Context()); err != nil {
 		t.Errorf("nobody has ever listened: %v", err)
 	}

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -24,7 +25,7 @@ const logicalTimeout = 15 * time.Second
 type logicalKeeper struct {
 	a        *Agent
 	reported atomic.Pointer[cluster.LogicalReport] // nil while the slots are unknown
-	copying  emptiedSettings                       // the host's own entries for copyingSettings, while the agent overrides them
+	copying  *autoconf.Override                    // turns copyingSettings on
 
 	// Only the goroutine of run uses the fields below.
 	watch        plan.LogicalWatch
@@ -180,7 +181,7 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 		err = errors.Join(err, logErr)
 	}
 	lost := state.Logical.LostNames(func(l cluster.LostSlot) bool { return l.Drop && l.Timeline == state.Timeline })
-	return step.Soon || unconsumed, errors.Join(err, consumersErr, k.dropCopies(ctx, s.slots, lost), k.flagSlots(ctx, state, s.slots), k.stopCopying(ctx))
+	return step.Soon || unconsumed, errors.Join(err, consumersErr, k.dropCopies(ctx, s.slots, lost), k.flagSlots(ctx, state, s.slots), k.copying.Undo(ctx))
 }
 
 // findMissing sets Overdue in the primary's slots, and reports whether a copy is missing that is not overdue.

@@ -7,13 +7,12 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
 // This file maintains the three settings with which PostgreSQL 17 and later copy logical slots to the standbys.
@@ -21,11 +20,7 @@ import (
 const standbySlotsSetting = "synchronized_standby_slots"
 
 // copyingSettings make a standby copy the failover slots of its primary.
-var copyingSettings = []setting{{"hot_standby_feedback", "on"}, {"sync_replication_slots", "on"}}
-
-func isCopyingSetting(name string) bool {
-	return slices.ContainsFunc(copyingSettings, func(s setting) bool { return s.name == name })
-}
+var copyingSettings = autoconf.Entries{"hot_standby_feedback": autoconf.Value("on"), "sync_replication_slots": autoconf.Value("on")}
 
 // keepStandby makes a streaming standby copy the primary's slots, if it can be promoted and a slot is protected.
 func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s logicalServer) error {
@@ -33,11 +28,11 @@ func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s
 	wanted := k.a.deps.Managed && record.Protects() && state.Backend(k.a.deps.Backend).Preference.Promotable()
 	// Only the slot sync worker can drop a copy, which would otherwise retain WAL forever.
 	hasCopy := slices.ContainsFunc(s.slots, func(s cluster.SlotState) bool { return s.Synced })
-	wanted = wanted || hasCopy && (k.copying.pending() || k.a.deps.Managed && (record == nil || record.Mode != cluster.SlotsOff))
+	wanted = wanted || hasCopy && (k.copying.Active() || k.a.deps.Managed && (record == nil || record.Mode != cluster.SlotsOff))
 	switch {
 	case !wanted, !s.decodes: // early releases of PostgreSQL 17 exit if they are to copy slots with a lower wal_level
 		k.missingSince = nil
-		return k.stopCopying(ctx)
+		return k.copying.Undo(ctx)
 	case !s.copies:
 		return k.startCopying(ctx, state)
 	}
@@ -51,23 +46,14 @@ func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s
 func (k *logicalKeeper) startCopying(ctx context.Context, state *cluster.State) error {
 	// A worker that finds a stale slot exits, and is restarted only after ten seconds.
 	staleErr := k.a.slots.dropStale(ctx, state.UpPrimary())
-	k.copying.Lock()
-	defer k.copying.Unlock()
-	if err := k.copying.save(k.a.dataDir(), copyingSettings); err != nil {
+	if err := k.copying.Set(ctx, copyingSettings); err != nil {
 		return err
 	}
-	if err := k.set(ctx, copyingSettings); err != nil {
+	if err := k.await(ctx, copyingSettings); err != nil {
 		return err
 	}
 	k.a.log.Info("turned on hot_standby_feedback and sync_replication_slots, to copy the primary's logical slots")
 	return staleErr
-}
-
-// stopCopying puts back the host's own values of copyingSettings.
-func (k *logicalKeeper) stopCopying(ctx context.Context) error {
-	k.copying.Lock()
-	defer k.copying.Unlock()
-	return k.copying.restore(func(set []setting, reset ...string) error { return k.a.alterSystem(ctx, set, reset...) })
 }
 
 // updateList makes synchronized_standby_slots, whose elements are listed, name the given standbys and the operator's
@@ -98,9 +84,12 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	var err error
 	switch {
 	case !protects && len(want) == 0:
-		err = k.a.alterSystem(ctx, nil, standbySlotsSetting)
+		err = k.a.autoConf.Apply(ctx, autoconf.Reset(standbySlotsSetting))
 	case !slices.Equal(want, listed):
-		err = k.set(ctx, []setting{{standbySlotsSetting, strings.Join(want, ", ")}})
+		list := autoconf.Set(standbySlotsSetting, strings.Join(want, ", "))
+		if err = k.a.autoConf.Apply(ctx, list); err == nil {
+			err = k.await(ctx, list)
+		}
 	}
 	if err != nil || protects {
 		return err
@@ -108,25 +97,21 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	return disk.Remove(marker)
 }
 
-// set changes settings, and waits until the server has reloaded them.
-func (k *logicalKeeper) set(ctx context.Context, settings []setting) error {
-	if err := k.a.alterSystem(ctx, settings); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
-	defer cancel()
-	for _, s := range settings {
-		err := poll.Until(ctx, func() (bool, error) {
-			row, err := query.Row(ctx, &k.a.localConn, "SELECT current_setting("+sqlquote.Literal(s.name)+")")
-			return err == nil && row[0] == s.value, err
-		})
-		if errors.Is(err, context.DeadlineExceeded) {
-			return fmt.Errorf("%s has not changed; the server's command line may override it, or see the server log", s.name)
+// await waits until the server has reloaded the changed settings.
+func (k *logicalKeeper) await(ctx context.Context, changed autoconf.Entries) error {
+	for _, name := range changed.Names() {
+		if err := k.a.autoConf.Await(ctx, autoconf.Entries{name: changed[name]}); errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("%s has not changed; the server's command line may override it, or see the server log", name)
 		} else if err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// controls reports whether the keeper decides the value of a setting, which then follows the server's role.
+func (k *logicalKeeper) controls(name string) bool {
+	return copyingSettings[name].Set && (k.a.deps.State().Logical.Protects() || k.copying.Active())
 }
 
 // preparePromotion makes consumers wait for the planned standbys from the first commit of the new primary. It also
@@ -141,5 +126,5 @@ func (k *logicalKeeper) preparePromotion(ctx context.Context, slots *cluster.Slo
 		return err
 	}
 	list := strings.Join(plan.StandbySlots(s.listed, slots.Standbys), ", ")
-	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.alterSystem(ctx, []setting{{standbySlotsSetting, list}}))
+	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.autoConf.Apply(ctx, autoconf.Set(standbySlotsSetting, list)))
 }

@@ -117,9 +117,7 @@ func Missing(ctx context.Context, cfg Config, backend, password string, servers 
 	default:
 		return nil, fmt.Errorf("servers has the type %T, but must be agent.Servers or a slice of backends", servers)
 	}
-	a := &Agent{cfg: cfg, deps: Deps{Backend: backend, Bounds: func() Bounds { return bounds }, ReplicationAddress: s.ReplicationAddress}}
-	a.password.Store(&password)
-	a.savedLayout.Store(&layout{})
+	a := assemble(cfg, Deps{Backend: backend, Password: password, Bounds: func() Bounds { return bounds }, ReplicationAddress: s.ReplicationAddress}, "")
 	all, err := a.checkPrerequisites(ctx, s.Backends, s.Identified)
 	return append(all, a.Weaknesses(ctx)...), err
 }
@@ -285,8 +283,10 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if targets := r.Text(); targets != "" {
 		add("%s is left from a restore: if this server is started as a standby outside pgproxy, WAL replay stops at that target", targets)
 	}
-	if needed, _ := targetOverrides(data, a.configFile()); len(needed) > 0 && disk.Exists(filepath.Join(data, "standby.signal")) {
-		add("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0].name)
+	overrides := targetOverrides(data, a.configFile())
+	needed := slices.DeleteFunc(overrides.Names(), func(name string) bool { return !overrides[name].Set })
+	if len(needed) > 0 && disk.Exists(filepath.Join(data, "standby.signal")) {
+		add("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0])
 	}
 	if fixed := r.Text() == "t"; fixed && a.deps.State != nil && a.deps.State().Guarantee != nil {
 		add("synchronous_standby_names is set on the command line: as the primary, this server would not wait for the standbys that pgproxy chooses (failover.synchronous)")

@@ -63,8 +63,7 @@ func TestUnreachableServers(t *testing.T) {
 		!strings.HasPrefix(got[1], "h1 cannot connect to h3 (") || !strings.HasSuffix(got[1], "connection refused") {
 		t.Errorf("before the start: %q, %v", got, err)
 	}
-	a := &Agent{cfg: cfg, deps: Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}}
-	a.password.Store(new(string))
+	a := assemble(cfg, Deps{Backend: "h1", Observations: func() map[string]cluster.Observation { return nil }}, "")
 	if probed, _ := a.checkPrerequisites(t.Context(), backends, a.deps.Observations); !slices.Equal(probed, got[:1]) {
 		t.Errorf("with probes: %q", probed)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgerrcode"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -160,7 +161,7 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	}
 	names.Names[own] = old
 	a.log.Info("replacing this server with the old primary in synchronous_standby_names", "before", row[0], "now", names.String())
-	return a.alterSystem(ctx, []setting{{"synchronous_standby_names", names.String()}})
+	return a.autoConf.Apply(ctx, autoconf.Set("synchronous_standby_names", names.String()))
 }
 
 // reserveRecordedTimeline writes the history file of the cluster's current timeline into pg_wal if it is

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
@@ -192,7 +193,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 		return "", nil
 	}
 	a.useSlot(ctx, "")
-	bounded, cancel := context.WithTimeout(ctx, reloadTimeout+detachTimeout)
+	bounded, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout+detachTimeout)
 	defer cancel()
 	conn, err := a.connectTo(bounded, source, false)
 	if err != nil {
@@ -216,7 +217,7 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 // useSlot sets primary_slot_name on the running server; "" selects no slot. If the server does not respond,
 // its setting stays unchanged.
 func (a *Agent) useSlot(ctx context.Context, slot string) {
-	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
 	if row, err := query.Row(ctx, &a.localConn, "SHOW primary_conninfo"); err == nil {
 		_ = a.setUpstream(ctx, row[0], slot)
@@ -449,7 +450,7 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
-	if err := a.files.restoreConfiguration(dir); err != nil {
+	if err := a.autoConf.Replace(func() error { return a.files.restoreConfiguration(dir) }); err != nil {
 		return err
 	}
 	// The backup may have copied the file that marks a rewind on the source server. It does not apply to this

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
@@ -19,56 +20,43 @@ import (
 
 // neutralTargets lists the recovery target settings, each with the value that lets a standby follow its
 // primary indefinitely.
-var neutralTargets = []setting{
-	{"recovery_target", ""},
-	{"recovery_target_name", ""},
-	{"recovery_target_time", ""},
-	{"recovery_target_xid", ""},
-	{"recovery_target_lsn", ""},
-	{"recovery_target_timeline", "latest"},
+var neutralTargets = autoconf.Entries{
+	"recovery_target":          autoconf.Value(""),
+	"recovery_target_name":     autoconf.Value(""),
+	"recovery_target_time":     autoconf.Value(""),
+	"recovery_target_xid":      autoconf.Value(""),
+	"recovery_target_lsn":      autoconf.Value(""),
+	"recovery_target_timeline": autoconf.Value("latest"),
 }
 
-// targetOverrides returns the settings that a standby needs in postgresql.auto.conf to cancel the recovery
-// targets in postgresql.conf. others names the targets that need no override. If the file cannot be read, all
-// targets are overridden. configFile is "" if postgresql.conf is in the data directory.
-func targetOverrides(dataDir, configFile string) (needed []setting, others []string) {
+// targetOverrides returns the entry that a standby needs for each recovery target: the neutral value if that has to
+// cancel a target in postgresql.conf, and otherwise none. If the file cannot be read, all targets are overridden.
+// configFile is "" if postgresql.conf is in the data directory.
+func targetOverrides(dataDir, configFile string) autoconf.Entries {
 	files, err := pgconf.Read(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
-	for _, t := range neutralTargets {
-		if value, set := files[t.name]; err != nil || set && value != t.value {
-			needed = append(needed, t)
-		} else {
-			others = append(others, t.name)
+	needed := autoconf.Reset(neutralTargets.Names()...)
+	for name, neutral := range neutralTargets {
+		if value, set := files[name]; err != nil || set && value != neutral.Value {
+			needed[name] = neutral
 		}
 	}
-	return needed, others
-}
-
-// writeStandbySettings writes settings for a stopped standby and ensures that no recovery target applies to
-// it.
-func writeStandbySettings(dataDir, configFile string, settings ...setting) error {
-	needed, others := targetOverrides(dataDir, configFile)
-	return writeSettings(dataDir, slices.Concat(settings, needed), others...)
+	return needed
 }
 
 // removeOverrides removes the neutral recovery target values, such as an empty recovery_target, from
 // postgresql.auto.conf where they are not needed. A standby needs one only to cancel a target in
 // postgresql.conf, and a primary needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
-	altered, err := pgconf.Read(filepath.Join(a.dataDir(), "postgresql.auto.conf"))
-	var reset []string
-	for _, t := range neutralTargets {
-		if value, set := altered[t.name]; set && value == t.value {
-			reset = append(reset, t.name)
-		}
-	}
+	file, err := a.autoConf.Read()
+	reset := slices.DeleteFunc(neutralTargets.Names(), func(name string) bool { return file[name] != neutralTargets[name] })
 	if len(reset) > 0 && !primary {
-		_, others := targetOverrides(a.dataDir(), a.configFile())
-		reset = slices.DeleteFunc(reset, func(name string) bool { return !slices.Contains(others, name) })
+		needed := targetOverrides(a.dataDir(), a.configFile())
+		reset = slices.DeleteFunc(reset, func(name string) bool { return needed[name].Set })
 	}
 	if len(reset) > 0 {
 		a.log.Info("removing empty recovery targets from postgresql.auto.conf", "settings", reset)
 		// Recovery targets take effect only at the next start, so no reload is needed.
-		err = errors.Join(err, a.editAutoConf(ctx, nil, reset...))
+		err = errors.Join(err, a.autoConf.Alter(ctx, autoconf.Reset(reset...)))
 	}
 	if err != nil {
 		return fmt.Errorf("remove empty recovery targets: %w", err)

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -19,8 +20,6 @@ import (
 )
 
 const (
-	// reloadTimeout limits the wait for a configuration reload to take effect.
-	reloadTimeout = 5 * time.Second
 	// detachTimeout limits the wait for a WAL receiver to exit.
 	detachTimeout = 5 * time.Second
 	// promoteQueryTimeout limits one round of queries to a server that is being promoted.
@@ -98,22 +97,24 @@ func isTransient(code string) bool {
 }
 
 // setUpstream sets primary_conninfo and primary_slot_name on a running standby and waits until they are in
-// effect. A session sees a new setting only after the postmaster has reloaded it and signaled the startup
-// process. setUpstream uses the persistent connection, because the server may no longer accept new logins.
+// effect. It needs no new login, which the server may no longer accept.
 func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
-	if err := a.alterSystem(ctx, []setting{{"primary_slot_name", slot}, {"primary_conninfo", conninfo}}); err != nil {
+	changes := []autoconf.Entries{autoconf.Set("primary_slot_name", slot), autoconf.Set("primary_conninfo", conninfo)}
+	if err := a.autoConf.Apply(ctx, changes...); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
-	defer cancel()
-	err := poll.Until(ctx, func() (bool, error) {
-		row, err := query.Row(ctx, &a.localConn, "SELECT current_setting('primary_conninfo'), current_setting('primary_slot_name')")
-		return err == nil && row[0] == conninfo && row[1] == slot, err
-	})
+	err := a.autoConf.Await(ctx, changes...)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("primary_conninfo has not changed: a setting outside postgresql.auto.conf probably overrides it")
 	}
 	return err
+}
+
+// setReplication writes primary_conninfo and primary_slot_name for a stopped standby, and ensures that no recovery
+// target applies to it.
+func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
+	source := autoconf.Entries{"primary_conninfo": autoconf.Value(conninfo), "primary_slot_name": autoconf.Value(slot)}
+	return a.autoConf.Write(dataDir, source, targetOverrides(dataDir, a.configFile()))
 }
 
 // checkpoint runs a checkpoint on the local server and waits for it.

@@ -62,7 +62,7 @@ func (a *Agent) compareServers(b *cluster.Backend, found, probed cluster.Observa
 
 // Identify returns an observation with the system identifier and the start time of the server behind conn.
 func Identify(ctx context.Context, conn *pgconn.PgConn) (cluster.Observation, error) {
-	row, err := query.Row(ctx, query.Session{conn}, `SELECT system_identifier, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
+	row, err := query.Row(ctx, query.Session{PgConn: conn}, `SELECT system_identifier, (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
 		FROM pg_control_system()`)
 	if err != nil {
 		return cluster.Observation{}, err

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -30,7 +31,7 @@ import (
 const reloadsRestoreCommand = 140000
 
 // noRestoreCommand is the setting that disables restore_command.
-var noRestoreCommand = []setting{{"restore_command", ""}}
+var noRestoreCommand = autoconf.Set("restore_command", "")
 
 // startWithArchive starts the server as a standby. If that fails, it empties restore_command and removes the
 // history files of newer timelines. If that changed anything, it tries once more.
@@ -74,32 +75,26 @@ func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 	if err != nil || command == "" {
 		return false, err
 	}
-	if err := a.restoreCommand.save(a.dataDir(), noRestoreCommand); err != nil {
-		return false, err
-	}
-	return true, writeSettings(a.dataDir(), noRestoreCommand)
+	return true, a.restoreCommand.SetStopped(a.dataDir(), noRestoreCommand)
 }
 
 // disableRestore empties restore_command of the running standby. A command that is already running is not
 // affected. Before PostgreSQL 14, the change takes effect only after a restart.
 func (a *Agent) disableRestore(ctx context.Context) error {
-	a.restoreCommand.Lock()
-	defer a.restoreCommand.Unlock()
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
 	row, err := query.Row(ctx, &a.localConn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
-	if err := a.restoreCommand.save(a.dataDir(), noRestoreCommand); err != nil {
-		return err
-	}
-	return a.alterSystem(ctx, noRestoreCommand)
+	return a.restoreCommand.Set(ctx, noRestoreCommand)
 }
 
 // disableRestoreForSwitchover empties restore_command of a streaming standby before the primary stops. The
 // standby would otherwise run the command when its stream ends, and could neither be promoted nor follow the
 // new primary until the command returns. Before PostgreSQL 14, the change takes effect only after a restart.
 func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
 	if err := a.disableRestore(ctx); err != nil {
 		a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
@@ -109,12 +104,12 @@ func (a *Agent) disableRestoreForSwitchover(ctx context.Context) {
 // reenableRestore restores restore_command on the running server if the agent has emptied it. It does nothing
 // during a failover or switchover.
 func (a *Agent) reenableRestore(ctx context.Context) error {
-	a.restoreCommand.Lock()
-	defer a.restoreCommand.Unlock()
+	a.restoreCommandMu.Lock()
+	defer a.restoreCommandMu.Unlock()
 	if a.deps.State().Operation != nil {
 		return nil
 	}
-	return a.restoreCommand.restore(func(set []setting, reset ...string) error { return a.alterSystem(ctx, set, reset...) })
+	return a.restoreCommand.Undo(ctx)
 }
 
 // killHungRestore kills a restore_command that has been running for restoreCommandTimeout. That also shuts

@@ -173,7 +173,7 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 			cleared = err == nil
 		}
 		if err == nil {
-			err = errors.Join(restoreUserFiles(dir), a.files.copyBackConfiguration(dir))
+			err = errors.Join(restoreUserFiles(dir), a.autoConf.Replace(func() error { return a.files.copyBackConfiguration(dir) }))
 		}
 		if err == nil {
 			// pg_rewind has removed standby.signal, because the source does not have it.

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -55,17 +54,10 @@ func newRewindAgent(t *testing.T, program func(path string), confirm func(data, 
 		t.Fatal(err)
 	}
 	state := &cluster.State{Primary: "h1", Timeline: 2}
-	a = &Agent{
-		cfg: Config{DataDirectory: data, BinDirectory: bin}, files: files{dir: t.TempDir()}, log: slog.New(slog.DiscardHandler),
-		deps: Deps{
-			Backend: "h2", State: func() *cluster.State { return state },
-			Confirm: func(context.Context, string) error { return confirm(data, rewind) },
-		},
-	}
-	a.slots.a, a.archive.a, a.shared.a = a, a, a
-	a.savedLayout.Store(&layout{})
-	a.password.Store(new(string))
-	a.originalName.Store(new(string))
+	a = assemble(Config{DataDirectory: data, BinDirectory: bin}, Deps{
+		Backend: "h2", State: func() *cluster.State { return state },
+		Confirm: func(context.Context, string) error { return confirm(data, rewind) },
+	}, t.TempDir())
 	return a, data, func() error {
 		return a.rewindFiles(t.Context(), &task{state: state}, &cluster.Backend{Name: "h1", Address: "127.0.0.1:1"})
 	}

@@ -490,7 +490,7 @@ func (a *Agent) markStandby() error {
 	if a.deps.Disk != nil || !disk.Exists(filepath.Join(a.dataDir(), "PG_VERSION")) {
 		return nil
 	}
-	return errors.Join(writeStandbySettings(a.dataDir(), a.configFile()), datadir.SetSignal(a.dataDir(), true))
+	return errors.Join(a.autoConf.Write(a.dataDir(), targetOverrides(a.dataDir(), a.configFile())), datadir.SetSignal(a.dataDir(), true))
 }
 
 // preventPrimaryStart creates standby.signal for a stopped server before a long step, because the host may

@@ -6,18 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"reflect"
-	"regexp"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 const (
@@ -43,30 +40,30 @@ type sharedKeeper struct {
 // sharedRecord is what the agent stores about the shared settings.
 type sharedRecord struct {
 	// Own has the host's own entry of each setting that is or was shared, until the agent has put it back.
-	Own entries `json:"own,omitempty"`
+	Own autoconf.Entries `json:"own,omitempty"`
 	// Applied has the entries that the agent has written. If the file differs from them, an operator has changed it.
-	Applied entries `json:"applied,omitempty"`
+	Applied autoconf.Entries `json:"applied,omitempty"`
 	// Started has the entry with which the server last started, for each setting that the agent has changed since.
 	// Postmaster is the start time of the server that ran at the last change, or "" if none did.
-	Started    entries `json:"started,omitempty"`
-	Postmaster string  `json:"postmaster,omitempty"`
+	Started    autoconf.Entries `json:"started,omitempty"`
+	Postmaster string           `json:"postmaster,omitempty"`
 	// Unverified has the entries to put back if a change is interrupted before a login has succeeded with it.
-	Unverified entries     `json:"unverified,omitempty"`
-	Rejected   []rejection `json:"rejected,omitempty"`
+	Unverified autoconf.Entries `json:"unverified,omitempty"`
+	Rejected   []rejection      `json:"rejected,omitempty"`
 }
 
 // rejection holds entries that the agent has undone together.
 type rejection struct {
-	Entries  entries               `json:"entries"`
+	Entries  autoconf.Entries      `json:"entries"`
 	Step     cluster.RejectionStep `json:"step"`
 	Revision uint64                `json:"revision"`
 }
 
 // wanted returns the entry that each setting should have, if it is or was shared.
-func (r *sharedRecord) wanted(doc *cluster.Shared) entries {
-	all := r.Own.of(r.Own)
+func (r *sharedRecord) wanted(doc *cluster.Shared) autoconf.Entries {
+	all := r.Own.Of(r.Own)
 	for name, value := range doc.Settings() {
-		all[name] = savedSetting{true, value}
+		all[name] = autoconf.Value(value)
 	}
 	return all
 }
@@ -76,46 +73,36 @@ func (r *sharedRecord) standing(doc *cluster.Shared) []rejection {
 	wanted := r.wanted(doc)
 	return slices.DeleteFunc(slices.Clone(r.Rejected), func(old rejection) bool {
 		named := func(name string) bool { return slices.Contains(doc.Changed, cluster.PostgresPrefix+name) }
-		return !maps.Equal(wanted.of(old.Entries), old.Entries) || doc.Revision != old.Revision && slices.ContainsFunc(old.Entries.names(), named)
+		return !maps.Equal(wanted.Of(old.Entries), old.Entries) || doc.Revision != old.Revision && slices.ContainsFunc(old.Entries.Names(), named)
 	})
 }
 
 // changes returns the entries that the agent has to write into file, the content of postgresql.auto.conf.
-func (k *sharedKeeper) changes(doc *cluster.Shared, file entries) entries {
+func (k *sharedKeeper) changes(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
 	all, rejected := k.record.wanted(doc), k.record.standing(doc)
-	maps.DeleteFunc(all, func(name string, want savedSetting) bool {
-		return sameEntry(name, file[name], want) || k.a.hasEmptied(name) ||
+	maps.DeleteFunc(all, func(name string, want autoconf.Entry) bool {
+		return autoconf.Same(name, file[name], want) || k.a.autoConf.Overridden(name) ||
 			slices.ContainsFunc(rejected, func(r rejection) bool { _, ok := r.Entries[name]; return ok })
 	})
 	return all
 }
 
-// hasEmptied reports whether the agent has emptied or overridden a setting for a while.
-func (a *Agent) hasEmptied(name string) bool {
-	return name == "restore_command" && a.restoreCommand.pending() || isArchiveSetting(name) && a.archive.suspended.pending() ||
-		isCopyingSetting(name) && a.logical.copying.pending()
-}
-
-func isArchiveSetting(name string) bool {
-	return name == "archive_command" || name == "archive_library"
-}
-
 // observe updates the record for a new revision and for the current file, and returns the necessary changes.
-func (k *sharedKeeper) observe(doc *cluster.Shared, file entries) entries {
+func (k *sharedKeeper) observe(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
 	r, shared := &k.record, doc.Settings()
 	r.Rejected = r.standing(doc)
 	for name, value := range shared {
-		want := savedSetting{true, value}
+		want := autoconf.Value(value)
 		_, known := r.Own[name]
 		applied, written := r.Applied[name]
-		if sameEntry(name, file[name], want) && (!known || written && !sameEntry(name, applied, want)) {
+		if autoconf.Same(name, file[name], want) && (!known || written && !autoconf.Same(name, applied, want)) {
 			// The value has come with a copy of another server's file or with a DRBD disk, so the server may never have
 			// started with it.
-			k.noteChange(entries{name: {}}, entries{name: want})
+			k.noteChange(autoconf.Entries{name: {}}, autoconf.Entries{name: want})
 		}
 	}
 	for name, own := range r.Own {
-		if _, still := shared[name]; !still && (sameEntry(name, file[name], own) || isRequired(name)) {
+		if _, still := shared[name]; !still && (autoconf.Same(name, file[name], own) || isRequired(name)) {
 			delete(r.Own, name)
 			delete(r.Applied, name)
 		}
@@ -128,13 +115,13 @@ func (k *sharedKeeper) observe(doc *cluster.Shared, file entries) entries {
 func isRequired(name string) bool { return name == "wal_log_hints" || name == "password_encryption" }
 
 // noteChange records that the agent has replaced the entries in before with those in after.
-func (k *sharedKeeper) noteChange(before, after entries) {
+func (k *sharedKeeper) noteChange(before, after autoconf.Entries) {
 	for name := range after {
 		was, applied := k.record.Applied[name] // the file may have an operator's change that is being reversed
 		if !applied {
 			was = before[name]
 		}
-		for _, first := range []entries{k.record.Own, k.record.Started} {
+		for _, first := range []autoconf.Entries{k.record.Own, k.record.Started} {
 			if _, known := first[name]; !known {
 				first[name] = was
 			}
@@ -144,8 +131,8 @@ func (k *sharedKeeper) noteChange(before, after entries) {
 }
 
 // reject records that the agent has undone the entries.
-func (k *sharedKeeper) reject(doc *cluster.Shared, undone entries, step cluster.RejectionStep, why error) {
-	k.a.log.Error("the server rejects shared settings, so the agent has undone them", "settings", undone.names(), "step", step, "err", why)
+func (k *sharedKeeper) reject(doc *cluster.Shared, undone autoconf.Entries, step cluster.RejectionStep, why error) {
+	k.a.log.Error("the server rejects shared settings, so the agent has undone them", "settings", undone.Names(), "step", step, "err", why)
 	revision, _ := doc.Current()
 	// A rewind puts the saved files back, so the start after it rejects the same entries again.
 	earlier := slices.DeleteFunc(k.record.Rejected, func(r rejection) bool { return maps.Equal(r.Entries, undone) })
@@ -164,8 +151,8 @@ func (k *sharedKeeper) load() {
 	} else if r != nil {
 		k.record = *r
 	}
-	for _, e := range []*entries{&k.record.Own, &k.record.Applied, &k.record.Started} {
-		*e = e.of(*e)
+	for _, e := range []*autoconf.Entries{&k.record.Own, &k.record.Applied, &k.record.Started} {
+		*e = e.Of(*e)
 	}
 	k.saved = fmt.Sprint(k.record)
 	k.publish(0)
@@ -189,7 +176,7 @@ func (k *sharedKeeper) publish(revision uint64) {
 	before := k.report()
 	status := cluster.SharedStatus{Revision: cmp.Or(revision, before.Revision)}
 	for _, r := range k.record.Rejected {
-		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.names(), Step: r.Step})
+		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.Names(), Step: r.Step})
 	}
 	if k.status.Store(&status); !reflect.DeepEqual(status, before) {
 		k.a.deps.Nudge()
@@ -207,16 +194,6 @@ func (k *sharedKeeper) document() *cluster.Shared {
 		return nil
 	}
 	return k.a.deps.Shared()
-}
-
-// readFile returns the entries of postgresql.auto.conf.
-func (k *sharedKeeper) readFile() (entries, error) {
-	values, err := pgconf.Read(filepath.Join(k.a.dataDir(), "postgresql.auto.conf"))
-	file := make(entries, len(values))
-	for name, value := range values {
-		file[name] = savedSetting{true, value}
-	}
-	return file, err
 }
 
 // run applies the shared settings to the running server until ctx ends.
@@ -245,7 +222,7 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 	k.busy.Lock()
 	defer k.busy.Unlock()
 	// An interrupted change may keep the agent from logging in, so undo it whatever the state of the server.
-	if err := k.undoUnverified(); err != nil {
+	if err := k.undoUnverified(ctx); err != nil {
 		return err
 	}
 	doc := k.document()
@@ -257,7 +234,7 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 	if err := k.confirmStart(ctx); err != nil {
 		return err
 	}
-	file, err := k.readFile()
+	file, err := k.a.autoConf.Read()
 	if err != nil {
 		return err
 	}
@@ -273,12 +250,12 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 }
 
 // apply makes the changes. If the server rejects them, it makes them one by one to find the culprits.
-func (k *sharedKeeper) apply(ctx context.Context, doc *cluster.Shared, changes entries) error {
-	reversed := slices.DeleteFunc(changes.names(), func(name string) bool { return !changes[name].Set || k.record.Applied[name] != changes[name] })
+func (k *sharedKeeper) apply(ctx context.Context, doc *cluster.Shared, changes autoconf.Entries) error {
+	reversed := slices.DeleteFunc(changes.Names(), func(name string) bool { return !changes[name].Set || k.record.Applied[name] != changes[name] })
 	err := k.change(ctx, changes, true)
 	switch rejected, ok := errors.AsType[*rejectedError](err); {
 	case err == nil:
-		k.a.log.Info("applied shared settings", "settings", changes.names(), "revision", doc.Revision)
+		k.a.log.Info("applied shared settings", "settings", changes.Names(), "revision", doc.Revision)
 		if len(reversed) > 0 && k.a.deps.Reversed != nil {
 			k.a.background.Go(func() { k.a.deps.Reversed(reversed) })
 		}
@@ -287,39 +264,11 @@ func (k *sharedKeeper) apply(ctx context.Context, doc *cluster.Shared, changes e
 	case len(changes) == 1:
 		k.reject(doc, changes, rejected.step, err)
 	default:
-		for _, name := range changes.names() {
-			if err := k.apply(ctx, doc, entries{name: changes[name]}); err != nil {
+		for _, name := range changes.Names() {
+			if err := k.apply(ctx, doc, autoconf.Entries{name: changes[name]}); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
-}
-
-// sameEntry reports whether two entries of a setting have the same meaning as far as their spelling shows.
-func sameEntry(name string, x, y savedSetting) bool {
-	return x.Set == y.Set && slices.Equal(elements(name, x.Value), elements(name, y.Value))
-}
-
-// listElement matches one element of a list, which may be quoted like an identifier.
-var listElement = regexp.MustCompile(`"((?:[^"]|"")*)"|[^,\s"](?:[^,]*[^,\s])?`)
-
-// elements splits a value into the arguments for ALTER SYSTEM. For the settings that PostgreSQL marks with
-// GUC_LIST_QUOTE, that command takes each argument as one element, even if it contains a comma.
-func elements(name, value string) (all []string) {
-	identifiers := name == "search_path" || name == "temp_tablespaces"
-	if !identifiers && !strings.HasSuffix(name, "_libraries") || strings.Contains(name, ".") {
-		return []string{value}
-	}
-	for _, m := range listElement.FindAllStringSubmatch(value, -1) {
-		switch {
-		case m[0][0] == '"':
-			all = append(all, strings.ReplaceAll(m[1], `""`, `"`))
-		case identifiers:
-			all = append(all, strings.ToLower(m[0]))
-		default:
-			all = append(all, m[0])
-		}
-	}
-	return all
 }

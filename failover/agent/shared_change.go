@@ -5,28 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pgx/v5"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
 // This file changes shared settings on the running server. ALTER SYSTEM accepts values with which no session can
 // start, so each change ends with new logins.
-
-// sharedReloadTimeout is how long the server may take to reload its configuration.
-const sharedReloadTimeout = 5 * time.Second
 
 // rejectedError means that a change has failed because of its values.
 type rejectedError struct {
@@ -80,10 +72,10 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 	}
 	k.busy.Lock()
 	defer k.busy.Unlock()
-	if err := k.undoUnverified(); err != nil {
+	if err := k.undoUnverified(ctx); err != nil {
 		return err
 	}
-	file, err := k.readFile()
+	file, err := k.a.autoConf.Read()
 	if changes := k.changes(doc, file); err == nil && len(changes) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
 		defer cancel()
@@ -93,23 +85,7 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 }
 
 // change writes the entries, reloads, and logs in. It undoes them if one of these steps fails, or if keep is false.
-func (k *sharedKeeper) change(ctx context.Context, changes entries, keep bool) error {
-	// Keep the agent from emptying one of these settings meanwhile. It would save a value that is then undone.
-	if _, ok := changes["restore_command"]; ok {
-		k.a.restoreCommand.Lock()
-		defer k.a.restoreCommand.Unlock()
-	}
-	if slices.ContainsFunc(changes.names(), isArchiveSetting) {
-		k.a.archive.suspended.Lock()
-		defer k.a.archive.suspended.Unlock()
-	}
-	if slices.ContainsFunc(changes.names(), isCopyingSetting) {
-		k.a.logical.copying.Lock()
-		defer k.a.logical.copying.Unlock()
-	}
-	if slices.ContainsFunc(changes.names(), k.a.hasEmptied) {
-		return errStateChanged
-	}
+func (k *sharedKeeper) change(ctx context.Context, changes autoconf.Entries, keep bool) error {
 	conn, err := k.a.connect(ctx)
 	if err != nil {
 		return err
@@ -119,49 +95,44 @@ func (k *sharedKeeper) change(ctx context.Context, changes entries, keep bool) e
 	if err != nil {
 		return err
 	}
-	file, err := k.readFile()
-	if err != nil {
-		return err
-	}
 	// A login that fails already says nothing about the new values.
 	asMonitor := k.a.deps.Login != nil && k.a.deps.Login(ctx) == nil
-	k.record.Unverified = file.of(changes)
-	if err := k.save(); err != nil {
-		k.record.Unverified = nil
-		return err
-	}
-	if err = k.alter(ctx, conn, changes); err == nil {
+	if err = k.try(ctx, conn, changes); err == nil {
 		err = k.tryLogins(ctx, asMonitor)
 	}
 	if err != nil || !keep {
-		if undoErr := k.undoUnverified(); undoErr != nil {
+		if undoErr := k.undoUnverified(ctx); undoErr != nil {
 			return fmt.Errorf("undo the shared settings: %w", undoErr)
 		}
 		return k.blame(ctx, conn, asMonitor, err)
 	}
-	k.noteChange(file, changes)
+	k.noteChange(k.record.Unverified, changes)
 	k.record.Unverified, k.record.Postmaster = nil, row[0]
 	return k.save()
 }
 
-// alter writes the entries with ALTER SYSTEM, and waits until the server has reloaded them. Unlike editAutoConf, it
-// takes an error of that command as final.
-func (k *sharedKeeper) alter(ctx context.Context, conn query.Conn, changes entries) error {
-	for _, name := range changes.names() {
-		err := k.alterOne(ctx, conn, name, changes[name])
-		if pg, ok := query.PgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
-			return &rejectedError{cluster.RejectedValue, err}
-		}
+// try records the previous entries as unverified, writes the changes, and waits until the server has reloaded them.
+func (k *sharedKeeper) try(ctx context.Context, conn query.Conn, changes autoconf.Entries) error {
+	err := k.a.autoConf.Try(ctx, conn, changes, func(previous autoconf.Entries) error {
+		k.record.Unverified = previous
+		err := k.save()
 		if err != nil {
-			return err
+			k.record.Unverified = nil
 		}
+		return err
+	})
+	if pg, ok := query.PgError(err); ok && pg.SeverityUnlocalized == "ERROR" && !isPassing(err) {
+		return &rejectedError{cluster.RejectedValue, err}
+	}
+	if err != nil {
+		return err
 	}
 	before, err := query.Row(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time()), pg_reload_conf()")
 	if err != nil {
 		return err
 	}
 	// The postmaster reloads before it signals the sessions.
-	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
 	err = poll.Until(ctx, func() (bool, error) {
 		now, err := query.Row(ctx, conn, "SELECT extract(epoch FROM pg_conf_load_time())")
@@ -170,30 +141,6 @@ func (k *sharedKeeper) alter(ctx context.Context, conn query.Conn, changes entri
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("the server does not reload its configuration files; see the server log")
 	}
-	return err
-}
-
-func (k *sharedKeeper) alterOne(ctx context.Context, conn query.Conn, name string, entry savedSetting) error {
-	arguments := elements(name, entry.Value)
-	if entry.Set && len(arguments) == 0 { // ALTER SYSTEM would write a list with one empty element
-		return k.write(entries{name: entry})
-	}
-	if strings.Contains(name, ".") {
-		// Before PostgreSQL 17, ALTER SYSTEM knows the setting of a library that is not loaded only if the session has set it.
-		literal := sqlquote.Literal(name)
-		if _, err := conn.Run(ctx, "SELECT set_config("+literal+", '', false) WHERE current_setting("+literal+", true) IS NULL"); err != nil {
-			return err
-		}
-	}
-	quoted := pgx.Identifier(strings.Split(name, ".")).Sanitize()
-	statement := "ALTER SYSTEM RESET " + quoted
-	if entry.Set {
-		for i := range arguments {
-			arguments[i] = sqlquote.Literal(arguments[i])
-		}
-		statement = "ALTER SYSTEM SET " + quoted + " = " + strings.Join(arguments, ", ")
-	}
-	_, err := conn.Run(ctx, statement)
 	return err
 }
 
@@ -218,7 +165,7 @@ func (k *sharedKeeper) blame(ctx context.Context, conn query.Conn, asMonitor boo
 	if !ok || rejected.step != cluster.RejectedLogin {
 		return failure
 	}
-	ctx, cancel := context.WithTimeout(ctx, sharedReloadTimeout)
+	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
 	err := poll.Until(ctx, func() (bool, error) {
 		works := k.tryLogins(ctx, asMonitor) == nil
@@ -240,31 +187,13 @@ func isPassing(err error) bool {
 }
 
 // undoUnverified puts back the entries of a change that has not been verified. It needs no session.
-func (k *sharedKeeper) undoUnverified() error {
+func (k *sharedKeeper) undoUnverified(ctx context.Context) error {
 	if len(k.record.Unverified) == 0 {
 		return nil
 	}
-	// A rebuild waits for an empty directory, and then installs the saved configuration files.
-	if disk.Exists(filepath.Join(k.a.dataDir(), "PG_VERSION")) {
-		if err := k.write(k.record.Unverified); err != nil {
-			return err
-		}
-	}
-	pid, err := datadir.Postmaster(k.a.dataDir())
-	if pid != 0 {
-		err = datadir.Signal(pid, syscall.SIGHUP)
-	}
-	if err != nil {
+	if err := k.a.autoConf.Revert(ctx, k.record.Unverified); err != nil {
 		return err
 	}
 	k.record.Unverified = nil
 	return k.save()
-}
-
-// write edits postgresql.auto.conf directly.
-func (k *sharedKeeper) write(all entries) error {
-	k.a.autoConf.Lock()
-	defer k.a.autoConf.Unlock()
-	set, reset := all.split()
-	return writeSettings(k.a.dataDir(), set, reset...)
 }

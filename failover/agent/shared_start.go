@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -30,7 +31,7 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 	if failure == nil || ctx.Err() != nil || len(k.record.Started) == 0 {
 		return failure
 	}
-	file, err := k.readFile()
+	file, err := k.a.autoConf.Read()
 	if err != nil {
 		return failure
 	}
@@ -40,15 +41,15 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 		return nil
 	}
 	for _, previous := range fallbacks {
-		k.a.log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.names(), "err", failure)
-		if err = k.write(previous); err == nil {
+		k.a.log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.Names(), "err", failure)
+		if err = k.a.autoConf.Write(k.a.dataDir(), previous); err == nil {
 			err = start(true)
 		}
 		if err == nil {
-			k.rejectStart(file.of(previous), failure)
+			k.rejectStart(file.Of(previous), failure)
 			return nil
 		}
-		if err := k.write(file.of(previous)); err != nil || ctx.Err() != nil {
+		if err := k.a.autoConf.Write(k.a.dataDir(), file.Of(previous)); err != nil || ctx.Err() != nil {
 			return errors.Join(failure, err)
 		}
 	}
@@ -56,7 +57,7 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 }
 
 // rejectStart records that the server has started only without the given entries.
-func (k *sharedKeeper) rejectStart(undone entries, failure error) {
+func (k *sharedKeeper) rejectStart(undone autoconf.Entries, failure error) {
 	for name, entry := range undone {
 		// The fallback has brought back a value that is no longer shared. It must leave when the rejection ends.
 		if _, known := k.record.Own[name]; !known {
@@ -65,7 +66,7 @@ func (k *sharedKeeper) rejectStart(undone entries, failure error) {
 	}
 	doc := k.document()
 	if doc != nil { // ALTER SYSTEM may have changed the spelling of a list
-		undone = k.record.wanted(doc).of(undone)
+		undone = k.record.wanted(doc).Of(undone)
 	}
 	k.reject(doc, undone, cluster.RejectedStart, failure)
 	if err := k.save(); err != nil {
@@ -78,10 +79,10 @@ func (k *sharedKeeper) rejectStart(undone entries, failure error) {
 // changes wait for the running server, which can test a login with them.
 func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 	doc := k.document()
-	if err := k.undoUnverified(); err != nil || doc == nil {
+	if err := k.undoUnverified(ctx); err != nil || doc == nil {
 		return err
 	}
-	file, err := k.readFile()
+	file, err := k.a.autoConf.Read()
 	if err != nil {
 		return err
 	}
@@ -92,27 +93,29 @@ func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		maps.DeleteFunc(changes, func(name string, _ savedSetting) bool { return !needsRestart[name] })
+		maps.DeleteFunc(changes, func(name string, _ autoconf.Entry) bool { return !needsRestart[name] })
 	}
 	k.noteChange(file, changes)
 	if err := k.save(); err != nil || len(changes) == 0 {
 		return err
 	}
-	return k.write(changes)
+	return k.a.autoConf.Write(k.a.dataDir(), changes)
 }
 
 // fallbacks returns the sets of previous entries to try. The first has only the likely culprits, so that a harmless
 // change of archive_command is not undone with them.
-func (k *sharedKeeper) fallbacks(ctx context.Context, file entries) []entries {
+func (k *sharedKeeper) fallbacks(ctx context.Context, file autoconf.Entries) []autoconf.Entries {
 	all := maps.Clone(k.record.Started)
-	maps.DeleteFunc(all, func(name string, was savedSetting) bool {
-		return sameEntry(name, file[name], was) || k.a.hasEmptied(name)
+	maps.DeleteFunc(all, func(name string, was autoconf.Entry) bool {
+		return autoconf.Same(name, file[name], was) || k.a.autoConf.Overridden(name)
 	})
 	needsRestart, _ := k.a.restartSettings(ctx) // after an error, the second set covers these settings
 	likely := maps.Clone(all)
-	maps.DeleteFunc(likely, func(name string, _ savedSetting) bool { return !needsRestart[name] && !strings.HasPrefix(name, "ssl") })
-	sets := slices.DeleteFunc([]entries{likely, all}, func(e entries) bool { return len(e) == 0 })
-	return slices.CompactFunc(sets, func(x, y entries) bool { return len(x) == len(y) })
+	maps.DeleteFunc(likely, func(name string, _ autoconf.Entry) bool {
+		return !needsRestart[name] && !strings.HasPrefix(name, "ssl")
+	})
+	sets := slices.DeleteFunc([]autoconf.Entries{likely, all}, func(e autoconf.Entries) bool { return len(e) == 0 })
+	return slices.CompactFunc(sets, func(x, y autoconf.Entries) bool { return len(x) == len(y) })
 }
 
 // restartSettings returns the lower-case names of PostgreSQL's own settings that need a restart.
@@ -144,7 +147,7 @@ func (k *sharedKeeper) confirmStart(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	maps.DeleteFunc(k.record.Started, func(name string, _ savedSetting) bool { return !slices.Contains(strings.Fields(overridden[0]), name) })
+	maps.DeleteFunc(k.record.Started, func(name string, _ autoconf.Entry) bool { return !slices.Contains(strings.Fields(overridden[0]), name) })
 	k.record.Postmaster = row[0]
 	return nil
 }

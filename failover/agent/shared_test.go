@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
-	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -107,7 +107,7 @@ func TestSharedSettings(t *testing.T) {
 	// The agent is killed in the middle of a change that prevents its own login.
 	h.stop()
 	record := h.agent.shared.record
-	record.Unverified = entries{"local_preload_libraries": {}}
+	record.Unverified = autoconf.Entries{"local_preload_libraries": {}}
 	if err := disk.WriteJSON(h.agent.files.sharedSettings(), record); err != nil {
 		t.Fatal(err)
 	}
@@ -159,10 +159,10 @@ func TestFallbackForgetsUnsetValue(t *testing.T) {
 
 // TestUnsetKeepsRequirement checks that the agent does not remove an entry that pgproxy init may have written.
 func TestUnsetKeepsRequirement(t *testing.T) {
-	k := sharedKeeper{a: new(Agent), record: sharedRecord{Own: entries{}, Applied: entries{}, Started: entries{}}}
-	file := entries{"wal_log_hints": {true, "on"}, "work_mem": {true, "9MB"}}
+	k := sharedKeeper{a: assemble(Config{}, Deps{}, ""), record: sharedRecord{Own: autoconf.Entries{}, Applied: autoconf.Entries{}, Started: autoconf.Entries{}}}
+	file := autoconf.Entries{"wal_log_hints": autoconf.Value("on"), "work_mem": autoconf.Value("9MB")}
 	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.wal_log_hints": "on", "postgresql.work_mem": "9MB"}}, file)
-	if got, want := k.observe(new(cluster.Shared), file), (entries{"work_mem": {}}); !maps.Equal(got, want) {
+	if got, want := k.observe(new(cluster.Shared), file), (autoconf.Entries{"work_mem": {}}); !maps.Equal(got, want) {
 		t.Errorf("after config unset, the changes are %v, want %v", got, want)
 	}
 }
@@ -170,34 +170,18 @@ func TestUnsetKeepsRequirement(t *testing.T) {
 func TestRejectionIsListedOnce(t *testing.T) {
 	k := sharedKeeper{a: &Agent{log: slog.New(slog.DiscardHandler)}}
 	for range 2 {
-		k.reject(nil, entries{"shared_buffers": {true, "1TB"}}, cluster.RejectedStart, nil)
+		k.reject(nil, autoconf.Entries{"shared_buffers": autoconf.Value("1TB")}, cluster.RejectedStart, nil)
 	}
 	if len(k.record.Rejected) != 1 {
 		t.Errorf("the rejections are %v, want one", k.record.Rejected)
 	}
 }
 
-func TestElements(t *testing.T) {
-	for _, test := range []struct {
-		name, value string
-		want        []string
-	}{
-		{"shared_preload_libraries", `a, $libdir/B ,"c, ""d"""`, []string{"a", "$libdir/B", `c, "d"`}},
-		{"shared_preload_libraries", " ", nil},
-		{"search_path", `"$user",App`, []string{"$user", "app"}},
-		{"datestyle", "ISO, DMY", []string{"ISO, DMY"}},
-	} {
-		if got := elements(test.name, test.value); !slices.Equal(got, test.want) {
-			t.Errorf("elements(%s, %q) = %q, want %q", test.name, test.value, got, test.want)
-		}
-	}
-}
-
 // TestObserveMovedDisk checks that the agent can undo a value that the agent of the other DRBD host has written.
 func TestObserveMovedDisk(t *testing.T) {
-	before, now := savedSetting{true, "1GB"}, savedSetting{true, "64GB"}
-	k := sharedKeeper{a: new(Agent), record: sharedRecord{Own: entries{"shared_buffers": {}}, Applied: entries{"shared_buffers": before}, Started: entries{}}}
-	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.shared_buffers": now.Value}}, entries{"shared_buffers": now})
+	before, now := autoconf.Value("1GB"), autoconf.Value("64GB")
+	k := sharedKeeper{a: assemble(Config{}, Deps{}, ""), record: sharedRecord{Own: autoconf.Entries{"shared_buffers": {}}, Applied: autoconf.Entries{"shared_buffers": before}, Started: autoconf.Entries{}}}
+	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.shared_buffers": now.Value}}, autoconf.Entries{"shared_buffers": now})
 	if got := k.record.Started["shared_buffers"]; got != before {
 		t.Errorf("the value to fall back to is %v, want %v", got, before)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
@@ -166,7 +167,7 @@ func debianStartup(configFile, dataDir string) (startup, error) {
 	if err != nil {
 		return startup{}, err
 	}
-	server, err := pgconf.Read(configFile, filepath.Join(dataDir, "postgresql.auto.conf"))
+	server, err := pgconf.Read(configFile, autoconf.Path(dataDir))
 	if err != nil {
 		return startup{}, err
 	}

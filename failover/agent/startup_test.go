@@ -107,7 +107,7 @@ func TestDebianLogFile(t *testing.T) {
 	if got, want := debianLogFile(config), "/var/log/postgresql/postgresql-15-main.log"; got != want {
 		t.Errorf("log %s, want %s", got, want)
 	}
-	a := &Agent{cfg: Config{ConfigFile: config}, files: files{dir: "/data/agent"}}
+	a := assemble(Config{ConfigFile: config}, Deps{}, "/data/agent")
 	for target, want := range map[string]string{
 		"../../its.log":  filepath.Join(dir, "../../its.log"),
 		"none/there.log": "/data/agent/postgresql.log",

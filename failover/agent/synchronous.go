@@ -9,8 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
@@ -256,15 +256,11 @@ func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
 			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
-	if err := k.a.alterSystem(ctx, []setting{{"synchronous_standby_names", value}}); err != nil {
+	change := autoconf.Set("synchronous_standby_names", value)
+	if err := k.a.autoConf.Apply(ctx, change); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, reloadTimeout)
-	defer cancel()
-	err = poll.Until(ctx, func() (bool, error) {
-		row, err := query.Row(ctx, &k.a.localConn, "SHOW synchronous_standby_names")
-		return err == nil && row[0] == value, err
-	})
+	err = k.a.autoConf.Await(ctx, change)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("synchronous_standby_names has not changed, because the server has not reloaded its configuration")
 	}
@@ -277,7 +273,7 @@ func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) er
 	if err := k.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
-	if err := k.a.alterSystem(ctx, nil, "synchronous_standby_names"); err != nil {
+	if err := k.a.autoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
 		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
 	k.a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -22,8 +23,8 @@ type upgradeKeeper struct {
 	a *Agent
 	// switched holds the paths of the new version once the host has switched to it. It is nil before that.
 	switched atomic.Pointer[pgupgrade.Paths]
-	// archiving has the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
-	archiving emptiedSettings
+	// archiving empties the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
+	archiving *autoconf.Override
 	// failure is the last error of Plan.BeforeArchiving, or nil.
 	failure atomic.Pointer[string]
 
@@ -50,7 +51,6 @@ func (k *upgradeKeeper) path(name string) string {
 
 // load applies a switch of the version that an earlier process has made.
 func (k *upgradeKeeper) load() error {
-	k.archiving.file = k.path("archiving.json")
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
 	k.switched.Store(new(p.Current(k.a.cfg.Paths())))
 	return err
@@ -198,7 +198,7 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 			return err
 		}
 		// The old value must not reappear in the new version's files.
-		if err := a.restoreCommand.restore(func(set []setting, reset ...string) error { return writeSettings(h.Old.Data, set, reset...) }); err != nil {
+		if err := a.restoreCommand.UndoStopped(h.Old.Data); err != nil {
 			return err
 		}
 	} else if err := k.install(h); err != nil {
@@ -232,11 +232,7 @@ func (k *upgradeKeeper) install(h *pgupgrade.Host) error {
 		return nil
 	}
 	if h.BeforeArchiving != "" {
-		empty := []setting{{"archive_command", ""}, {"archive_library", ""}}
-		if err := k.archiving.save(h.New.Data, empty); err != nil {
-			return err
-		}
-		if err := writeSettings(h.New.Data, empty); err != nil {
+		if err := k.archiving.SetStopped(h.New.Data, noArchiving); err != nil {
 			return err
 		}
 	}
@@ -258,7 +254,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		case <-time.After(wait):
 		}
 		wait = inspectInterval
-		if !k.archiving.pending() && !disk.Exists(k.path("analyze")) || !k.a.serverIdle() {
+		if !k.archiving.Active() && !disk.Exists(k.path("analyze")) || !k.a.serverIdle() {
 			continue
 		}
 		h, err := k.host(0, nil)
@@ -273,13 +269,12 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 }
 
 // beginArchiving runs the operator's command, and then gives the server its archive settings.
-func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) error {
-	err := k.archiving.restore(func(set []setting, reset ...string) error {
-		if err := runShell(ctx, h.BeforeArchiving, h.New.Data, k.a.archiveEnvironment(), archiveTimeout); err != nil {
-			return err
+func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (err error) {
+	if k.archiving.Active() {
+		if err = runShell(ctx, h.BeforeArchiving, h.New.Data, k.a.archiveEnvironment(), archiveTimeout); err == nil {
+			err = k.archiving.Undo(ctx)
 		}
-		return k.a.alterSystem(ctx, set, reset...)
-	})
+	}
 	if k.failure.Store(nil); err != nil {
 		k.failure.Store(new(err.Error()))
 	}
