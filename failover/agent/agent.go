@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
-	"github.com/pgproxy/pgproxy/internal/loginlog"
 )
 
 const (
@@ -40,15 +40,13 @@ const (
 
 // Agent manages the PostgreSQL server on this host. Its exported methods are safe for concurrent use.
 type Agent struct {
-	cfg       Config
-	deps      Deps
-	log       *slog.Logger
-	metrics   *metrics
-	files     files
-	disk      diskProbe
-	localConn persistentConn // connection for inspections and other short queries
-	hostStops atomic.Bool    // see ExpectShutdown
-	logins    loginlog.Log
+	cfg     Config
+	deps    Deps
+	log     *slog.Logger
+	metrics *metrics
+	files   files
+	disk    diskProbe
+	server  *local.Server
 
 	// Each topic owns its fields and methods. It reaches the server through a pointer back to the Agent.
 	slots       slotKeeper
@@ -60,8 +58,6 @@ type Agent struct {
 	shared      sharedKeeper
 	logical     logicalKeeper
 	upgrade     upgradeKeeper
-
-	autoConf *autoconf.File
 
 	restoreCommand *autoconf.Override // empties restore_command
 	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
@@ -77,8 +73,7 @@ type Agent struct {
 	// synchronous_standby_names. Either name is "" if there is none.
 	originalName, syncListName atomic.Pointer[string]
 
-	savedLayout atomic.Pointer[layout] // paths and settings last read from the running server; never nil
-	local       atomic.Pointer[localReport]
+	local atomic.Pointer[localReport]
 	// localWALEnd is the end of the WAL that a standby has on disk. It is nil until findWALEnd has determined
 	// that position.
 	localWALEnd atomic.Pointer[localWALEnd]
@@ -158,26 +153,26 @@ func newAsUser(uid int, cfg Config, deps Deps) (*Agent, error) {
 func assemble(cfg Config, deps Deps, dir string) *Agent {
 	log := cmp.Or(deps.Logger, slog.New(slog.DiscardHandler)).With("backend", deps.Backend)
 	a := &Agent{cfg: cfg, deps: deps, log: log, files: files{dir: dir}, inspectRequests: make(chan chan struct{})}
-	a.disk.path, a.localConn.open = a.dataDir, a.openLocalConn
+	a.server = local.New(local.Config{
+		Backend: deps.Backend, Paths: cfg.Paths(), StateDir: dir, Connect: cfg.Connect, LogFile: cfg.LogFile,
+		StartCommand: cfg.StartCommand, StopCommand: cfg.StopCommand, Timeout: cfg.Timeout, StopTimeout: cfg.StopTimeout,
+		OnDRBD: deps.Disk != nil, BeforeStart: a.beforeServing,
+		Disconnected: func() { a.background.Go(func() { a.Inspect(a.runCtx) }) },
+	}, log)
+	a.disk.path = a.server.DataDir
 	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a, a.shared.a, a.upgrade.a = a, a, a, a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
-	a.autoConf = autoconf.New(a.dataDir, &a.localConn, log)
 	a.logical.a, a.logical.disconnected = a, make(map[string]bool)
-	a.logical.copying = a.autoConf.NewOverride(a.files.path("copying_settings.json"), copyingSettings.Names()...)
-	a.archive.suspended = a.autoConf.NewOverride(a.files.path("archive_command.json"), noArchiving.Names()...)
-	a.upgrade.archiving = a.autoConf.NewOverride(a.upgrade.path("archiving.json"), noArchiving.Names()...)
-	a.restoreCommand = a.autoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
+	a.logical.copying = a.server.AutoConf.NewOverride(a.files.path("copying_settings.json"), copyingSettings.Names()...)
+	a.archive.suspended = a.server.AutoConf.NewOverride(a.files.path("archive_command.json"), noArchiving.Names()...)
+	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path("archiving.json"), noArchiving.Names()...)
+	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
 	a.originalName.Store(new(string))
-	a.savedLayout.Store(&layout{})
 	a.local.Store(&localReport{Local: cluster.Local{Backend: deps.Backend}, at: time.Now()})
 	return a
 }
-
-// dataDir returns the data directory with symbolic links resolved. The server's processes have this path as
-// their working directory, and a rebuild renames this path.
-func (a *Agent) dataDir() string { return disk.Resolve(a.Paths().Data) }
 
 // Local returns the agent's current report for the leader.
 func (a *Agent) Local() *cluster.Local {
@@ -190,7 +185,7 @@ func (a *Agent) Local() *cluster.Local {
 	}
 	// Use the cached path, because resolving it may hang on the file system.
 	dir, pid := *a.inspectedDir.Load(), int(a.postmasterPID.Load())
-	if l.Processes = a.localConn.processEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && datadir.Killed(dir, pid) {
+	if l.Processes = a.server.Conn.ProcessEvidence(dir, pid); l.Postmaster == cluster.PostmasterRunning && datadir.Killed(dir, pid) {
 		// Report the postmaster's death right away. The rest of the report is updated by the next inspection.
 		l.Postmaster = cluster.PostmasterKilled
 	}
@@ -203,7 +198,7 @@ func (a *Agent) Local() *cluster.Local {
 	a.problems.report(&l)
 	a.synchronous.report(&l)
 	a.synchronous.addImpostors(&l)
-	l.WALDirectory = a.savedLayout.Load().WALDirectory
+	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.report(&l)
 	a.upgrade.report(&l)
 	l.Shared = a.shared.report()
@@ -248,8 +243,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	if err := a.initialize(); err != nil {
 		return err
 	}
-	a.runCtx, a.localConn.runCtx = ctx, ctx
-	defer a.localConn.shutdown()
+	a.runCtx = ctx
+	a.server.Conn.Allow(ctx)
+	defer a.server.Conn.Shutdown()
 	defer a.background.Wait()
 	a.background.Go(func() { a.synchronous.run(ctx) })
 	a.background.Go(func() { a.archive.run(ctx) })
@@ -274,12 +270,10 @@ func (a *Agent) initialize() error {
 	// Delay the first check of prerequisites, so that a newly adopted standby gets its replication slot
 	// first.
 	a.problems.prerequisitesCheckedAt = time.Now().Add(-prerequisitesInterval / 2)
-	known, err := a.files.layout()
-	if err != nil {
+	if err := a.server.LoadLayout(); err != nil {
 		return err
 	}
-	a.savedLayout.Store(&known)
-	if err := a.readNames(&known); err != nil {
+	if err := a.readNames(a.server.Layout()); err != nil {
 		return err
 	}
 	a.archive.load()
@@ -361,7 +355,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline {
 		err = errors.Join(err, a.reenableRestore(ctx))
 	}
-	err = errors.Join(err, a.saveLayout(s), forgetOwnOptions(a.dataDir()))
+	err = errors.Join(err, a.saveLayout(s), local.ForgetOwnOptions(a.server.DataDir()))
 	outdated := a.problems.restarted.Swap(false) && len(a.problems.missingPrerequisites) > 0
 	if state.Primary != "" && (outdated || time.Since(a.problems.prerequisitesCheckedAt) >= prerequisitesInterval) {
 		a.problems.logMissingPrerequisites(ctx)
@@ -388,13 +382,13 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 // saveLayout saves the paths, settings and configuration files that the agent needs when the server is not
 // running.
 func (a *Agent) saveLayout(s inspection) error {
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	l := s.layout
 	l.StandbyName = *a.originalName.Load()
-	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.savedLayout.Load().PrimaryOf}).IsPrimary() {
+	if (View{Backend: a.deps.Backend, State: a.deps.State(), Server: s.Server, PrimaryOf: a.server.Layout().PrimaryOf}).IsPrimary() {
 		l.PrimaryOf = s.Timeline
 	}
-	l.Startup = a.hostStartup(s.pid, a.savedLayout.Load().Startup)
+	l.Startup = a.hostStartup(s.pid, a.server.Layout().Startup)
 	wal := filepath.Join(dir, "pg_wal")
 	if target := disk.Resolve(wal); target != wal {
 		l.WALDirectory = target
@@ -422,13 +416,28 @@ func (a *Agent) saveLayout(s inspection) error {
 		}
 		a.savedConfigSignature = sig
 	}
-	if !l.hasConfigFiles(dir) {
+	if !l.HasConfigFiles(dir) {
 		// Missing configuration files suggest that the data directory is being deleted. Its symbolic links
 		// may be gone too, so keep the paths that were saved earlier.
 		return nil
 	}
-	a.savedLayout.Store(&l)
-	return a.files.setLayout(l)
+	a.server.UseLayout(&l)
+	return a.server.SaveLayout(l)
+}
+
+// hostStartup returns the environment and options with which the agent should start the server in the future.
+// It reads them from the running postmaster pid. That server may have been started only for maintenance, so a
+// previously saved value, known, is replaced only if the backend was up with this postmaster at two
+// consecutive calls.
+func (a *Agent) hostStartup(pid int, known *local.Startup) *local.Startup {
+	b, before := a.deps.State().Backend(a.deps.Backend), a.upPostmaster
+	if a.upPostmaster = 0; b != nil && b.Status == cluster.StatusUp {
+		a.upPostmaster = pid
+	}
+	if known != nil && (a.upPostmaster != pid || before != pid) {
+		return known
+	}
+	return local.ReadStartup(pid, known, a.files.passfile())
 }
 
 // agentReports returns the last report that each agent sent to the leader, by backend name. The map is empty

@@ -114,7 +114,7 @@ func (k *archiveKeeper) run(ctx context.Context) {
 
 // check performs the archive work that is due and updates the report.
 func (k *archiveKeeper) check(ctx context.Context) error {
-	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.savedLayout.Load()
+	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.server.Layout()
 	// Skip the check if the server or its disk hangs, because reading a file might block.
 	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) {
 		return nil
@@ -128,7 +128,7 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	v := archiveView{state: state, segmentSize: known.Segment, history: state.History}
 	var err error
 	if len(v.history) == 0 {
-		v.history, err = datadir.HistoryOf(k.a.dataDir(), state.Timeline)
+		v.history, err = datadir.HistoryOf(k.a.server.DataDir(), state.Timeline)
 	}
 	if err == nil {
 		v.kept, err = k.pruneKept(v, primary)
@@ -251,7 +251,7 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 	if p == nil {
 		return 0
 	}
-	if _, filling := disk.Full([]string{k.a.walDir()}); filling != "" {
+	if _, filling := disk.Full([]string{k.a.server.WALDir()}); filling != "" {
 		return 0
 	}
 	return p.To
@@ -307,9 +307,7 @@ func (k *archiveKeeper) report(l *cluster.Local) {
 	}
 }
 
-func (a *Agent) walDir() string { return filepath.Join(a.dataDir(), "pg_wal") }
-
 // statusFile returns the path of a file in archive_status; suffix is ".ready" or ".done".
 func (k *archiveKeeper) statusFile(name, suffix string) string {
-	return filepath.Join(k.a.walDir(), "archive_status", name+suffix)
+	return filepath.Join(k.a.server.WALDir(), "archive_status", name+suffix)
 }

@@ -57,7 +57,7 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 	if k.formerPosition.Swap(nil) != nil {
 		err = disk.Remove(k.a.files.archiveLeft())
 	}
-	ready, listErr := datadir.ReadyFiles(k.a.dataDir())
+	ready, listErr := datadir.ReadyFiles(k.a.server.DataDir())
 	if listErr != nil {
 		return errors.Join(err, listErr)
 	}
@@ -133,7 +133,7 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	for _, name := range names {
 		switch {
 		case slices.Contains(v.kept, name):
-		case disk.Exists(filepath.Join(k.a.walDir(), name)):
+		case disk.Exists(filepath.Join(k.a.server.WALDir(), name)):
 			err = errors.Join(err, k.markReady(name))
 		default:
 			missing, from = append(missing, name), max(from, datadir.ParseWALFile(name, v.segmentSize).Start+cluster.LSN(v.segmentSize))
@@ -158,8 +158,8 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 // After a promotion, inherit marks the segments that the archive does need as ready again. A failure here is
 // only logged, because it must not keep the server down.
 func (k *archiveKeeper) markOldSegmentsDone() {
-	entries, err := os.ReadDir(k.a.walDir())
-	timeline, segment, archived := k.a.deps.State().Timeline, k.a.savedLayout.Load().Segment, k.position.Load()
+	entries, err := os.ReadDir(k.a.server.WALDir())
+	timeline, segment, archived := k.a.deps.State().Timeline, k.a.server.Layout().Segment, k.position.Load()
 	for _, e := range entries {
 		name := e.Name()
 		f := datadir.ParseWALFile(name, segment)
@@ -188,13 +188,13 @@ func (k *archiveKeeper) markReady(name string) error {
 
 // wakeArchiver signals the archiver, which could otherwise sleep for up to a minute.
 func (k *archiveKeeper) wakeArchiver() error {
-	return datadir.Wake(k.a.dataDir(), "archiver")
+	return datadir.Wake(k.a.server.DataDir(), "archiver")
 }
 
 // switchSegment switches to a new WAL segment, so that the current one is archived. That may be slow, so it
 // uses a separate connection.
 func (k *archiveKeeper) switchSegment(ctx context.Context) error {
-	conn, err := k.a.connect(ctx)
+	conn, err := k.a.server.Connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -209,7 +209,7 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 // moves a failing file to keptWALDir. When the archiver is working again, it hands those files back one at a
 // time.
 func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
-	row, err := query.Row(ctx, &k.a.localConn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
+	row, err := query.Row(ctx, k.a.server.Conn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
 		return fmt.Errorf("read pg_stat_archiver: %w", err)
 	}
@@ -240,7 +240,7 @@ func (k *archiveKeeper) nextDue(kept []string) int {
 // handToArchiver moves a WAL file from keptWALDir back into pg_wal for the archiver. It marks the file as
 // ready first, so that no checkpoint removes it.
 func (k *archiveKeeper) handToArchiver(name string) error {
-	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.a.walDir(), name)
+	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.a.server.WALDir(), name)
 	err := k.markReady(name)
 	if err == nil && !disk.Exists(placed) {
 		err = disk.Copy(kept, placed)
@@ -290,7 +290,7 @@ func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHo
 // backedUpSince reports whether pg_wal has a backup history file that is newer than at. It ignores the base
 // backups that agents take to rebuild a standby.
 func (k *archiveKeeper) backedUpSince(at time.Time) bool {
-	paths, _ := filepath.Glob(filepath.Join(k.a.walDir(), "*.backup"))
+	paths, _ := filepath.Glob(filepath.Join(k.a.server.WALDir(), "*.backup"))
 	return slices.ContainsFunc(paths, func(path string) bool {
 		info, statErr := os.Stat(path)
 		content, err := os.ReadFile(path)

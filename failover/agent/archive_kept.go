@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -37,14 +38,14 @@ const (
 // keepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
 // logged, so that a full disk does not keep a standby down.
 func (k *archiveKeeper) keepUnarchived(ctx context.Context) {
-	dir := k.a.dataDir()
+	dir := k.a.server.DataDir()
 	ready, listErr := datadir.ReadyFiles(dir)
 	// Copy nothing after a rewind or a base backup, because the files in pg_wal may then come from another
 	// server. There is also nothing to do if the server does not archive.
 	if k.a.files.marked(dir) || datadir.IsUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
 		return
 	}
-	c, err := k.a.readControl(ctx)
+	c, err := k.a.server.ReadControl(ctx)
 	if err != nil || !c.WasPrimary() {
 		return
 	}
@@ -87,7 +88,7 @@ func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 	for _, name := range names {
 		err := os.MkdirAll(to, 0o700)
 		if err == nil {
-			err = disk.Copy(filepath.Join(k.a.walDir(), name), filepath.Join(to, name))
+			err = disk.Copy(filepath.Join(k.a.server.WALDir(), name), filepath.Join(to, name))
 		}
 		if err == nil {
 			err = os.Rename(k.statusFile(name, ".ready"), k.statusFile(name, ".done"))
@@ -102,7 +103,7 @@ func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 // keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
 // pg_wal, until they are archived.
 func (k *archiveKeeper) keptWALDir() string {
-	if dir := k.a.dataDir(); disk.CheckSibling(dir) == nil {
+	if dir := k.a.server.DataDir(); disk.CheckSibling(dir) == nil {
 		return dir + unarchivedSuffix
 	}
 	return k.a.files.path("unarchived")
@@ -154,7 +155,7 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	}
 	bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
 	defer cancel()
-	row, err := query.Row(bounded, &k.a.localConn, "SHOW archive_command")
+	row, err := query.Row(bounded, k.a.server.Conn, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
@@ -184,7 +185,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	if command == "" || command == "(disabled)" {
 		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
 	}
-	placed, ready := filepath.Join(k.a.walDir(), name), k.statusFile(name, ".ready")
+	placed, ready := filepath.Join(k.a.server.WALDir(), name), k.statusFile(name, ".ready")
 	if !disk.Exists(placed) {
 		defer func() { err = errors.Join(err, disk.Remove(placed)) }()
 	}
@@ -199,7 +200,7 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	defer file.Close()
 	before := pageHeaderOf(file)
 	command = strings.NewReplacer("%%", "%", "%p", filepath.Join("pg_wal", name), "%f", name).Replace(command)
-	if err := runShell(ctx, command, k.a.dataDir(), k.a.archiveEnvironment(), archiveTimeout); err != nil {
+	if err := local.RunShell(ctx, command, k.a.server.DataDir(), k.a.server.ArchiveEnvironment(), archiveTimeout); err != nil {
 		return err
 	}
 	// A standby recycles old segments regardless of their archive status. If the page header has changed, the

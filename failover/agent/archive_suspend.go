@@ -20,17 +20,17 @@ var noArchiving = autoconf.Entries{"archive_command": autoconf.Value(""), "archi
 // that remain unarchived.
 func (k *archiveKeeper) stopReplaced(ctx context.Context) error {
 	if k.position.Load() == nil || k.a.deps.Disk != nil || k.a.local.Load().Server != cluster.ServerPrimary {
-		return k.a.stopHard(ctx)
+		return k.a.server.StopHard(ctx)
 	}
 	k.stopping.Lock()
 	defer k.stopping.Unlock()
 	if err := k.suspendArchiving(ctx); err != nil {
 		k.a.log.Warn("could not suspend archiving; the server may archive WAL past the timeline fork while it shuts down", "err", err)
 	}
-	if err := k.a.stopHard(ctx); err != nil {
+	if err := k.a.server.StopHard(ctx); err != nil {
 		return err
 	}
-	return k.suspended.UndoStopped(k.a.dataDir())
+	return k.suspended.UndoStopped(k.a.server.DataDir())
 }
 
 func (k *archiveKeeper) suspendArchiving(ctx context.Context) error {
@@ -38,13 +38,13 @@ func (k *archiveKeeper) suspendArchiving(ctx context.Context) error {
 	defer cancel()
 	noCommand := autoconf.Set("archive_command", "")
 	empty := noArchiving
-	if k.a.savedLayout.Load().Version < 150000 { // archive_library does not exist yet
+	if k.a.server.Layout().Version < 150000 { // archive_library does not exist yet
 		empty = noCommand
 	}
 	if err := k.suspended.Set(ctx, empty); err != nil {
 		return err
 	}
-	return k.a.autoConf.Await(ctx, noCommand)
+	return k.a.server.AutoConf.Await(ctx, noCommand)
 }
 
 // resumeArchiving restores the archive settings of a running server if stopReplaced suspended archiving and

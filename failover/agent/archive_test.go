@@ -92,7 +92,7 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w.outage(true)
 	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
 	w.loseH1()
-	err := disk.Copy(filepath.Join(h1.agent.walDir(), names[0]), filepath.Join(w.dir, names[0]))
+	err := disk.Copy(filepath.Join(h1.agent.server.WALDir(), names[0]), filepath.Join(w.dir, names[0]))
 	if err = errors.Join(err, os.Rename(h1.agent.archive.statusFile(names[0], ".ready"), h1.agent.archive.statusFile(names[0], ".done"))); err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
 	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return disk.Exists(filepath.Join(h2.agent.archive.keptWALDir(), names[0])) })
-	if refused := datadir.ParseWALFile(names[0], h2.agent.savedLayout.Load().Segment).Start; l.Archived.To > refused || len(l.Problems) > 0 {
+	if refused := datadir.ParseWALFile(names[0], h2.agent.server.Layout().Segment).Start; l.Archived.To > refused || len(l.Problems) > 0 {
 		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
 	}
 	h1.run()
@@ -297,7 +297,7 @@ func TestNeedlessOverridesAreRemoved(t *testing.T) {
 			conf.Close()
 		}
 		if err == nil {
-			err = assemble(h.cfg, Deps{}, "").autoConf.Write(h.cfg.DataDirectory, neutralTargets)
+			err = assemble(h.cfg, Deps{}, "").server.AutoConf.Write(h.cfg.DataDirectory, neutralTargets)
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -314,13 +314,13 @@ func TestNeedlessOverridesAreRemoved(t *testing.T) {
 func TestLostDirectoryArchivesNothing(t *testing.T) {
 	w := newArchiveWorld(t)
 	h1 := w.hosts["h1"]
-	k, segment := &h1.agent.archive, h1.agent.savedLayout.Load().Segment
+	k, segment := &h1.agent.archive, h1.agent.server.Layout().Segment
 	w.outage(true)
 	waiting := datadir.ParseWALFile(w.switchWAL("h1"), segment).Start
 	l := h1.wait("the next segment has begun", func(l *cluster.Local) bool { return l.End >= waiting+cluster.LSN(segment) })
 	h1.stop()
 	h1.killServer(t)
-	if err := os.RemoveAll(h1.agent.walDir()); err != nil {
+	if err := os.RemoveAll(h1.agent.server.WALDir()); err != nil {
 		t.Fatal(err)
 	}
 	err := k.asPrimary(t.Context(), archiveView{state: w.log.State(), segmentSize: segment}, l, true)

@@ -11,25 +11,6 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-func TestHostOptions(t *testing.T) {
-	known := &startup{Options: strings.Fields("-c work_mem=7MB -B 100")}
-	for _, c := range []struct {
-		known      *startup
-		byService  bool
-		seen, want string
-	}{
-		{nil, false, "-c autovacuum=off", "-c autovacuum=off"},
-		{known, true, "-c autovacuum=off", "-c autovacuum=off"},
-		{known, false, "-c autovacuum=off -B 100 -F --default-transaction-read-only=on -c work_mem=7MB", "-B 100 -c work_mem=7MB"},
-		{known, false, "-c work_mem=1GB -N 5", ""},
-		{known, false, "-p 5433 -c listen_addresses=* --unix-socket-directories=/tmp -cssl=on", "-p 5433 -c listen_addresses=* --unix-socket-directories=/tmp -cssl=on"},
-	} {
-		if got := strings.Join(hostOptions(c.known, strings.Fields(c.seen), c.byService), " "); got != c.want {
-			t.Errorf("of %q (known %v, by a service %t) the host's are %q, want %q", c.seen, c.known, c.byService, got, c.want)
-		}
-	}
-}
-
 // TestOptionsDoNotOutliveTheirReason starts a server by hand with maintenance options and a wrong port in its
 // files. It checks that the report lists the overridden settings, and that the agent's next start passes only
 // the port.
@@ -53,7 +34,7 @@ func TestOptionsDoNotOutliveTheirReason(t *testing.T) {
 	w.exec("h1", "ALTER SYSTEM SET port = 1")
 	h1.killServer(t)
 	h1.wait("only the port differs", overridden(fmt.Sprintf("port is %d, not 1", h1.server.Port)))
-	if opts, err := os.ReadFile(filepath.Join(h1.cfg.DataDirectory, "postmaster.opts")); err != nil || strings.Contains(string(opts), portOption) {
+	if opts, err := os.ReadFile(filepath.Join(h1.cfg.DataDirectory, "postmaster.opts")); err != nil || strings.Contains(string(opts), "--PORT=") {
 		t.Errorf("pg_ctl restart would use %q, %v", opts, err)
 	}
 }

@@ -135,9 +135,9 @@ func (c *walComparer) compare(ctx context.Context) error {
 
 // ownWALExtent returns the end of the local server's WAL.
 func (a *Agent) ownWALExtent(ctx context.Context) (*cluster.WALExtent, error) {
-	control, err := a.readControl(ctx)
+	control, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return nil, err
 	}
-	return readWALExtent(a.dataDir(), control.Checkpoint)
+	return readWALExtent(a.server.DataDir(), control.Checkpoint)
 }

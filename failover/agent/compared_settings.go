@@ -85,7 +85,7 @@ func (a *Agent) readComparedRules(ctx context.Context, conn query.Conn) (c compa
 		return c, err
 	}
 	c.digests = cluster.Values{cluster.ServerRules: a.digest(strings.Join(c.rules, "\n"))}
-	if a.savedLayout.Load().Version >= 150000 {
+	if a.server.Layout().Version >= 150000 {
 		rows, err := query.Rows(ctx, conn, "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings")
 		if err != nil {
 			return c, fmt.Errorf("read the server's user name maps: %w", err)
@@ -109,11 +109,11 @@ func (a *Agent) InvalidHBALine() (place string, readAt time.Time) {
 
 // updateRules reads the rules for the report if they are old or invalid, or if the server has reloaded.
 func (f *problemFinder) updateRules(ctx context.Context) error {
-	row, err := query.Row(ctx, &f.a.localConn, "SELECT extract(epoch FROM pg_conf_load_time())")
+	row, err := query.Row(ctx, f.a.server.Conn, "SELECT extract(epoch FROM pg_conf_load_time())")
 	if last := f.rules.Load(); err != nil || last != nil && last.invalid == "" && last.loaded == row[0] && time.Since(last.at) < rulesInterval {
 		return err
 	}
-	conn, err := f.a.connect(ctx)
+	conn, err := f.a.server.Connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (a *Agent) comparedValue(name, value string, text bool) string {
 	if !text || value == "" || plainText.MatchString(name) {
 		return value
 	}
-	if l := a.savedLayout.Load(); l.ConfigFile != "" {
+	if l := a.server.Layout(); l.ConfigFile != "" {
 		value = strings.NewReplacer(l.DataDirectory+"/", "$DIR/", filepath.Dir(l.ConfigFile)+"/", "$DIR/").Replace(value)
 	}
 	return a.digest(value)
@@ -172,12 +172,12 @@ func (a *Agent) hbaRules(ctx context.Context, conn query.Conn) (rules []string, 
 
 // emptiesSettings reports whether the agent has emptied restore_command or the archive settings for a while.
 func (a *Agent) emptiesSettings() bool {
-	return a.autoConf.Overridden("restore_command") || a.autoConf.Overridden("archive_command")
+	return a.server.AutoConf.Overridden("restore_command") || a.server.AutoConf.Overridden("archive_command")
 }
 
 // Describe returns the current configuration of the running server, for a comparison with other servers.
 func (a *Agent) Describe(ctx context.Context) (*cluster.ServerConfiguration, error) {
-	conn, err := a.connect(ctx)
+	conn, err := a.server.Connect(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
@@ -44,10 +44,10 @@ func isNotConfiguration(name string) bool {
 	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
-// saveConfiguration copies the configuration files from dataDir to the agent's directory, where they survive
-// the loss of dataDir. If essential files are missing, dataDir is probably being deleted, and the previous
+// saveConfiguration copies the configuration files from DataDir to the agent's directory, where they survive
+// the loss of DataDir. If essential files are missing, DataDir is probably being deleted, and the previous
 // copy is kept.
-func (f files) saveConfiguration(dataDir string, l *layout) error {
+func (f files) saveConfiguration(dataDir string, l *local.Layout) error {
 	fresh := f.configurationCopy() + ".new"
 	if err := os.RemoveAll(fresh); err != nil {
 		return fmt.Errorf("save configuration files: %w", err)
@@ -55,7 +55,7 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 	if err := copyConfiguration(dataDir, fresh); err != nil {
 		return fmt.Errorf("save configuration files: %w", err)
 	}
-	if !l.hasConfigFiles(fresh) {
+	if !l.HasConfigFiles(fresh) {
 		return removeAll(fresh)
 	}
 	if err := os.RemoveAll(f.configurationCopy()); err != nil {
@@ -64,23 +64,7 @@ func (f files) saveConfiguration(dataDir string, l *layout) error {
 	return disk.Rename(fresh, f.configurationCopy())
 }
 
-// hasConfigFiles reports whether dir contains the configuration files that the server reads from its data
-// directory. That always includes postgresql.auto.conf, which initdb creates.
-func (l *layout) hasConfigFiles(dir string) bool {
-	if l.DataDirectory == "" {
-		// The server has never been seen running, so its files are unknown.
-		return true
-	}
-	for _, file := range []string{l.ConfigFile, l.HBAFile, autoconf.Path(l.DataDirectory)} {
-		rel, err := filepath.Rel(l.DataDirectory, file)
-		if err == nil && filepath.IsLocal(rel) && !disk.Exists(filepath.Join(dir, rel)) {
-			return false
-		}
-	}
-	return true
-}
-
-// configSignature returns a string that changes whenever a configuration file in dataDir changes.
+// configSignature returns a string that changes whenever a configuration file in DataDir changes.
 func configSignature(dataDir string) string {
 	var b strings.Builder
 	_ = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
@@ -121,7 +105,7 @@ func (f files) removeSourceFiles(dataDir string) error {
 	return nil
 }
 
-// copyBackConfiguration copies the saved configuration files into dataDir, overwriting existing ones.
+// copyBackConfiguration copies the saved configuration files into DataDir, overwriting existing ones.
 func (f files) copyBackConfiguration(dataDir string) error {
 	if !disk.Exists(f.configurationCopy()) {
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -71,7 +72,7 @@ func TestKeepAndRestore(t *testing.T) {
 		t.Error("what the copy brought is gone although there was nothing to put in its place")
 	}
 	before := configSignature(old)
-	if err := f.saveConfiguration(old, &layout{}); err != nil {
+	if err := f.saveConfiguration(old, &local.Layout{}); err != nil {
 		t.Fatal(err)
 	}
 	if err := f.restoreConfiguration(fresh); err != nil {
@@ -106,7 +107,7 @@ func TestLogsAreNoConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := files{dir: t.TempDir()}
-	if err := f.saveConfiguration(data, &layout{}); err != nil {
+	if err := f.saveConfiguration(data, &local.Layout{}); err != nil {
 		t.Fatal(err)
 	}
 	for name, kept := range map[string]bool{
@@ -126,7 +127,7 @@ func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 	for _, gone := range []string{"postgresql.conf", "pg_hba.conf", "postgresql.auto.conf"} {
 		f := files{dir: t.TempDir()}
 		old := tree(t, "PG_VERSION", "postgresql.conf", "pg_hba.conf", "postgresql.auto.conf", "server.key")
-		l := &layout{DataDirectory: old, ConfigFile: filepath.Join(old, "postgresql.conf"), HBAFile: filepath.Join(old, "pg_hba.conf")}
+		l := &local.Layout{DataDirectory: old, ConfigFile: filepath.Join(old, "postgresql.conf"), HBAFile: filepath.Join(old, "pg_hba.conf")}
 		if err := f.saveConfiguration(old, l); err != nil {
 			t.Fatal(err)
 		}
@@ -146,7 +147,7 @@ func TestKeepOfADirectoryThatIsBeingDeleted(t *testing.T) {
 	}
 	// On Debian, postgresql.conf is outside the data directory.
 	f, old := files{dir: t.TempDir()}, tree(t, "PG_VERSION", "postgresql.auto.conf")
-	if err := f.saveConfiguration(old, &layout{DataDirectory: old, ConfigFile: "/etc/postgresql.conf", HBAFile: "/etc/pg_hba.conf"}); err != nil {
+	if err := f.saveConfiguration(old, &local.Layout{DataDirectory: old, ConfigFile: "/etc/postgresql.conf", HBAFile: "/etc/pg_hba.conf"}); err != nil {
 		t.Fatal(err)
 	}
 	if !disk.Exists(filepath.Join(f.configurationCopy(), "postgresql.auto.conf")) {
@@ -334,7 +335,7 @@ func TestBeginBelowRoot(t *testing.T) {
 // and removes them later. A partly removed base backup must not be treated as complete.
 func TestLeftoversOnReadOnlyDisk(t *testing.T) {
 	a := idleAgent(t)
-	data := a.dataDir()
+	data := a.server.DataDir()
 	half := data + newSuffix
 	if err := errors.Join(os.Mkdir(data, 0o700), os.MkdirAll(filepath.Join(half, "base"), 0o700), os.Mkdir(a.files.dir, 0o700)); err != nil {
 		t.Fatal(err)
@@ -375,10 +376,10 @@ func TestDirectoriesBehindLinks(t *testing.T) {
 	}
 	a := assemble(Config{DataDirectory: link}, Deps{}, "")
 	for range 2 {
-		if got, want := a.dataDir(), filepath.Join(disk, "main"); got != want {
+		if got, want := a.server.DataDir(), filepath.Join(disk, "main"); got != want {
 			t.Errorf("the data directory is %s, not %s", got, want)
 		}
-		if says, got := a.localTablespace(a.dataDir(), layout{}, "1", space); says != space || got != filepath.Join(disk, "space") {
+		if says, got := a.localTablespace(a.server.DataDir(), local.Layout{}, "1", space); says != space || got != filepath.Join(disk, "space") {
 			t.Errorf("the tablespace is %s, and its link says %s", got, says)
 		}
 		if err := errors.Join(os.MkdirAll(filepath.Join(disk, "main"), 0o700), os.MkdirAll(filepath.Join(disk, "space"), 0o700)); err != nil {

@@ -23,8 +23,8 @@ func TestFailedLoginIsLogged(t *testing.T) {
 		open func(*Agent)
 		want string
 	}{
-		{func(a *Agent) { _, _ = a.connect(t.Context()) }, "server=h1 user=postgres"},
-		{func(a *Agent) { _, _ = a.openLocalConn(t.Context()) }, "server=h1 user=postgres"},
+		{func(a *Agent) { _, _ = a.server.Connect(t.Context()) }, "server=h1 user=postgres"},
+		{func(a *Agent) { a.server.Conn.Allow(t.Context()); _, _ = a.server.Conn.Run(t.Context(), "SELECT") }, "server=h1 user=postgres"},
 		{func(a *Agent) { _, _ = a.readCommitLevel(t.Context()) }, "server=h1 user=postgres"},
 		{func(a *Agent) { _, _ = a.connectTo(t.Context(), other, true) }, "server=h2 user=repl"},
 	} {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cause"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -51,7 +52,7 @@ func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN)
 	defer cancel()
 	// pg_waldump reports an error when it reaches the end of the WAL, and a different error if no record
 	// follows the start position.
-	out, err := a.command(ctx, "pg_waldump", "--path="+a.Paths().Data+"/pg_wal", "--timeline="+strconv.FormatUint(uint64(timeline), 10),
+	out, err := a.server.Command(ctx, "pg_waldump", "--path="+a.Paths().Data+"/pg_wal", "--timeline="+strconv.FormatUint(uint64(timeline), 10),
 		"--start="+left.String(), "--stats=record").Output()
 	if ctx.Err() != nil {
 		return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", ctx.Err())
@@ -59,7 +60,7 @@ func (a *Agent) readLoss(ctx context.Context, timeline uint32, left cluster.LSN)
 	if loss, ok := parseLoss(string(out)); ok {
 		return loss, nil
 	}
-	if err = commandError(err); err != nil && strings.Contains(err.Error(), "could not find a valid record after") {
+	if err = local.CommandError(err); err != nil && strings.Contains(err.Error(), "could not find a valid record after") {
 		return cluster.Loss{}, nil
 	}
 	return cluster.Loss{}, fmt.Errorf("run pg_waldump: %w", err)

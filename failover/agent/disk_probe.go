@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -81,7 +82,7 @@ func (d *diskProbe) hangs() time.Duration {
 func (d *diskProbe) writeHangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return since(time.Now(), d.mu.began)
+	return local.Since(time.Now(), d.mu.began)
 }
 
 // walStalled returns how long a primary has had unflushed WAL without flushing any of it.

@@ -50,7 +50,7 @@ func flushesLocally(value string) bool { return !pgconf.IsOff(value) }
 // Weaknesses returns the settings that weaken synchronous replication on the local server, as lines for
 // pgproxy check. It returns nil if the server cannot be queried.
 func (a *Agent) Weaknesses(ctx context.Context) []string {
-	conn, err := a.connect(ctx)
+	conn, err := a.server.Connect(ctx)
 	if err != nil {
 		return nil
 	}
@@ -138,12 +138,12 @@ func serverWeakness(name, value, source, safe string) string {
 func (a *Agent) readCommitLevel(ctx context.Context) (commitLevel, error) {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	cfg, err := a.localConfig()
+	cfg, err := a.server.ConnConfig()
 	if err != nil {
 		return commitLevel{}, err
 	}
 	delete(cfg.RuntimeParams, "synchronous_commit")
-	pg, err := a.logIn(ctx, a.deps.Backend, cfg)
+	pg, err := a.server.LogIn(ctx, a.deps.Backend, cfg)
 	if err != nil {
 		return commitLevel{}, fmt.Errorf("read synchronous_commit: %w", err)
 	}

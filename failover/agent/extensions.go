@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -61,7 +62,7 @@ func (c *extensionChecker) run(ctx context.Context) {
 		}
 		if c.a.serverIdle() {
 			bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
-			if _, _, err := c.check(bounded, &c.a.localConn, extensionsInterval, periodicDatabases); err != nil {
+			if _, _, err := c.check(bounded, c.a.server.Conn, extensionsInterval, periodicDatabases); err != nil {
 				c.a.log.Debug("could not check the extensions", "err", err) // housekeeping warns if queries fail
 			}
 			cancel()
@@ -123,7 +124,7 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 
 // visit runs extensionsQuery in a database.
 func (c *extensionChecker) visit(ctx context.Context, database string) ([][]string, error) {
-	cfg, err := c.a.localConfig()
+	cfg, err := c.a.server.ConnConfig()
 	if err != nil {
 		return nil, err
 	}
@@ -141,7 +142,7 @@ func findExtensionFiles(ctx context.Context, conn query.Conn, libraries map[stri
 	if len(libraries) == 0 {
 		return nil, nil
 	}
-	row, err := query.Row(ctx, conn, `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR'), `+libraryDirectory+`,
+	row, err := query.Row(ctx, conn, `SELECT (SELECT setting FROM pg_config WHERE name = 'SHAREDIR'), `+local.LibraryDirectory+`,
 		(SELECT string_agg(name, '/') FROM pg_available_extensions)`)
 	if err != nil {
 		return nil, fmt.Errorf("list the available extensions: %w", err)
@@ -152,7 +153,7 @@ func findExtensionFiles(ctx context.Context, conn query.Conn, libraries map[stri
 			e.Files = append(e.Files, name+".control")
 		}
 		for _, library := range slices.Compact(slices.Sorted(slices.Values(libraries[name]))) {
-			file, missing := findLibrary(row[1], library)
+			file, missing := local.FindLibrary(row[1], library)
 			if e.Missing = e.Missing || missing; file != "" {
 				e.Files = append(e.Files, file)
 			}
@@ -160,22 +161,4 @@ func findExtensionFiles(ctx context.Context, conn query.Conn, libraries map[stri
 		all = append(all, e)
 	}
 	return all, nil
-}
-
-// libraryDirectory is an SQL expression for the directory of PostgreSQL's libraries. It is NULL if the server also
-// searches other directories.
-const libraryDirectory = `(SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR' AND current_setting('dynamic_library_path') = '$libdir')`
-
-// findLibrary looks for a library in dir, the value of libraryDirectory. It returns the name of its file, or reports
-// that it is missing. Both results are zero for a library that may be elsewhere.
-func findLibrary(dir, name string) (file string, missing bool) {
-	if name = strings.TrimPrefix(name, "$libdir/"); name == "" || dir == "" || strings.Contains(name, "/") {
-		return "", false
-	}
-	for _, file := range []string{name + ".so", name} {
-		if disk.Exists(filepath.Join(dir, file)) {
-			return file, false
-		}
-	}
-	return "", true
 }

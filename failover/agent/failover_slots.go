@@ -29,7 +29,7 @@ const staleSlots = `SELECT slot_name FROM pg_replication_slots r WHERE slot_type
 // same name. The old slot prevents all slots from being copied. No change is lost with it: the primary's slot is
 // further only if the consumer has confirmed that position, or has created the slot again.
 func (k *slotKeeper) dropStale(ctx context.Context, source *cluster.Backend) error {
-	rows, err := query.Rows(ctx, &k.a.localConn, staleSlots)
+	rows, err := query.Rows(ctx, k.a.server.Conn, staleSlots)
 	if len(rows) == 0 || err != nil {
 		return err
 	}
@@ -48,7 +48,7 @@ func (k *slotKeeper) dropStale(ctx context.Context, source *cluster.Backend) err
 			// The consumer may still need the changes that only the local slot retains.
 			continue
 		}
-		if _, err := query.Rows(ctx, &k.a.localConn, "SELECT pg_drop_replication_slot(slot_name)"+named+" AND NOT synced"); err != nil {
+		if _, err := query.Rows(ctx, k.a.server.Conn, "SELECT pg_drop_replication_slot(slot_name)"+named+" AND NOT synced"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)
 		}
 		k.a.log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
@@ -75,7 +75,7 @@ func (k *logicalKeeper) dropCopies(ctx context.Context, slots []cluster.SlotStat
 			continue
 		}
 		named := " FROM pg_replication_slots WHERE synced AND slot_name = " + sqlquote.Literal(s.Name)
-		if _, err := query.Rows(ctx, &k.a.localConn, "SELECT pg_terminate_backend(active_pid, 500)"+named+"; SELECT pg_drop_replication_slot(slot_name)"+named); err != nil {
+		if _, err := query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(active_pid, 500)"+named+"; SELECT pg_drop_replication_slot(slot_name)"+named); err != nil {
 			return fmt.Errorf("drop slot %s: %w", s.Name, err)
 		}
 		k.a.log.Warn("dropped the copy of a logical slot, because its consumer may have received WAL that this server lacks", "slot", s.Name)
@@ -103,18 +103,18 @@ func (k *logicalKeeper) flagSlots(ctx context.Context, state *cluster.State, slo
 func (k *logicalKeeper) flag(ctx context.Context, s cluster.SlotState) error {
 	named := " FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = active_pid WHERE slot_name = " + sqlquote.Literal(s.Name)
 	const streams = "state IN ('catchup', 'streaming')"
-	rows, err := query.Rows(ctx, &k.a.localConn, "SELECT active"+named+" AND (NOT active OR "+streams+")")
+	rows, err := query.Rows(ctx, k.a.server.Conn, "SELECT active"+named+" AND (NOT active OR "+streams+")")
 	if err != nil || len(rows) == 0 || rows[0][0] == "t" && k.disconnected[s.Name] {
 		return err
 	}
-	cfg, err := k.a.localConfig()
+	cfg, err := k.a.server.ConnConfig()
 	if err != nil {
 		return err
 	}
 	cfg.Database, cfg.RuntimeParams["replication"] = s.Database, "database"
 	ctx, cancel := context.WithTimeout(ctx, slotChangeTimeout)
 	defer cancel()
-	pg, err := k.a.logIn(ctx, k.a.deps.Backend, cfg)
+	pg, err := k.a.server.LogIn(ctx, k.a.deps.Backend, cfg)
 	if err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (k *logicalKeeper) flag(ctx context.Context, s cluster.SlotState) error {
 	altered := pg.Exec(ctx, "ALTER_REPLICATION_SLOT "+pgx.Identifier{s.Name}.Sanitize()+" (FAILOVER true)")
 	if rows[0][0] == "t" {
 		k.disconnected[s.Name] = true
-		_, err = query.Rows(ctx, &k.a.localConn, "SELECT pg_terminate_backend(pid)"+named+" AND "+streams)
+		_, err = query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(pid)"+named+" AND "+streams)
 	}
 	if err = errors.Join(err, altered.Close()); err == nil {
 		k.a.log.Info("set the failover flag of a logical slot", "slot", s.Name, "disconnected", k.disconnected[s.Name])

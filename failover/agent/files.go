@@ -19,27 +19,6 @@ type files struct {
 	dir string
 }
 
-// layout holds the paths and settings that were read from the running server. The agent saves them for the
-// time when the server is stopped or its data directory is lost.
-type layout struct {
-	DataDirectory string            `json:"data_directory"`
-	ConfigFile    string            `json:"config_file"`
-	HBAFile       string            `json:"hba_file"`
-	IdentFile     string            `json:"ident_file"`
-	Version       int               `json:"version"` // server_version_num
-	Segment       uint64            `json:"segment"` // size of a WAL segment in bytes
-	ArchiveMode   string            `json:"archive_mode,omitempty"`
-	WALDirectory  string            `json:"wal_directory"`         // target of pg_wal if it is a symbolic link, or ""
-	Tablespaces   map[string]string `json:"tablespaces,omitempty"` // tablespace directory by OID
-	Startup       *startup          `json:"startup,omitempty"`     // how the host starts the server; nil if unknown
-	// StandbyName is the application_name that the server used as a standby before pgproxy managed it, or ""
-	// if it is unknown.
-	StandbyName string `json:"standby_name,omitempty"`
-	// PrimaryOf is the timeline on which this server was last known to be the primary, or 0 if it was not the
-	// primary.
-	PrimaryOf uint32 `json:"primary_of,omitempty"`
-}
-
 // marker records that a rewind or an in-place rebuild has begun, so the data directory may be unusable. The
 // marker is stored both in the agent's directory and in the data directory, if that exists. The second copy
 // alone is not enough, because pg_rewind removes files that its source does not have.
@@ -148,7 +127,7 @@ func (f files) markData(dataDir string) error {
 	return disk.Write(filepath.Join(dataDir, markerInData), nil)
 }
 
-// unmark allows the server to start on dataDir again, and removes both files that mark a rewind or rebuild in
+// unmark allows the server to start on DataDir again, and removes both files that mark a rewind or rebuild in
 // progress. The marker in the data directory is removed last, so that it remains if unmark is interrupted and
 // pgproxy's data_dir is then lost.
 func (f files) unmark(dataDir string) error {
@@ -186,13 +165,3 @@ func (f files) mirroredSlots() (plan.MirroredSlots, error) {
 func (f files) setMirroredSlots(all plan.MirroredSlots) error {
 	return disk.WriteJSON(f.path("copied_slots.json"), all)
 }
-
-func (f files) layout() (layout, error) {
-	l, err := disk.ReadJSON[layout](f.path("server.json"))
-	if l == nil || err != nil {
-		return layout{}, err
-	}
-	return *l, nil
-}
-
-func (f files) setLayout(l layout) error { return disk.WriteJSON(f.path("server.json"), l) }

@@ -1,4 +1,4 @@
 package agent
 
 // ExpectShutdown tells the agent that systemd is shutting down the host, so that agent.stop_command may block.
-func (a *Agent) ExpectShutdown() { a.hostStops.Store(true) }
+func (a *Agent) ExpectShutdown() { a.server.ExpectShutdown() }

@@ -301,7 +301,7 @@ func (k *syncKeeper) watchImpostors(ctx context.Context, w *impostorWatch, v *Gu
 		}
 		k.a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
-		if _, err := query.Rows(ctx, &k.a.localConn, end); err != nil {
+		if _, err := query.Rows(ctx, k.a.server.Conn, end); err != nil {
 			return fmt.Errorf("terminate the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}

@@ -12,12 +12,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -34,9 +34,9 @@ type inspection struct {
 	Server
 	files      Files
 	filesErr   error
-	layout     layout // paths and settings of the server; zero unless it responded to the query
-	noReceiver bool   // true for a standby with an empty primary_conninfo and no WAL receiver
-	err        error  // why the inspection is incomplete; nil if it is complete
+	layout     local.Layout // paths and settings of the server; zero unless it responded to the query
+	noReceiver bool         // true for a standby with an empty primary_conninfo and no WAL receiver
+	err        error        // why the inspection is incomplete; nil if it is complete
 	// waitsForWAL is true if a standby has replayed all WAL that it has. If it is false, the standby may be
 	// restoring WAL from the archive, or a query may be blocking replay.
 	waitsForWAL bool
@@ -75,7 +75,7 @@ func (a *Agent) inspect(ctx context.Context) inspection {
 }
 
 func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	a.inspectedDir.Store(&dir)
 	s.StandbySignal = disk.Exists(filepath.Join(dir, "standby.signal"))
 	s.Backup = datadir.IsUnstartedBackup(dir)
@@ -101,8 +101,8 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 		if s.postmaster = cluster.PostmasterRunning; datadir.Stopping(dir) {
 			s.postmaster, s.Stopping = cluster.PostmasterStopping, true
 			// A smart shutdown would wait for the agent's connection.
-			a.localConn.close()
-			if c, err := a.readControl(ctx); err == nil && c.Clean() {
+			a.server.Conn.Close()
+			if c, err := a.server.ReadControl(ctx); err == nil && c.Clean() {
 				// The WAL is complete, and the postmaster is only waiting for the archiver.
 				s.State = cluster.ServerStopped
 				s.err = a.inspectControl(ctx, dir, &s)
@@ -144,7 +144,7 @@ func (a *Agent) inspectFiles(ctx context.Context, s inspection) inspection {
 // inspectSettings inspects a standby that refuses logins, using its configuration files and process titles.
 // It determines the standby's source, the streamed WAL position, and whether hot_standby is off.
 func (a *Agent) inspectSettings(dir string, s *inspection) {
-	settings, err := pgconf.Read(cmp.Or(a.configFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir))
+	settings, err := pgconf.Read(cmp.Or(a.server.ConfigFile(), filepath.Join(dir, "postgresql.conf")), autoconf.Path(dir))
 	if err != nil {
 		return
 	}
@@ -178,7 +178,7 @@ func (s *inspection) errorText(rebuilding bool) string {
 // descriptors or memory, it leaves s unchanged: the server may have shut down cleanly and need neither a
 // rewind nor a rebuild.
 func (a *Agent) inspectControl(ctx context.Context, dir string, s *inspection) error {
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return err
 	}
@@ -238,7 +238,7 @@ SELECT
 func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	results, err := a.runInspectQuery(ctx)
 	if err != nil {
-		s.State, s.err = stateOf(err), err
+		s.State, s.err = local.StateOf(err), err
 		return
 	}
 	r := query.Reader{Row: query.Text(results[0])[0]}
@@ -261,8 +261,8 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	s.Delayed = r.Text() == "t"
 	restores := r.Text() == "t" && s.layout.Version >= reloadsRestoreCommand
 
-	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.dataDir() {
-		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
+	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.server.DataDir() {
+		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.server.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
 		return
 	}
 
@@ -271,7 +271,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	a.disk.recordFlush(flushed, inserted)
 	receivedTo, replayed := r.LSN(), r.LSN()
 	control := max(uint32(r.Number()), uint32(r.Number()))
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	if walFile != "" {
 		s.State, s.End = cluster.ServerPrimary, flushed
 		tli, err := strconv.ParseUint(walFile[:8], 16, 32)
@@ -329,7 +329,7 @@ var walWaitEvents = map[string]bool{
 const pauseWaitEvent = "RecoveryPause"
 
 func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
-	results, err := a.localConn.Run(ctx, inspectQuery)
+	results, err := a.server.Conn.Run(ctx, inspectQuery)
 	if err != nil {
 		return nil, fmt.Errorf("query the local server: %w", err)
 	}
@@ -337,30 +337,6 @@ func (a *Agent) runInspectQuery(ctx context.Context) ([]*pgconn.Result, error) {
 		return nil, errors.New("query the local server: unexpected number of results or rows")
 	}
 	return results, nil
-}
-
-// stateOf maps the error of a connection or query to the state of a server whose postmaster is running.
-func stateOf(err error) cluster.ServerState {
-	if pg, ok := query.PgError(err); ok {
-		if pg.Code == pgerrcode.CannotConnectNow { // the server is starting up, shutting down, or not yet consistent
-			return cluster.ServerStarting
-		}
-		// The server is alive but rejects the agent.
-		return cluster.ServerUnknown
-	}
-	if exhaustion.Caused(err) {
-		// pgproxy ran out of a resource, so the server was never contacted.
-		return cluster.ServerUnknown
-	}
-	if errors.Is(err, context.DeadlineExceeded) || os.IsTimeout(err) {
-		return cluster.ServerHung
-	}
-	if errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED) {
-		// The server is not listening yet.
-		return cluster.ServerStarting
-	}
-	// A server that closes connections is starting up or shutting down.
-	return cluster.ServerStarting
 }
 
 // upstreamBackend returns the backend that a standby with this primary_conninfo and slot name replicates

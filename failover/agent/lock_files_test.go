@@ -1,18 +1,13 @@
 package agent
 
 import (
-	"errors"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
-	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -46,32 +41,5 @@ func TestZombiePostmaster(t *testing.T) {
 	h2.waitStreaming("h1")
 	if n := counted(t, h2.agent.metrics.steps.WithLabelValues(ActionStartStandby.String(), "failed")); n != 0 {
 		t.Errorf("%d attempts have failed", n)
-	}
-}
-
-// TestSilentServer checks that a lock file is removed only if certainly no server is listening. A server in
-// another container may hang, or the agent may have no file descriptor left to connect.
-func TestSilentServer(t *testing.T) {
-	dir := t.TempDir()
-	a := assemble(Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond}, Deps{}, "")
-	if err := a.checkNoListener(t.Context()); err != nil {
-		t.Errorf("nobody has ever listened: %v", err)
-	}
-	silent, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, ".s.PGSQL.5432")})
-	if err != nil {
-		t.Fatal(err)
-	}
-	silent.SetUnlinkOnClose(false)
-	if err := a.checkNoListener(t.Context()); err == nil {
-		t.Error("a server that hangs is taken for none")
-	}
-	if err := exhaustiontest.WithoutDescriptors(t, func() error { return a.checkNoListener(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
-		t.Errorf("without a file descriptor: %v", err)
-	}
-	if err := silent.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := a.checkNoListener(t.Context()); err != nil {
-		t.Errorf("nobody listens any more: %v", err)
 	}
 }

@@ -59,7 +59,7 @@ type logicalServer struct {
 }
 
 func (k *logicalKeeper) read(ctx context.Context) (s logicalServer, err error) {
-	results, err := k.a.localConn.Run(ctx, logicalQuery)
+	results, err := k.a.server.Conn.Run(ctx, logicalQuery)
 	if err != nil {
 		return s, fmt.Errorf("list the logical slots: %w", err)
 	}
@@ -177,7 +177,7 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 	}
 	if missing {
 		// A copy becomes ready only after its slot has passed a record of the running transactions.
-		_, logErr := query.Row(ctx, &k.a.localConn, "SELECT pg_log_standby_snapshot()")
+		_, logErr := query.Row(ctx, k.a.server.Conn, "SELECT pg_log_standby_snapshot()")
 		err = errors.Join(err, logErr)
 	}
 	lost := state.Logical.LostNames(func(l cluster.LostSlot) bool { return l.Drop && l.Timeline == state.Timeline })

@@ -40,7 +40,7 @@ func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s
 		return nil
 	}
 	// The worker sleeps for up to 30 seconds.
-	return datadir.Wake(k.a.dataDir(), "slotsync")
+	return datadir.Wake(k.a.server.DataDir(), "slotsync")
 }
 
 func (k *logicalKeeper) startCopying(ctx context.Context, state *cluster.State) error {
@@ -84,10 +84,10 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	var err error
 	switch {
 	case !protects && len(want) == 0:
-		err = k.a.autoConf.Apply(ctx, autoconf.Reset(standbySlotsSetting))
+		err = k.a.server.AutoConf.Apply(ctx, autoconf.Reset(standbySlotsSetting))
 	case !slices.Equal(want, listed):
 		list := autoconf.Set(standbySlotsSetting, strings.Join(want, ", "))
-		if err = k.a.autoConf.Apply(ctx, list); err == nil {
+		if err = k.a.server.AutoConf.Apply(ctx, list); err == nil {
 			err = k.await(ctx, list)
 		}
 	}
@@ -100,7 +100,7 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 // await waits until the server has reloaded the changed settings.
 func (k *logicalKeeper) await(ctx context.Context, changed autoconf.Entries) error {
 	for _, name := range changed.Names() {
-		if err := k.a.autoConf.Await(ctx, autoconf.Entries{name: changed[name]}); errors.Is(err, context.DeadlineExceeded) {
+		if err := k.a.server.AutoConf.Await(ctx, autoconf.Entries{name: changed[name]}); errors.Is(err, context.DeadlineExceeded) {
 			return fmt.Errorf("%s has not changed; the server's command line may override it, or see the server log", name)
 		} else if err != nil {
 			return err
@@ -121,10 +121,10 @@ func (k *logicalKeeper) preparePromotion(ctx context.Context, slots *cluster.Slo
 	if err != nil || !s.supports {
 		return err
 	}
-	_, err = query.Rows(ctx, &k.a.localConn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
+	_, err = query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
 	if len(slots.Standbys) == 0 {
 		return err
 	}
 	list := strings.Join(plan.StandbySlots(s.listed, slots.Standbys), ", ")
-	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.autoConf.Apply(ctx, autoconf.Set(standbySlotsSetting, list)))
+	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.server.AutoConf.Apply(ctx, autoconf.Set(standbySlotsSetting, list)))
 }

@@ -313,7 +313,7 @@ func (l *loop) advance(ctx context.Context) {
 	l.applyState(l.a.deps.State())
 	bounds := l.a.deps.Bounds()
 	v.FenceAfter, v.StartWait, v.RestartWait = bounds.FenceAfter, bounds.StartWait, bounds.RestartWait
-	v.PrimaryOf = l.a.savedLayout.Load().PrimaryOf
+	v.PrimaryOf = l.a.server.Layout().PrimaryOf
 	v.LostWAL = l.a.comparer.current().Ahead != ""
 	if l.a.deps.Disk != nil {
 		v.Disk = DiskView{Shared: true, Usable: l.a.deps.Disk()}

@@ -167,12 +167,12 @@ func (h *host) runHousekeeping() (logGone bool) {
 	h.w.t.Helper()
 	h.stop()
 	a := h.agent
-	a.localConn.runCtx = h.w.t.Context()
+	a.server.Conn.Allow(h.w.t.Context())
 	logGone, err := a.housekeeping(h.w.t.Context(), a.inspect(h.w.t.Context()), time.Now().Add(-time.Hour), false)
 	if err != nil {
 		h.w.t.Error(err)
 	}
-	a.localConn.shutdown()
+	a.server.Conn.Shutdown()
 	h.run()
 	return logGone
 }

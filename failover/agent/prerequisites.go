@@ -70,7 +70,7 @@ func (c Config) Lacks() []Lack {
 	// Validate has already reported any syntax error.
 	unknown, _ = libpq.UnknownKeywords(c.Connect)
 	for _, word := range unknown {
-		all = append(all, Lack{"agent.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
+		all = append(all, Lack{"agent.server.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
 	}
 	return all
 }
@@ -192,7 +192,7 @@ func (a *Agent) lowLimits(own datadir.Limits, backends []cluster.Backend, theirs
 // "pg_rewind"). It also checks the replication role, which is the same on all servers.
 func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.Backend) ([]string, datadir.Limits, error) {
 	others := len(backends) - 1
-	conn, err := a.connect(ctx)
+	conn, err := a.server.Connect(ctx)
 	if err != nil {
 		return nil, datadir.Limits{}, err
 	}
@@ -239,12 +239,12 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	r := query.Reader{Row: row}
 	if user, super := r.Text(), r.Text(); super != "on" {
-		add("the role %s in agent.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
+		add("the role %s in agent.server.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
 	}
 	if err := a.checkReplaceable(); err != nil && !shared {
 		add("%v", err)
 	}
-	data := a.dataDir()
+	data := a.server.DataDir()
 	if err := a.checkUserFiles(data); err != nil && !shared {
 		add("%v", err)
 	}
@@ -283,7 +283,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	if targets := r.Text(); targets != "" {
 		add("%s is left from a restore: if this server is started as a standby outside pgproxy, WAL replay stops at that target", targets)
 	}
-	overrides := targetOverrides(data, a.configFile())
+	overrides := targetOverrides(data, a.server.ConfigFile())
 	needed := slices.DeleteFunc(overrides.Names(), func(name string) bool { return !overrides[name].Set })
 	if len(needed) > 0 && disk.Exists(filepath.Join(data, "standby.signal")) {
 		add("%s is left from a restore: remove it from postgresql.conf; until then pgproxy overrides it, and backups of this standby contain the override", needed[0])

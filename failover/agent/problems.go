@@ -112,17 +112,17 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, _ := disk.Full(tablespaces(f.a.dataDir()))
+	full, _ := disk.Full(tablespaces(f.a.server.DataDir()))
 	// Report a full tablespace here, because the test writes that detect other write failures do not touch
 	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
-	if _, filling := disk.Full(serverDirs(f.a.dataDir())); filling != "" {
+	if _, filling := disk.Full(serverDirs(f.a.server.DataDir())); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
 	}
 	if primary {
-		row, err := query.Row(ctx, &f.a.localConn, problemQuery)
+		row, err := query.Row(ctx, f.a.server.Conn, problemQuery)
 		if err != nil {
 			return fmt.Errorf("check the server for problems: %w", err)
 		}
@@ -138,7 +138,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 		if lost := f.a.slots.lostReceivers(); len(lost) > 0 {
 			add(cluster.ProblemReceiverLost, strings.Join(lost, ", "))
 		}
-		status := filepath.Join(f.a.dataDir(), "pg_wal", "archive_status")
+		status := filepath.Join(f.a.server.DataDir(), "pg_wal", "archive_status")
 		file, waited := r.Text(), time.Duration(0)
 		// Ignore the delay during the first 30 seconds after a start, while the archiver catches up on older
 		// files.
@@ -159,7 +159,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	} else if why != "" {
 		add(cluster.ProblemNotReplaying, why)
 	}
-	row, err := query.Row(ctx, &f.a.localConn, settingsQuery)
+	row, err := query.Row(ctx, f.a.server.Conn, settingsQuery)
 	if err != nil {
 		return fmt.Errorf("check the server for problems: %w", err)
 	}
@@ -186,7 +186,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 
 // updateSettings reads the settings that the members compare.
 func (f *problemFinder) updateSettings(ctx context.Context) error {
-	settings, err := f.a.readComparedSettings(ctx, &f.a.localConn)
+	settings, err := f.a.readComparedSettings(ctx, f.a.server.Conn)
 	if err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func (f *problemFinder) settingProblems(ctx context.Context) ([]cluster.Problem,
 	if err != nil {
 		return nil, err
 	}
-	found, err := f.a.durabilityProblems(ctx, &f.a.localConn, &f.commitLevel, false)
+	found, err := f.a.durabilityProblems(ctx, f.a.server.Conn, &f.commitLevel, false)
 	if overridden != "" {
 		found = append(found, cluster.Problem{Kind: cluster.ProblemCommandLine, Detail: overridden})
 	}
@@ -250,7 +250,7 @@ type replayProgress struct {
 // whyNoReplay returns the reason why a standby has not replayed its WAL for replayStallThreshold. It returns
 // "" if replay is progressing, has nothing to do, or waits because of recovery_min_apply_delay.
 func (f *problemFinder) whyNoReplay(ctx context.Context, s *inspection) (string, error) {
-	row, err := query.Row(ctx, &f.a.localConn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
+	row, err := query.Row(ctx, f.a.server.Conn, `SELECT concat(pg_last_wal_replay_lsn(), ' ', pg_postmaster_start_time()), pg_is_wal_replay_paused(),
 		(SELECT wait_event = 'RecoveryApplyDelay' FROM pg_stat_activity WHERE backend_type = 'startup')`)
 	if err != nil {
 		return "", err

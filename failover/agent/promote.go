@@ -35,7 +35,7 @@ const (
 // background. It uses the persistent connection, because the server may no longer accept new logins.
 func (a *Agent) promote(ctx context.Context, t *task) error {
 	// Open the persistent connection if necessary.
-	if _, err := query.Row(ctx, &a.localConn, "SELECT 1"); err != nil {
+	if _, err := query.Row(ctx, a.server.Conn, "SELECT 1"); err != nil {
 		return fmt.Errorf("promote: %w", err)
 	}
 	if err := a.reserveRecordedTimeline(); err != nil {
@@ -75,7 +75,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		"SELECT CASE WHEN pg_is_in_recovery() AND pg_is_wal_replay_paused() THEN pg_wal_replay_resume()::text END",
 		"SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END",
 	} {
-		row, err := query.Row(ctx, &a.localConn, sql)
+		row, err := query.Row(ctx, a.server.Conn, sql)
 		if pg, ok := query.PgError(err); ok && pg.Code == pgerrcode.ObjectNotInPrerequisiteState {
 			// Recovery is ending, because a previous agent process has already started the promotion.
 			continue
@@ -100,7 +100,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	err := poll.Until(ctx, func() (bool, error) {
 		bounded, cancel := context.WithTimeout(ctx, promoteQueryTimeout)
 		defer cancel()
-		row, err := query.Row(bounded, &a.localConn, "SELECT pg_is_in_recovery()")
+		row, err := query.Row(bounded, a.server.Conn, "SELECT pg_is_in_recovery()")
 		if err != nil || row[0] == "f" {
 			return err == nil, err
 		}
@@ -109,7 +109,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		}
 		if !woken && time.Since(began) >= wakeDelay {
 			woken = true
-			if _, err := query.Row(bounded, &a.localConn, "SELECT pg_reload_conf()"); err != nil {
+			if _, err := query.Row(bounded, a.server.Conn, "SELECT pg_reload_conf()"); err != nil {
 				return false, err
 			}
 		}
@@ -146,7 +146,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 // share one list, or if it came with a base backup. Commits would then wait forever for the primary itself.
 // The rest of the list is unchanged.
 func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
-	row, err := query.Row(ctx, &a.localConn, "SHOW synchronous_standby_names")
+	row, err := query.Row(ctx, a.server.Conn, "SHOW synchronous_standby_names")
 	if err != nil {
 		return err
 	}
@@ -161,7 +161,7 @@ func (a *Agent) replaceOwnSyncName(ctx context.Context, old string) error {
 	}
 	names.Names[own] = old
 	a.log.Info("replacing this server with the old primary in synchronous_standby_names", "before", row[0], "now", names.String())
-	return a.autoConf.Apply(ctx, autoconf.Set("synchronous_standby_names", names.String()))
+	return a.server.AutoConf.Apply(ctx, autoconf.Set("synchronous_standby_names", names.String()))
 }
 
 // reserveRecordedTimeline writes the history file of the cluster's current timeline into pg_wal if it is
@@ -172,7 +172,7 @@ func (a *Agent) reserveRecordedTimeline() error {
 	if state.Timeline < 2 || len(state.History) == 0 {
 		return nil
 	}
-	path := filepath.Join(a.dataDir(), "pg_wal", fmt.Sprintf("%08X.history", state.Timeline))
+	path := filepath.Join(a.server.DataDir(), "pg_wal", fmt.Sprintf("%08X.history", state.Timeline))
 	if disk.Exists(path) {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
@@ -53,7 +54,7 @@ func (a *Agent) rebuild(ctx context.Context, t *task, source *cluster.Backend) e
 	if err != nil {
 		return err
 	}
-	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || disk.Exists(a.dataDir()+newSuffix) && old.checkDirs() == nil) {
+	if old != nil && old.Phase == swapMoving && (old.Recovery == t.step.Recovery || disk.Exists(a.server.DataDir()+newSuffix) && old.checkDirs() == nil) {
 		// An earlier attempt left a complete base backup. Use it, even if the operator has since requested
 		// another rebuild.
 		old.Recovery = t.step.Recovery
@@ -107,7 +108,7 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	if err := a.stopHard(ctx); err != nil {
+	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
 	a.archive.keepUnarchived(ctx)
@@ -139,8 +140,8 @@ func (a *Agent) planRebuild(ctx context.Context, source *cluster.Backend) (rebui
 		return rebuildPlan{}, err
 	}
 	defer query.Close(conn)
-	p := rebuildPlan{data: a.dataDir()}
-	known := *a.savedLayout.Load()
+	p := rebuildPlan{data: a.server.DataDir()}
+	known := *a.server.Layout()
 	p.wal = known.WALDirectory
 	if wal := filepath.Join(p.data, "pg_wal"); disk.Resolve(wal) != wal {
 		p.wal = disk.Resolve(wal)
@@ -219,14 +220,14 @@ func (a *Agent) recreateSlot(ctx context.Context, source *cluster.Backend) (stri
 func (a *Agent) useSlot(ctx context.Context, slot string) {
 	ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
 	defer cancel()
-	if row, err := query.Row(ctx, &a.localConn, "SHOW primary_conninfo"); err == nil {
+	if row, err := query.Row(ctx, a.server.Conn, "SHOW primary_conninfo"); err == nil {
 		_ = a.setUpstream(ctx, row[0], slot)
 	}
 }
 
 // localTablespace returns the target of a tablespace's link on this host, and the directory that the target
 // resolves to. Neither has to exist yet.
-func (a *Agent) localTablespace(data string, known layout, oid, source string) (link, local string) {
+func (a *Agent) localTablespace(data string, known local.Layout, oid, source string) (link, local string) {
 	at := filepath.Join(data, "pg_tblspc", oid)
 	if link, err := os.Readlink(at); err == nil {
 		return link, disk.Resolve(at)
@@ -345,7 +346,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	if err := a.stopHard(ctx); err != nil {
+	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
 	// Confirm again. Stopping may have taken a long time, and if the primary has failed meanwhile, this may
@@ -419,7 +420,7 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 	}
 	copying, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
-	err = runChild(copying, a.command(copying, "pg_basebackup", args...), func(line string) {
+	err = local.RunChild(copying, a.server.Command(copying, "pg_basebackup", args...), func(line string) {
 		a.log.Debug("pg_basebackup", "line", line)
 		// The rebuild is no longer wanted, for example because an operator has canceled it.
 		if !inPlace && !stillWanted(t, a.deps.State(), a.deps.Backend) {
@@ -450,7 +451,7 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
-	if err := a.autoConf.Replace(func() error { return a.files.restoreConfiguration(dir) }); err != nil {
+	if err := a.server.AutoConf.Replace(func() error { return a.files.restoreConfiguration(dir) }); err != nil {
 		return err
 	}
 	// The backup may have copied the file that marks a rewind on the source server. It does not apply to this
@@ -477,11 +478,11 @@ func (a *Agent) prepareBackup(p rebuildPlan, dir string, source *cluster.Backend
 // saveCurrentConfiguration saves the server's current configuration files. It does nothing while the marker
 // file of a rewind or an in-place rebuild exists, because the files may then be those of the source server.
 func (a *Agent) saveCurrentConfiguration() error {
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	if a.files.marked(dir) || !disk.Exists(filepath.Join(dir, "PG_VERSION")) {
 		return nil
 	}
-	return a.files.saveConfiguration(dir, a.savedLayout.Load())
+	return a.files.saveConfiguration(dir, a.server.Layout())
 }
 
 // relink changes the target of a symbolic link.
@@ -532,7 +533,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 		}
 		return errors.Join(a.files.setFenced(false), a.files.setSwap(nil))
 	}
-	if err := a.stopHard(ctx); err != nil {
+	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
 	a.archive.keepUnarchived(ctx)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
@@ -60,7 +61,7 @@ func (a *Agent) resumeRebuild() error {
 	if err != nil {
 		return err
 	}
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	for _, d := range []string{dir, dir + newSuffix} {
 		if err := killBaseBackups(d); err != nil {
 			return err
@@ -157,7 +158,7 @@ func (a *Agent) moveIntoPlace(s *swap) error {
 	}
 	// Kill any server that still runs in the old data directory. The host may have just restarted it, and it
 	// would keep the port and the socket in use.
-	ctx, cancel := context.WithTimeout(context.Background(), immediateShutdownTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), local.ImmediateShutdownTimeout)
 	defer cancel()
 	if err := datadir.KillAll(ctx, data+oldSuffix); err != nil {
 		return fmt.Errorf("kill old server: %w", err)
@@ -285,7 +286,7 @@ func checkRefillable(dir string) error {
 // checkReplaceable returns an error if a rebuild could not create a sibling of each of this server's
 // directories and swap it in.
 func (a *Agent) checkReplaceable() error {
-	data := a.dataDir()
+	data := a.server.DataDir()
 	dirs := []string{data}
 	links, err := filepath.Glob(filepath.Join(data, "pg_tblspc", "*"))
 	if err != nil {

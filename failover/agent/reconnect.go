@@ -82,7 +82,7 @@ func (a *Agent) awaitStreaming(ctx context.Context, sourceConn query.Conn, slot,
 			return err == nil && row[0] == "t", err
 		}
 	}
-	err := poll.Until(ctx, is(&a.localConn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
+	err := poll.Until(ctx, is(a.server.Conn, "SELECT EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming' AND pid <> "+before+")"))
 	if err != nil || slot == "" {
 		return err
 	}

@@ -31,7 +31,7 @@ var neutralTargets = autoconf.Entries{
 
 // targetOverrides returns the entry that a standby needs for each recovery target: the neutral value if that has to
 // cancel a target in postgresql.conf, and otherwise none. If the file cannot be read, all targets are overridden.
-// configFile is "" if postgresql.conf is in the data directory.
+// ConfigFile is "" if postgresql.conf is in the data directory.
 func targetOverrides(dataDir, configFile string) autoconf.Entries {
 	files, err := pgconf.Read(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
 	needed := autoconf.Reset(neutralTargets.Names()...)
@@ -47,16 +47,16 @@ func targetOverrides(dataDir, configFile string) autoconf.Entries {
 // postgresql.auto.conf where they are not needed. A standby needs one only to cancel a target in
 // postgresql.conf, and a primary needs none.
 func (a *Agent) removeOverrides(ctx context.Context, primary bool) error {
-	file, err := a.autoConf.Read()
+	file, err := a.server.AutoConf.Read()
 	reset := slices.DeleteFunc(neutralTargets.Names(), func(name string) bool { return file[name] != neutralTargets[name] })
 	if len(reset) > 0 && !primary {
-		needed := targetOverrides(a.dataDir(), a.configFile())
+		needed := targetOverrides(a.server.DataDir(), a.server.ConfigFile())
 		reset = slices.DeleteFunc(reset, func(name string) bool { return needed[name].Set })
 	}
 	if len(reset) > 0 {
 		a.log.Info("removing empty recovery targets from postgresql.auto.conf", "settings", reset)
 		// Recovery targets take effect only at the next start, so no reload is needed.
-		err = errors.Join(err, a.autoConf.Alter(ctx, autoconf.Reset(reset...)))
+		err = errors.Join(err, a.server.AutoConf.Alter(ctx, autoconf.Reset(reset...)))
 	}
 	if err != nil {
 		return fmt.Errorf("remove empty recovery targets: %w", err)

@@ -30,7 +30,7 @@ const blockersQuery = `WITH startup AS (
 // also returns the current replay position. before is the position that the previous call returned, or "" for
 // the first call.
 func (a *Agent) blockers(ctx context.Context, before string, end bool) (replayed string, names []string, err error) {
-	row, err := query.Row(ctx, &a.localConn, fmt.Sprintf(blockersQuery, before, end))
+	row, err := query.Row(ctx, a.server.Conn, fmt.Sprintf(blockersQuery, before, end))
 	if err != nil {
 		return "", nil, err
 	}

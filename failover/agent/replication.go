@@ -37,7 +37,7 @@ func (a *Agent) detach(ctx context.Context) error {
 	bounded, cancel := context.WithTimeout(ctx, detachTimeout)
 	defer cancel()
 	err := poll.Until(bounded, func() (bool, error) {
-		row, err := query.Row(bounded, &a.localConn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
+		row, err := query.Row(bounded, a.server.Conn, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'")
 		return err == nil && row[0] == "0", err
 	})
 	if err != nil {
@@ -64,7 +64,7 @@ func (a *Agent) follow(ctx context.Context, source *cluster.Backend) error {
 // streaming, reconnect first verifies that source accepts its login and has its slot. It also ensures that
 // only one standby at a time interrupts its stream.
 func (a *Agent) reconnect(ctx context.Context, source *cluster.Backend, change func() error) error {
-	receivers, err := query.Rows(ctx, &a.localConn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
+	receivers, err := query.Rows(ctx, a.server.Conn, "SELECT pid, slot_name, conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
 	if err != nil {
 		return err
 	}
@@ -100,10 +100,10 @@ func isTransient(code string) bool {
 // effect. It needs no new login, which the server may no longer accept.
 func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 	changes := []autoconf.Entries{autoconf.Set("primary_slot_name", slot), autoconf.Set("primary_conninfo", conninfo)}
-	if err := a.autoConf.Apply(ctx, changes...); err != nil {
+	if err := a.server.AutoConf.Apply(ctx, changes...); err != nil {
 		return err
 	}
-	err := a.autoConf.Await(ctx, changes...)
+	err := a.server.AutoConf.Await(ctx, changes...)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("primary_conninfo has not changed: a setting outside postgresql.auto.conf probably overrides it")
 	}
@@ -114,14 +114,14 @@ func (a *Agent) setUpstream(ctx context.Context, conninfo, slot string) error {
 // target applies to it.
 func (a *Agent) setReplication(dataDir, conninfo, slot string) error {
 	source := autoconf.Entries{"primary_conninfo": autoconf.Value(conninfo), "primary_slot_name": autoconf.Value(slot)}
-	return a.autoConf.Write(dataDir, source, targetOverrides(dataDir, a.configFile()))
+	return a.server.AutoConf.Write(dataDir, source, targetOverrides(dataDir, a.server.ConfigFile()))
 }
 
 // checkpoint runs a checkpoint on the local server and waits for it.
 func (a *Agent) checkpoint(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, checkpointTimeout)
 	defer cancel()
-	conn, err := a.connect(ctx)
+	conn, err := a.server.Connect(ctx)
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func TestReplicationAddress(t *testing.T) {
 	h2.waitTrue(streamsFrom + "'127.0.0.1'")
 	h2.stop()
 
-	conn, err := h1.agent.connect(t.Context())
+	conn, err := h1.agent.server.Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

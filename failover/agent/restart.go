@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -44,7 +44,7 @@ func (a *Agent) drainStandby(ctx context.Context, t *task) error {
 		if g != nil && len(g.Standbys) > 0 && (g.By(a.deps.Backend) != nil || !g.InForce) && time.Since(began) < restartHandoverTimeout {
 			continue
 		}
-		row, err := query.Row(ctx, &a.localConn, busySessionsQuery)
+		row, err := query.Row(ctx, a.server.Conn, busySessionsQuery)
 		if err != nil || row[0] == "f" || time.Since(began) >= restartDrainTimeout {
 			return err
 		}
@@ -62,13 +62,13 @@ const pendingQuery = `WITH files AS MATERIALIZED (SELECT lower(name) AS name, er
 // CheckRestart describes what a restart would change on the running server. It returns an error if the
 // configuration files would keep the server from starting. It changes nothing.
 func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, err error) {
-	host, err := a.startup()
+	host, err := a.server.Startup()
 	if err != nil {
 		return check, err
 	}
-	options := slices.Concat(a.configOption(), host.Options)
+	options := slices.Concat(a.server.ConfigOption(), host.Options)
 	// Use a separate connection, because reading pg_file_settings sets pending_restart in the session.
-	conn, err := a.connect(ctx)
+	conn, err := a.server.Connect(ctx)
 	if err != nil {
 		return check, err
 	}
@@ -96,30 +96,18 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 // checkStartFiles returns an error if the settings or the HBA file are invalid, or a library to preload is
 // missing.
 func (a *Agent) checkStartFiles(ctx context.Context, conn query.Conn, options []string) error {
-	libraries, err := a.configuredValue(ctx, options, "shared_preload_libraries")
+	libraries, err := a.server.ConfiguredValue(ctx, options, "shared_preload_libraries")
 	if err != nil {
 		return err
 	}
-	row, err := query.Row(ctx, conn, invalidLineQuery+", "+libraryDirectory)
+	row, err := query.Row(ctx, conn, invalidLineQuery+", "+local.LibraryDirectory)
 	if err != nil {
 		return err
 	}
 	if row[0] != "" {
 		return errors.New("the server's HBA file has an error in " + row[0] + "; see pg_hba_file_rules")
 	}
-	return checkLibraries("shared_preload_libraries", libraries, row[1])
-}
-
-// checkLibraries returns an error if the list in a setting names a library that is not in dir, the value of
-// libraryDirectory.
-func checkLibraries(setting, list, dir string) error {
-	for name := range strings.SplitSeq(list, ",") {
-		name = strings.TrimPrefix(strings.Trim(name, ` "`), "$libdir/")
-		if _, missing := findLibrary(dir, name); missing {
-			return fmt.Errorf("%s names %s, which is not in %s", setting, name, dir)
-		}
-	}
-	return nil
+	return local.CheckLibraries("shared_preload_libraries", libraries, row[1])
 }
 
 // restartLimits returns the values of datadir.StandbyLimits now and after a restart.
@@ -128,13 +116,13 @@ func (a *Agent) restartLimits(ctx context.Context, conn query.Conn, options []st
 	if err != nil {
 		return nil, err
 	}
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return nil, err
 	}
 	all := make([]cluster.Limit, len(datadir.StandbyLimits))
 	for i, l := range datadir.StandbyLimits {
-		value, err := a.configuredValue(ctx, options, l.Name)
+		value, err := a.server.ConfiguredValue(ctx, options, l.Name)
 		if err != nil {
 			return nil, err
 		}

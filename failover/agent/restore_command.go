@@ -57,7 +57,7 @@ func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 	if state.Primary == "" || state.Operation != nil {
 		return false, nil
 	}
-	files, err := filepath.Glob(filepath.Join(a.dataDir(), "pg_wal", "????????.history"))
+	files, err := filepath.Glob(filepath.Join(a.server.DataDir(), "pg_wal", "????????.history"))
 	for _, file := range files {
 		timeline, parseErr := strconv.ParseUint(strings.TrimSuffix(filepath.Base(file), ".history"), 16, 32)
 		if parseErr == nil && uint32(timeline) > state.Timeline {
@@ -71,11 +71,11 @@ func (a *Agent) removeNewerHistories() (dropped bool, err error) {
 // disableRestoreOffline empties restore_command of the stopped server. It returns false if the setting is
 // already empty.
 func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
-	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
+	command, err := a.server.ConfiguredValue(ctx, a.server.ConfigOption(), "restore_command")
 	if err != nil || command == "" {
 		return false, err
 	}
-	return true, a.restoreCommand.SetStopped(a.dataDir(), noRestoreCommand)
+	return true, a.restoreCommand.SetStopped(a.server.DataDir(), noRestoreCommand)
 }
 
 // disableRestore empties restore_command of the running standby. A command that is already running is not
@@ -83,7 +83,7 @@ func (a *Agent) disableRestoreOffline(ctx context.Context) (bool, error) {
 func (a *Agent) disableRestore(ctx context.Context) error {
 	a.restoreCommandMu.Lock()
 	defer a.restoreCommandMu.Unlock()
-	row, err := query.Row(ctx, &a.localConn, "SHOW restore_command")
+	row, err := query.Row(ctx, a.server.Conn, "SHOW restore_command")
 	if err != nil || row[0] == "" {
 		return err
 	}
@@ -116,7 +116,7 @@ func (a *Agent) reenableRestore(ctx context.Context) error {
 // down the server, which is then restarted without restore_command. seen records when each child of the
 // startup process was first seen; the caller keeps it between calls.
 func (a *Agent) killHungRestore(ctx context.Context, seen map[int]time.Time) error {
-	row, err := query.Row(ctx, &a.localConn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
+	row, err := query.Row(ctx, a.server.Conn, "SELECT (SELECT pid FROM pg_stat_activity WHERE backend_type = 'startup'), current_setting('recovery_end_command')")
 	// There is no startup process, so the promotion has finished.
 	if err != nil || row[0] == "" {
 		return err

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
@@ -24,13 +25,13 @@ import (
 func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) error {
 	a.preventPrimaryStart()
 	// Check the disk space first, because a rewind that fails halfway leaves an unusable data directory.
-	for _, dir := range []string{a.dataDir(), filepath.Join(a.dataDir(), "pg_wal")} {
+	for _, dir := range []string{a.server.DataDir(), filepath.Join(a.server.DataDir(), "pg_wal")} {
 		if err := disk.CheckSpace(dir, "a rewind", rewindSpareBytes); err != nil {
 			return err
 		}
 	}
-	if err := a.checkUserFiles(a.dataDir()); err != nil {
-		if a.checkSiblingDir(a.dataDir()) == nil {
+	if err := a.checkUserFiles(a.server.DataDir()); err != nil {
+		if a.checkSiblingDir(a.server.DataDir()) == nil {
 			// A final error makes the agent rebuild the server instead. A rebuild need not move the
 			// operator's files aside, because it leaves the old directory untouched until the new server
 			// streams.
@@ -50,7 +51,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	if err := a.stopHard(ctx); err != nil {
+	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
 	// The plan may have chosen the rewind before the cluster state had the new timeline's history.
@@ -60,8 +61,8 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		}
 	}
 	a.reportLoss(ctx, t)
-	dir := a.dataDir()
-	if err := a.files.saveConfiguration(dir, a.savedLayout.Load()); err != nil {
+	dir := a.server.DataDir()
+	if err := a.files.saveConfiguration(dir, a.server.Layout()); err != nil {
 		return err
 	}
 	if err := a.rewindFiles(ctx, t, source); err != nil {
@@ -76,7 +77,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 		return err
 	}
 	err := a.startStandby(ctx, source)
-	if _, ok := errors.AsType[*configurationError](err); ok {
+	if _, ok := errors.AsType[*local.ConfigurationError](err); ok {
 		// The rewind succeeded and only the configuration is at fault. Remove the marker, so that the start
 		// is retried without a rebuild.
 		return errors.Join(err, a.files.unmark(dir))
@@ -88,7 +89,7 @@ func (a *Agent) rewind(ctx context.Context, t *task, source *cluster.Backend) er
 // source's control file, so this server would either verify pages that have no checksums or stop maintaining
 // its checksums.
 func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) error {
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return err
 	}
@@ -142,7 +143,7 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	dir := a.dataDir()
+	dir := a.server.DataDir()
 	if err := errors.Join(a.files.mark(dir, marker{}), datadir.SetStartable(dir, false)); err != nil {
 		// The rewind has not begun, so remove any marker file that was written before the error.
 		return errors.Join(err, a.files.unmark(dir))
@@ -151,7 +152,7 @@ func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backen
 		return errors.Join(err, a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	err = a.runRewind(ctx, t, source, archive...)
-	if _, ok := errors.AsType[*notStartedError](err); ok {
+	if _, ok := errors.AsType[*local.NotStartedError](err); ok {
 		return errors.Join(finalUnlessFull(err), a.files.unmark(dir), restoreUserFiles(dir))
 	}
 	if err != nil {
@@ -173,7 +174,7 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 			cleared = err == nil
 		}
 		if err == nil {
-			err = errors.Join(restoreUserFiles(dir), a.autoConf.Replace(func() error { return a.files.copyBackConfiguration(dir) }))
+			err = errors.Join(restoreUserFiles(dir), a.server.AutoConf.Replace(func() error { return a.files.copyBackConfiguration(dir) }))
 		}
 		if err == nil {
 			// pg_rewind has removed standby.signal, because the source does not have it.
@@ -201,25 +202,25 @@ func (a *Agent) restoreRewound(ctx context.Context, t *task, dir string) error {
 // runCrashRecovery completes the crash recovery of the server in single-user mode, because pg_rewind requires
 // a clean shutdown. pg_rewind can do that itself only if postgresql.conf is in the data directory.
 func (a *Agent) runCrashRecovery(ctx context.Context) error {
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return err
 	}
 	if c.Clean() {
 		return nil
 	}
-	if err := a.removeStaleLocks(ctx, a.dataDir()); err != nil {
+	if err := a.server.RemoveStaleLocks(ctx, a.server.DataDir()); err != nil {
 		return err
 	}
-	args := slices.Concat([]string{"--single", "-F", "-D", a.Paths().Data, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.configOption(), []string{"template1"})
+	args := slices.Concat([]string{"--single", "-F", "-D", a.Paths().Data, "-c", "lc_messages=C", "-c", "log_min_messages=warning"}, a.server.ConfigOption(), []string{"template1"})
 	// Single-user mode does not support standby.signal, so remove the file. Recreate it as soon as replay has
 	// begun, so that the server cannot be started as a primary if pgproxy is killed meanwhile.
-	if err := datadir.SetSignal(a.dataDir(), false); err != nil {
+	if err := datadir.SetSignal(a.server.DataDir(), false); err != nil {
 		return err
 	}
 	// With empty input, postgres exits right after recovery.
-	cmd := a.command(ctx, "postgres", args...)
-	err = runChild(ctx, cmd, func(line string) {
+	cmd := a.server.Command(ctx, "postgres", args...)
+	err = local.RunChild(ctx, cmd, func(line string) {
 		if strings.Contains(line, "automatic recovery in progress") {
 			// Replay has begun, so recreate standby.signal. An error is ignored, because markStandby is
 			// called again when postgres exits.
@@ -230,8 +231,8 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 		return errors.Join(signalErr, err)
 	}
 	if err != nil {
-		if _, bad := a.configuredValue(ctx, a.configOption(), "port"); bad != nil {
-			return &configurationError{bad}
+		if _, bad := a.server.ConfiguredValue(ctx, a.server.ConfigOption(), "port"); bad != nil {
+			return &local.ConfigurationError{Err: bad}
 		}
 		return finalUnlessFull(fmt.Errorf("run crash recovery: %w", err))
 	}
@@ -242,11 +243,11 @@ func (a *Agent) runCrashRecovery(ctx context.Context) error {
 // directory, if the real file is elsewhere. Before PostgreSQL 15, pg_rewind reads the setting only from
 // there. undo removes the temporary file.
 func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err error) {
-	path := filepath.Join(a.dataDir(), "postgresql.conf")
-	if a.configFile() == "" || disk.Exists(path) {
+	path := filepath.Join(a.server.DataDir(), "postgresql.conf")
+	if a.server.ConfigFile() == "" || disk.Exists(path) {
 		return func() {}, nil
 	}
-	command, err := a.configuredValue(ctx, a.configOption(), "restore_command")
+	command, err := a.server.ConfiguredValue(ctx, a.server.ConfigOption(), "restore_command")
 	if err == nil {
 		err = disk.Write(path, []byte(pgconf.FormatLine("restore_command", command)))
 	}
@@ -264,7 +265,7 @@ func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend,
 		"--target-pgdata=" + a.Paths().Data, "--source-server=options='-c jit=off' " + a.toolConninfo(source),
 		"--no-ensure-shutdown", "--progress",
 	}, more...)
-	return runChild(ctx, a.command(ctx, "pg_rewind", args...), func(line string) {
+	return local.RunChild(ctx, a.server.Command(ctx, "pg_rewind", args...), func(line string) {
 		a.log.Debug("pg_rewind", "line", line)
 		if p, ok := progressOf(line); ok {
 			t.progress.set(p, strings.TrimSpace(line))

@@ -24,15 +24,15 @@ const archiveRestoreTimeout = 30 * time.Second
 // without accepting connections. The check is skipped if the server has a restore_command, because the WAL
 // may be in the archive; waitsForRemovedWAL covers that case.
 func (a *Agent) checkWALAvailable(ctx context.Context, t *task, source *cluster.Backend) error {
-	if command, err := a.configuredValue(ctx, a.configOption(), "restore_command"); err != nil || command != "" {
+	if command, err := a.server.ConfiguredValue(ctx, a.server.ConfigOption(), "restore_command"); err != nil || command != "" {
 		// If the configuration cannot be read, the server reports the error when it starts.
 		return nil
 	}
-	from, err := replaysFrom(a.dataDir())
+	from, err := replaysFrom(a.server.DataDir())
 	if err != nil || from == 0 {
 		return err
 	}
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return err
 	}
@@ -53,11 +53,11 @@ func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend,
 	if err := a.followStarting(ctx, source); err != nil {
 		return false, err
 	}
-	c, err := a.readControl(ctx)
+	c, err := a.server.ReadControl(ctx)
 	if err != nil {
 		return false, err
 	}
-	from, err := replaysFrom(a.dataDir())
+	from, err := replaysFrom(a.server.DataDir())
 	if err != nil {
 		return false, err
 	}
@@ -72,15 +72,15 @@ func (a *Agent) waitsForRemovedWAL(ctx context.Context, source *cluster.Backend,
 // rewound from may have failed since.
 func (a *Agent) followStarting(ctx context.Context, source *cluster.Backend) error {
 	conninfo := a.conninfo(source)
-	if now, err := a.configuredValue(ctx, a.configOption(), "primary_conninfo"); err != nil || now == conninfo {
+	if now, err := a.server.ConfiguredValue(ctx, a.server.ConfigOption(), "primary_conninfo"); err != nil || now == conninfo {
 		return err
 	}
-	pid, err := datadir.Postmaster(a.dataDir())
+	pid, err := datadir.Postmaster(a.server.DataDir())
 	if err != nil || pid == 0 {
 		return err
 	}
 	a.log.Info("pointing the starting standby at the current primary", "source", source.Name)
-	if err := a.setReplication(a.dataDir(), conninfo, a.slotOn(source)); err != nil {
+	if err := a.setReplication(a.server.DataDir(), conninfo, a.slotOn(source)); err != nil {
 		return err
 	}
 	return datadir.Signal(pid, syscall.SIGHUP)
@@ -104,7 +104,7 @@ func (w *missingWALWait) observe(postmaster int64, missing cluster.LSN, gone boo
 // findMissingWAL returns the first gap in this server's WAL, searching from the given position, and whether
 // source has removed that WAL.
 func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, from cluster.LSN, timeline uint32, segment uint64) (missing cluster.LSN, gone bool, err error) {
-	history, err := datadir.HistoryOf(a.dataDir(), timeline)
+	history, err := datadir.HistoryOf(a.server.DataDir(), timeline)
 	if err != nil {
 		return 0, false, err
 	}
@@ -113,7 +113,7 @@ func (a *Agent) findMissingWAL(ctx context.Context, source *cluster.Backend, fro
 	if state := a.deps.State(); history == nil && state.Timeline == timeline {
 		history = state.History
 	}
-	missing, timeline = firstMissing(a.dataDir(), history, from, timeline, segment)
+	missing, timeline = firstMissing(a.server.DataDir(), history, from, timeline, segment)
 	gone, err = a.walRemovedOn(ctx, source, missing, timeline, segment)
 	return missing, gone, err
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 )
 
 func TestShareConfiguration(t *testing.T) {
@@ -37,8 +39,8 @@ func TestShareConfiguration(t *testing.T) {
 	for _, name := range []string{"private", "conf.d/.hidden.conf", "conf.d/b.conf.old"} {
 		write(name, "not shared")
 	}
-	l := layout{Version: 150004, ConfigFile: dir + "/postgresql.conf", HBAFile: dir + "/pg_hba.conf", IdentFile: dir + "/pg_ident.conf"}
-	p, err := l.share()
+	l := local.Layout{Version: 150004, ConfigFile: dir + "/postgresql.conf", HBAFile: dir + "/pg_hba.conf", IdentFile: dir + "/pg_ident.conf"}
+	p, err := l.Share()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,7 +53,7 @@ func TestShareConfiguration(t *testing.T) {
 		}
 	}
 	write("conf.d/large.conf", strings.Repeat(" ", 5<<20))
-	if _, err := l.share(); err == nil || !strings.Contains(err.Error(), "more than") {
+	if _, err := l.Share(); err == nil || !strings.Contains(err.Error(), "more than") {
 		t.Errorf("too large a configuration: %v", err)
 	}
 }

@@ -81,7 +81,7 @@ func (r *sharedRecord) standing(doc *cluster.Shared) []rejection {
 func (k *sharedKeeper) changes(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
 	all, rejected := k.record.wanted(doc), k.record.standing(doc)
 	maps.DeleteFunc(all, func(name string, want autoconf.Entry) bool {
-		return autoconf.Same(name, file[name], want) || k.a.autoConf.Overridden(name) ||
+		return autoconf.Same(name, file[name], want) || k.a.server.AutoConf.Overridden(name) ||
 			slices.ContainsFunc(rejected, func(r rejection) bool { _, ok := r.Entries[name]; return ok })
 	})
 	return all
@@ -234,7 +234,7 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 	if err := k.confirmStart(ctx); err != nil {
 		return err
 	}
-	file, err := k.a.autoConf.Read()
+	file, err := k.a.server.AutoConf.Read()
 	if err != nil {
 		return err
 	}

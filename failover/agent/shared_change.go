@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -47,7 +48,7 @@ func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
 	if len(settings) == 0 || !a.serverIdle() {
 		return nil
 	}
-	row, err := query.Row(ctx, &a.localConn, "SELECT current_setting('allow_alter_system', true), "+libraryDirectory)
+	row, err := query.Row(ctx, a.server.Conn, "SELECT current_setting('allow_alter_system', true), "+local.LibraryDirectory)
 	if err != nil {
 		return err
 	}
@@ -57,7 +58,7 @@ func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
 	for name, value := range settings {
 		// The server looks for the libraries of local_preload_libraries in a subdirectory.
 		if name == "shared_preload_libraries" || name == "session_preload_libraries" {
-			err = errors.Join(err, checkLibraries(name, value, row[1]))
+			err = errors.Join(err, local.CheckLibraries(name, value, row[1]))
 		}
 	}
 	return err
@@ -75,7 +76,7 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 	if err := k.undoUnverified(ctx); err != nil {
 		return err
 	}
-	file, err := k.a.autoConf.Read()
+	file, err := k.a.server.AutoConf.Read()
 	if changes := k.changes(doc, file); err == nil && len(changes) > 0 {
 		ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
 		defer cancel()
@@ -86,7 +87,7 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 
 // change writes the entries, reloads, and logs in. It undoes them if one of these steps fails, or if keep is false.
 func (k *sharedKeeper) change(ctx context.Context, changes autoconf.Entries, keep bool) error {
-	conn, err := k.a.connect(ctx)
+	conn, err := k.a.server.Connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -113,7 +114,7 @@ func (k *sharedKeeper) change(ctx context.Context, changes autoconf.Entries, kee
 
 // try records the previous entries as unverified, writes the changes, and waits until the server has reloaded them.
 func (k *sharedKeeper) try(ctx context.Context, conn query.Conn, changes autoconf.Entries) error {
-	err := k.a.autoConf.Try(ctx, conn, changes, func(previous autoconf.Entries) error {
+	err := k.a.server.AutoConf.Try(ctx, conn, changes, func(previous autoconf.Entries) error {
 		k.record.Unverified = previous
 		err := k.save()
 		if err != nil {
@@ -146,7 +147,7 @@ func (k *sharedKeeper) try(ctx context.Context, conn query.Conn, changes autocon
 
 // tryLogins logs in as the agent and, if asMonitor is true, over the network as the monitor role.
 func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
-	conn, err := k.a.connect(ctx)
+	conn, err := k.a.server.Connect(ctx)
 	if err == nil {
 		if query.Close(conn); asMonitor {
 			err = k.a.deps.Login(ctx)
@@ -183,7 +184,7 @@ func isPassing(err error) bool {
 	if pg, ok := query.PgError(err); ok {
 		return pgerrcode.IsInsufficientResources(pg.Code) || pgerrcode.IsOperatorIntervention(pg.Code) || pg.Code == pgerrcode.IOError
 	}
-	return stateOf(err) != cluster.ServerStarting || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
+	return local.StateOf(err) != cluster.ServerStarting || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.ECONNREFUSED)
 }
 
 // undoUnverified puts back the entries of a change that has not been verified. It needs no session.
@@ -191,7 +192,7 @@ func (k *sharedKeeper) undoUnverified(ctx context.Context) error {
 	if len(k.record.Unverified) == 0 {
 		return nil
 	}
-	if err := k.a.autoConf.Revert(ctx, k.record.Unverified); err != nil {
+	if err := k.a.server.AutoConf.Revert(ctx, k.record.Unverified); err != nil {
 		return err
 	}
 	k.record.Unverified = nil

@@ -3,7 +3,6 @@ package agent
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -31,7 +30,7 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 	if failure == nil || ctx.Err() != nil || len(k.record.Started) == 0 {
 		return failure
 	}
-	file, err := k.a.autoConf.Read()
+	file, err := k.a.server.AutoConf.Read()
 	if err != nil {
 		return failure
 	}
@@ -42,14 +41,14 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 	}
 	for _, previous := range fallbacks {
 		k.a.log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.Names(), "err", failure)
-		if err = k.a.autoConf.Write(k.a.dataDir(), previous); err == nil {
+		if err = k.a.server.AutoConf.Write(k.a.server.DataDir(), previous); err == nil {
 			err = start(true)
 		}
 		if err == nil {
 			k.rejectStart(file.Of(previous), failure)
 			return nil
 		}
-		if err := k.a.autoConf.Write(k.a.dataDir(), file.Of(previous)); err != nil || ctx.Err() != nil {
+		if err := k.a.server.AutoConf.Write(k.a.server.DataDir(), file.Of(previous)); err != nil || ctx.Err() != nil {
 			return errors.Join(failure, err)
 		}
 	}
@@ -82,14 +81,14 @@ func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 	if err := k.undoUnverified(ctx); err != nil || doc == nil {
 		return err
 	}
-	file, err := k.a.autoConf.Read()
+	file, err := k.a.server.AutoConf.Read()
 	if err != nil {
 		return err
 	}
 	k.record.Postmaster = ""
 	changes := k.observe(doc, file)
 	if len(changes) > 0 {
-		needsRestart, err := k.a.restartSettings(ctx)
+		needsRestart, err := k.a.server.RestartSettings(ctx)
 		if err != nil {
 			return err
 		}
@@ -99,7 +98,7 @@ func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 	if err := k.save(); err != nil || len(changes) == 0 {
 		return err
 	}
-	return k.a.autoConf.Write(k.a.dataDir(), changes)
+	return k.a.server.AutoConf.Write(k.a.server.DataDir(), changes)
 }
 
 // fallbacks returns the sets of previous entries to try. The first has only the likely culprits, so that a harmless
@@ -107,9 +106,9 @@ func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 func (k *sharedKeeper) fallbacks(ctx context.Context, file autoconf.Entries) []autoconf.Entries {
 	all := maps.Clone(k.record.Started)
 	maps.DeleteFunc(all, func(name string, was autoconf.Entry) bool {
-		return autoconf.Same(name, file[name], was) || k.a.autoConf.Overridden(name)
+		return autoconf.Same(name, file[name], was) || k.a.server.AutoConf.Overridden(name)
 	})
-	needsRestart, _ := k.a.restartSettings(ctx) // after an error, the second set covers these settings
+	needsRestart, _ := k.a.server.RestartSettings(ctx) // after an error, the second set covers these settings
 	likely := maps.Clone(all)
 	maps.DeleteFunc(likely, func(name string, _ autoconf.Entry) bool {
 		return !needsRestart[name] && !strings.HasPrefix(name, "ssl")
@@ -118,32 +117,17 @@ func (k *sharedKeeper) fallbacks(ctx context.Context, file autoconf.Entries) []a
 	return slices.CompactFunc(sets, func(x, y autoconf.Entries) bool { return len(x) == len(y) })
 }
 
-// restartSettings returns the lower-case names of PostgreSQL's own settings that need a restart.
-func (a *Agent) restartSettings(ctx context.Context) (map[string]bool, error) {
-	out, err := a.command(ctx, "postgres", "--describe-config").Output()
-	if err != nil {
-		return nil, fmt.Errorf("list the server's settings: %w", err)
-	}
-	names := make(map[string]bool)
-	for line := range strings.Lines(string(out)) {
-		if name, rest, _ := strings.Cut(line, "\t"); strings.HasPrefix(rest, "postmaster\t") {
-			names[strings.ToLower(name)] = true
-		}
-	}
-	return names, nil
-}
-
 // confirmStart forgets the previous entries once the server has started with the current ones. A setting that the
 // command line overrides, such as a limit that the agent has raised for a standby, has not been tested.
 func (k *sharedKeeper) confirmStart(ctx context.Context) error {
 	if len(k.record.Started) == 0 {
 		return nil
 	}
-	row, err := query.Row(ctx, &k.a.localConn, postmasterStartQuery)
+	row, err := query.Row(ctx, k.a.server.Conn, postmasterStartQuery)
 	if err != nil || row[0] == k.record.Postmaster {
 		return err
 	}
-	overridden, err := query.Row(ctx, &k.a.localConn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
+	overridden, err := query.Row(ctx, k.a.server.Conn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
 	if err != nil {
 		return err
 	}

@@ -95,7 +95,7 @@ func TestSharedSettings(t *testing.T) {
 		}
 	}
 	h.expectShared("", "work_mem=9MB", "session_preload_libraries=")
-	if row, err := query.Row(t.Context(), &h.agent.localConn, settingsQuery); err != nil || row[0] != "" {
+	if row, err := query.Row(t.Context(), h.agent.server.Conn, settingsQuery); err != nil || row[0] != "" {
 		t.Errorf("after the trials, the pending settings are %q, %v; want none", row, err)
 	}
 

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -57,7 +58,7 @@ type slotKeeper struct {
 // update applies the changes that plan.NextSlots returns to the local server. It uses the persistent
 // connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (k *slotKeeper) update(ctx context.Context, last inspection) error {
-	results, err := k.a.localConn.Run(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+	results, err := k.a.server.Conn.Run(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("read the replication slots: %w", err)
@@ -185,7 +186,7 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 		}
 		now, u, o := time.Now(), k.unused[s.Name], seen[s.Name]
 		switch {
-		case o.Alive && !o.Ready && stateOf(o.Err) == cluster.ServerStarting:
+		case o.Alive && !o.Ready && local.StateOf(o.Err) == cluster.ServerStarting:
 			u.starting = now
 		case u.since.IsZero(), o.Ready && !u.starting.IsZero():
 			u = slotUse{since: now}
@@ -207,10 +208,10 @@ func (k *slotKeeper) trackUnused(slots []plan.Slot, primary bool) {
 
 func (k *slotKeeper) change(ctx context.Context, c plan.SlotChange) error {
 	if c.Advance != "" {
-		_, err := k.a.localConn.Run(ctx, slotSQL(c))
+		_, err := k.a.server.Conn.Run(ctx, slotSQL(c))
 		return err
 	}
-	conn, err := k.a.connect(ctx)
+	conn, err := k.a.server.Connect(ctx)
 	if err != nil {
 		return err
 	}

@@ -137,8 +137,8 @@ func TestSlotsOfANewPrimary(t *testing.T) {
 	h1.waitTrue("SELECT count(*) = 2 FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 	h1.stop()
 	a := h1.agent
-	a.localConn.runCtx = t.Context()
-	defer a.localConn.shutdown()
+	a.server.Conn.Allow(t.Context())
+	defer a.server.Conn.Shutdown()
 	last := a.inspect(t.Context())
 	last.State, a.slots.externalInUse = cluster.ServerStandby, []string{"archive"}
 	a.deps.Observations = func() map[string]cluster.Observation {

@@ -34,7 +34,7 @@ const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHER
 func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
-		row, err := query.Row(ctx, &k.a.localConn, oldestCommitQuery)
+		row, err := query.Row(ctx, k.a.server.Conn, oldestCommitQuery)
 		if err != nil {
 			return fmt.Errorf("find commits that wait for a standby: %w", err)
 		}
@@ -62,7 +62,7 @@ func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *Guaran
 
 // endStuckSender terminates a WAL sender, even if it was stopped by a signal. Its standby then reconnects.
 func (k *syncKeeper) endStuckSender(pid int) error {
-	own, err := pgproc.In(k.a.dataDir())
+	own, err := pgproc.In(k.a.server.DataDir())
 	// Signal the process only if it belongs to the local server. The ID comes from pg_stat_replication, and
 	// may mean another process here if the server runs in a container.
 	if err != nil || !slices.Contains(own, pid) {

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 )
@@ -73,7 +74,7 @@ func (a *Agent) matchSyncList(list string) error {
 }
 
 // readNames loads the application names that a previous agent process has saved.
-func (a *Agent) readNames(known *layout) error {
+func (a *Agent) readNames(known *local.Layout) error {
 	a.originalName.Store(&known.StandbyName)
 	kept, err := os.ReadFile(a.files.syncListNameFile())
 	if err != nil && !os.IsNotExist(err) {

@@ -70,9 +70,9 @@ func TestFirstCopyKeepsLinkedWAL(t *testing.T) {
 	// Both hosts share one file system in this test, so the source only pretends to use the same path.
 	h1.waitLayoutSaved()
 	h1.stop()
-	pretended := *h1.agent.savedLayout.Load()
+	pretended := *h1.agent.server.Layout()
 	pretended.WALDirectory = target
-	h1.agent.savedLayout.Store(&pretended)
+	h1.agent.server.UseLayout(&pretended)
 	// the base backup has the source's socket directory
 	h2.cfg.Connect = strings.ReplaceAll(h2.cfg.Connect, "/h2", "/h1")
 	h2.run()

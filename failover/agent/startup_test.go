@@ -3,8 +3,8 @@ package agent
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -52,75 +52,5 @@ func (h *host) environment(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return splitNull(content)
-}
-
-// TestDebianStartup checks that a Debian cluster that was never seen running gets the environment and options
-// that pg_ctlcluster would use.
-func TestDebianStartup(t *testing.T) {
-	dir := t.TempDir()
-	for name, content := range map[string]string{
-		"postgresql.conf":       "LC_Messages = 'de_DE.UTF-8'\t# locale\n#hba_file = 'no'\ninclude_dir = 'conf.d'\nident_file = 'old'\n",
-		"conf.d/a.conf":         "ident_file '/etc/my ident'\ninclude_if_exists 'none'\n",
-		"conf.d/.hidden.conf":   "hba_file = 'hidden'\n",
-		"environment":           "# variables\nAWS_KEY = 'it''s \\'mine\\''\nPGBACKREST_STANZA = main\n",
-		"pg_ctl.conf":           "pg_ctl_options = '-t 300 -c'\n",
-		"conf.d/not a conf.txt": "hba_file = 'text'\n",
-	} {
-		if err := os.MkdirAll(filepath.Join(dir, filepath.Dir(name)), 0o700); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-	}
-	config := filepath.Join(dir, "postgresql.conf")
-	if !isDebianCluster(config) {
-		t.Fatal("not taken for a cluster of Debian")
-	}
-	s, err := debianStartup(config, t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if want := []string{"AWS_KEY=it's 'mine'", "LANG=de_DE.UTF-8", "PGBACKREST_STANZA=main", "PG_OOM_ADJUST_FILE=/proc/self/oom_score_adj"}; !slices.Equal(s.Environment, want) {
-		t.Errorf("environment %q, want %q", s.Environment, want)
-	}
-	if want := []string{"-c", "hba_file=" + dir + "/pg_hba.conf"}; !slices.Equal(s.Options, want) {
-		t.Errorf("options %q, want %q", s.Options, want)
-	}
-	if want := []string{"-t", "300", "-c"}; !slices.Equal(s.Control, want) {
-		t.Errorf("options of pg_ctl %q, want %q", s.Control, want)
-	}
-}
-
-// TestDebianLogFile checks that a server that the agent starts uses the Debian cluster's log file, if that is
-// writable.
-func TestDebianLogFile(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "15", "main")
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(dir, "environment"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	config := filepath.Join(dir, "postgresql.conf")
-	if got, want := debianLogFile(config), "/var/log/postgresql/postgresql-15-main.log"; got != want {
-		t.Errorf("log %s, want %s", got, want)
-	}
-	a := assemble(Config{ConfigFile: config}, Deps{}, "/data/agent")
-	for target, want := range map[string]string{
-		"../../its.log":  filepath.Join(dir, "../../its.log"),
-		"none/there.log": "/data/agent/postgresql.log",
-	} {
-		link := filepath.Join(dir, "log")
-		if err := os.Symlink(target, link); err != nil {
-			t.Fatal(err)
-		}
-		if got := a.logFile(); got != want {
-			t.Errorf("log %s, want %s", got, want)
-		}
-		if err := os.Remove(link); err != nil {
-			t.Fatal(err)
-		}
-	}
+	return strings.Split(string(content), "\x00")
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -55,7 +56,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 	}
 	if t.step.Action == ActionStartPrimary {
-		a.awaitUnitStopped(ctx) // before the confirmation, which would expire meanwhile
+		a.server.AwaitUnitStopped(ctx) // before the confirmation, which would expire meanwhile
 	}
 	// Get the leader's confirmation before an irreversible step. A rebuild and a promotion ask for it later,
 	// after their slow but reversible preparations.
@@ -71,17 +72,17 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 	case ActionStartStandby:
 		// Commits on the new primary may be waiting for this former primary. It needs nothing from the
 		// archive, so do not let restore_command delay it.
-		if t.stoppedAsPrimary && a.savedLayout.Load().Version >= reloadsRestoreCommand {
+		if t.stoppedAsPrimary && a.server.Layout().Version >= reloadsRestoreCommand {
 			if _, err := a.disableRestoreOffline(ctx); err != nil {
 				a.log.Warn("could not disable restore_command; it may delay the standby", "err", err)
 			}
 		}
 		return a.startStandby(ctx, source)
 	case ActionRestartPrimary:
-		if err := a.stopHard(ctx); err != nil {
+		if err := a.server.StopHard(ctx); err != nil {
 			return err
 		}
-		a.awaitUnitStopped(ctx)
+		a.server.AwaitUnitStopped(ctx)
 		// Confirm again, because stopping the server may have taken a long time.
 		if err := a.confirm(ctx, t); err != nil {
 			return err
@@ -95,16 +96,16 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return a.restartStandby(ctx, source)
 	case ActionStopClean:
-		if err := a.stopClean(ctx, t.state.Operation.Target); err != nil {
+		if err := a.server.StopClean(ctx, t.state.Operation.Target); err != nil {
 			return &finalError{err}
 		}
 		return nil
 	case ActionStopHard:
 		return errors.Join(a.archive.stopReplaced(ctx), a.markStandby())
 	case ActionKill:
-		return errors.Join(a.kill(ctx), a.markStandby())
+		return errors.Join(a.server.Kill(ctx), a.markStandby())
 	case ActionEndSenders:
-		return a.endSenders(0)
+		return a.server.EndSenders(0)
 	case ActionConvert, ActionUndoConvert, ActionSwitchVersion:
 		return a.upgrade.runStep(ctx, t)
 	case ActionCheckpoint:
@@ -181,17 +182,17 @@ func stillWanted(t *task, now *cluster.State, self string) bool {
 }
 
 func (a *Agent) startPrimary(ctx context.Context) error {
-	if err := a.endLingering(ctx, fastShutdownTimeout); err != nil {
+	if err := a.server.EndLingering(ctx, local.FastShutdownTimeout); err != nil {
 		return err
 	}
 	// On a DRBD disk, remove postmaster.pid. It may have been written on the other host, and an unrelated
 	// process may have that ID on this one.
 	if a.deps.Disk != nil {
-		if err := os.Remove(pgproc.PIDFile(a.dataDir())); err != nil && !errors.Is(err, os.ErrNotExist) {
+		if err := os.Remove(pgproc.PIDFile(a.server.DataDir())); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove postmaster.pid of the other DRBD host: %w", err)
 		}
 	}
-	if err := datadir.SetSignal(a.dataDir(), false); err != nil {
+	if err := datadir.SetSignal(a.server.DataDir(), false); err != nil {
 		return err
 	}
 	if err := a.start(ctx); err != nil {
@@ -207,17 +208,17 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 	if a.deps.Disk != nil {
 		return errors.New("a server on a DRBD disk cannot be started as a standby")
 	}
-	if err := a.endLingering(ctx, a.cfg.StopTimeout); err != nil {
+	if err := a.server.EndLingering(ctx, a.cfg.StopTimeout); err != nil {
 		return err
 	}
-	a.awaitUnitStopped(ctx)
+	a.server.AwaitUnitStopped(ctx)
 	a.archive.keepUnarchived(ctx)
 	a.archive.markOldSegmentsDone()
 	if source != nil {
 		if err := a.slots.reserve(ctx, source); err != nil {
 			a.log.Warn("could not create this standby's replication slot on the primary; starting the standby anyway", "err", err)
 		}
-		if err := a.setReplication(a.dataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
+		if err := a.setReplication(a.server.DataDir(), a.conninfo(source), a.slotOn(source)); err != nil {
 			return err
 		}
 	}
@@ -230,7 +231,7 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 // restartStandby restarts a running standby of source, for pgproxy restart or to raise settings such as
 // max_connections to the primary's values.
 func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) error {
-	if err := a.checkRestart(ctx); err != nil {
+	if err := a.server.CheckRestart(ctx); err != nil {
 		return err
 	}
 	// Restart only while the primary is reachable. If the primary has failed, the leader needs this standby's
@@ -243,8 +244,8 @@ func (a *Agent) restartStandby(ctx context.Context, source *cluster.Backend) err
 		whole := context.WithoutCancel(ctx)
 		// Prefer a clean shutdown. Otherwise the standby replays from its last restartpoint and is
 		// unavailable for a long time.
-		if err := a.stopFast(whole, a.cfg.StopTimeout); err != nil {
-			if err := a.stopHard(whole); err != nil {
+		if err := a.server.StopFast(whole, a.cfg.StopTimeout); err != nil {
+			if err := a.server.StopHard(whole); err != nil {
 				return err
 			}
 		}
@@ -262,7 +263,7 @@ func (a *Agent) fence(ctx context.Context) error {
 	if err := a.archive.stopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
 	}
-	if err := a.setReplication(a.dataDir(), "", ""); err != nil {
+	if err := a.setReplication(a.server.DataDir(), "", ""); err != nil {
 		return err
 	}
 	return a.startStandby(ctx, nil)
@@ -274,8 +275,8 @@ func (a *Agent) clearMarkers() error {
 	if err := a.files.setFenced(false); err != nil {
 		return err
 	}
-	if err := errors.Join(restoreUserFiles(a.dataDir()), a.removeLeftovers()); err != nil {
+	if err := errors.Join(restoreUserFiles(a.server.DataDir()), a.removeLeftovers()); err != nil {
 		return err
 	}
-	return a.files.unmark(a.dataDir())
+	return a.files.unmark(a.server.DataDir())
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -91,7 +92,7 @@ func TestSwitchoverSeenEnding(t *testing.T) {
 	w := newWorld(t, pgtest.Options{Standbys: 1, Settings: map[string]string{"logging_collector": "on"}})
 	h1, h2 := w.hosts["h1"], w.hosts["h2"]
 	h2.waitStreaming("h1")
-	pids, err := pgproc.In(h1.agent.dataDir())
+	pids, err := pgproc.In(h1.agent.server.DataDir())
 	logger := slices.IndexFunc(pids, func(pid int) bool {
 		title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		return strings.Contains(string(title), "logger")
@@ -197,7 +198,7 @@ func TestFence(t *testing.T) {
 
 	// pgproxy is restarted and reaches no leader.
 	h1.wait("settled", func(*cluster.Local) bool {
-		return h1.agent.savedLayout.Load().PrimaryOf == 1 && !disk.Exists(h1.agent.files.path("fenced"))
+		return h1.agent.server.Layout().PrimaryOf == 1 && !disk.Exists(h1.agent.files.path("fenced"))
 	})
 	h1.stop()
 	w.alone.Store(true)
@@ -258,7 +259,7 @@ func TestColdStart(t *testing.T) {
 
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
-	if err := h2.agent.stopFast(ctx, h2.agent.cfg.StopTimeout); err != nil { // shut down as an operator would
+	if err := h2.agent.server.StopFast(ctx, h2.agent.cfg.StopTimeout); err != nil { // shut down as an operator would
 		t.Fatal(err)
 	}
 	h2.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped && l.Clean })
@@ -309,20 +310,26 @@ func TestSlotsNeedNoLogin(t *testing.T) {
 		h.waitTrue("SELECT count(*) = 2 - pg_is_in_recovery()::int FROM pg_replication_slots WHERE starts_with(slot_name, 'pgproxy_')")
 		h.stop()
 		a := h.agent
-		a.localConn.runCtx = t.Context()
+		a.server.Conn.Allow(t.Context())
 		// Simulate an operator who terminates all sessions during a query of the agent.
 		if name == "h1" {
 			w.exec("h1", "CREATE SEQUENCE times")
-			if _, err := a.localConn.Run(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
+			if _, err := a.server.Conn.Run(t.Context(), "SELECT CASE WHEN nextval('public.times') = 1 THEN pg_terminate_backend(pg_backend_pid()) END"); err != nil {
 				t.Errorf("a session that was ended is not opened again: %v", err)
 			}
 		}
 		last := a.inspect(t.Context())
-		a.cfg.Connect = "host=" + t.TempDir() // no server listens here
-		if err := a.slots.update(t.Context(), last); err != nil {
+		socket := filepath.Join(h.server.SocketDir, fmt.Sprintf(".s.PGSQL.%d", h.server.Port))
+		if err := os.Rename(socket, socket+".away"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := a.server.Connect(t.Context()); err == nil {
+			t.Fatal("the agent can log in without the socket: the test shows nothing")
+		}
+		if err := errors.Join(a.slots.update(t.Context(), last), os.Rename(socket+".away", socket)); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
-		a.localConn.shutdown()
+		a.server.Conn.Shutdown()
 	}
 }
 

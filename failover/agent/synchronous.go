@@ -216,7 +216,7 @@ func (k *syncKeeper) confirmGuarantee(ctx context.Context, seen *cluster.State) 
 // readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
 // of a primary.
 func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := k.a.localConn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+	results, err := k.a.server.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
@@ -242,7 +242,7 @@ var errCommandLine = errors.New("synchronous_standby_names cannot be changed, be
 
 // setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
 func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
-	row, err := query.Row(ctx, &k.a.localConn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+	row, err := query.Row(ctx, k.a.server.Conn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
@@ -257,10 +257,10 @@ func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
 		}
 	}
 	change := autoconf.Set("synchronous_standby_names", value)
-	if err := k.a.autoConf.Apply(ctx, change); err != nil {
+	if err := k.a.server.AutoConf.Apply(ctx, change); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
-	err = k.a.autoConf.Await(ctx, change)
+	err = k.a.server.AutoConf.Await(ctx, change)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("synchronous_standby_names has not changed, because the server has not reloaded its configuration")
 	}
@@ -273,7 +273,7 @@ func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) er
 	if err := k.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
-	if err := k.a.autoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
+	if err := k.a.server.AutoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
 		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
 	k.a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
@@ -286,12 +286,12 @@ func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) er
 func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
 	defer cancel()
-	writer, err := k.a.connect(ctx)
+	writer, err := k.a.server.Connect(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer query.Close(writer)
-	watcher, err := k.a.connect(ctx)
+	watcher, err := k.a.server.Connect(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -307,7 +307,7 @@ func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.a.cfg.Timeout)
 		defer cancel()
-		_, _ = query.Rows(ctx, &k.a.localConn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = query.Rows(ctx, k.a.server.Conn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {

@@ -7,12 +7,11 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgupgrade"
 )
@@ -21,8 +20,6 @@ import (
 // knows the programs.
 type upgradeKeeper struct {
 	a *Agent
-	// switched holds the paths of the new version once the host has switched to it. It is nil before that.
-	switched atomic.Pointer[pgupgrade.Paths]
 	// archiving empties the archive settings of a new primary until Plan.BeforeArchiving has succeeded.
 	archiving *autoconf.Override
 	// failure is the last error of Plan.BeforeArchiving, or nil.
@@ -37,12 +34,7 @@ type upgradeKeeper struct {
 
 // Paths returns the data directory, the configuration file and the programs of the server. After a major upgrade they
 // differ from those in the configuration.
-func (a *Agent) Paths() pgupgrade.Paths {
-	if p := a.upgrade.switched.Load(); p != nil {
-		return *p
-	}
-	return a.cfg.Paths()
-}
+func (a *Agent) Paths() pgupgrade.Paths { return a.server.Paths() }
 
 // path returns the path of one of the upgrade's records.
 func (k *upgradeKeeper) path(name string) string {
@@ -52,7 +44,7 @@ func (k *upgradeKeeper) path(name string) string {
 // load applies a switch of the version that an earlier process has made.
 func (k *upgradeKeeper) load() error {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
-	k.switched.Store(new(p.Current(k.a.cfg.Paths())))
+	k.a.server.UsePaths(p.Current(k.a.cfg.Paths()))
 	return err
 }
 
@@ -77,7 +69,7 @@ func (k *upgradeKeeper) record(f UpgradeFiles) error {
 // host returns the means to upgrade to the given version. progress may be nil.
 func (k *upgradeKeeper) host(version int, progress func(step string)) (*pgupgrade.Host, error) {
 	p, err := pgupgrade.ReadPlan(k.a.deps.DataDir)
-	live, connectErr := k.a.localConfig()
+	live, connectErr := k.a.server.ConnConfig()
 	if err = errors.Join(err, connectErr); err != nil {
 		return nil, err
 	}
@@ -85,23 +77,9 @@ func (k *upgradeKeeper) host(version int, progress func(step string)) (*pgupgrad
 		return nil, fmt.Errorf("the host is not prepared; run pgproxy upgrade prepare %d there", version)
 	}
 	return &pgupgrade.Host{
-		Plan: p, Dir: k.path(""), Live: live, Env: k.a.programEnvironment(), Stop: stopPrivate, Progress: progress,
+		Plan: p, Dir: k.path(""), Live: live, Env: k.a.server.ProgramEnvironment(), Stop: local.StopPrivate, Progress: progress,
 		CopyConfiguration: func(to string) error { return copyConfiguration(p.Old.Data, to) },
 	}, nil
-}
-
-// stopPrivate stops a server that pg_upgrade or a rehearsal has started. It prefers a clean shutdown, which keeps the
-// rows of unlogged tables.
-func stopPrivate(ctx context.Context, dir string) error {
-	dir = disk.Resolve(dir)
-	if pid, _ := datadir.Postmaster(dir); pid != 0 && datadir.Signal(pid, syscall.SIGINT) == nil {
-		fast, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
-		defer cancel()
-		_ = datadir.AwaitGone(fast, dir) // datadir.KillAll ends the remaining processes
-	}
-	killed, cancel := context.WithTimeout(ctx, immediateShutdownTimeout)
-	defer cancel()
-	return datadir.KillAll(killed, dir)
 }
 
 // runStep runs a step of an upgrade, or what an upgrade adds to ActionCheckpoint.
@@ -143,9 +121,9 @@ func (k *upgradeKeeper) convert(ctx context.Context, t *task, h *pgupgrade.Host)
 	left := limit - max(t.state.Operation.Since.Sub(t.state.Interruption.Since), 0)
 	ctx, cancel := context.WithTimeoutCause(ctx, left, fmt.Errorf("the pause has reached its limit of %v", limit))
 	defer cancel()
-	err := k.a.endLingering(ctx, k.a.cfg.StopTimeout) // The archiver may still have the last segments to archive.
+	err := k.a.server.EndLingering(ctx, k.a.cfg.StopTimeout) // The archiver may still have the last segments to archive.
 	if err == nil {
-		k.a.awaitUnitStopped(ctx)
+		k.a.server.AwaitUnitStopped(ctx)
 		err = h.Link(ctx)
 	}
 	if err == nil {
@@ -194,7 +172,7 @@ func (k *upgradeKeeper) undo(ctx context.Context, t *task, h *pgupgrade.Host, f 
 func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f UpgradeFiles) error {
 	a := k.a
 	if !f.Converted() {
-		if err := a.stopHard(ctx); err != nil {
+		if err := a.server.StopHard(ctx); err != nil {
 			return err
 		}
 		// The old value must not reappear in the new version's files.
@@ -205,21 +183,21 @@ func (k *upgradeKeeper) switchVersion(ctx context.Context, h *pgupgrade.Host, f 
 		return err
 	}
 	// A rebuild takes its configuration files from the saved copy.
-	l := *a.savedLayout.Load()
-	if err := a.files.saveConfiguration(h.Old.Data, &layout{}); err != nil {
+	l := *a.server.Layout()
+	if err := a.files.saveConfiguration(h.Old.Data, &local.Layout{}); err != nil {
 		return err
 	}
 	l.DataDirectory, l.ConfigFile, l.HBAFile, l.IdentFile = h.New.Data, h.New.Config, h.Rewrite(l.HBAFile), h.Rewrite(l.IdentFile)
 	l.Version, l.PrimaryOf = h.To*10000, 0
-	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.files.setLayout(l)); err != nil {
+	if err := errors.Join(h.ConvertFiles(a.files.configurationCopy()), a.server.SaveLayout(l)); err != nil {
 		return err
 	}
 	h.Switched = true
 	if err := h.Write(a.deps.DataDir); err != nil {
 		return err
 	}
-	a.savedLayout.Store(&l)
-	k.switched.Store(&h.New)
+	a.server.UseLayout(&l)
+	a.server.UsePaths(h.New)
 	return nil
 }
 
@@ -228,7 +206,7 @@ func (k *upgradeKeeper) install(h *pgupgrade.Host) error {
 	if err := errors.Join(h.Install(), disk.Write(k.path("analyze"), nil)); err != nil {
 		return err
 	}
-	if k.a.savedLayout.Load().ArchiveMode == "off" {
+	if k.a.server.Layout().ArchiveMode == "off" {
 		return nil
 	}
 	if h.BeforeArchiving != "" {
@@ -271,7 +249,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 // beginArchiving runs the operator's command, and then gives the server its archive settings.
 func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (err error) {
 	if k.archiving.Active() {
-		if err = runShell(ctx, h.BeforeArchiving, h.New.Data, k.a.archiveEnvironment(), archiveTimeout); err == nil {
+		if err = local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archiveTimeout); err == nil {
 			err = k.archiving.Undo(ctx)
 		}
 	}

@@ -32,13 +32,13 @@ func (k *logicalKeeper) awaitsConsumers(ctx context.Context, state *cluster.Stat
 			}
 		}
 		// Unlike the flushed position, a new record also follows asynchronous commits.
-		row, err := query.Row(ctx, &k.a.localConn, "SELECT pg_log_standby_snapshot()")
+		row, err := query.Row(ctx, k.a.server.Conn, "SELECT pg_log_standby_snapshot()")
 		if err != nil {
 			return true, err
 		}
 		k.drained = drainedWAL{o.ID, row[0]}
 	}
-	row, err := query.Row(ctx, &k.a.localConn, fmt.Sprintf(
+	row, err := query.Row(ctx, k.a.server.Conn, fmt.Sprintf(
 		"SELECT EXISTS (SELECT FROM pg_replication_slots WHERE NOT temporary AND confirmed_flush_lsn < '%s')", k.drained.end))
 	return err != nil || row[0] == "t", err
 }

@@ -161,7 +161,7 @@ func TestReplacedSlot(t *testing.T) {
 	h2.run()
 	h2.waitStreaming("h1")
 	h1.waitTrue("SELECT string_agg(slot_name, ' ' ORDER BY slot_name) = 'backup h3 pgproxy_h1 pgproxy_h2 pgproxy_h3' FROM pg_replication_slots")
-	conn, err := h1.agent.connect(t.Context())
+	conn, err := h1.agent.server.Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

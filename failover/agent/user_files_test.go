@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 )
 
 // TestForeignSurvives checks that user files survive a rewind, which copies the source's files and removes
@@ -28,7 +29,7 @@ func TestForeignSurvives(t *testing.T) {
 	} {
 		write(name, size)
 	}
-	if err := a.files.saveConfiguration(dir, &layout{}); err != nil {
+	if err := a.files.saveConfiguration(dir, &local.Layout{}); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.putAsideUserFiles(dir); err != nil {

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -27,7 +28,7 @@ type localWALEnd struct {
 // findWALEnd records the end of the WAL of a running, detached standby. It does nothing if the standby has
 // already read all of its local WAL, because SQL then reports the position.
 func (a *Agent) findWALEnd(ctx context.Context) error {
-	row, err := query.Row(ctx, &a.localConn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
+	row, err := query.Row(ctx, a.server.Conn, `SELECT pg_last_wal_receive_lsn() IS NULL, pg_last_wal_replay_lsn(), pg_size_bytes(current_setting('wal_segment_size'))`)
 	if err != nil {
 		return err
 	}
@@ -46,7 +47,7 @@ func (a *Agent) findWALEnd(ctx context.Context) error {
 
 // walEndAfter returns the end of the contiguous WAL in pg_wal that follows the given position.
 func (a *Agent) walEndAfter(ctx context.Context, from cluster.LSN, segment uint64) (cluster.LSN, error) {
-	dir := filepath.Join(a.dataDir(), "pg_wal")
+	dir := filepath.Join(a.server.DataDir(), "pg_wal")
 	number, files := uint64(from)/segment, []string(nil)
 	for timeline := uint32(0); ; number++ {
 		file, at, err := newestSegment(dir, timeline, number, segment)
@@ -104,7 +105,7 @@ var waldumpRecord = regexp.MustCompile(`len \(rec/tot\): *\d+/ *(\d+),.* lsn: ([
 // begins there.
 func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) (end cluster.LSN, err error) {
 	last := ""
-	err = runChild(ctx, a.command(ctx, "pg_waldump", file), func(line string) {
+	err = local.RunChild(ctx, a.server.Command(ctx, "pg_waldump", file), func(line string) {
 		if strings.HasPrefix(line, "rmgr:") {
 			last = line
 		}
@@ -112,7 +113,7 @@ func (a *Agent) lastRecordEnd(ctx context.Context, file string, segment uint64) 
 	if ctx.Err() != nil {
 		return 0, ctx.Err()
 	}
-	if _, ok := errors.AsType[*notStartedError](err); ok {
+	if _, ok := errors.AsType[*local.NotStartedError](err); ok {
 		return 0, err
 	}
 	// The exit status is ignored, because pg_waldump reports an error at the end of the WAL.

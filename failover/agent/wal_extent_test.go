@@ -71,8 +71,8 @@ func TestWALLimitBeforeFailover(t *testing.T) {
 	h1.stop()
 	h1.killServer(t)
 	a := h1.agent
-	a.localConn.runCtx = t.Context()
-	defer a.localConn.shutdown()
+	a.server.Conn.Allow(t.Context())
+	defer a.server.Conn.Shutdown()
 	if got := a.inspect(t.Context()); got.State != cluster.ServerStopped || got.WALLimit <= got.End {
 		t.Errorf("the server is %v with the WAL limit %v, want stopped with a limit beyond its checkpoint %v", got.State, got.WALLimit, got.End)
 	}

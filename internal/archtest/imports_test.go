@@ -86,6 +86,7 @@ var imports = map[string]struct {
 	"failover/agent/internal":         {nil, "a package below the agent needs a rule that gives its layer"},
 	"failover/agent/internal/datadir": {[]string{"internal/cluster", agent + "disk", agent + "poll"}, "it only needs the files and processes of a data directory"},
 	"failover/agent/internal/autoconf": {[]string{agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the writer of postgresql.auto.conf must not depend on its users"},
+	"failover/agent/internal/local":    {[]string{"internal/cluster", "internal/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
 	"failover/agent/internal/query":   {[]string{"internal/cluster"}, "it uses the connection that its caller passes in"},
 
 	"failover/internal/plan":       {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},

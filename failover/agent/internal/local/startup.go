@@ -1,4 +1,4 @@
-package agent
+package local
 
 import (
 	"bytes"
@@ -12,56 +12,55 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/libpq"
 	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
-// startup is the environment and the options with which the host starts its server. The agent uses the same
+// Startup is the environment and the options with which the host starts its server. The agent uses the same
 // ones, so that archive_command, subscriptions and similar features keep working after a failover.
-type startup struct {
+type Startup struct {
 	Environment []string `json:"environment,omitempty"`
 	// postgres options, without the data directory and the configuration file
 	Options []string `json:"options,omitempty"`
 	Control []string `json:"-"` // additional pg_ctl options
 }
 
-// startup returns the environment and options with which to start the server. For a Debian cluster they come
+// Startup returns the environment and options with which to start the server. For a Debian cluster they come
 // from its current files. Otherwise they are those that the server last ran with or, if those are unknown,
 // pgproxy's own environment.
-func (a *Agent) startup() (startup, error) {
-	if file := a.configFile(); isDebianCluster(file) {
-		return debianStartup(file, a.dataDir())
+func (s *Server) Startup() (Startup, error) {
+	if file := s.ConfigFile(); isDebianCluster(file) {
+		return debianStartup(file, s.DataDir())
 	}
-	if known := a.savedLayout.Load().Startup; known != nil {
+	if known := s.Layout().Startup; known != nil {
 		return *known, nil
 	}
-	return startup{Environment: ownEnvironment()}, nil
+	return Startup{Environment: ownEnvironment()}, nil
 }
 
-// programEnvironment returns the environment for PostgreSQL's tools. It is the server's environment, because
+// ProgramEnvironment returns the environment for PostgreSQL's tools. It is the server's environment, because
 // a tool may run restore_command. libpq variables are removed, so that only the connection string applies,
 // and messages are untranslated.
-func (a *Agent) programEnvironment() []string {
-	s, err := a.startup()
+func (s *Server) ProgramEnvironment() []string {
+	host, err := s.Startup()
 	// Fall back to pgproxy's own environment. The error is reported when the agent starts the server.
 	if err != nil {
-		s.Environment = ownEnvironment()
+		host.Environment = ownEnvironment()
 	}
-	env := slices.DeleteFunc(slices.Clone(s.Environment), func(e string) bool {
+	env := slices.DeleteFunc(slices.Clone(host.Environment), func(e string) bool {
 		name, _, _ := strings.Cut(e, "=")
 		return libpq.IsVariable(name) || strings.HasPrefix(name, "LC_")
 	})
 	return append(env, "LC_ALL=C")
 }
 
-// archiveEnvironment returns the environment in which the server runs archive_command.
-func (a *Agent) archiveEnvironment() []string {
-	s, err := a.startup()
+// ArchiveEnvironment returns the environment in which the server runs archive_command.
+func (s *Server) ArchiveEnvironment() []string {
+	host, err := s.Startup()
 	if err != nil {
-		s.Environment = ownEnvironment()
+		host.Environment = ownEnvironment()
 	}
-	return append(slices.Clone(s.Environment), "PGDATA="+a.Paths().Data)
+	return append(slices.Clone(host.Environment), "PGDATA="+s.Paths().Data)
 }
 
 // ownEnvironment returns pgproxy's environment without the variables that the server must not inherit.
@@ -81,31 +80,6 @@ func isPrivateVariable(e string) bool {
 		return true
 	}
 	return false
-}
-
-// hostStartup returns the environment and options with which the agent should start the server in the future.
-// It reads them from the running postmaster pid. That server may have been started only for maintenance, so a
-// previously saved value, known, is replaced only if the backend was up with this postmaster at two
-// consecutive calls.
-func (a *Agent) hostStartup(pid int, known *startup) *startup {
-	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
-	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
-	b, before := a.deps.State().Backend(a.deps.Backend), a.upPostmaster
-	if a.upPostmaster = 0; b != nil && b.Status == cluster.StatusUp {
-		a.upPostmaster = pid
-	}
-	if err1 != nil || err2 != nil || len(command) == 0 || known != nil && (a.upPostmaster != pid || before != pid) {
-		return known
-	}
-	environment := splitNull(environ)
-	byService := slices.ContainsFunc(environment, func(e string) bool { return strings.HasPrefix(e, "INVOCATION_ID=") })
-	return &startup{
-		Environment: slices.DeleteFunc(environment, func(e string) bool {
-			// Earlier releases of pgproxy set PGPASSFILE for the servers that they started.
-			return isPrivateVariable(e) || e == "PGPASSFILE="+a.files.passfile()
-		}),
-		Options: hostOptions(known, serverOptions(splitNull(command)), byService),
-	}
 }
 
 func splitNull(text []byte) []string {
@@ -130,7 +104,7 @@ func serverOptions(args []string) []string {
 	return all
 }
 
-// isDebianCluster reports whether configFile belongs to a cluster that pg_createcluster(1) created. Such a
+// isDebianCluster reports whether ConfigFile belongs to a cluster that pg_createcluster(1) created. Such a
 // cluster has files next to postgresql.conf that only pg_ctlcluster(1) reads.
 func isDebianCluster(configFile string) bool {
 	dir := filepath.Dir(configFile)
@@ -157,19 +131,19 @@ func writable(file string) bool {
 
 // debianStartup returns the environment and options that pg_ctlcluster would use. The agent does not call
 // pg_ctlcluster, because that waits a second or more to see whether the server stays up.
-func debianStartup(configFile, dataDir string) (startup, error) {
+func debianStartup(configFile, dataDir string) (Startup, error) {
 	dir := filepath.Dir(configFile)
 	environment, err := pgconf.ReadEnvironment(filepath.Join(dir, "environment"))
 	if err != nil {
-		return startup{}, err
+		return Startup{}, err
 	}
 	control, err := pgconf.Read(filepath.Join(dir, "pg_ctl.conf"))
 	if err != nil {
-		return startup{}, err
+		return Startup{}, err
 	}
 	server, err := pgconf.Read(configFile, autoconf.Path(dataDir))
 	if err != nil {
-		return startup{}, err
+		return Startup{}, err
 	}
 	if _, ok := environment["LANG"]; !ok && server["lc_messages"] != "" {
 		environment["LANG"] = server["lc_messages"]
@@ -177,7 +151,7 @@ func debianStartup(configFile, dataDir string) (startup, error) {
 	if _, ok := environment["PG_OOM_ADJUST_FILE"]; !ok {
 		environment["PG_OOM_ADJUST_FILE"] = "/proc/self/oom_score_adj"
 	}
-	s := startup{Control: strings.Fields(control["pg_ctl_options"])}
+	s := Startup{Control: strings.Fields(control["pg_ctl_options"])}
 	for name, value := range environment {
 		if e := name + "=" + value; !isPrivateVariable(e) {
 			s.Environment = append(s.Environment, e)
@@ -190,4 +164,24 @@ func debianStartup(configFile, dataDir string) (startup, error) {
 		}
 	}
 	return s, nil
+}
+
+// ReadStartup returns the environment and options with which to start the server in the future, from the running
+// postmaster pid. known describes the previous start or is nil, and is the result if the process cannot be read.
+// passfile is the agent's password file.
+func ReadStartup(pid int, known *Startup, passfile string) *Startup {
+	environ, err1 := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid))
+	command, err2 := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+	if err1 != nil || err2 != nil || len(command) == 0 {
+		return known
+	}
+	environment := splitNull(environ)
+	byService := slices.ContainsFunc(environment, func(e string) bool { return strings.HasPrefix(e, "INVOCATION_ID=") })
+	return &Startup{
+		Environment: slices.DeleteFunc(environment, func(e string) bool {
+			// Earlier releases of pgproxy set PGPASSFILE for the servers that they started.
+			return isPrivateVariable(e) || e == "PGPASSFILE="+passfile
+		}),
+		Options: hostOptions(known, serverOptions(splitNull(command)), byService),
+	}
 }

@@ -1,4 +1,4 @@
-package agent
+package local
 
 import (
 	"context"
@@ -13,7 +13,6 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 )
 
 // An option on the postgres command line overrides all configuration files. The agent distinguishes three
@@ -32,16 +31,16 @@ func isOwnOption(option string) bool {
 	return datadir.IsLimitOption(option) || strings.HasPrefix(option, portOption)
 }
 
-// portOptions returns the option that makes the server listen on the port of agent.connect. It returns nil if
+// portOptions returns the option that makes the server listen on the port of agent.server.connect. It returns nil if
 // the server would do so anyway, or if either port cannot be determined. The configuration files can lack
 // that port if it was set only through PGPORT, or if they were copied from a host with another port.
-func (a *Agent) portOptions(ctx context.Context, options []string) []string {
-	cfg, err := a.localConfig()
+func (s *Server) portOptions(ctx context.Context, options []string) []string {
+	cfg, err := s.ConnConfig()
 	if err != nil {
 		return nil
 	}
 	want := fmt.Sprint(cfg.Port)
-	if port, err := a.configuredValue(ctx, options, "port"); err != nil || port == want {
+	if port, err := s.ConfiguredValue(ctx, options, "port"); err != nil || port == want {
 		// If the configuration files have an error, the server reports it when it starts.
 		return nil
 	}
@@ -70,7 +69,7 @@ var connectionOption = regexp.MustCompile(`^(-[hikpl]|(-c ?|--)(port|listen.addr
 // All options are reused if there is no previous start, or if a service manager started the server. Otherwise
 // this was a manual start, possibly for maintenance. Then an option is reused only if it was already known or
 // affects how clients connect.
-func hostOptions(known *startup, seen []string, byService bool) []string {
+func hostOptions(known *Startup, seen []string, byService bool) []string {
 	if known == nil || byService {
 		return seen
 	}
@@ -87,9 +86,9 @@ func hostOptions(known *startup, seen []string, byService bool) []string {
 // quotedOption matches an argument in postmaster.opts.
 var quotedOption = regexp.MustCompile(` "[^"]*"`)
 
-// forgetOwnOptions removes the command-line options that the agent added (the port and raised limits) from
+// ForgetOwnOptions removes the command-line options that the agent added (the port and raised limits) from
 // postmaster.opts, so that pg_ctl restart does not reuse them.
-func forgetOwnOptions(dataDir string) error {
+func ForgetOwnOptions(dataDir string) error {
 	path := filepath.Join(dataDir, "postmaster.opts")
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -108,59 +107,4 @@ func forgetOwnOptions(dataDir string) error {
 		return nil
 	}
 	return disk.Write(path, []byte(without))
-}
-
-// overrides caches the description of the settings whose command-line values override the configuration
-// files. overriddenSettings computes it.
-type overrides struct {
-	queryResult string // result of commandLineQuery from which text was computed
-	text        string
-}
-
-// commandLineQuery returns the settings that come from the command line, with their values in the
-// configuration files. It omits the file locations, and it omits the port unless the files set one.
-const commandLineQuery = `SELECT name, setting, unit, files FROM (SELECT name, setting, unit,
-	(SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name) ORDER BY seqno DESC LIMIT 1) AS files
-	FROM pg_settings s WHERE source = 'command line') s
-	WHERE name NOT IN ('config_file', 'data_directory', 'hba_file', 'ident_file') AND (name <> 'port' OR files IS NOT NULL) ORDER BY 1`
-
-// overriddenSettings describes the settings for which the command line of the running server overrides a
-// different value in its configuration files.
-func (a *Agent) overriddenSettings(ctx context.Context, last *overrides) (string, error) {
-	rows, err := query.Rows(ctx, &a.localConn, commandLineQuery)
-	if err != nil {
-		return "", fmt.Errorf("read the server's command-line settings: %w", err)
-	}
-	if fmt.Sprint(rows) == last.queryResult {
-		return last.text, nil
-	}
-	var differ []string
-	for _, row := range rows {
-		name, running, unit := row[0], row[1], row[2]
-		// postgres -C prints the value in the same unit and spelling as pg_settings.
-		files, err := a.configuredValue(ctx, a.configOption(), name)
-		if ctx.Err() != nil {
-			return "", ctx.Err()
-		}
-		// postgres -C fails for the setting of an extension, and if the configuration files have an error.
-		// Fall back to the value from pg_file_settings.
-		if err != nil {
-			files = row[3]
-		}
-		if files != running {
-			differ = append(differ, fmt.Sprintf("%s is %s, not %s", name, showSetting(running, unit), showSetting(files, unit)))
-		}
-	}
-	*last = overrides{queryResult: fmt.Sprint(rows), text: strings.Join(differ, "; ")}
-	return last.text, nil
-}
-
-func showSetting(value, unit string) string {
-	switch {
-	case value == "":
-		return "empty"
-	case unit != "":
-		return value + " (in " + unit + ")"
-	}
-	return value
 }

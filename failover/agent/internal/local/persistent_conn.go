@@ -1,4 +1,4 @@
-package agent
+package local
 
 import (
 	"context"
@@ -19,11 +19,11 @@ import (
 // it; the server then counts as slow.
 const loginTimeout = 10 * time.Second
 
-// persistentConn is the agent's long-lived connection to the local server. Keeping it open saves the server a
+// PersistentConn is the agent's long-lived connection to the local server. Keeping it open saves the server a
 // new process for each inspection. It also identifies the process to examine when a query gets no response.
-type persistentConn struct {
+type PersistentConn struct {
 	open   func(context.Context) (*pgprobe.Conn, error)
-	runCtx context.Context // context of Run, which cancels connection attempts
+	runCtx context.Context // cancels connection attempts
 	tasks  sync.WaitGroup
 
 	mu struct {
@@ -39,20 +39,22 @@ type persistentConn struct {
 	}
 }
 
-// openLocalConn opens the persistent connection. If the server closes that connection, the agent inspects the
-// server immediately.
-func (a *Agent) openLocalConn(ctx context.Context) (*pgprobe.Conn, error) {
-	cfg, err := a.localConfig()
+// openPersistent opens the persistent connection.
+func (s *Server) openPersistent(ctx context.Context) (*pgprobe.Conn, error) {
+	cfg, err := s.ConnConfig()
 	if err != nil {
 		return nil, err
 	}
 	pg, raw, err := pgprobe.Login(ctx, cfg, loginTimeout)
 	if err != nil {
-		a.noteLogin(ctx, a.deps.Backend, cfg, err)
+		s.noteLogin(ctx, s.cfg.Backend, cfg, err)
 		return nil, fmt.Errorf("connect to the local server: %w", err)
 	}
-	return pgprobe.Keep(pg, raw, func() { a.background.Go(func() { a.Inspect(a.runCtx) }) }), nil
+	return pgprobe.Keep(pg, raw, s.cfg.Disconnected), nil
 }
+
+// Allow lets the connection log in until ctx ends. Call it before the first query.
+func (c *PersistentConn) Allow(ctx context.Context) { c.runCtx = ctx }
 
 // connectAttempt is one attempt to open the persistent connection.
 type connectAttempt struct {
@@ -62,7 +64,7 @@ type connectAttempt struct {
 
 // exec runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
 // query stays pending on the connection.
-func (c *persistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result, error) {
+func (c *PersistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	for {
 		c.mu.Lock()
 		conn := c.mu.conn
@@ -87,7 +89,7 @@ func (c *persistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result,
 }
 
 // reopen waits for a new connection. Concurrent callers share one attempt.
-func (c *persistentConn) reopen(ctx context.Context) error {
+func (c *PersistentConn) reopen(ctx context.Context) error {
 	c.mu.Lock()
 	o := c.mu.opening
 	if o == nil {
@@ -107,7 +109,7 @@ func (c *persistentConn) reopen(ctx context.Context) error {
 	}
 }
 
-func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
+func (c *PersistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
 	defer close(o.done)
@@ -124,15 +126,15 @@ func (c *persistentConn) runAttempt(ctx context.Context, o *connectAttempt) {
 	}
 }
 
-// shutdown waits for a running connection attempt and closes the connection. Call it after runCtx is
-// canceled.
-func (c *persistentConn) shutdown() {
+// Shutdown waits for a running connection attempt and closes the connection. Call it after the context of
+// Allow has ended.
+func (c *PersistentConn) Shutdown() {
 	c.tasks.Wait()
-	c.close()
+	c.Close()
 }
 
-// close closes the connection. The next query opens a new one.
-func (c *persistentConn) close() {
+// Close closes the connection. The next query opens a new one.
+func (c *PersistentConn) Close() {
 	c.mu.Lock()
 	conn := c.mu.conn
 	c.mu.conn = nil
@@ -142,38 +144,38 @@ func (c *persistentConn) close() {
 	}
 }
 
-// processEvidence returns the current activity of the server's processes. dir is the data directory, and
+// ProcessEvidence returns the current activity of the server's processes. dir is the data directory, and
 // postmaster is the postmaster's process ID, or 0 if it is not running. It returns nil if the postmaster is
 // not visible in /proc.
-func (c *persistentConn) processEvidence(dir string, postmaster int) *cluster.ProcessEvidence {
+func (c *PersistentConn) ProcessEvidence(dir string, postmaster int) *cluster.ProcessEvidence {
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := &cluster.ProcessEvidence{Answered: since(now, c.mu.lastResponse), Unanswered: since(now, c.mu.connectingSince)}
+	e := &cluster.ProcessEvidence{Answered: Since(now, c.mu.lastResponse), Unanswered: Since(now, c.mu.connectingSince)}
 	state := datadir.StateOfProcess(dir, postmaster)
 	if state.Unknown() {
 		return nil
 	}
 	c.mu.postmaster = c.mu.postmaster.Observe(now, state, state.Stopped())
-	e.Frozen = since(now, c.mu.postmaster.Idle)
+	e.Frozen = Since(now, c.mu.postmaster.Idle)
 	conn := c.mu.conn
 	if conn == nil || conn.Ended() {
 		e.Idle = e.Frozen
 		return e
 	}
 	state, q := datadir.StateOfProcess(dir, conn.PID()), conn.Question()
-	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
+	e.Answered, e.Unanswered = Since(now, q.Answered), Since(now, q.Asked)
 	// Decide whether the server process is ignoring a pending query. A statement that has begun may
 	// legitimately sleep for a long time, for example on a lock. So a sleeping process counts as idle only if
 	// it has not begun to respond, which a healthy process does as soon as it is scheduled.
 	idle := !q.Asked.IsZero() && (state.Stopped() || state.Sleeps() && !q.Begun)
 	c.mu.process = c.mu.process.Observe(now, state, idle)
-	e.Idle = since(now, c.mu.process.Idle)
+	e.Idle = Since(now, c.mu.process.Idle)
 	return e
 }
 
-// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
-func since(now, t time.Time) time.Duration {
+// Since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
+func Since(now, t time.Time) time.Duration {
 	if t.IsZero() {
 		return 0
 	}

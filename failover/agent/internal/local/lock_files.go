@@ -1,4 +1,4 @@
-package agent
+package local
 
 import (
 	"context"
@@ -15,20 +15,20 @@ import (
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
 
-// removeStaleLocks removes the lock files of a dead postmaster whose process ID is still in use. The ID may
+// RemoveStaleLocks removes the lock files of a dead postmaster whose process ID is still in use. The ID may
 // belong to the unreaped postmaster itself, which in a container can last forever, or to another process of
 // the same user. PostgreSQL would mistake that process for a running postmaster and refuse to start
 // (CreateLockFile in miscinit.c).
 //
-// Call removeStaleLocks only when no server process is left. If the ID is unused, it leaves the files to
+// Call RemoveStaleLocks only when no server process is left. If the ID is unused, it leaves the files to
 // PostgreSQL.
-func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
+func (s *Server) RemoveStaleLocks(ctx context.Context, dir string) error {
 	path := pgproc.PIDFile(dir)
 	lock, err := datadir.ReadLockFile(path)
 	if lock.PID <= 0 || lock.DataDirectory == "" || syscall.Kill(lock.PID, 0) != nil {
 		return err
 	}
-	if err := a.checkNoListener(ctx); err != nil {
+	if err := s.checkNoListener(ctx); err != nil {
 		return err
 	}
 	if lock.SocketDirectory != "" {
@@ -50,17 +50,17 @@ func (a *Agent) removeStaleLocks(ctx context.Context, dir string) error {
 	if there, err := pgproc.In(dir); err != nil || len(there) > 0 {
 		return err
 	}
-	a.log.Info("removing the stale lock file of a dead postmaster", "pid", lock.PID)
+	s.log.Info("removing the stale lock file of a dead postmaster", "pid", lock.PID)
 	return disk.Remove(path)
 }
 
-// checkNoListener returns an error unless it is certain that no server listens at agent.connect. A server can
+// checkNoListener returns an error unless it is certain that no server listens at agent.server.connect. A server can
 // run without its processes being visible, for example if pgproxy is in another container. Removing its lock
 // file would make that server shut down.
-func (a *Agent) checkNoListener(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
+func (s *Server) checkNoListener(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
-	conn, err := a.connect(ctx)
+	conn, err := s.Connect(ctx)
 	if err == nil {
 		query.Close(conn)
 	} else if errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT) {
@@ -69,5 +69,5 @@ func (a *Agent) checkNoListener(ctx context.Context) error {
 		// The server may be hanging, or the agent may be out of file descriptors.
 		return fmt.Errorf("postmaster.pid exists, and it is unknown whether that server is running: %w", err)
 	}
-	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
+	return errors.New("a server responds at agent.server.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
 }

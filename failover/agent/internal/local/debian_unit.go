@@ -1,4 +1,4 @@
-package agent
+package local
 
 import (
 	"context"
@@ -12,15 +12,15 @@ import (
 // unitStopTimeout limits the wait for Debian's unit to finish stopping.
 const unitStopTimeout = 5 * time.Second
 
-// awaitUnitStopped waits until Debian's unit postgresql@VERSION-NAME is inactive. It precedes each start of a server.
+// AwaitUnitStopped waits until Debian's unit postgresql@VERSION-NAME is inactive. It precedes each start of a server.
 //
 // A server runs in that unit until the agent first restarts it. When it exits, systemd runs the unit's ExecStop, which
 // stops any server that it finds in the data directory, including one that has just been started.
-func (a *Agent) awaitUnitStopped(ctx context.Context) {
-	if !isDebianCluster(a.configFile()) {
+func (s *Server) AwaitUnitStopped(ctx context.Context) {
+	if !isDebianCluster(s.ConfigFile()) {
 		return
 	}
-	dir := filepath.Dir(a.configFile())
+	dir := filepath.Dir(s.ConfigFile())
 	unit := "postgresql@" + filepath.Base(filepath.Dir(dir)) + "-" + filepath.Base(dir) + ".service"
 	bounded, cancel := context.WithTimeout(ctx, unitStopTimeout)
 	defer cancel()
@@ -30,6 +30,6 @@ func (a *Agent) awaitUnitStopped(ctx context.Context) {
 		return err != nil, nil
 	})
 	if err != nil && ctx.Err() == nil {
-		a.log.Warn("the systemd unit of the stopped server is still active, and may stop the next server", "unit", unit)
+		s.log.Warn("the systemd unit of the stopped server is still active, and may stop the next server", "unit", unit)
 	}
 }

@@ -1,0 +1,175 @@
+package local
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
+	"github.com/pgproxy/pgproxy/internal/run"
+)
+
+// Command returns a Cmd for one of PostgreSQL's binaries. The binary runs with untranslated messages and
+// never prompts for a password.
+func (s *Server) Command(ctx context.Context, program string, args ...string) *exec.Cmd {
+	path := program
+	if s.Paths().Bin != "" {
+		path = filepath.Join(s.Paths().Bin, program)
+	}
+	cmd := exec.CommandContext(ctx, path, args...)
+	// Pass the full path as argv[0]. PostgreSQL's binaries use it to locate each other, so they need no PATH.
+	cmd.Args[0] = cmd.Path
+	cmd.Env = s.ProgramEnvironment()
+	cmd.Dir = s.cfg.StateDir
+	// Use a separate process group, so that an interrupt from the terminal reaches only pgproxy.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	// WaitDelay limits the time to read the remaining output after the process exits. Exceeding it turns a
+	// success into an error, and a busy host can need several seconds.
+	cmd.WaitDelay = 10 * time.Second
+	return cmd
+}
+
+// CommandError appends the last lines of a failed command's standard error to err.
+func CommandError(err error) error {
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && len(exit.Stderr) > 0 {
+		return fmt.Errorf("%w: %s", err, run.LastLines(string(exit.Stderr), 3))
+	}
+	return err
+}
+
+// NotStartedError means that a command could not be started, and so has changed nothing.
+type NotStartedError struct{ err error }
+
+func (e *NotStartedError) Error() string { return e.err.Error() }
+
+func (e *NotStartedError) Unwrap() error { return e.err }
+
+// RunChild runs cmd and calls line for each line of its output. The child process is killed when pgproxy
+// exits for any reason (Pdeathsig). If the command fails, the error includes its last lines of output.
+func RunChild(ctx context.Context, cmd *exec.Cmd, line func(string)) error {
+	var mu struct {
+		sync.Mutex
+		tail []string
+	}
+	r, w := io.Pipe()
+	cmd.Stdout, cmd.Stderr = w, w
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
+	// Kill the whole process group, because pg_basebackup forks a child.
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
+	read := make(chan struct{})
+	go func() {
+		defer close(read)
+		keep := func(text string) {
+			mu.Lock()
+			mu.tail = append(mu.tail[max(0, len(mu.tail)-5):], text)
+			mu.Unlock()
+		}
+		s := bufio.NewScanner(r)
+		s.Split(scanLines)
+		for s.Scan() {
+			if s.Text() == "" {
+				continue
+			}
+			line(s.Text())
+			keep(s.Text())
+		}
+		if err := s.Err(); err != nil { // a line was too long for the scanner
+			keep(fmt.Sprintf("the remaining output was not read: %v", err))
+			_, _ = io.Copy(io.Discard, r)
+		}
+	}()
+	// Pdeathsig fires when the thread that started the child exits. run.With uses a dedicated thread
+	// that lives until the child exits.
+	err := run.With(run.NoPrivileges, cmd.Run)
+	w.Close()
+	<-read
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if cmd.Process == nil {
+		return &NotStartedError{fmt.Errorf("run %s: %w", filepath.Base(cmd.Path), err)}
+	}
+	mu.Lock()
+	defer mu.Unlock()
+	return fmt.Errorf("run %s: %w: %s", filepath.Base(cmd.Path), err, strings.Join(mu.tail, "; "))
+}
+
+// scanLines is a bufio.SplitFunc that splits at \n and at \r, because progress reports end with \r.
+func scanLines(data []byte, atEOF bool) (advance int, token []byte, err error) {
+	if i := bytes.IndexAny(data, "\r\n"); i >= 0 {
+		return i + 1, data[:i], nil
+	}
+	if atEOF && len(data) > 0 {
+		return len(data), data, nil
+	}
+	return 0, nil, nil
+}
+
+// shell runs agent.start_command or agent.stop_command and waits for it, for at most agent.stop_timeout.
+func (s *Server) shell(ctx context.Context, command string) error {
+	return RunShell(ctx, command, s.cfg.StateDir, ownEnvironment(), s.cfg.StopTimeout)
+}
+
+func RunShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
+	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}
+	if err := shell.Run(ctx); err != nil {
+		return fmt.Errorf("run %q: %w", command, err)
+	}
+	return nil
+}
+
+// ReadControl runs pg_controldata and parses its output.
+func (s *Server) ReadControl(ctx context.Context) (datadir.Control, error) {
+	out, err := s.Command(ctx, "pg_controldata", "-D", s.Paths().Data).Output()
+	if err != nil {
+		return datadir.Control{}, fmt.Errorf("run pg_controldata: %w", CommandError(err))
+	}
+	return datadir.ParseControl(string(out))
+}
+
+// ConfiguredValue returns the value that the configuration files and options give to a setting. The server
+// need not be running. An error usually means that the configuration is invalid.
+func (s *Server) ConfiguredValue(ctx context.Context, options []string, name string) (string, error) {
+	args := slices.Concat([]string{"-D", s.Paths().Data}, options, []string{"-C", name})
+	out, err := s.Command(ctx, "postgres", args...).Output()
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		return "", fmt.Errorf("read the server's configuration: %s", run.LastLines(logPrefix.ReplaceAllString(string(exit.Stderr), "$1"), 3))
+	}
+	if err != nil {
+		return "", fmt.Errorf("read the server's configuration: %w", err)
+	}
+	return strings.TrimSpace(string(out)), nil
+}
+
+// logPrefix matches the prefix of a server log line, such as the timestamp. It is removed so that repeated
+// attempts produce the same error text.
+var logPrefix = regexp.MustCompile(`(?m)^.*?((?:LOG|FATAL|DETAIL|HINT): )`)
+
+// RestartSettings returns the lower-case names of PostgreSQL's own settings that need a restart.
+func (s *Server) RestartSettings(ctx context.Context) (map[string]bool, error) {
+	out, err := s.Command(ctx, "postgres", "--describe-config").Output()
+	if err != nil {
+		return nil, fmt.Errorf("list the server's settings: %w", err)
+	}
+	names := make(map[string]bool)
+	for line := range strings.Lines(string(out)) {
+		if name, rest, _ := strings.Cut(line, "\t"); strings.HasPrefix(rest, "postmaster\t") {
+			names[strings.ToLower(name)] = true
+		}
+	}
+	return names, nil
+}

@@ -1,0 +1,66 @@
+package local
+
+import (
+	"os"
+	"slices"
+	"strings"
+)
+
+// logFile returns the path of the server log. It prefers agent.log_file, and then the log file of the Debian
+// cluster, which is rotated and does not fill the disk of data_dir. The fallback is a file in the agent's
+// directory.
+func (s *Server) logFile() string {
+	log := s.cfg.LogFile
+	if file := s.ConfigFile(); log == "" && isDebianCluster(file) {
+		log = debianLogFile(file)
+	}
+	// Use the log file only if it is writable. logrotate may have created it for another user.
+	if log != "" && writable(log) {
+		return log
+	}
+	return s.StateFile("postgresql.log")
+}
+
+// fatalMessagesSince returns the last three fatal messages that were written to the server log after the
+// given file offset. It skips lines that contain a string in ignore. If it finds no message, it returns a
+// reference to the server log.
+func (s *Server) fatalMessagesSince(size int64, ignore []string) string {
+	content, err := os.ReadFile(s.logFile())
+	if err != nil || int64(len(content)) < size {
+		return "see the server log"
+	}
+	if faults := fatalMessages(string(content[size:]), ignore); len(faults) > 0 {
+		return strings.Join(faults[max(0, len(faults)-3):], "; ")
+	}
+	return "see the server log " + s.logFile()
+}
+
+// fatalMessages returns the FATAL and PANIC messages in a server log, with their DETAIL and without the line
+// prefix. It skips lines that contain a string in ignore.
+func fatalMessages(log string, ignore []string) []string {
+	var messages []string
+	fatal := false
+	for line := range strings.Lines(log) {
+		line = strings.TrimSpace(line)
+		at := max(strings.Index(line, "FATAL:"), strings.Index(line, "PANIC:"))
+		detail := strings.Index(line, "DETAIL:")
+		switch {
+		case at >= 0:
+			if fatal = !slices.ContainsFunc(ignore, func(text string) bool { return strings.Contains(line, text) }); fatal {
+				messages = append(messages, line[at:])
+			}
+		case detail >= 0 && fatal:
+			messages[len(messages)-1] += " " + line[detail:]
+			fatal = false
+		}
+	}
+	return messages
+}
+
+func fileSize(path string) int64 {
+	info, err := os.Stat(path)
+	if err != nil {
+		return 0
+	}
+	return info.Size()
+}

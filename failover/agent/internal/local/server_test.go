@@ -1,0 +1,77 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/pgproxy/pgproxy/failover/agent/internal/fakeproc"
+	"github.com/pgproxy/pgproxy/internal/exhaustion/exhaustiontest"
+	"github.com/pgproxy/pgproxy/internal/pgupgrade"
+)
+
+func idleServer(cfg Config) *Server { return New(cfg, slog.New(slog.DiscardHandler)) }
+
+// TestFaultsIn checks that fatalMessages returns the reason for a failed start, and not the errors that
+// clients got during startup.
+func TestFaultsIn(t *testing.T) {
+	const log = `2026-12-21 02:00:00.100 UTC [7] LOG:  starting PostgreSQL 15.18
+2026-12-21 02:00:00.200 UTC [9] FATAL:  the database system is starting up
+2026-12-21 02:00:00.300 UTC [8] FATAL:  recovery aborted because of insufficient parameter settings
+2026-12-21 02:00:00.300 UTC [8] DETAIL:  max_connections = 100 is a lower setting than on the primary server, where its value was 300.
+2026-12-21 02:00:00.300 UTC [8] HINT:  You can restart the server after making the necessary configuration changes.
+2026-12-21 02:00:00.400 UTC [10] FATAL:  das Datenbanksystem startet
+2026-12-21 02:00:00.400 UTC [10] DETAIL:  of that
+2026-12-21 02:00:00.500 UTC [7] LOG:  startup process (PID 8) exited with exit code 1
+`
+	want := []string{"FATAL:  recovery aborted because of insufficient parameter settings DETAIL:  max_connections = 100 is a lower setting than on the primary server, where its value was 300."}
+	if got := fatalMessages(log, []string{"the database system is ", "das Datenbanksystem startet"}); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+// TestStopOrphans checks that a process that outlives its killed postmaster is killed too. Otherwise a
+// rebuild would wait for it forever.
+func TestStopOrphans(t *testing.T) {
+	s := idleServer(Config{Paths: pgupgrade.Paths{Data: t.TempDir()}})
+	fakeproc.Start(t, fmt.Sprintf("cd %s; exec %s -c 'echo here; read x'", s.DataDir(), fakeproc.Postgres(t)), nil)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := s.StopHard(ctx); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestSilentServer checks that a lock file is removed only if certainly no server is listening. A server in
+// another container may hang, or the agent may have no file descriptor left to connect.
+func TestSilentServer(t *testing.T) {
+	dir := t.TempDir()
+	s := idleServer(Config{Connect: "port=5432 user=postgres host=" + dir, Timeout: 100 * time.Millisecond})
+	if err := s.checkNoListener(t.Context()); err != nil {
+		t.Errorf("nobody has ever listened: %v", err)
+	}
+	silent, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(dir, ".s.PGSQL.5432")})
+	if err != nil {
+		t.Fatal(err)
+	}
+	silent.SetUnlinkOnClose(false)
+	if err := s.checkNoListener(t.Context()); err == nil {
+		t.Error("a server that hangs is taken for none")
+	}
+	if err := exhaustiontest.WithoutDescriptors(t, func() error { return s.checkNoListener(t.Context()) }); !errors.Is(err, syscall.EMFILE) {
+		t.Errorf("without a file descriptor: %v", err)
+	}
+	if err := silent.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := s.checkNoListener(t.Context()); err != nil {
+		t.Errorf("nobody listens any more: %v", err)
+	}
+}
