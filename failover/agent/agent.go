@@ -12,10 +12,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/logical"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/settings"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -48,16 +52,18 @@ type Agent struct {
 	disk    diskProbe
 	server  *local.Server
 
-	// Each topic owns its fields and methods. It reaches the server through a pointer back to the Agent.
-	slots       slotKeeper
-	archive     archiveKeeper
-	synchronous syncKeeper
-	problems    problemFinder
-	comparer    walComparer
-	extensions  extensionChecker
-	shared      sharedKeeper
-	logical     logicalKeeper
-	upgrade     upgradeKeeper
+	// These keepers get only the server and the functions that they declare (keepers.go).
+	archive     *archive.Keeper
+	shared      *settings.Keeper
+	logical     *logical.Keeper
+	synchronous *synchronous.Keeper
+
+	// These topics belong to the loop and its steps. Each owns its fields, and points back to the Agent.
+	slots      slotKeeper
+	problems   problemFinder
+	comparer   walComparer
+	extensions extensionChecker
+	upgrade    upgradeKeeper
 
 	restoreCommand *autoconf.Override // empties restore_command
 	// restoreCommandMu keeps the housekeeping from putting restore_command back just as a step has found it empty.
@@ -160,12 +166,10 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 		Disconnected: func() { a.background.Go(func() { a.Inspect(a.runCtx) }) },
 	}, log)
 	a.disk.path = a.server.DataDir
-	a.slots.a, a.archive.a, a.synchronous.a, a.problems.a, a.extensions.a, a.shared.a, a.upgrade.a = a, a, a, a, a, a, a
+	a.addKeepers()
+	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a = a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
-	a.logical.a, a.logical.disconnected = a, make(map[string]bool)
-	a.logical.copying = a.server.AutoConf.NewOverride(a.files.path("copying_settings.json"), copyingSettings.Names()...)
-	a.archive.suspended = a.server.AutoConf.NewOverride(a.files.path("archive_command.json"), noArchiving.Names()...)
-	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path("archiving.json"), noArchiving.Names()...)
+	a.upgrade.archiving = a.server.AutoConf.NewOverride(a.upgrade.path("archiving.json"), archive.Off.Names()...)
 	a.restoreCommand = a.server.AutoConf.NewOverride(a.files.path("restore_command.json"), noRestoreCommand.Names()...)
 	a.inspectedDir.Store(new(string))
 	a.password.Store(&deps.Password)
@@ -196,14 +200,13 @@ func (a *Agent) Local() *cluster.Local {
 	l.Comparison = a.comparer.current()
 	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
 	a.problems.report(&l)
-	a.synchronous.report(&l)
-	a.synchronous.addImpostors(&l)
+	a.synchronous.Report(&l)
 	l.WALDirectory = a.server.Layout().WALDirectory
-	a.archive.report(&l)
+	a.archive.Report(&l)
 	a.upgrade.report(&l)
-	l.Shared = a.shared.report()
+	l.Shared = a.shared.Report()
 	if l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby {
-		l.Logical = a.logical.reported.Load()
+		l.Logical = a.logical.Report()
 	}
 	return &l
 }
@@ -247,12 +250,12 @@ func (a *Agent) Run(ctx context.Context) error {
 	a.server.Conn.Allow(ctx)
 	defer a.server.Conn.Shutdown()
 	defer a.background.Wait()
-	a.background.Go(func() { a.synchronous.run(ctx) })
-	a.background.Go(func() { a.archive.run(ctx) })
+	a.background.Go(func() { a.synchronous.Run(ctx) })
+	a.background.Go(func() { a.archive.Run(ctx) })
 	a.background.Go(func() { a.comparer.run(ctx) })
 	a.background.Go(func() { a.extensions.run(ctx) })
-	a.background.Go(func() { a.shared.run(ctx) })
-	a.background.Go(func() { a.logical.run(ctx) })
+	a.background.Go(func() { a.shared.Run(ctx) })
+	a.background.Go(func() { a.logical.Run(ctx) })
 	a.background.Go(func() { a.upgrade.run(ctx) })
 	l := newLoop(a)
 	return l.run(ctx)
@@ -276,8 +279,8 @@ func (a *Agent) initialize() error {
 	if err := a.readNames(a.server.Layout()); err != nil {
 		return err
 	}
-	a.archive.load()
-	a.shared.load()
+	a.archive.Load()
+	a.shared.Load()
 	// Only log a failure here. The server's disk may be unmounted or read-only, and pgproxy must start
 	// anyway.
 	if err := a.resumeRebuild(); err != nil {
@@ -362,7 +365,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 	}
 	err = errors.Join(err, a.problems.find(ctx, &s))
 	if a.deps.Managed && s.Streaming && source != nil && s.Follows == source.Name {
-		err = errors.Join(err, a.slots.dropStale(ctx, source))
+		err = errors.Join(err, a.logical.DropStale(ctx, source))
 	}
 	if o := a.deps.Observations()[state.Primary]; a.deps.Managed && o.Ready && o.Role == cluster.RolePrimary {
 		err = errors.Join(err, a.matchSyncList(o.SyncNames))
@@ -438,19 +441,4 @@ func (a *Agent) hostStartup(pid int, known *local.Startup) *local.Startup {
 		return known
 	}
 	return local.ReadStartup(pid, known, a.files.passfile())
-}
-
-// agentReports returns the last report that each agent sent to the leader, by backend name. The map is empty
-// while there is no leader.
-func (a *Agent) agentReports(ctx context.Context) map[string]*cluster.Local {
-	ctx, cancel := context.WithTimeout(ctx, a.cfg.Timeout)
-	defer cancel()
-	reports, _ := a.deps.Reports(ctx)
-	all := make(map[string]*cluster.Local)
-	for _, r := range reports {
-		if r.Local != nil {
-			all[r.Local.Backend] = r.Local
-		}
-	}
-	return all
 }

@@ -9,8 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"pgregory.net/rapid"
-
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
@@ -31,11 +29,14 @@ func newArchiveWorld(t *testing.T) archiveWorld {
 	w.hosts["h2"].waitStreaming("h1")
 	w.exec("h1", "CREATE TABLE t (i int)")
 	w.hosts["h2"].wait("the archive's position is known", func(*cluster.Local) bool {
-		p := w.hosts["h2"].agent.archive.position.Load()
-		return p != nil && p.Timeline == 1
+		p, err := disk.ReadJSON[cluster.Archived](w.hosts["h2"].agent.files.path("archive_position.json"))
+		return err == nil && p != nil && p.Timeline == 1
 	})
 	return w
 }
+
+// keptWALDir returns the directory in which the agent keeps unarchived WAL.
+func (h *host) keptWALDir() string { return h.cfg.DataDirectory + ".pgproxy-archive" }
 
 // switchWAL writes a row, switches to a new WAL segment, and returns the name of the finished segment.
 func (w archiveWorld) switchWAL(server string) string {
@@ -92,21 +93,22 @@ func TestNewPrimaryArchivesTheRest(t *testing.T) {
 	w.outage(true)
 	names := []string{w.switchWAL("h1"), w.switchWAL("h1"), w.switchWAL("h1")}
 	w.loseH1()
+	status := filepath.Join(h1.agent.server.WALDir(), "archive_status", names[0])
 	err := disk.Copy(filepath.Join(h1.agent.server.WALDir(), names[0]), filepath.Join(w.dir, names[0]))
-	if err = errors.Join(err, os.Rename(h1.agent.archive.statusFile(names[0], ".ready"), h1.agent.archive.statusFile(names[0], ".done"))); err != nil {
+	if err = errors.Join(err, os.Rename(status+".ready", status+".done")); err != nil {
 		t.Fatal(err)
 	}
 	w.outage(false)
 	w.failover("h2")
 	w.awaitArchived(h2, append(names, w.value("h2", "SELECT pg_walfile_name(pg_current_wal_lsn())"))...)
-	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return disk.Exists(filepath.Join(h2.agent.archive.keptWALDir(), names[0])) })
+	l := h2.wait("the refused file is kept", func(*cluster.Local) bool { return disk.Exists(filepath.Join(h2.keptWALDir(), names[0])) })
 	if refused := datadir.ParseWALFile(names[0], h2.agent.server.Layout().Segment).Start; l.Archived.To > refused || len(l.Problems) > 0 {
 		t.Errorf("%s is not known to be archived, and the agent reports %+v and %+v", names[0], *l.Archived, l.Problems)
 	}
 	h1.run()
 	for _, h := range w.hosts {
 		h.wait("no WAL is kept", func(l *cluster.Local) bool {
-			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !disk.Exists(h.agent.archive.keptWALDir())
+			return l.Archived != nil && l.Archived.To >= w.log.State().History[0].End&^(1<<24-1) && !disk.Exists(h.keptWALDir())
 		})
 	}
 }
@@ -143,7 +145,7 @@ func TestOldPrimaryFillsTheHole(t *testing.T) {
 	h1.run()
 	w.awaitArchived(h1, lacked)
 	h2.wait("the hole is filled", func(l *cluster.Local) bool { return problem(l, cluster.ProblemArchiveHole) == "" })
-	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !disk.Exists(h1.agent.archive.keptWALDir()) })
+	h1.wait("no WAL is kept", func(*cluster.Local) bool { return !disk.Exists(h1.keptWALDir()) })
 
 	// pg_rewind has left the segment with the fork in pg_wal. A checkpoint on a primary would archive it.
 	h1.waitStreaming("h2")
@@ -171,7 +173,7 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	pgtest.Long(t)
 	w := newArchiveWorld(t)
 	h1 := w.hosts["h1"]
-	h1.wait("archive_mode is known", func(*cluster.Local) bool { return h1.agent.archive.position.Load() != nil })
+	h1.wait("archive_mode is known", func(*cluster.Local) bool { return disk.Exists(h1.agent.files.path("archive_position.json")) })
 	h1.waitLayoutSaved()
 	w.exec("h1", "INSERT INTO t VALUES (1)")
 	last := w.value("h1", "SELECT pg_walfile_name(pg_current_wal_lsn())")
@@ -183,61 +185,6 @@ func TestFencedPrimaryArchivesLater(t *testing.T) {
 	w.alone.Store(false)
 	h1.wait("the primary again", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary && l.Task == "" })
 	w.awaitArchived(h1, last, w.switchWAL("h1"))
-}
-
-// TestUnarchivedBefore generates random timeline histories. It checks that the inherited files are exactly
-// those that a restore reads between a position and the last fork, and that the old primary would archive the
-// same segments.
-func TestUnarchivedBefore(t *testing.T) {
-	// With 1 GB segments, the last part of a WAL file name wraps after four segments.
-	const segment = 1 << 30
-	rapid.Check(t, func(t *rapid.T) {
-		var history []cluster.Fork
-		var end cluster.LSN
-		for i := range rapid.IntRange(1, 4).Draw(t, "forks") {
-			end += cluster.LSN(rapid.IntRange(1, 12).Draw(t, "quarters")) * segment / 4
-			history = append(history, cluster.Fork{Timeline: uint32(i + 1), End: end})
-		}
-		next := cluster.LSN(rapid.IntRange(0, int(end/segment)).Draw(t, "from")) * segment
-		for _, name := range unarchivedBefore(next, history, uint32(len(history)+1), segment) {
-			f := datadir.ParseWALFile(name, segment)
-			if !f.OnHistory(history, segment) {
-				t.Fatalf("%s is not on %v", name, history)
-			}
-			if !f.Segment {
-				continue
-			}
-			if older := (datadir.WALFile{Timeline: f.Timeline - 1, Segment: true, Start: f.Start}); f.Start != next || older.OnHistory(history, segment) {
-				t.Fatalf("%s follows %v in %v", name, next, history)
-			}
-			next += segment
-		}
-		if next != end-end%segment {
-			t.Fatalf("the files end at %v, and the last fork is at %v", next, end)
-		}
-	})
-}
-
-// TestCovers checks which files a server's archive record proves to be in the archive.
-func TestCovers(t *testing.T) {
-	const segment = 1 << 24
-	v := archiveView{segmentSize: segment, history: []cluster.Fork{{Timeline: 1, End: 5*segment + 9}, {Timeline: 2, End: 9*segment + 9}}}
-	second := &cluster.Archived{Timeline: 2, From: 4 * segment, To: 7 * segment}
-	for name, want := range map[string]bool{
-		datadir.WALFileName(1, 3, segment):              false, // older than the WAL that the server inherited
-		datadir.WALFileName(1, 4, segment):              true,
-		datadir.WALFileName(2, 6, segment):              true,
-		datadir.WALFileName(2, 7, segment):              false,
-		datadir.WALFileName(3, 6, segment):              false,
-		"00000002.history":                              true,
-		"00000003.history":                              false,
-		datadir.WALFileName(1, 5, segment) + ".partial": true,
-		datadir.WALFileName(2, 5, segment) + ".partial": false,
-	} {
-		if got := v.covers(second, name); got != want || v.covers(nil, name) {
-			t.Errorf("%s is covered: %t", name, got)
-		}
-	}
 }
 
 // TestSwitchoverArchivesNothingTwice checks that no segment is archived twice if a switchover happens just
@@ -307,24 +254,4 @@ func TestNeedlessOverridesAreRemoved(t *testing.T) {
 	const overrides = "SELECT coalesce(string_agg(name, ' '), '') = '%s' FROM pg_file_settings WHERE name LIKE 'recovery_target%%' AND sourcefile LIKE '%%auto.conf'"
 	w.hosts["h1"].waitTrue(fmt.Sprintf(overrides, ""))
 	w.hosts["h2"].waitTrue(fmt.Sprintf(overrides, "recovery_target_name"))
-}
-
-// TestLostDirectoryArchivesNothing checks that a primary whose data directory vanishes after an inspection does not
-// report its waiting WAL as archived. The next primary would leave that WAL out without reporting a hole.
-func TestLostDirectoryArchivesNothing(t *testing.T) {
-	w := newArchiveWorld(t)
-	h1 := w.hosts["h1"]
-	k, segment := &h1.agent.archive, h1.agent.server.Layout().Segment
-	w.outage(true)
-	waiting := datadir.ParseWALFile(w.switchWAL("h1"), segment).Start
-	l := h1.wait("the next segment has begun", func(l *cluster.Local) bool { return l.End >= waiting+cluster.LSN(segment) })
-	h1.stop()
-	h1.killServer(t)
-	if err := os.RemoveAll(h1.agent.server.WALDir()); err != nil {
-		t.Fatal(err)
-	}
-	err := k.asPrimary(t.Context(), archiveView{state: w.log.State(), segmentSize: segment}, l, true)
-	if got := k.position.Load().To; err == nil || got > waiting {
-		t.Errorf("the WAL counts as archived up to %v (error: %v), want at most %v and an error", got, err, waiting)
-	}
 }

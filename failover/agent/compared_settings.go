@@ -67,7 +67,7 @@ func (a *Agent) readComparedSettings(ctx context.Context, conn query.Conn) (c co
 	for _, row := range rows {
 		switch name, value, text := row[0], row[1], row[2] == "string"; {
 		case !isCompared(strings.ToLower(name)):
-		case a.logical.controls(name):
+		case a.logical.Controls(name):
 		case row[3] == "t" && (!text && !earlierOmitted.MatchString(name) || slices.Contains(earlierTexts, name)):
 			c.earlier[name] = value
 		case text && value == "(disabled)" && name == "archive_command": // shown while archive_mode is off

@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -82,7 +81,10 @@ func (d *diskProbe) hangs() time.Duration {
 func (d *diskProbe) writeHangs() time.Duration {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return local.Since(time.Now(), d.mu.began)
+	if d.mu.began.IsZero() {
+		return 0
+	}
+	return max(time.Since(d.mu.began), 1)
 }
 
 // walStalled returns how long a primary has had unflushed WAL without flushing any of it.

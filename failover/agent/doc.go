@@ -35,26 +35,33 @@
 // the server takes the role that its files specify until the agent has inspected it. To make that role
 // standby, the agent creates standby.signal when it stops a replaced primary.
 //
+// This package has the loop and its steps. The packages below internal/ cannot name Agent:
+//
+//	archive, logical, settings, synchronous   the keepers; each declares what it needs (keepers.go)
+//	local                                     the server's paths, connections and programs; start and stop
+//	autoconf                                  the only writer of postgresql.auto.conf
+//	datadir, disk, poll, query                functions without state
+//
 // Goroutines:
 //
 //	name            owns                       driven by                   ends when
 //	Run             the loop and its View      ticks, State, other rows    ctx ends
 //	inspection      nothing                    Run, one at a time          agent.timeout passes; at most twice that
-//	login           nothing                    a query, one at a time      the server responds; at most 10 s
 //	step            the running task           Run, one at a time          the step is done, or Run cancels it
 //	housekeeping    slots, the saved layout    Run, one at a time          it is done; at most 10 s
-//	syncKeeper      synchronous_standby_names  ticks, State                ctx ends
-//	archiveKeeper   kept WAL, archive position ticks, State                ctx ends
+//	synchronous     synchronous_standby_names  ticks, State                ctx ends
+//	archive         kept WAL, archive position ticks, State                ctx ends
 //	walComparer     the last WAL comparison    inspections                 ctx ends
-//	sharedKeeper    the shared settings        ticks, State                ctx ends
-//	logicalKeeper   logical slots, 3 settings  ticks, State                ctx ends
+//	settings        the shared settings        ticks, State                ctx ends
+//	logical         logical slots, 3 settings  ticks, State                ctx ends
 //	upgradeKeeper   the work after an upgrade  ticks                       ctx ends
 //	rehearsal       a copy of the schema       Rehearse, one at a time     it is done, or ctx ends
 //	extensions      the databases' extensions  ticks                       ctx ends
 //	checkpoint      nothing                    a promotion                 it is done, or ctx ends
-//	pg_ctl          nothing                    a start                     pg_ctl exits, possibly after Run
 //	disk probe      the probe file             inspection, one at a time   the write returns, possibly after Run
 //	inspectFiles    nothing                    inspection                  its reads return, possibly after Run
+//
+// Package local has two more.
 //
 // The agent runs pg_ctl, pg_controldata, pg_rewind, pg_basebackup, pg_waldump and postgres from
 // agent.bin_directory. The SQL functions that it calls are described in the PostgreSQL manual, "System

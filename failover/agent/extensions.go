@@ -76,12 +76,6 @@ func (c *extensionChecker) run(ctx context.Context) {
 	}
 }
 
-// serverIdle reports whether the server accepts queries, and neither a step nor an operation is in progress.
-func (a *Agent) serverIdle() bool {
-	l := a.local.Load()
-	return (l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby) && l.Task == "" && a.deps.State().Operation == nil
-}
-
 // check visits up to limit databases whose last visit is older than age, and returns the installed extensions.
 // unchecked counts the databases that it has never been able to read.
 func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.Duration, limit int) (all []cluster.Extension, unchecked int, err error) {

@@ -40,19 +40,6 @@ func (f files) passfile() string { return f.path("pgpass") }
 
 func (f files) syncListNameFile() string { return f.path("application_name") }
 
-// syncNames returns the path of a file that exists while pgproxy manages synchronous_standby_names.
-func (f files) syncNames() string { return f.path("synchronous_standby_names") }
-
-func (f files) ownsSyncNames() bool { return disk.Exists(f.syncNames()) }
-
-func (f files) archivePosition() string { return f.path("archive_position.json") }
-
-func (f files) archiveLeft() string { return f.path("archive_left.json") }
-
-func (f files) archiveHole() string { return f.path("archive_hole.json") }
-
-func (f files) sharedSettings() string { return f.path("shared_settings.json") }
-
 func (f files) configurationCopy() string { return f.path("configuration") }
 
 // prepare creates the agent's directory and the password file that the server and PostgreSQL's tools read.

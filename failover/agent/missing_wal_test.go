@@ -1,15 +1,14 @@
 package agent
 
 import (
-	"context"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -217,9 +216,7 @@ func TestSourceLostAfterRewind(t *testing.T) {
 	if out, err := h3.server.Command(t.Context(), "pg_ctl", "start", "-W", "-D", h3.cfg.DataDirectory, "-l", h3.server.LogFile).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if !w.poll(func(context.Context) bool { return postmasterOf(t, h3.cfg.DataDirectory) != 0 }) {
-		w.failTimeout("it starts")
-	}
+	await.True(t, "the server starts", func() bool { return postmasterOf(t, h3.cfg.DataDirectory) != 0 })
 	h3.run()
 	h3.waitStreaming("h2")
 	if n := h3.stepsOf(t, ActionRebuild); n != 0 {
@@ -259,9 +256,7 @@ func TestPromotedBehindItsTimeline(t *testing.T) {
 	h2.stop()
 	h3.run()
 	history := filepath.Join(h3.cfg.DataDirectory, "pg_wal", "00000002.history")
-	if err := poll.Until(t.Context(), func() (bool, error) { return disk.Exists(history), nil }); err != nil {
-		t.Fatal(err)
-	}
+	await.True(t, "the history file exists", func() bool { return disk.Exists(history) }, await.Every(5*time.Millisecond))
 	h2.killServer(t)
 	w.failover("h3")
 	h1.run()

@@ -18,6 +18,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/cluster/clustertest"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -234,44 +235,41 @@ func (w *world) do(c cluster.Command) cluster.State {
 	return s
 }
 
+// paced limits a wait for a real server. It pauses between the checks, because each one may cost the server a login.
+var paced = []await.Option{await.Limit(waitTimeout), await.Every(100 * time.Millisecond)}
+
 // wait waits until the agent's report satisfies ok, and returns that report.
 func (h *host) wait(what string, ok func(*cluster.Local) bool) *cluster.Local {
 	h.w.t.Helper()
 	var l *cluster.Local
-	if !h.w.poll(func(ctx context.Context) bool {
-		l = h.agent.Inspect(ctx)
-		return ctx.Err() == nil && ok(l)
-	}) {
+	err := await.Poll(h.w.t.Context(), h.name+": "+what, func(ctx context.Context) error {
+		if l = h.agent.Inspect(ctx); ctx.Err() != nil || !ok(l) {
+			return fmt.Errorf("the report is %+v", *l)
+		}
+		return nil
+	}, paced...)
+	if err != nil {
 		s := h.w.log.State()
 		if l.Server == cluster.ServerPrimary && (h.w.alone.Load() || s.Operation == nil && s.Primary != h.name) {
-			h.w.t.Fatalf("%s: %s: it is still a primary, and must not be: %+v\n%s", h.name, what, *l, h.logTail())
+			err = late.Wrong(fmt.Errorf("the server is still a primary, and must not be: %w", err))
 		}
-		h.w.failTimeout("%s: %s\nit is %+v\n%s", h.name, what, *l, h.logTail())
+		late.Fatal(h.w.t, fmt.Errorf("%w\n%s", err, h.logTail()))
 	}
 	return l
 }
 
-// poll calls yes until it returns true, for at most waitTimeout. It pauses between calls, because each one
-// may cost the servers a login.
-func (w *world) poll(yes func(context.Context) bool) bool {
-	ctx, cancel := context.WithTimeout(w.t.Context(), waitTimeout)
-	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for !yes(ctx) {
-		select {
-		case <-ctx.Done():
-			return false
-		case <-tick.C:
-		}
-	}
-	return true
+// waitTrue waits until a boolean query returns true on the server.
+func (h *host) waitTrue(sql string) {
+	h.w.t.Helper()
+	await.Until(h.w.t, h.name+": "+sql, func(ctx context.Context) error { return h.isTrue(ctx, sql) }, paced...)
 }
 
-// failTimeout fails the test after poll has timed out.
-func (w *world) failTimeout(what string, args ...any) {
-	w.t.Helper()
-	late.Fatal(w.t, &late.Error{Bound: waitTimeout, Err: fmt.Errorf(what, args...)})
+// isTrue returns an error with the end of the server log unless a boolean query returns true.
+func (h *host) isTrue(ctx context.Context, sql string) error {
+	if v, err := h.server.QueryValue(ctx, "postgres", sql); err != nil || v != "t" {
+		return errors.Join(err, fmt.Errorf("the result is %q, want t\n%s", v, h.logTail()))
+	}
+	return nil
 }
 
 func (h *host) logTail() string { return h.server.LogTail(15) }

@@ -296,7 +296,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	// Check that synchronous_standby_names would list enough other servers if this one became the primary.
 	// Skip that if pgproxy manages the setting, because the promotion then sets it.
-	if namesErr == nil && !a.files.ownsSyncNames() {
+	if namesErr == nil && !a.synchronous.OwnsNames() {
 		if otherNames := slices.DeleteFunc(names.Names, a.isOwnName); len(otherNames) < names.Num && !slices.Contains(otherNames, "*") {
 			add("synchronous_standby_names lists %d other servers but requires %d: if this server became the primary, commits would wait forever", len(otherNames), names.Num)
 		}

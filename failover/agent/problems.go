@@ -146,7 +146,7 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 			waited = oldestReadyAge(status)
 		}
 		f.reportedArchiveDelay = delayToReport(f.reportedArchiveDelay, waited)
-		// Do not report an archiving failure for a file of an earlier timeline. archiveKeeper retries such
+		// Do not report an archiving failure for a file of an earlier timeline. archive.Keeper retries such
 		// files, and reports them itself if the failure persists.
 		inherited := f.a.deps.Managed && datadir.ParseWALFile(file, 0).Timeline < s.Timeline
 		if !inherited && disk.Exists(filepath.Join(status, file+".ready")) {

@@ -15,6 +15,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
@@ -41,11 +42,11 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	if err := a.reserveRecordedTimeline(); err != nil {
 		return err
 	}
-	a.archive.markOldSegmentsDone()
+	a.archive.MarkOldSegmentsDone()
 	if chosen := t.state.Operation.Chosen; chosen != nil {
 		// Promote even if the command line prevents setting synchronous_standby_names. A primary without the
 		// chosen synchronous standbys is better than no primary.
-		if err := a.synchronous.setSyncNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, errCommandLine) {
+		if err := a.synchronous.SetNames(ctx, chosen.Setting(t.state.Guarantee)); errors.Is(err, synchronous.ErrCommandLine) {
 			a.log.Warn("promoting anyway; commits will not wait for the standbys that pgproxy has chosen", "err", err)
 		} else if err != nil {
 			return fmt.Errorf("promote: %w", err)
@@ -60,7 +61,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 	slots := t.state.Operation.Slots
 	if slots != nil {
 		// A failover never waits for a logical slot.
-		if err := a.logical.preparePromotion(ctx, slots); err != nil {
+		if err := a.logical.PreparePromotion(ctx, slots); err != nil {
 			a.log.Warn("could not prepare the logical slots for the promotion", "err", err)
 		}
 	}
@@ -133,7 +134,7 @@ func (a *Agent) promote(ctx context.Context, t *task) error {
 		return fmt.Errorf("promote: %w", err)
 	}
 	if slots != nil {
-		if err := a.logical.dropUnproven(ctx, slots.Lose); err != nil {
+		if err := a.logical.DropUnproven(ctx, slots.Lose); err != nil {
 			a.log.Warn("could not drop the copies of lost logical slots; retrying", "err", err)
 		}
 	}

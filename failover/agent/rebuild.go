@@ -18,16 +18,14 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/poll"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/synchronous"
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
-// backupLabel is the pg_basebackup option that distinguishes the agent's base backups from other backups.
-const backupLabel = "--label=pgproxy"
-
-// backupApplicationName is the application_name of the agent's base backups.
-const backupApplicationName = "pg_basebackup"
+// backupLabel distinguishes the agent's base backups from other backups.
+const backupLabel = "pgproxy"
 
 // tablespace is a tablespace of the source server that lies outside its data directory.
 type tablespace struct {
@@ -111,7 +109,7 @@ func (a *Agent) finishMove(ctx context.Context, t *task, source *cluster.Backend
 	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
-	a.archive.keepUnarchived(ctx)
+	a.archive.KeepUnarchived(ctx)
 	if err := a.moveIntoPlace(s); err != nil {
 		return err
 	}
@@ -354,7 +352,7 @@ func (a *Agent) beginInPlace(ctx context.Context, t *task, p rebuildPlan, s *swa
 	if err := a.confirm(ctx, t); err != nil {
 		return err
 	}
-	a.archive.keepUnarchived(ctx)
+	a.archive.KeepUnarchived(ctx)
 	if err := a.saveCurrentConfiguration(); err != nil {
 		return err
 	}
@@ -406,8 +404,8 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 		// dbname=replication matches the .pgpass entries for replication. The application_name must differ
 		// from the server's. Otherwise PostgreSQL could treat the backup as a synchronous standby, and
 		// commits would wait for it, although it flushes WAL only once per segment.
-		"-D", p.data + suffix, "-d", a.toolConninfo(source) + " dbname=replication application_name=" + backupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
-		backupLabel,
+		"-D", p.data + suffix, "-d", a.toolConninfo(source) + " dbname=replication application_name=" + synchronous.BackupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
+		"--label=" + backupLabel,
 	}
 	if slot != "" {
 		args = append(args, "--slot="+slot)
@@ -536,7 +534,7 @@ func (a *Agent) replaceDataDir(ctx context.Context, t *task, source *cluster.Bac
 	if err := a.server.StopHard(ctx); err != nil {
 		return err
 	}
-	a.archive.keepUnarchived(ctx)
+	a.archive.KeepUnarchived(ctx)
 	s.Phase = swapMoving
 	if err := a.files.setSwap(s); err != nil {
 		return err

@@ -330,7 +330,7 @@ func killBaseBackups(dir string) error {
 		args := strings.Split(string(content), "\x00")
 		if filepath.Base(args[0]) != "pg_basebackup" ||
 			// Leave other processes alone, including an operator's own pg_basebackup.
-			!slices.Contains(args, dir) || !slices.Contains(args, backupLabel) {
+			!slices.Contains(args, dir) || !slices.Contains(args, "--label="+backupLabel) {
 			continue
 		}
 		if err := datadir.Signal(pid, syscall.SIGKILL); err != nil {

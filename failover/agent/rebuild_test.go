@@ -14,6 +14,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -347,9 +348,7 @@ func TestPromotedWhileCopying(t *testing.T) {
 	h2.waitStreaming("h1")
 	h2.waitLayoutSaved()
 	w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h2"})
-	if !w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
-		w.failTimeout("a copy has begun")
-	}
+	await.True(t, "a copy has begun", func() bool { return disk.Exists(begun) })
 	h1.stop()
 	h1.killServer(t)
 	w.failover("h2")

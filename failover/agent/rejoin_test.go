@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -48,17 +49,6 @@ func TestDivergedStandby(t *testing.T) {
 	w.hosts["h1"].waitStreaming("h2")
 	if lost := w.hosts["h1"].reportedLoss.Load(); lost == nil || lost.Transactions == 0 || lost.Bytes < 1000 {
 		t.Errorf("%+v are said to be lost; it was a table with 1000 rows", lost)
-	}
-}
-
-// waitTrue waits until a boolean query returns true on the server.
-func (h *host) waitTrue(sql string) {
-	h.w.t.Helper()
-	if !h.w.poll(func(ctx context.Context) bool {
-		v, err := h.server.QueryValue(ctx, "postgres", sql)
-		return err == nil && v == "t"
-	}) {
-		h.w.failTimeout("%s: %s\n%s", h.name, sql, h.logTail())
 	}
 }
 
@@ -123,9 +113,7 @@ func TestStoppedWhileRewinding(t *testing.T) {
 	begun := filepath.Join(t.TempDir(), "begun")
 	h1.replaceProgram(t, "pg_rewind", ": >"+begun+"\nexec sleep 1000\n")
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
-		h1.w.failTimeout("a rewind has begun")
-	}
+	await.True(h1.w.t, "a rewind has begun", func() bool { return disk.Exists(begun) })
 	h1.stop()
 	if !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("it would come up as a primary")
@@ -170,9 +158,7 @@ func killedBeforeSync(t *testing.T, program string) {
 		h1.w.do(cluster.Command{Kind: cluster.KindRecover, Backend: "h1", InPlace: true})
 	}
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return disk.Exists(copied) }) {
-		h1.w.failTimeout("the files are copied")
-	}
+	await.True(h1.w.t, "the files are copied", func() bool { return disk.Exists(copied) })
 	h1.stop() // the agent does not clean up
 	port := fmt.Sprintf("-p %d", h1.server.Port)
 	out, err := h1.server.Command(t.Context(), "pg_ctl", "start", "-D", h1.cfg.DataDirectory, "-o", port, "-l", h1.server.LogFile).CombinedOutput()
@@ -197,9 +183,7 @@ func TestKilledWhileReplaying(t *testing.T) {
 	postgres := filepath.Join(h1.cfg.BinDirectory, "postgres") + ` "$@"`
 	h1.replaceProgram(t, "postgres", `case "$*" in --single*) `+postgres+" && : >"+replayed+" && exec sleep 1000 ;; esac\nexec "+postgres+"\n")
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return disk.Exists(replayed) }) {
-		h1.w.failTimeout("it has replayed its log")
-	}
+	await.True(h1.w.t, "the server has replayed its WAL", func() bool { return disk.Exists(replayed) })
 	if !disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) {
 		t.Error("it would come up as a primary")
 	}
@@ -213,9 +197,7 @@ func TestStoppedAfterRewind(t *testing.T) {
 	programs, begun := h1.cfg.BinDirectory, filepath.Join(t.TempDir(), "begun")
 	h1.replaceProgram(t, "pg_ctl", ": >"+begun+"\nexec sleep 4\n") // sleeps for less than pidFileTimeout
 	h1.run()
-	if !h1.w.poll(func(context.Context) bool { return disk.Exists(begun) }) {
-		h1.w.failTimeout("it is started")
-	}
+	await.True(h1.w.t, "the server is started", func() bool { return disk.Exists(begun) })
 	h1.stop()
 	h1.cfg.BinDirectory = programs
 	h1.run()

@@ -85,11 +85,11 @@ func (a *Agent) CheckRestart(ctx context.Context) (check cluster.RestartCheck, e
 	if check.Files, err = a.restartFiles(ctx, conn); err != nil {
 		return check, err
 	}
-	row, err := query.Row(ctx, conn, postmasterStartQuery)
+	row, err := query.Row(ctx, conn, local.StartTimeQuery)
 	if err != nil {
 		return check, err
 	}
-	check.Started, check.Overrides, check.Rejected = row[0], a.cfg.StartCommand == "", a.shared.report().Rejected
+	check.Started, check.Overrides, check.Rejected = row[0], a.cfg.StartCommand == "", a.shared.Report().Rejected
 	return check, nil
 }
 

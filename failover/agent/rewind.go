@@ -111,10 +111,10 @@ func (a *Agent) checkChecksums(ctx context.Context, source *cluster.Backend) err
 }
 
 func (a *Agent) rewindFiles(ctx context.Context, t *task, source *cluster.Backend) error {
-	if err := a.shared.guardStart(ctx, func(bool) error { return a.runCrashRecovery(ctx) }); err != nil {
+	if err := a.shared.GuardStart(ctx, func(bool) error { return a.runCrashRecovery(ctx) }); err != nil {
 		return err
 	}
-	a.archive.keepUnarchived(ctx)
+	a.archive.KeepUnarchived(ctx)
 	// A dry run reveals missing files and missing privileges before anything is changed.
 	var archive []string
 	err := a.runRewind(ctx, t, source, "--dry-run")

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
-	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -54,7 +54,8 @@ func TestCanceledStart(t *testing.T) {
 	ctx, cancel = context.WithCancel(t.Context())
 	go func() {
 		defer cancel()
-		w.poll(func(context.Context) bool { return disk.Exists(begun) })
+		// If pg_ctl never runs, the start below reports that.
+		_ = await.Poll(t.Context(), "pg_ctl runs", func(context.Context) error { _, err := os.Stat(begun); return err })
 	}()
 	if launched, running := start(ctx); !launched || !running {
 		t.Errorf("canceled during pg_ctl: pg_ctl ran = %v, the server runs = %v, want both", launched, running)

@@ -75,7 +75,7 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 	r := query.Reader{Row: query.Text(results[1])[0]}
 	v.Checkpoint, v.Redo, v.MaxSlots = r.LSN(), r.LSN(), int(r.Number())
 	if v.Standby {
-		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.LSN(), k.a.archive.keepFrom(), time.Now()
+		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.LSN(), k.a.archive.KeepFrom(), time.Now()
 		for _, o := range k.a.deps.Observations() {
 			if o.Role == cluster.RoleStandby && o.Timeline == v.Timeline && time.Since(o.At) < maxObservationAge {
 				v.Replayed[o.Backend] = o.ReplayLSN

@@ -15,7 +15,7 @@ func (a *Agent) start(ctx context.Context) error {
 		return err
 	}
 	began := &task{step: Step{Action: ActionStartPrimary}, state: a.deps.State()}
-	return a.shared.guardStart(ctx, func(retry bool) error {
+	return a.shared.GuardStart(ctx, func(retry bool) error {
 		// The leader's confirmation for the start of a primary has expired during the first attempt (S3).
 		if retry && !disk.Exists(filepath.Join(a.server.DataDir(), "standby.signal")) {
 			if err := a.confirm(ctx, began); err != nil {

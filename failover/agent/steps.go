@@ -101,7 +101,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return nil
 	case ActionStopHard:
-		return errors.Join(a.archive.stopReplaced(ctx), a.markStandby())
+		return errors.Join(a.archive.StopReplaced(ctx), a.markStandby())
 	case ActionKill:
 		return errors.Join(a.server.Kill(ctx), a.markStandby())
 	case ActionEndSenders:
@@ -212,8 +212,8 @@ func (a *Agent) startStandby(ctx context.Context, source *cluster.Backend) error
 		return err
 	}
 	a.server.AwaitUnitStopped(ctx)
-	a.archive.keepUnarchived(ctx)
-	a.archive.markOldSegmentsDone()
+	a.archive.KeepUnarchived(ctx)
+	a.archive.MarkOldSegmentsDone()
 	if source != nil {
 		if err := a.slots.reserve(ctx, source); err != nil {
 			a.log.Warn("could not create this standby's replication slot on the primary; starting the standby anyway", "err", err)
@@ -260,7 +260,7 @@ func (a *Agent) fence(ctx context.Context) error {
 	// If the fence cannot be recorded, for example on a full disk, the server is only stopped. It then stays
 	// down until the majority is back.
 	markErr := a.files.setFenced(true)
-	if err := a.archive.stopReplaced(ctx); err != nil || markErr != nil {
+	if err := a.archive.StopReplaced(ctx); err != nil || markErr != nil {
 		return errors.Join(markErr, err)
 	}
 	if err := a.setReplication(a.server.DataDir(), "", ""); err != nil {

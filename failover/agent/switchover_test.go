@@ -17,6 +17,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -471,9 +472,7 @@ func TestReplacedPrimaryStarted(t *testing.T) {
 	}
 	h1.wait("stopped", func(l *cluster.Local) bool { return l.Server == cluster.ServerStopped && l.Clean })
 	w.failover("h2")
-	if !w.poll(func(context.Context) bool { return disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) }) {
-		t.Fatal("it would come up as a primary")
-	}
+	await.True(t, "standby.signal keeps the old primary from starting as one", func() bool { return disk.Exists(filepath.Join(h1.cfg.DataDirectory, "standby.signal")) })
 	if err := h1.server.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}

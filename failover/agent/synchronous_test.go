@@ -1,12 +1,9 @@
 package agent
 
 import (
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -45,39 +42,7 @@ func TestHandBackRefused(t *testing.T) {
 	h1 := w.hosts["h1"]
 	w.do(cluster.Command{Kind: cluster.KindGuarantee, Chosen: &cluster.Chosen{Rule: cluster.SyncRule{Method: cluster.SyncFirst, Standbys: 1}, Num: 1, Names: []string{"h2"}}})
 	h1.waitTrue("SELECT current_setting('synchronous_standby_names') <> ''")
-	// This makes ALTER SYSTEM fail even in versions without allow_alter_system.
-	if err := os.Mkdir(filepath.Join(h1.cfg.DataDirectory, "postgresql.auto.conf.tmp"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	h1.refuseAlterSystem(t)
 	w.do(cluster.Command{Kind: cluster.KindGuarantee})
 	h1.waitTrue("SELECT current_setting('synchronous_standby_names') = ''")
-}
-
-// TestChangeIsReportedAfterAFailedLook checks that an outside change of synchronous_standby_names is reported
-// even if the first attempt to undo it fails.
-func TestChangeIsReportedAfterAFailedLook(t *testing.T) {
-	a := &Agent{deps: Deps{Nudge: func() {}}}
-	a.synchronous.a = a
-	a.synchronous.publish(syncReport{changed: "mine", changedAt: time.Now()})
-	a.synchronous.publish(syncReport{})
-	l := cluster.Local{Server: cluster.ServerPrimary}
-	if a.synchronous.report(&l); len(l.Problems) != 1 || l.Problems[0].Detail != "'mine'" {
-		t.Errorf("the report has %+v", l.Problems)
-	}
-}
-
-// TestTestCommitDoesNotAwaitStandby checks that the test commit returns without a standby's confirmation.
-// While it runs, the agent verifies no WAL sender, and an unverified sender can block a failover.
-func TestTestCommitDoesNotAwaitStandby(t *testing.T) {
-	w := newWorld(t, pgtest.Options{}, "h1")
-	h1 := w.hosts["h1"]
-	w.exec("h1", "ALTER SYSTEM SET synchronous_standby_names = 'unreachable'")
-	w.exec("h1", "SELECT pg_reload_conf()")
-	h1.wait("running", func(l *cluster.Local) bool { return l.Server == cluster.ServerPrimary })
-	began := time.Now()
-	end, err := h1.agent.synchronous.writeTest(t.Context())
-	if took := time.Since(began); err != nil || end == 0 || took >= testWriteTimeout {
-		t.Errorf("the test commit ended at %v after %v: %v", end, took, err)
-	}
-	h1.waitTrue("SELECT count(*) = 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgproxy/pgproxy/failover/agent/internal/archive"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
@@ -210,12 +211,12 @@ func (k *upgradeKeeper) install(h *pgupgrade.Host) error {
 		return nil
 	}
 	if h.BeforeArchiving != "" {
-		if err := k.archiving.SetStopped(h.New.Data, noArchiving); err != nil {
+		if err := k.archiving.SetStopped(h.New.Data, archive.Off); err != nil {
 			return err
 		}
 	}
 	// No server archives the named file, so only a base backup closes this hole.
-	return k.a.archive.recordHole(fmt.Sprintf("backups from before the upgrade to PostgreSQL %d cannot use the new WAL", h.To), "FFFFFFFF.history")
+	return k.a.archive.RecordHole(fmt.Sprintf("backups from before the upgrade to PostgreSQL %d cannot use the new WAL", h.To), "FFFFFFFF.history")
 }
 
 // run does the work that follows the start of an upgraded primary, until ctx ends.
@@ -241,7 +242,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 		}
 		if err != nil && ctx.Err() == nil {
 			k.a.log.Warn("could not complete the work that follows the upgrade", "err", err)
-			wait = archiveRetryInterval
+			wait = archive.RetryInterval
 		}
 	}
 }
@@ -249,7 +250,7 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 // beginArchiving runs the operator's command, and then gives the server its archive settings.
 func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (err error) {
 	if k.archiving.Active() {
-		if err = local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archiveTimeout); err == nil {
+		if err = local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archive.CommandTimeout); err == nil {
 			err = k.archiving.Undo(ctx)
 		}
 	}

@@ -107,7 +107,7 @@ func (k *upgradeKeeper) rehearse(ctx context.Context, h *pgupgrade.Host, loseSlo
 
 func (k *upgradeKeeper) circumstances(loseSlots bool) pgupgrade.Circumstances {
 	shared := cmp.Or(k.a.deps.State().Shared, new(cluster.Shared)).Settings()
-	return pgupgrade.Circumstances{LoseSlots: loseSlots, ManagesSync: k.a.files.ownsSyncNames(), Shared: slices.Sorted(maps.Keys(shared))}
+	return pgupgrade.Circumstances{LoseSlots: loseSlots, ManagesSync: k.a.synchronous.OwnsNames(), Shared: slices.Sorted(maps.Keys(shared))}
 }
 
 // checkDirectories returns an error unless the data directory can be renamed, holds only the server's files, and has

@@ -2,8 +2,6 @@ package agent
 
 import (
 	"context"
-	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -17,30 +15,10 @@ import (
 // TestAlterSystemRefused checks that a server that rejects ALTER SYSTEM is still redirected to its primary,
 // and keeps its other settings.
 func TestAlterSystemRefused(t *testing.T) {
-	off := binaries(t).Major >= 17 // first version with allow_alter_system
-	o := pgtest.Options{Standbys: 1}
-	if off {
-		o.Settings = map[string]string{"allow_alter_system": "off"}
-	}
-	w := newWorld(t, o, "h1")
+	w := newWorld(t, pgtest.Options{Standbys: 1}, "h1")
 	h2 := w.hosts["h2"]
-	auto := filepath.Join(h2.cfg.DataDirectory, "postgresql.auto.conf")
-	content, err := os.ReadFile(auto)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(auto, append(content, "work_mem = '7MB'\n"...), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	// In older versions, make ALTER SYSTEM fail by blocking its temporary file.
-	if !off {
-		if err := os.Mkdir(auto+".tmp", 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := h2.server.Exec(t.Context(), "postgres", "ALTER SYSTEM SET work_mem = '8MB'"); err == nil {
-		t.Fatal("ALTER SYSTEM works: the test shows nothing")
-	}
+	w.exec("h2", "ALTER SYSTEM SET work_mem = '7MB'")
+	h2.refuseAlterSystem(t)
 	h2.run()
 	h2.waitStreaming("h1")
 	if got := w.value("h2", "SHOW work_mem"); got != "7MB" {

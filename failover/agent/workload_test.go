@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/testing/await"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -62,8 +63,9 @@ func TestFailoverDuringWork(t *testing.T) {
 
 	h1.killServer(t)
 	w.failover("h2")
-	if !w.poll(func(context.Context) bool { return h2.ended.Load() != nil }) || *h2.ended.Load() != blockers {
-		t.Errorf("it has not told that it ended %s", blockers)
+	await.True(t, "the agent reports the sessions that it has ended", func() bool { return h2.ended.Load() != nil })
+	if got := *h2.ended.Load(); got != blockers {
+		t.Errorf("the agent has ended %q, want %q", got, blockers)
 	}
 	if err := h2.agent.killHungRestore(t.Context(), nil); err != nil {
 		t.Errorf("a promotion that ends while it is looked for its restore_command: %v", err)
@@ -82,9 +84,7 @@ func TestFailoverDuringWork(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(archive, "open"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if !w.poll(func(ctx context.Context) bool { return disk.Exists(filepath.Join(archive, segment)) }) {
-		w.failTimeout("%s is not in the archive", segment)
-	}
+	await.True(t, segment+" is in the archive", func() bool { return disk.Exists(filepath.Join(archive, segment)) })
 }
 
 // TestSwitchoverDuringWork checks a switchover while archive_command hangs and the old primary has a recovery
@@ -156,14 +156,11 @@ func TestFailoverSlots(t *testing.T) {
 	// A slot is synchronized only after its consumer has advanced it.
 	awaitSynced := func(standby, primary string) {
 		t.Helper()
-		if !w.poll(func(ctx context.Context) bool {
+		await.Until(t, standby+" has a copy of the slot of "+primary, func(ctx context.Context) error {
 			w.exec(primary, "SELECT pg_log_standby_snapshot()")
 			w.exec(primary, "SELECT pg_replication_slot_advance('cdc', pg_current_wal_lsn())")
-			v, err := w.hosts[standby].server.QueryValue(ctx, "postgres", "SELECT count(*) = 1 FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary")
-			return err == nil && v == "t"
-		}) {
-			w.failTimeout("%s has no slot of %s\n%s", standby, primary, w.hosts[standby].logTail())
-		}
+			return w.hosts[standby].isTrue(ctx, "SELECT count(*) = 1 FROM pg_replication_slots WHERE slot_name = 'cdc' AND synced AND NOT temporary")
+		}, paced...)
 	}
 	awaitSynced("h2", "h1")
 	// Use a switchover, because pg_rewind would remove the slot after a failover.

@@ -82,11 +82,15 @@ var imports = map[string]struct {
 	"watchdog/vip":                 {[]string{"internal/cluster"}, "it only configures the virtual IPs that its caller requests"},
 	"failover/agent":               {[]string{"internal/cluster", "internal/pgupgrade", "internal/pgwire", "failover/agent/internal/...", "failover/drbd", "failover/internal/plan"}, "the agent manages one server according to the cluster state, and must not depend on leader election"},
 
-	// The layers below the agent, from the bottom up. No rule admits failover/agent, so none of them can name Agent.
+	// The packages below the agent. No rule admits failover/agent, so none of them can name Agent.
 	"failover/agent/internal":         {nil, "a package below the agent needs a rule that gives its layer"},
 	"failover/agent/internal/datadir": {[]string{"internal/cluster", agent + "disk", agent + "poll"}, "it only needs the files and processes of a data directory"},
 	"failover/agent/internal/autoconf": {[]string{agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the writer of postgresql.auto.conf must not depend on its users"},
 	"failover/agent/internal/local":    {[]string{"internal/cluster", "internal/pgupgrade", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query"}, "the local server must not depend on the loop or the keepers that use it"},
+	"failover/agent/internal/archive":     {belowKeepers, keepersApart},
+	"failover/agent/internal/logical":     {belowKeepers, keepersApart},
+	"failover/agent/internal/settings":    {belowKeepers, keepersApart},
+	"failover/agent/internal/synchronous": {belowKeepers, keepersApart},
 	"failover/agent/internal/query":   {[]string{"internal/cluster"}, "it uses the connection that its caller passes in"},
 
 	"failover/internal/plan":       {[]string{"internal/cluster"}, "the agent's next step follows from the cluster state and its own observations"},
@@ -106,6 +110,14 @@ var imports = map[string]struct {
 
 // agent is the prefix of the packages below failover/agent.
 const agent = "failover/agent/internal/"
+
+// belowKeepers lists what the agent's keepers may import.
+var belowKeepers = []string{
+	"internal/cluster", "failover/internal/plan",
+	agent + "local", agent + "autoconf", agent + "datadir", agent + "disk", agent + "poll", agent + "query",
+}
+
+const keepersApart = "a keeper gets what it needs from the agent or from another keeper through its Deps"
 
 // shared lists small single-purpose packages that any package may import. They import no other package of the
 // module unless the imports table allows it.

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// processState is the state of a process according to /proc/PID/stat (see proc(5)).
-type processState struct {
+// ProcessState is the state of a process according to /proc/PID/stat (see proc(5)).
+type ProcessState struct {
 	letter  byte   // state letter such as R, S, D or T; 0 if unknown
 	cpuTime string // user and system CPU time, in clock ticks
 }
@@ -16,47 +16,47 @@ type processState struct {
 // StateOfProcess returns the state of process pid. The state is unknown unless the working directory of the
 // process is the data directory dir. That excludes a process ID from another container, which either does not
 // exist here or names an unrelated process.
-func StateOfProcess(dir string, pid int) processState {
+func StateOfProcess(dir string, pid int) ProcessState {
 	if pid == 0 {
-		return processState{}
+		return ProcessState{}
 	}
 	if cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); err != nil || cwd != dir {
-		return processState{}
+		return ProcessState{}
 	}
 	content, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return processState{}
+		return ProcessState{}
 	}
 	return parseProcessState(string(content))
 }
 
 // parseProcessState parses a line of the form "PID (NAME) STATE ...". NAME may contain any character.
-func parseProcessState(stat string) processState {
+func parseProcessState(stat string) ProcessState {
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
 	if len(fields) < 13 {
-		return processState{}
+		return ProcessState{}
 	}
-	return processState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
+	return ProcessState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
 }
 
-func (s processState) Unknown() bool { return s.letter == 0 }
+func (s ProcessState) Unknown() bool { return s.letter == 0 }
 
 // Stopped reports whether the process was stopped by a signal or a debugger.
-func (s processState) Stopped() bool { return s.letter == 'T' || s.letter == 't' }
+func (s ProcessState) Stopped() bool { return s.letter == 'T' || s.letter == 't' }
 
 // Sleeps reports whether the process is waiting for something other than disk I/O.
-func (s processState) Sleeps() bool { return s.letter == 'S' || s.letter == 'I' }
+func (s ProcessState) Sleeps() bool { return s.letter == 'S' || s.letter == 'I' }
 
 // Activity tracks a process across successive observations.
 type Activity struct {
-	last processState
+	last ProcessState
 	// Idle is the time since which every observation has found the process idle with unchanged CPU time. It
 	// is zero if the process is not idle.
 	Idle time.Time
 }
 
 // Observe returns the activity updated with a new observation.
-func (a Activity) Observe(now time.Time, s processState, idle bool) Activity {
+func (a Activity) Observe(now time.Time, s ProcessState, idle bool) Activity {
 	next := Activity{last: s, Idle: a.Idle}
 	switch {
 	case !idle:

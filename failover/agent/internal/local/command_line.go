@@ -20,7 +20,7 @@ import (
 //   - The host's options, such as those of a service unit. The agent remembers them and passes them when it
 //     starts the server.
 //   - The options of a manual start, for example for maintenance. The agent does not pass them again.
-//   - The agent's own options: raised limits (standby_limits.go) and the port. The agent computes them at
+//   - The agent's own options: raised limits (datadir.StandbyLimits) and the port. The agent computes them at
 //     each start.
 
 // portOption is the prefix of the option with which the agent sets the port. PostgreSQL ignores case, so the

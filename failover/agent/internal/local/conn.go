@@ -17,6 +17,9 @@ import (
 	"github.com/pgproxy/pgproxy/internal/loginlog"
 )
 
+// StartTimeQuery returns the start time of the postmaster, which identifies one run of the server.
+const StartTimeQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
+
 // ConnConfig returns the configuration for a superuser connection to the local server.
 func (s *Server) ConnConfig() (*pgconn.Config, error) {
 	cfg, err := libpq.ParseConfig(s.cfg.Connect)

@@ -151,31 +151,31 @@ func (c *PersistentConn) ProcessEvidence(dir string, postmaster int) *cluster.Pr
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := &cluster.ProcessEvidence{Answered: Since(now, c.mu.lastResponse), Unanswered: Since(now, c.mu.connectingSince)}
+	e := &cluster.ProcessEvidence{Answered: since(now, c.mu.lastResponse), Unanswered: since(now, c.mu.connectingSince)}
 	state := datadir.StateOfProcess(dir, postmaster)
 	if state.Unknown() {
 		return nil
 	}
 	c.mu.postmaster = c.mu.postmaster.Observe(now, state, state.Stopped())
-	e.Frozen = Since(now, c.mu.postmaster.Idle)
+	e.Frozen = since(now, c.mu.postmaster.Idle)
 	conn := c.mu.conn
 	if conn == nil || conn.Ended() {
 		e.Idle = e.Frozen
 		return e
 	}
 	state, q := datadir.StateOfProcess(dir, conn.PID()), conn.Question()
-	e.Answered, e.Unanswered = Since(now, q.Answered), Since(now, q.Asked)
+	e.Answered, e.Unanswered = since(now, q.Answered), since(now, q.Asked)
 	// Decide whether the server process is ignoring a pending query. A statement that has begun may
 	// legitimately sleep for a long time, for example on a lock. So a sleeping process counts as idle only if
 	// it has not begun to respond, which a healthy process does as soon as it is scheduled.
 	idle := !q.Asked.IsZero() && (state.Stopped() || state.Sleeps() && !q.Begun)
 	c.mu.process = c.mu.process.Observe(now, state, idle)
-	e.Idle = Since(now, c.mu.process.Idle)
+	e.Idle = since(now, c.mu.process.Idle)
 	return e
 }
 
-// Since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
-func Since(now, t time.Time) time.Duration {
+// since returns the time from t to now, but at least one nanosecond. It returns 0 if t is the zero time.
+func since(now, t time.Time) time.Duration {
 	if t.IsZero() {
 		return 0
 	}

@@ -23,8 +23,13 @@ func (c Session) Run(ctx context.Context, sql string) ([]*pgconn.Result, error) 
 	return c.Exec(ctx, sql).ReadAll()
 }
 
+// Closer is a connection that can be closed.
+type Closer interface {
+	Close(ctx context.Context) error
+}
+
 // Close closes a connection, waiting at most one second for the server.
-func Close(conn Session) {
+func Close(conn Closer) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	// The caller already has its results, so an error does not matter.

@@ -1,4 +1,4 @@
-package agent
+package archive
 
 import (
 	"bytes"
@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
@@ -36,8 +35,8 @@ const (
 //
 // inherits is false if there is no such WAL to take over. With archive_mode = always, the server already
 // archived it as a standby. On a DRBD disk, the new primary has the old primary's archive status files.
-func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster.Local, inherits bool) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*housekeepingInterval)
+func (k *Keeper) asPrimary(ctx context.Context, v view, l *cluster.Local, inherits bool) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*queryTimeout)
 	defer cancel()
 	next := archivePosition{SystemID: l.SystemID, Own: true, Archived: cluster.Archived{Timeline: l.Timeline, From: math.MaxUint64}}
 	switch known := k.position.Load(); {
@@ -55,9 +54,9 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 		k.promoted, k.switchDue = time.Time{}, time.Now().Add(switchWait)
 	}
 	if k.formerPosition.Swap(nil) != nil {
-		err = disk.Remove(k.a.files.archiveLeft())
+		err = disk.Remove(k.deps.Server.StateFile(formerPositionFile))
 	}
-	ready, listErr := datadir.ReadyFiles(k.a.server.DataDir())
+	ready, listErr := datadir.ReadyFiles(k.deps.Server.DataDir())
 	if listErr != nil {
 		return errors.Join(err, listErr)
 	}
@@ -81,10 +80,10 @@ func (k *archiveKeeper) asPrimary(ctx context.Context, v archiveView, l *cluster
 
 // archivedByLastPrimary returns the most advanced record of the WAL that earlier primaries have archived.
 // final is true if waiting would not yield a better record.
-func (k *archiveKeeper) archivedByLastPrimary(ctx context.Context, v archiveView, known cluster.Archived) (best cluster.Archived, final bool) {
+func (k *Keeper) archivedByLastPrimary(ctx context.Context, v view, known cluster.Archived) (best cluster.Archived, final bool) {
 	best, final = known, true
 	last := v.history[len(v.history)-1].Timeline
-	for _, l := range k.a.agentReports(ctx) {
+	for _, l := range k.deps.Agents(ctx) {
 		if a := l.Archived; a != nil && a.Timeline == last {
 			if final = a.Final; best.Timeline < last || a.To > best.To {
 				best = *a
@@ -115,14 +114,14 @@ func unarchivedBefore(from cluster.LSN, history []cluster.Fork, timeline uint32,
 // this server's archiver. If some of that WAL is missing, it records a hole in the archive. from is the
 // position where this server's own archiving begins, and to is the first position that still has to be
 // archived.
-func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to cluster.LSN, err error) {
+func (k *Keeper) inherit(v view, known cluster.Archived) (from, to cluster.LSN, err error) {
 	last := v.history[len(v.history)-1]
 	left, earlier := cluster.LeftAt(v.history, known.Timeline)
 	if !earlier {
 		// It is unknown how far the previous primary archived. Report that as a possible hole, unless the
 		// cluster may still run an earlier pgproxy release, whose agents never report that position.
 		if v.state.Format >= cluster.FourthRelease {
-			err = k.recordHole("it is unknown how far the previous primary had archived", datadir.WALFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
+			err = k.RecordHole("it is unknown how far the previous primary had archived", datadir.WALFileName(last.Timeline, uint64(last.End)/v.segmentSize-1, v.segmentSize))
 		}
 		return v.segmentStart(last.End), v.segmentStart(last.End), err
 	}
@@ -133,33 +132,33 @@ func (k *archiveKeeper) inherit(v archiveView, known cluster.Archived) (from, to
 	for _, name := range names {
 		switch {
 		case slices.Contains(v.kept, name):
-		case disk.Exists(filepath.Join(k.a.server.WALDir(), name)):
+		case disk.Exists(filepath.Join(k.deps.Server.WALDir(), name)):
 			err = errors.Join(err, k.markReady(name))
 		default:
 			missing, from = append(missing, name), max(from, datadir.ParseWALFile(name, v.segmentSize).Start+cluster.LSN(v.segmentSize))
 		}
 	}
 	if len(names) > 0 {
-		k.a.log.Info("archiving WAL that the previous primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
+		k.deps.Log.Info("archiving WAL that the previous primary may not have archived", "first", names[0], "files", len(names), "missing", len(missing))
 		err = errors.Join(err, atomicfile.SyncDir(filepath.Dir(k.statusFile("", ".ready"))), k.wakeArchiver())
 	}
 	if len(missing) > 0 {
 		text := fmt.Sprintf("WAL files %s to %s were missing on this server when it had to archive them", missing[0], missing[len(missing)-1])
-		err = errors.Join(err, k.recordHole(text, missing[0], missing[len(missing)-1]))
+		err = errors.Join(err, k.RecordHole(text, missing[0], missing[len(missing)-1]))
 	}
 	return from, to, err
 }
 
-// markOldSegmentsDone marks old WAL segments as archived if pg_rewind or pg_basebackup left them without an
+// MarkOldSegmentsDone marks old WAL segments as archived if pg_rewind or pg_basebackup left them without an
 // archive status. A segment is old if it belongs to an earlier timeline or is known to be archived. Without
 // the mark, the server would archive these segments at its next checkpoint as a primary, including the one
 // with discarded WAL past the timeline fork.
 //
 // After a promotion, inherit marks the segments that the archive does need as ready again. A failure here is
 // only logged, because it must not keep the server down.
-func (k *archiveKeeper) markOldSegmentsDone() {
-	entries, err := os.ReadDir(k.a.server.WALDir())
-	timeline, segment, archived := k.a.deps.State().Timeline, k.a.server.Layout().Segment, k.position.Load()
+func (k *Keeper) MarkOldSegmentsDone() {
+	entries, err := os.ReadDir(k.deps.Server.WALDir())
+	timeline, segment, archived := k.deps.State().Timeline, k.deps.Server.Layout().Segment, k.position.Load()
 	for _, e := range entries {
 		name := e.Name()
 		f := datadir.ParseWALFile(name, segment)
@@ -169,13 +168,13 @@ func (k *archiveKeeper) markOldSegmentsDone() {
 		}
 	}
 	if err != nil {
-		k.a.log.Warn("could not mark old WAL segments as archived; they may be archived again", "err", err)
+		k.deps.Log.Warn("could not mark old WAL segments as archived; they may be archived again", "err", err)
 	}
 }
 
 // markReady marks a file in pg_wal as ready for the archiver. PostgreSQL retains the file until it is
 // archived.
-func (k *archiveKeeper) markReady(name string) error {
+func (k *Keeper) markReady(name string) error {
 	err := os.WriteFile(k.statusFile(name, ".ready"), nil, 0o600)
 	if err == nil {
 		err = os.Remove(k.statusFile(name, ".done"))
@@ -187,14 +186,14 @@ func (k *archiveKeeper) markReady(name string) error {
 }
 
 // wakeArchiver signals the archiver, which could otherwise sleep for up to a minute.
-func (k *archiveKeeper) wakeArchiver() error {
-	return datadir.Wake(k.a.server.DataDir(), "archiver")
+func (k *Keeper) wakeArchiver() error {
+	return datadir.Wake(k.deps.Server.DataDir(), "archiver")
 }
 
 // switchSegment switches to a new WAL segment, so that the current one is archived. That may be slow, so it
 // uses a separate connection.
-func (k *archiveKeeper) switchSegment(ctx context.Context) error {
-	conn, err := k.a.server.Connect(ctx)
+func (k *Keeper) switchSegment(ctx context.Context) error {
+	conn, err := k.deps.Server.Connect(ctx)
 	if err != nil {
 		return err
 	}
@@ -208,8 +207,8 @@ func (k *archiveKeeper) switchSegment(ctx context.Context) error {
 // already, and many archive commands then fail forever, which would block all later WAL. So superviseArchiver
 // moves a failing file to keptWALDir. When the archiver is working again, it hands those files back one at a
 // time.
-func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, inherited []string) error {
-	row, err := query.Row(ctx, k.a.server.Conn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
+func (k *Keeper) superviseArchiver(ctx context.Context, v view, inherited []string) error {
+	row, err := query.Row(ctx, k.deps.Conn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
 	if err != nil {
 		return fmt.Errorf("read pg_stat_archiver: %w", err)
 	}
@@ -232,15 +231,15 @@ func (k *archiveKeeper) superviseArchiver(ctx context.Context, v archiveView, in
 }
 
 // nextDue returns the index of the first WAL file in kept whose archiving has not failed within
-// archiveRetryInterval, or -1 if there is none.
-func (k *archiveKeeper) nextDue(kept []string) int {
-	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= archiveRetryInterval })
+// RetryInterval, or -1 if there is none.
+func (k *Keeper) nextDue(kept []string) int {
+	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= RetryInterval })
 }
 
 // handToArchiver moves a WAL file from keptWALDir back into pg_wal for the archiver. It marks the file as
 // ready first, so that no checkpoint removes it.
-func (k *archiveKeeper) handToArchiver(name string) error {
-	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.a.server.WALDir(), name)
+func (k *Keeper) handToArchiver(name string) error {
+	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.deps.Server.WALDir(), name)
 	err := k.markReady(name)
 	if err == nil && !disk.Exists(placed) {
 		err = disk.Copy(kept, placed)
@@ -262,39 +261,40 @@ type archiveHole struct {
 	At    time.Time `json:"at"`
 }
 
-func (k *archiveKeeper) recordHole(text string, files ...string) error {
+// RecordHole records WAL that may be missing from the archive, which the report then shows as a problem.
+func (k *Keeper) RecordHole(text string, files ...string) error {
 	hole := archiveHole{Text: text, Files: files, At: time.Now()}
-	if earlier, _ := disk.ReadJSON[archiveHole](k.a.files.archiveHole()); earlier != nil {
+	if earlier, _ := disk.ReadJSON[archiveHole](k.deps.Server.StateFile(holeFile)); earlier != nil {
 		hole.Files = slices.Concat(earlier.Files, files)
 	}
-	return disk.WriteJSON(k.a.files.archiveHole(), hole)
+	return disk.WriteJSON(k.deps.Server.StateFile(holeFile), hole)
 }
 
 // openHole returns the recorded hole in the archive, or nil. It removes the record once another server has
 // archived the missing WAL, or a base backup has been taken of this server.
-func (k *archiveKeeper) openHole(ctx context.Context, v archiveView) (*archiveHole, error) {
-	hole, err := disk.ReadJSON[archiveHole](k.a.files.archiveHole())
+func (k *Keeper) openHole(ctx context.Context, v view) (*archiveHole, error) {
+	hole, err := disk.ReadJSON[archiveHole](k.deps.Server.StateFile(holeFile))
 	if hole == nil {
 		return nil, err
 	}
 	closed := k.backedUpSince(hole.At)
-	for backend, l := range k.a.agentReports(ctx) {
-		closed = closed || backend != k.a.deps.Backend && !slices.ContainsFunc(hole.Files, func(name string) bool { return !v.covers(l.Archived, name) })
+	for backend, l := range k.deps.Agents(ctx) {
+		closed = closed || backend != k.deps.Backend && !slices.ContainsFunc(hole.Files, func(name string) bool { return !v.covers(l.Archived, name) })
 	}
 	if closed {
-		return nil, disk.Remove(k.a.files.archiveHole())
+		return nil, disk.Remove(k.deps.Server.StateFile(holeFile))
 	}
 	return hole, nil
 }
 
 // backedUpSince reports whether pg_wal has a backup history file that is newer than at. It ignores the base
 // backups that agents take to rebuild a standby.
-func (k *archiveKeeper) backedUpSince(at time.Time) bool {
-	paths, _ := filepath.Glob(filepath.Join(k.a.server.WALDir(), "*.backup"))
+func (k *Keeper) backedUpSince(at time.Time) bool {
+	paths, _ := filepath.Glob(filepath.Join(k.deps.Server.WALDir(), "*.backup"))
 	return slices.ContainsFunc(paths, func(path string) bool {
 		info, statErr := os.Stat(path)
 		content, err := os.ReadFile(path)
-		own := bytes.Contains(content, []byte("LABEL: "+strings.TrimPrefix(backupLabel, "--label=")+"\n"))
+		own := bytes.Contains(content, []byte("LABEL: "+k.deps.OwnLabel+"\n"))
 		return statErr == nil && err == nil && !own && info.ModTime().After(at)
 	})
 }

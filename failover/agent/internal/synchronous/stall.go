@@ -1,4 +1,4 @@
-package agent
+package synchronous
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -31,10 +32,10 @@ const oldestCommitQuery = `SELECT (SELECT backend_xid FROM pg_stat_activity WHER
 
 // watchSenders sets Stalled for each WAL sender in v whose standby has stopped confirming WAL. It terminates
 // a stalled sender if commits still wait for it after its standby was removed from synchronous_standby_names.
-func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *GuaranteeView, flushed cluster.LSN) error {
+func (k *Keeper) watchSenders(ctx context.Context, w *senderWatch, v *plan.GuaranteeView, flushed cluster.LSN) error {
 	now, commit := time.Now(), ""
 	if w.stalls.replayLags(v.Senders, now) {
-		row, err := query.Row(ctx, k.a.server.Conn, oldestCommitQuery)
+		row, err := query.Row(ctx, k.deps.Conn, oldestCommitQuery)
 		if err != nil {
 			return fmt.Errorf("find commits that wait for a standby: %w", err)
 		}
@@ -61,14 +62,14 @@ func (k *syncKeeper) watchSenders(ctx context.Context, w *senderWatch, v *Guaran
 }
 
 // endStuckSender terminates a WAL sender, even if it was stopped by a signal. Its standby then reconnects.
-func (k *syncKeeper) endStuckSender(pid int) error {
-	own, err := pgproc.In(k.a.server.DataDir())
+func (k *Keeper) endStuckSender(pid int) error {
+	own, err := pgproc.In(k.deps.Server.DataDir())
 	// Signal the process only if it belongs to the local server. The ID comes from pg_stat_replication, and
 	// may mean another process here if the server runs in a container.
 	if err != nil || !slices.Contains(own, pid) {
 		return err
 	}
-	k.a.log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
+	k.deps.Log.Warn("terminating the WAL sender of a stalled standby, because commits still wait for it", "pid", pid)
 	return errors.Join(datadir.Signal(pid, syscall.SIGTERM), datadir.Signal(pid, syscall.SIGCONT))
 }
 
@@ -88,7 +89,7 @@ type progress struct {
 
 // next returns the progress updated with a new observation of the senders. flushed is the primary's flushed
 // WAL position. commitWaits is true if a commit has waited for a standby for stallTimeout.
-func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
+func (all stalls) next(senders []plan.Sender, flushed cluster.LSN, commitWaits bool, now time.Time) stalls {
 	next := make(stalls, len(senders))
 	for _, s := range senders {
 		p, known := all[s.PID]
@@ -110,15 +111,15 @@ func (all stalls) next(senders []Sender, flushed cluster.LSN, commitWaits bool, 
 }
 
 // stalled reports whether the receiver of s has stopped confirming WAL.
-func (all stalls) stalled(s *Sender, now time.Time) bool {
+func (all stalls) stalled(s *plan.Sender, now time.Time) bool {
 	p, known := all[s.PID]
 	return known && (now.Sub(p.flushSince) >= stallTimeout || p.replayTo != 0)
 }
 
 // replayLags reports whether a synchronous standby has WAL that it is not replaying. Only then is it worth
 // searching the server's sessions for a waiting commit.
-func (all stalls) replayLags(senders []Sender, now time.Time) bool {
-	return slices.ContainsFunc(senders, func(s Sender) bool {
+func (all stalls) replayLags(senders []plan.Sender, now time.Time) bool {
+	return slices.ContainsFunc(senders, func(s plan.Sender) bool {
 		p, known := all[s.PID]
 		return known && s.Priority > 0 && now.Sub(p.replaySince) >= guaranteeInterval
 	})

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
@@ -15,22 +16,20 @@ import (
 // This file keeps the shared settings from preventing a start. Only a start shows whether the server can run with a
 // value, and it may come weeks after the change.
 
-const postmasterStartQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
-
-// guardStart calls start, which starts the stopped server. It first writes the shared settings that need a restart.
+// GuardStart calls start, which starts the stopped server. It first writes the shared settings that need a restart.
 // If start fails, it tries again with the values with which the server last started, and keeps those if that helps.
 // It returns the first error if nothing helps.
-func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) error) error {
+func (k *Keeper) GuardStart(ctx context.Context, start func(retry bool) error) error {
 	k.busy.Lock()
 	defer k.busy.Unlock()
 	if err := k.prepareStart(ctx); err != nil {
-		k.a.log.Warn("could not write the shared settings before the start", "err", err)
+		k.deps.Log.Warn("could not write the shared settings before the start", "err", err)
 	}
 	failure := start(false)
 	if failure == nil || ctx.Err() != nil || len(k.record.Started) == 0 {
 		return failure
 	}
-	file, err := k.a.server.AutoConf.Read()
+	file, err := k.deps.AutoConf.Read()
 	if err != nil {
 		return failure
 	}
@@ -40,15 +39,15 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 		return nil
 	}
 	for _, previous := range fallbacks {
-		k.a.log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.Names(), "err", failure)
-		if err = k.a.server.AutoConf.Write(k.a.server.DataDir(), previous); err == nil {
+		k.deps.Log.Warn("the server has failed to start; retrying with the previous values of shared settings", "settings", previous.Names(), "err", failure)
+		if err = k.deps.AutoConf.Write(k.deps.DataDir(), previous); err == nil {
 			err = start(true)
 		}
 		if err == nil {
 			k.rejectStart(file.Of(previous), failure)
 			return nil
 		}
-		if err := k.a.server.AutoConf.Write(k.a.server.DataDir(), file.Of(previous)); err != nil || ctx.Err() != nil {
+		if err := k.deps.AutoConf.Write(k.deps.DataDir(), file.Of(previous)); err != nil || ctx.Err() != nil {
 			return errors.Join(failure, err)
 		}
 	}
@@ -56,7 +55,7 @@ func (k *sharedKeeper) guardStart(ctx context.Context, start func(retry bool) er
 }
 
 // rejectStart records that the server has started only without the given entries.
-func (k *sharedKeeper) rejectStart(undone autoconf.Entries, failure error) {
+func (k *Keeper) rejectStart(undone autoconf.Entries, failure error) {
 	for name, entry := range undone {
 		// The fallback has brought back a value that is no longer shared. It must leave when the rejection ends.
 		if _, known := k.record.Own[name]; !known {
@@ -69,26 +68,26 @@ func (k *sharedKeeper) rejectStart(undone autoconf.Entries, failure error) {
 	}
 	k.reject(doc, undone, cluster.RejectedStart, failure)
 	if err := k.save(); err != nil {
-		k.a.log.Warn("could not record the rejected settings", "err", err)
+		k.deps.Log.Warn("could not record the rejected settings", "err", err)
 	}
 	k.publish(0)
 }
 
 // prepareStart writes the changes that need a restart, so that a host that has missed them starts with them. The other
 // changes wait for the running server, which can test a login with them.
-func (k *sharedKeeper) prepareStart(ctx context.Context) error {
+func (k *Keeper) prepareStart(ctx context.Context) error {
 	doc := k.document()
 	if err := k.undoUnverified(ctx); err != nil || doc == nil {
 		return err
 	}
-	file, err := k.a.server.AutoConf.Read()
+	file, err := k.deps.AutoConf.Read()
 	if err != nil {
 		return err
 	}
 	k.record.Postmaster = ""
 	changes := k.observe(doc, file)
 	if len(changes) > 0 {
-		needsRestart, err := k.a.server.RestartSettings(ctx)
+		needsRestart, err := k.deps.RestartSettings(ctx)
 		if err != nil {
 			return err
 		}
@@ -98,17 +97,17 @@ func (k *sharedKeeper) prepareStart(ctx context.Context) error {
 	if err := k.save(); err != nil || len(changes) == 0 {
 		return err
 	}
-	return k.a.server.AutoConf.Write(k.a.server.DataDir(), changes)
+	return k.deps.AutoConf.Write(k.deps.DataDir(), changes)
 }
 
 // fallbacks returns the sets of previous entries to try. The first has only the likely culprits, so that a harmless
 // change of archive_command is not undone with them.
-func (k *sharedKeeper) fallbacks(ctx context.Context, file autoconf.Entries) []autoconf.Entries {
+func (k *Keeper) fallbacks(ctx context.Context, file autoconf.Entries) []autoconf.Entries {
 	all := maps.Clone(k.record.Started)
 	maps.DeleteFunc(all, func(name string, was autoconf.Entry) bool {
-		return autoconf.Same(name, file[name], was) || k.a.server.AutoConf.Overridden(name)
+		return autoconf.Same(name, file[name], was) || k.deps.AutoConf.Overridden(name)
 	})
-	needsRestart, _ := k.a.server.RestartSettings(ctx) // after an error, the second set covers these settings
+	needsRestart, _ := k.deps.RestartSettings(ctx) // after an error, the second set covers these settings
 	likely := maps.Clone(all)
 	maps.DeleteFunc(likely, func(name string, _ autoconf.Entry) bool {
 		return !needsRestart[name] && !strings.HasPrefix(name, "ssl")
@@ -119,15 +118,15 @@ func (k *sharedKeeper) fallbacks(ctx context.Context, file autoconf.Entries) []a
 
 // confirmStart forgets the previous entries once the server has started with the current ones. A setting that the
 // command line overrides, such as a limit that the agent has raised for a standby, has not been tested.
-func (k *sharedKeeper) confirmStart(ctx context.Context) error {
+func (k *Keeper) confirmStart(ctx context.Context) error {
 	if len(k.record.Started) == 0 {
 		return nil
 	}
-	row, err := query.Row(ctx, k.a.server.Conn, postmasterStartQuery)
+	row, err := query.Row(ctx, k.deps.Conn, local.StartTimeQuery)
 	if err != nil || row[0] == k.record.Postmaster {
 		return err
 	}
-	overridden, err := query.Row(ctx, k.a.server.Conn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
+	overridden, err := query.Row(ctx, k.deps.Conn, "SELECT string_agg(lower(name), ' ') FROM pg_settings WHERE source = 'command line'")
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package agent
+package settings
 
 import (
 	"context"
@@ -40,15 +40,15 @@ func (e *rejectedError) Error() string {
 	return text
 }
 
-// CheckShared returns an error if the server cannot take the changed settings of doc. It changes nothing. It checks
+// Check returns an error if the server cannot take the changed settings of doc. It changes nothing. It checks
 // nothing if the server is not running.
-func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
+func (k *Keeper) Check(ctx context.Context, doc *cluster.Shared) error {
 	settings := doc.Settings()
 	maps.DeleteFunc(settings, func(name, _ string) bool { return !slices.Contains(doc.Changed, cluster.PostgresPrefix+name) })
-	if len(settings) == 0 || !a.serverIdle() {
+	if len(settings) == 0 || !k.deps.Idle() {
 		return nil
 	}
-	row, err := query.Row(ctx, a.server.Conn, "SELECT current_setting('allow_alter_system', true), "+local.LibraryDirectory)
+	row, err := query.Row(ctx, k.deps.Conn, "SELECT current_setting('allow_alter_system', true), "+local.LibraryDirectory)
 	if err != nil {
 		return err
 	}
@@ -64,11 +64,10 @@ func (a *Agent) CheckShared(ctx context.Context, doc *cluster.Shared) error {
 	return err
 }
 
-// TryShared puts the settings of doc into effect on the running server, logs in, and undoes them again. It returns
+// Try puts the settings of doc into effect on the running server, logs in, and undoes them again. It returns
 // an error if the server rejects a value or a login.
-func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
-	k := &a.shared
-	if k.status.Load() == nil || !a.serverIdle() {
+func (k *Keeper) Try(ctx context.Context, doc *cluster.Shared) error {
+	if k.status.Load() == nil || !k.deps.Idle() {
 		return errors.New("the server is not running, or a failover or switchover is in progress")
 	}
 	k.busy.Lock()
@@ -76,9 +75,9 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 	if err := k.undoUnverified(ctx); err != nil {
 		return err
 	}
-	file, err := k.a.server.AutoConf.Read()
+	file, err := k.deps.AutoConf.Read()
 	if changes := k.changes(doc, file); err == nil && len(changes) > 0 {
-		ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
+		ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 		defer cancel()
 		err = k.change(ctx, changes, false)
 	}
@@ -86,19 +85,19 @@ func (a *Agent) TryShared(ctx context.Context, doc *cluster.Shared) error {
 }
 
 // change writes the entries, reloads, and logs in. It undoes them if one of these steps fails, or if keep is false.
-func (k *sharedKeeper) change(ctx context.Context, changes autoconf.Entries, keep bool) error {
-	conn, err := k.a.server.Connect(ctx)
+func (k *Keeper) change(ctx context.Context, changes autoconf.Entries, keep bool) error {
+	conn, err := k.deps.Connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer query.Close(conn)
-	row, err := query.Row(ctx, conn, postmasterStartQuery)
+	row, err := query.Row(ctx, conn, local.StartTimeQuery)
 	if err != nil {
 		return err
 	}
 	// A login that fails already says nothing about the new values.
-	asMonitor := k.a.deps.Login != nil && k.a.deps.Login(ctx) == nil
-	if err = k.try(ctx, conn, changes); err == nil {
+	asMonitor := k.deps.Login != nil && k.deps.Login(ctx) == nil
+	if err = k.write(ctx, conn, changes); err == nil {
 		err = k.tryLogins(ctx, asMonitor)
 	}
 	if err != nil || !keep {
@@ -112,9 +111,9 @@ func (k *sharedKeeper) change(ctx context.Context, changes autoconf.Entries, kee
 	return k.save()
 }
 
-// try records the previous entries as unverified, writes the changes, and waits until the server has reloaded them.
-func (k *sharedKeeper) try(ctx context.Context, conn query.Conn, changes autoconf.Entries) error {
-	err := k.a.server.AutoConf.Try(ctx, conn, changes, func(previous autoconf.Entries) error {
+// write records the previous entries as unverified, writes the changes, and waits until the server has reloaded them.
+func (k *Keeper) write(ctx context.Context, conn query.Conn, changes autoconf.Entries) error {
+	err := k.deps.AutoConf.Try(ctx, conn, changes, func(previous autoconf.Entries) error {
 		k.record.Unverified = previous
 		err := k.save()
 		if err != nil {
@@ -146,11 +145,11 @@ func (k *sharedKeeper) try(ctx context.Context, conn query.Conn, changes autocon
 }
 
 // tryLogins logs in as the agent and, if asMonitor is true, over the network as the monitor role.
-func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
-	conn, err := k.a.server.Connect(ctx)
+func (k *Keeper) tryLogins(ctx context.Context, asMonitor bool) error {
+	conn, err := k.deps.Connect(ctx)
 	if err == nil {
 		if query.Close(conn); asMonitor {
-			err = k.a.deps.Login(ctx)
+			err = k.deps.Login(ctx)
 		}
 	}
 	if err == nil || ctx.Err() != nil || isPassing(err) {
@@ -161,7 +160,7 @@ func (k *sharedKeeper) tryLogins(ctx context.Context, asMonitor bool) error {
 
 // blame returns the error of a change that has been undone. A failed login counts against the values only if the same
 // server, on which conn is open, accepts logins again without them.
-func (k *sharedKeeper) blame(ctx context.Context, conn query.Conn, asMonitor bool, failure error) error {
+func (k *Keeper) blame(ctx context.Context, conn query.Conn, asMonitor bool, failure error) error {
 	rejected, ok := errors.AsType[*rejectedError](failure)
 	if !ok || rejected.step != cluster.RejectedLogin {
 		return failure
@@ -188,11 +187,11 @@ func isPassing(err error) bool {
 }
 
 // undoUnverified puts back the entries of a change that has not been verified. It needs no session.
-func (k *sharedKeeper) undoUnverified(ctx context.Context) error {
+func (k *Keeper) undoUnverified(ctx context.Context) error {
 	if len(k.record.Unverified) == 0 {
 		return nil
 	}
-	if err := k.a.server.AutoConf.Revert(ctx, k.record.Unverified); err != nil {
+	if err := k.deps.AutoConf.Revert(ctx, k.record.Unverified); err != nil {
 		return err
 	}
 	k.record.Unverified = nil

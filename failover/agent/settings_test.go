@@ -1,9 +1,7 @@
 package agent
 
 import (
-	"context"
 	"fmt"
-	"log/slog"
 	"maps"
 	"strings"
 	"testing"
@@ -77,11 +75,7 @@ func TestSharedSettings(t *testing.T) {
 	h.expectShared("", "work_mem=9MB", `search_path="$user", public, "A,b"`)
 
 	w.exec("h1", "ALTER SYSTEM SET work_mem = '6MB'")
-	if !w.poll(func(context.Context) bool {
-		return w.value("h1", "SELECT setting FROM pg_file_settings WHERE name = 'work_mem' AND applied") == "9MB"
-	}) {
-		w.failTimeout("the local change is reversed")
-	}
+	h.waitTrue("SELECT setting = '9MB' FROM pg_file_settings WHERE name = 'work_mem' AND applied")
 
 	for change, want := range map[string]string{
 		"work_mem=x":                       `invalid value for parameter "work_mem": "x"`,
@@ -106,9 +100,13 @@ func TestSharedSettings(t *testing.T) {
 
 	// The agent is killed in the middle of a change that prevents its own login.
 	h.stop()
-	record := h.agent.shared.record
-	record.Unverified = autoconf.Entries{"local_preload_libraries": {}}
-	if err := disk.WriteJSON(h.agent.files.sharedSettings(), record); err != nil {
+	path := h.agent.files.path("shared_settings.json")
+	record, err := disk.ReadJSON[map[string]any](path)
+	if record == nil {
+		t.Fatalf("read the record: %v, %v", record, err)
+	}
+	(*record)["unverified"] = autoconf.Reset("local_preload_libraries")
+	if err := disk.WriteJSON(path, record); err != nil {
 		t.Fatal(err)
 	}
 	w.exec("h1", "ALTER SYSTEM SET local_preload_libraries = nosuch")
@@ -155,34 +153,4 @@ func TestFallbackForgetsUnsetValue(t *testing.T) {
 	w.share(only, "wal_level")
 	h.crashAndRestart(func() {})
 	h.expectShared("", "max_files_per_process=1000")
-}
-
-// TestUnsetKeepsRequirement checks that the agent does not remove an entry that pgproxy init may have written.
-func TestUnsetKeepsRequirement(t *testing.T) {
-	k := sharedKeeper{a: assemble(Config{}, Deps{}, ""), record: sharedRecord{Own: autoconf.Entries{}, Applied: autoconf.Entries{}, Started: autoconf.Entries{}}}
-	file := autoconf.Entries{"wal_log_hints": autoconf.Value("on"), "work_mem": autoconf.Value("9MB")}
-	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.wal_log_hints": "on", "postgresql.work_mem": "9MB"}}, file)
-	if got, want := k.observe(new(cluster.Shared), file), (autoconf.Entries{"work_mem": {}}); !maps.Equal(got, want) {
-		t.Errorf("after config unset, the changes are %v, want %v", got, want)
-	}
-}
-
-func TestRejectionIsListedOnce(t *testing.T) {
-	k := sharedKeeper{a: &Agent{log: slog.New(slog.DiscardHandler)}}
-	for range 2 {
-		k.reject(nil, autoconf.Entries{"shared_buffers": autoconf.Value("1TB")}, cluster.RejectedStart, nil)
-	}
-	if len(k.record.Rejected) != 1 {
-		t.Errorf("the rejections are %v, want one", k.record.Rejected)
-	}
-}
-
-// TestObserveMovedDisk checks that the agent can undo a value that the agent of the other DRBD host has written.
-func TestObserveMovedDisk(t *testing.T) {
-	before, now := autoconf.Value("1GB"), autoconf.Value("64GB")
-	k := sharedKeeper{a: assemble(Config{}, Deps{}, ""), record: sharedRecord{Own: autoconf.Entries{"shared_buffers": {}}, Applied: autoconf.Entries{"shared_buffers": before}, Started: autoconf.Entries{}}}
-	k.observe(&cluster.Shared{Values: map[string]string{"postgresql.shared_buffers": now.Value}}, autoconf.Entries{"shared_buffers": now})
-	if got := k.record.Started["shared_buffers"]; got != before {
-		t.Errorf("the value to fall back to is %v, want %v", got, before)
-	}
 }

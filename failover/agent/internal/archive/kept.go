@@ -1,4 +1,4 @@
-package agent
+package archive
 
 import (
 	"bytes"
@@ -29,37 +29,39 @@ import (
 const unarchivedSuffix = ".pgproxy-archive"
 
 const (
-	// archiveTimeout limits one run of archive_command.
-	archiveTimeout = 5 * time.Minute
-	// archiveRetryInterval is the delay before a file whose archiving failed is tried again.
-	archiveRetryInterval = 15 * time.Second
+	// CommandTimeout limits one run of archive_command.
+	CommandTimeout = 5 * time.Minute
+	// RetryInterval is the delay before a file whose archiving failed is tried again.
+	RetryInterval = 15 * time.Second
+	// spareBytes is the disk space that must remain free after WAL has been kept.
+	spareBytes = 256 << 20
 )
 
-// keepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
+// KeepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
 // logged, so that a full disk does not keep a standby down.
-func (k *archiveKeeper) keepUnarchived(ctx context.Context) {
-	dir := k.a.server.DataDir()
+func (k *Keeper) KeepUnarchived(ctx context.Context) {
+	dir := k.deps.Server.DataDir()
 	ready, listErr := datadir.ReadyFiles(dir)
 	// Copy nothing after a rewind or a base backup, because the files in pg_wal may then come from another
 	// server. There is also nothing to do if the server does not archive.
-	if k.a.files.marked(dir) || datadir.IsUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
+	if k.deps.Rewinding() || datadir.IsUnstartedBackup(dir) || len(ready) == 0 && k.position.Load() == nil {
 		return
 	}
-	c, err := k.a.server.ReadControl(ctx)
+	c, err := k.deps.Server.ReadControl(ctx)
 	if err != nil || !c.WasPrimary() {
 		return
 	}
 	// This server was a second primary in a split brain. The cluster has different WAL under the same
 	// timeline number, so this server's files must not be archived.
-	if k.a.deps.State().WasSplitBrain(c.Timeline, k.a.deps.Backend) {
+	if k.deps.State().WasSplitBrain(c.Timeline, k.deps.Backend) {
 		return
 	}
 	if listErr != nil {
-		k.a.log.Error("could not save unarchived WAL; it may be missing from the archive", "err", listErr)
+		k.deps.Log.Error("could not save unarchived WAL; it may be missing from the archive", "err", listErr)
 		return
 	}
 	if err := k.keepForArchive(ready, c.SegmentSize); err != nil {
-		k.a.log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
+		k.deps.Log.Error("could not save unarchived WAL; it may be missing from the archive", "first", ready[0], "files", len(ready), "err", err)
 		return
 	}
 	left := archivePosition{SystemID: c.SystemID, Archived: cluster.Archived{Timeline: c.Timeline, From: math.MaxUint64}}
@@ -67,28 +69,28 @@ func (k *archiveKeeper) keepUnarchived(ctx context.Context) {
 		left.From = p.From
 	}
 	k.formerPosition.Store(&left)
-	if err := disk.WriteJSON(k.a.files.archiveLeft(), left); err != nil {
-		k.a.log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
+	if err := disk.WriteJSON(k.deps.Server.StateFile(formerPositionFile), left); err != nil {
+		k.deps.Log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
-		k.a.log.Info("saved unarchived WAL for later archiving", "in", k.keptWALDir(), "files", len(ready))
+		k.deps.Log.Info("saved unarchived WAL for later archiving", "in", k.keptWALDir(), "files", len(ready))
 	}
 }
 
 // keepForArchive copies the named files from pg_wal to keptWALDir and marks the originals as archived. size
 // is the maximum size of one file.
-func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
+func (k *Keeper) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
 	}
 	to := k.keptWALDir()
-	if err := disk.CheckSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+backupSpareBytes); err != nil {
+	if err := disk.CheckSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+spareBytes); err != nil {
 		return err
 	}
 	for _, name := range names {
 		err := os.MkdirAll(to, 0o700)
 		if err == nil {
-			err = disk.Copy(filepath.Join(k.a.server.WALDir(), name), filepath.Join(to, name))
+			err = disk.Copy(filepath.Join(k.deps.Server.WALDir(), name), filepath.Join(to, name))
 		}
 		if err == nil {
 			err = os.Rename(k.statusFile(name, ".ready"), k.statusFile(name, ".done"))
@@ -102,17 +104,17 @@ func (k *archiveKeeper) keepForArchive(names []string, size uint64) error {
 
 // keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
 // pg_wal, until they are archived.
-func (k *archiveKeeper) keptWALDir() string {
-	if dir := k.a.server.DataDir(); disk.CheckSibling(dir) == nil {
+func (k *Keeper) keptWALDir() string {
+	if dir := k.deps.Server.DataDir(); disk.CheckSibling(dir) == nil {
 		return dir + unarchivedSuffix
 	}
-	return k.a.files.path("unarchived")
+	return k.deps.Server.StateFile("unarchived")
 }
 
 // pruneKept removes the files in keptWALDir that contain WAL past a timeline fork, which a failover has
 // discarded. It returns the files that still have to be archived, oldest first. The cluster state must have a
 // primary.
-func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, err error) {
+func (k *Keeper) pruneKept(v view, primary bool) (kept []string, err error) {
 	dir := k.keptWALDir()
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -130,13 +132,13 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 		case f.OnHistory(v.history, v.segmentSize), primary && f.Timeline == v.state.Timeline:
 			kept = append(kept, e.Name())
 		default:
-			k.a.log.Info("discarding a saved WAL file instead of archiving it, because it is not part of the timeline history of the cluster", "file", e.Name())
+			k.deps.Log.Info("discarding a saved WAL file instead of archiving it, because it is not part of the timeline history of the cluster", "file", e.Name())
 			err = errors.Join(err, disk.Remove(filepath.Join(dir, e.Name())))
 		}
 	}
 	// Remove the empty directory only while the agent runs no step, because a step may be about to copy WAL
 	// into it.
-	if len(entries) == 0 && k.a.local.Load().Task == "" {
+	if len(entries) == 0 && k.deps.Local().Task == "" {
 		_ = os.Remove(dir)
 	}
 	return kept, err
@@ -144,7 +146,7 @@ func (k *archiveKeeper) pruneKept(v archiveView, primary bool) (kept []string, e
 
 // archiveKept runs archive_command on a standby for the WAL files in keptWALDir. It skips files that have
 // failed recently.
-func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
+func (k *Keeper) archiveKept(ctx context.Context, v view) error {
 	kept, err := k.dropArchived(ctx, v)
 	if len(kept) == 0 {
 		clear(k.failedAt)
@@ -153,24 +155,24 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 	if i < 0 || err != nil {
 		return err
 	}
-	bounded, cancel := context.WithTimeout(ctx, housekeepingInterval)
+	bounded, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	row, err := query.Row(bounded, k.a.server.Conn, "SHOW archive_command")
+	row, err := query.Row(bounded, k.deps.Conn, "SHOW archive_command")
 	if err != nil {
 		return fmt.Errorf("archive kept WAL: %w", err)
 	}
-	// Stop after inspectInterval even if files remain, so that the caller can report the progress. The new
+	// Stop after checkInterval even if files remain, so that the caller can report the progress. The new
 	// primary uses that report to decide which WAL it has to archive itself.
-	for began := time.Now(); i >= 0 && time.Since(began) < inspectInterval; i = k.nextDue(kept) {
+	for began := time.Now(); i >= 0 && time.Since(began) < checkInterval; i = k.nextDue(kept) {
 		name := kept[i]
 		if err := k.runCommand(ctx, row[0], name); err != nil {
 			if k.failedAt[name] = time.Now(); err.Error() != k.lastError && i == 0 {
 				k.lastError = err.Error()
-				k.a.log.Warn("could not archive a saved WAL file; it will be retried", "file", name, "err", err)
+				k.deps.Log.Warn("could not archive a saved WAL file; it will be retried", "file", name, "err", err)
 			}
 			continue
 		}
-		k.a.log.Info("archived a saved WAL file", "file", name)
+		k.deps.Log.Info("archived a saved WAL file", "file", name)
 		if err := disk.Remove(filepath.Join(k.keptWALDir(), name)); err != nil {
 			return err
 		}
@@ -181,11 +183,11 @@ func (k *archiveKeeper) archiveKept(ctx context.Context, v archiveView) error {
 
 // runCommand runs archive_command as PostgreSQL would: in the data directory, with the file in pg_wal and marked as ready
 // (PostgreSQL manual, "Continuous Archiving").
-func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (err error) {
+func (k *Keeper) runCommand(ctx context.Context, command, name string) (err error) {
 	if command == "" || command == "(disabled)" {
 		return errors.New("there is no archive_command, and the agent cannot use an archive_library")
 	}
-	placed, ready := filepath.Join(k.a.server.WALDir(), name), k.statusFile(name, ".ready")
+	placed, ready := filepath.Join(k.deps.Server.WALDir(), name), k.statusFile(name, ".ready")
 	if !disk.Exists(placed) {
 		defer func() { err = errors.Join(err, disk.Remove(placed)) }()
 	}
@@ -200,13 +202,13 @@ func (k *archiveKeeper) runCommand(ctx context.Context, command, name string) (e
 	defer file.Close()
 	before := pageHeaderOf(file)
 	command = strings.NewReplacer("%%", "%", "%p", filepath.Join("pg_wal", name), "%f", name).Replace(command)
-	if err := local.RunShell(ctx, command, k.a.server.DataDir(), k.a.server.ArchiveEnvironment(), archiveTimeout); err != nil {
+	if err := local.RunShell(ctx, command, k.deps.Server.DataDir(), k.deps.Server.ArchiveEnvironment(), CommandTimeout); err != nil {
 		return err
 	}
 	// A standby recycles old segments regardless of their archive status. If the page header has changed, the
 	// file was overwritten while the command ran, and the archived copy may be corrupt.
 	if !bytes.Equal(before, pageHeaderOf(file)) {
-		return k.recordHole(name+" was overwritten while it was being archived", name)
+		return k.RecordHole(name+" was overwritten while it was being archived", name)
 	}
 	return nil
 }

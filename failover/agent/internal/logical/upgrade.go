@@ -1,4 +1,4 @@
-package agent
+package logical
 
 import (
 	"context"
@@ -16,13 +16,13 @@ type drainedWAL struct {
 
 // awaitsConsumers reports whether an upgrade should keep the consumers of the primary's logical slots connected.
 // pg_upgrade fails unless they have confirmed every commit, and the barrier disconnects them.
-func (k *logicalKeeper) awaitsConsumers(ctx context.Context, state *cluster.State) (bool, error) {
+func (k *Keeper) awaitsConsumers(ctx context.Context, state *cluster.State) (bool, error) {
 	o := state.Operation
 	if state.Upgrading() == nil || o.BarrierBegun() {
 		return false, nil
 	}
 	if k.drained.operation != o.ID {
-		reports, err := k.a.deps.Reports(ctx)
+		reports, err := k.deps.Reports(ctx)
 		if err != nil || len(reports) == 0 {
 			return true, err
 		}
@@ -32,13 +32,13 @@ func (k *logicalKeeper) awaitsConsumers(ctx context.Context, state *cluster.Stat
 			}
 		}
 		// Unlike the flushed position, a new record also follows asynchronous commits.
-		row, err := query.Row(ctx, k.a.server.Conn, "SELECT pg_log_standby_snapshot()")
+		row, err := query.Row(ctx, k.deps.Conn, "SELECT pg_log_standby_snapshot()")
 		if err != nil {
 			return true, err
 		}
 		k.drained = drainedWAL{o.ID, row[0]}
 	}
-	row, err := query.Row(ctx, k.a.server.Conn, fmt.Sprintf(
+	row, err := query.Row(ctx, k.deps.Conn, fmt.Sprintf(
 		"SELECT EXISTS (SELECT FROM pg_replication_slots WHERE NOT temporary AND confirmed_flush_lsn < '%s')", k.drained.end))
 	return err != nil || row[0] == "t", err
 }

@@ -1,14 +1,17 @@
-package agent
+package logical
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -16,14 +19,49 @@ import (
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// logicalTimeout limits one check of the logical slots, including the changes that it makes.
-const logicalTimeout = 15 * time.Second
+const (
+	checkInterval = time.Second
+	// soonInterval replaces checkInterval while consumers wait for the next check.
+	soonInterval = 250 * time.Millisecond
+	// checkTimeout limits one check of the logical slots, including the changes that it makes.
+	checkTimeout = 15 * time.Second
+)
 
-// logicalKeeper reports the server's logical slots. On PostgreSQL 17 and later it also maintains the settings with
-// which PostgreSQL copies the protected ones to the standbys (logical_settings.go), and the slots' flags and copies
-// (failover_slots.go).
-type logicalKeeper struct {
-	a        *Agent
+// Server is the part of local.Server that the logical slots need.
+type Server interface {
+	DataDir() string
+	StateFile(name string) string
+	ConnConfig() (*pgconn.Config, error)
+	LogIn(ctx context.Context, backend string, cfg *pgconn.Config) (*pgconn.PgConn, error)
+}
+
+// Deps holds what a Keeper needs. The fields without a comment are those of agent.Deps or local.Server.
+type Deps struct {
+	Backend string
+	Managed bool
+	Timeout time.Duration // agent.timeout
+
+	Server   Server
+	Conn     query.Conn
+	AutoConf *autoconf.File
+	Log      *slog.Logger
+
+	State   func() *cluster.State
+	Changed func() <-chan struct{}
+	Nudge   func()
+	Reports func(context.Context) (map[string]cluster.Reported, error)
+	Local   func() *cluster.Local // returns the result of the last inspection
+	// Confirm returns nil if the leader has promptly confirmed this member's cluster state.
+	Confirm func(ctx context.Context, what string) error
+	// ConnectTo opens a connection to another server as the replication role.
+	ConnectTo func(context.Context, *cluster.Backend) (query.Session, error)
+	// ReadSenders reads the WAL senders into v, and returns the flushed WAL position of a primary.
+	ReadSenders func(ctx context.Context, v *plan.GuaranteeView) (cluster.LSN, error)
+}
+
+// Keeper maintains the logical slots of the local server. Its exported methods are safe for concurrent use.
+type Keeper struct {
+	deps     Deps
 	reported atomic.Pointer[cluster.LogicalReport] // nil while the slots are unknown
 	copying  *autoconf.Override                    // turns copyingSettings on
 
@@ -34,9 +72,17 @@ type logicalKeeper struct {
 	drained      drainedWAL
 }
 
-// logicalQuery reads the permanent logical slots, except those that are being created and those for the initial copy
+// New returns a Keeper.
+func New(deps Deps) *Keeper {
+	return &Keeper{
+		deps: deps, disconnected: make(map[string]bool),
+		copying: deps.AutoConf.NewOverride(deps.Server.StateFile("copying_settings.json"), copyingSettings.Names()...),
+	}
+}
+
+// slotsQuery reads the permanent logical slots, except those that are being created and those for the initial copy
 // of a subscription. It reads the newer columns through to_jsonb, because they do not exist before PostgreSQL 17.
-const logicalQuery = `SELECT slot_name, database, plugin,
+const slotsQuery = `SELECT slot_name, database, plugin,
 	(SELECT coalesce(nullif(application_name, ''), usename) FROM pg_stat_activity WHERE pid = active_pid),
 	greatest(0, pg_wal_lsn_diff(CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END, restart_lsn))::bigint,
 	to_jsonb(r) ->> 'failover', to_jsonb(r) ->> 'synced',
@@ -48,8 +94,8 @@ SELECT current_setting('synchronized_standby_slots', true), current_setting('syn
 	coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical',
 	(SELECT string_agg(slot_name, ' ') FROM pg_replication_slots WHERE slot_type = 'physical' AND wal_status IS DISTINCT FROM 'lost')`
 
-// logicalServer is the result of logicalQuery.
-type logicalServer struct {
+// serverSlots is the result of slotsQuery.
+type serverSlots struct {
 	slots    []cluster.SlotState
 	listed   []string // elements of synchronized_standby_slots
 	copies   bool     // copyingSettings are in effect
@@ -58,8 +104,8 @@ type logicalServer struct {
 	usable   []string // physical slots that are not invalidated
 }
 
-func (k *logicalKeeper) read(ctx context.Context) (s logicalServer, err error) {
-	results, err := k.a.server.Conn.Run(ctx, logicalQuery)
+func (k *Keeper) read(ctx context.Context) (s serverSlots, err error) {
+	results, err := k.deps.Conn.Run(ctx, slotsQuery)
 	if err != nil {
 		return s, fmt.Errorf("list the logical slots: %w", err)
 	}
@@ -76,33 +122,36 @@ func (k *logicalKeeper) read(ctx context.Context) (s logicalServer, err error) {
 	return s, r.Err
 }
 
-// LogicalSlots returns the current logical slots of the running server.
-func (a *Agent) LogicalSlots(ctx context.Context) ([]cluster.SlotState, error) {
-	s, err := a.logical.read(ctx)
+// Slots returns the current logical slots of the running server.
+func (k *Keeper) Slots(ctx context.Context) ([]cluster.SlotState, error) {
+	s, err := k.read(ctx)
 	for i := range s.slots {
-		if last := a.logical.reported.Load().Valid(s.slots[i].Name); last != nil {
+		if last := k.reported.Load().Valid(s.slots[i].Name); last != nil {
 			s.slots[i].Overdue = last.Overdue
 		}
 	}
 	return s.slots, err
 }
 
-// run checks the logical slots until ctx ends.
-func (k *logicalKeeper) run(ctx context.Context) {
+// Report returns the value of cluster.Local.Logical, or nil while the slots are unknown.
+func (k *Keeper) Report() *cluster.LogicalReport { return k.reported.Load() }
+
+// Run checks the logical slots until ctx ends.
+func (k *Keeper) Run(ctx context.Context) {
 	for before, logged := "", ""; ; {
-		changed := k.a.deps.Changed()
-		bounded, cancel := context.WithTimeout(ctx, logicalTimeout)
+		changed := k.deps.Changed()
+		bounded, cancel := context.WithTimeout(ctx, checkTimeout)
 		soon, err := k.reconcile(bounded)
 		cancel()
-		text, wait := "", inspectInterval
+		text, wait := "", checkInterval
 		if err != nil {
 			text = err.Error()
 		} else if soon {
-			wait = guaranteeInterval
+			wait = soonInterval
 		}
 		// Log an error only when it repeats, because a single one may mean that the server was just being stopped.
 		if text != "" && text == before && text != logged && ctx.Err() == nil {
-			k.a.log.Warn("could not check or protect the logical slots", "err", err)
+			k.deps.Log.Warn("could not check or protect the logical slots", "err", err)
 			logged = text
 		}
 		before = text
@@ -116,9 +165,9 @@ func (k *logicalKeeper) run(ctx context.Context) {
 }
 
 // reconcile checks the slots once. soon is true if the next check should follow quickly.
-func (k *logicalKeeper) reconcile(ctx context.Context) (soon bool, err error) {
-	state, l := k.a.deps.State(), k.a.local.Load()
-	var s logicalServer
+func (k *Keeper) reconcile(ctx context.Context) (soon bool, err error) {
+	state, l := k.deps.State(), k.deps.Local()
+	var s serverSlots
 	runs := l.Server == cluster.ServerPrimary || l.Server == cluster.ServerStandby
 	if runs {
 		s, err = k.read(ctx)
@@ -141,13 +190,13 @@ func (k *logicalKeeper) reconcile(ctx context.Context) (soon bool, err error) {
 
 // keepPrimary reports the slots of the recorded primary, and makes the consumers of the protected ones wait for the
 // chosen standbys.
-func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s logicalServer) (soon bool, err error) {
+func (k *Keeper) keepPrimary(ctx context.Context, state *cluster.State, s serverSlots) (soon bool, err error) {
 	step := plan.LogicalStep{Report: cluster.LogicalReport{Timeline: state.Timeline}, Set: true}
-	if len(s.slots) == 0 && !state.Logical.Protects() || !s.supports || !k.a.deps.Managed {
+	if len(s.slots) == 0 && !state.Logical.Protects() || !s.supports || !k.deps.Managed {
 		k.watch = plan.LogicalWatch{}
 	} else {
-		var senders GuaranteeView
-		flushed, err := k.a.synchronous.readSenders(ctx, &senders)
+		var senders plan.GuaranteeView
+		flushed, err := k.deps.ReadSenders(ctx, &senders)
 		if err != nil {
 			k.publish(nil)
 			return false, err
@@ -177,7 +226,7 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 	}
 	if missing {
 		// A copy becomes ready only after its slot has passed a record of the running transactions.
-		_, logErr := query.Row(ctx, k.a.server.Conn, "SELECT pg_log_standby_snapshot()")
+		_, logErr := query.Row(ctx, k.deps.Conn, "SELECT pg_log_standby_snapshot()")
 		err = errors.Join(err, logErr)
 	}
 	lost := state.Logical.LostNames(func(l cluster.LostSlot) bool { return l.Drop && l.Timeline == state.Timeline })
@@ -185,12 +234,12 @@ func (k *logicalKeeper) keepPrimary(ctx context.Context, state *cluster.State, s
 }
 
 // findMissing sets Overdue in the primary's slots, and reports whether a copy is missing that is not overdue.
-func (k *logicalKeeper) findMissing(ctx context.Context, state *cluster.State, slots []cluster.SlotState) bool {
+func (k *Keeper) findMissing(ctx context.Context, state *cluster.State, slots []cluster.SlotState) bool {
 	var names []string
 	if record := state.Logical; record.Protects() || record != nil && record.Mode == cluster.SlotsAll {
-		ctx, cancel := context.WithTimeout(ctx, k.a.cfg.Timeout)
+		ctx, cancel := context.WithTimeout(ctx, k.deps.Timeout)
 		defer cancel()
-		reports, _ := k.a.deps.Reports(ctx) // without them, all copies count as missing
+		reports, _ := k.deps.Reports(ctx) // without them, all copies count as missing
 		for _, c := range cluster.Reports(reports).SlotCopies(state, slots) {
 			if len(c.Missing) > 0 {
 				names = append(names, c.Name)
@@ -206,7 +255,7 @@ func (k *logicalKeeper) findMissing(ctx context.Context, state *cluster.State, s
 }
 
 // trackMissing records the slots that lack a copy, and reports whether one has done so for less than cluster.CopyWait.
-func (k *logicalKeeper) trackMissing(names []string) (recent bool) {
+func (k *Keeper) trackMissing(names []string) (recent bool) {
 	next := make(map[string]time.Time, len(names))
 	for _, name := range names {
 		if next[name] = k.missingSince[name]; next[name].IsZero() {
@@ -219,7 +268,7 @@ func (k *logicalKeeper) trackMissing(names []string) (recent bool) {
 }
 
 // publish stores the report, and notifies the leader if more than the retained WAL has changed.
-func (k *logicalKeeper) publish(now *cluster.LogicalReport) {
+func (k *Keeper) publish(now *cluster.LogicalReport) {
 	steady := func(r *cluster.LogicalReport) *cluster.LogicalReport {
 		if r == nil {
 			return nil
@@ -232,6 +281,6 @@ func (k *logicalKeeper) publish(now *cluster.LogicalReport) {
 		return &c
 	}
 	if before := k.reported.Swap(now); !reflect.DeepEqual(steady(before), steady(now)) {
-		k.a.deps.Nudge()
+		k.deps.Nudge()
 	}
 }

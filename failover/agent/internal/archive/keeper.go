@@ -1,9 +1,10 @@
-package agent
+package archive
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"path/filepath"
 	"reflect"
@@ -16,22 +17,57 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
-// With archive_mode = on, only the primary archives, and a standby marks all WAL that it receives as
-// archived. WAL that a primary has not archived when it is replaced would therefore be missing from the
-// archive. Two agents prevent that, independently of each other:
-//
-//  1. The agent of a standby tracks how far the primary has archived, and retains the WAL from there on.
-//     After a promotion it hands that WAL to its server's archiver, or reports a hole in the archive
-//     (archive_inherited.go).
-//  2. If the old primary comes back, its agent archives the files that the server left unarchived
-//     (archive_kept.go).
-//
-// An agent discards a file that the archive needs only if another server reports that it has archived the
-// file (cluster.Archived). A failure of archive_command does not prove that the archive has the file: the
-// archive may be full, or may hold a truncated copy.
+const (
+	checkInterval = time.Second
+	// handoverInterval replaces checkInterval while an old and a new primary wait for each other's report.
+	handoverInterval = 200 * time.Millisecond
+	queryTimeout     = 5 * time.Second
+)
+
+// These files are in the agent's directory.
+const (
+	positionFile       = "archive_position.json"
+	formerPositionFile = "archive_left.json"
+	holeFile           = "archive_hole.json"
+	suspendedFile      = "archive_command.json"
+)
+
+// Server is the part of local.Server that the archive needs.
+type Server interface {
+	DataDir() string
+	WALDir() string
+	StateFile(name string) string
+	Layout() *local.Layout
+	Connect(ctx context.Context) (query.Session, error)
+	ReadControl(ctx context.Context) (datadir.Control, error)
+	ArchiveEnvironment() []string
+	StopHard(ctx context.Context) error
+}
+
+// Deps holds what a Keeper needs. The fields without a comment are those of agent.Deps or local.Server.
+type Deps struct {
+	Backend  string
+	Managed  bool
+	OnDRBD   bool   // true if the data directory is on a DRBD disk
+	OwnLabel string // label of the base backups that agents take
+
+	Server   Server
+	Conn     query.Conn
+	AutoConf *autoconf.File
+	Log      *slog.Logger
+
+	State     func() *cluster.State
+	Changed   func() <-chan struct{}
+	Nudge     func()
+	Local     func() *cluster.Local                           // returns the result of the last inspection
+	Agents    func(context.Context) map[string]*cluster.Local // returns the last report of each agent, by backend name
+	Rewinding func() bool                                     // reports whether a rewind or an in-place rebuild has begun
+}
 
 // archivePosition records how far the cluster's WAL has been archived, according to this server or to the
 // primary's report. Timeline is 0 on a standby that has not received a report yet.
@@ -47,10 +83,10 @@ type archiveReport struct {
 	problems []cluster.LocalProblem
 }
 
-// archiveKeeper prevents holes in the WAL archive when the primary changes. Only its own goroutine uses the
+// Keeper prevents holes in the WAL archive when the primary changes. Only its own goroutine uses the
 // fields that are not atomic.
-type archiveKeeper struct {
-	a *Agent
+type Keeper struct {
+	deps Deps
 
 	// position records how far the WAL has been archived. It is nil if archive_mode is off or not known yet,
 	// or if failover.mode is not managed.
@@ -79,29 +115,36 @@ type archiveKeeper struct {
 	lastError    string // why the WAL files in keptWALDir have not been archived yet
 }
 
-// load reads the archive positions that pgproxy saved in its previous run. An unreadable file counts as
-// missing.
-func (k *archiveKeeper) load() {
-	position, _ := disk.ReadJSON[archivePosition](k.a.files.archivePosition())
-	left, _ := disk.ReadJSON[archivePosition](k.a.files.archiveLeft())
-	k.position.Store(position)
-	k.formerPosition.Store(left)
-	k.failedAt = make(map[string]time.Time)
+// New returns a Keeper. Call Load before its other methods.
+func New(deps Deps) *Keeper {
+	return &Keeper{
+		deps: deps, failedAt: make(map[string]time.Time),
+		suspended: deps.AutoConf.NewOverride(deps.Server.StateFile(suspendedFile), Off.Names()...),
+	}
 }
 
-// run maintains the archive until ctx ends.
-func (k *archiveKeeper) run(ctx context.Context) {
+// Load reads the archive positions that pgproxy saved in its previous run. An unreadable file counts as
+// missing.
+func (k *Keeper) Load() {
+	position, _ := disk.ReadJSON[archivePosition](k.deps.Server.StateFile(positionFile))
+	left, _ := disk.ReadJSON[archivePosition](k.deps.Server.StateFile(formerPositionFile))
+	k.position.Store(position)
+	k.formerPosition.Store(left)
+}
+
+// Run maintains the archive until ctx ends.
+func (k *Keeper) Run(ctx context.Context) {
 	for lastLogged := ""; ; {
-		changed := k.a.deps.Changed()
+		changed := k.deps.Changed()
 		err := k.check(ctx)
 		if text := fmt.Sprint(err); text != lastLogged && ctx.Err() == nil {
 			if lastLogged = text; err != nil {
-				k.a.log.Warn("could not check or complete the WAL archive", "err", err)
+				k.deps.Log.Warn("could not check or complete the WAL archive", "err", err)
 			}
 		}
-		wait := inspectInterval
+		wait := checkInterval
 		if !k.promoted.IsZero() || k.handingOver {
-			wait = inspectIntervalInOperation
+			wait = handoverInterval
 		}
 		select {
 		case <-ctx.Done():
@@ -113,8 +156,8 @@ func (k *archiveKeeper) run(ctx context.Context) {
 }
 
 // check performs the archive work that is due and updates the report.
-func (k *archiveKeeper) check(ctx context.Context) error {
-	l, state, known := k.a.local.Load().Local, k.a.deps.State(), k.a.server.Layout()
+func (k *Keeper) check(ctx context.Context) error {
+	l, state, known := *k.deps.Local(), k.deps.State(), k.deps.Server.Layout()
 	// Skip the check if the server or its disk hangs, because reading a file might block.
 	if state.Primary == "" || known.Segment == 0 || l.Server == cluster.ServerHung || l.DiskSlow || state.Passive(l.Backend) {
 		return nil
@@ -125,10 +168,10 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	if !primary && state.Primary == l.Backend {
 		return nil
 	}
-	v := archiveView{state: state, segmentSize: known.Segment, history: state.History}
+	v := view{state: state, segmentSize: known.Segment, history: state.History}
 	var err error
 	if len(v.history) == 0 {
-		v.history, err = datadir.HistoryOf(k.a.server.DataDir(), state.Timeline)
+		v.history, err = datadir.HistoryOf(k.deps.Server.DataDir(), state.Timeline)
 	}
 	if err == nil {
 		v.kept, err = k.pruneKept(v, primary)
@@ -139,20 +182,20 @@ func (k *archiveKeeper) check(ctx context.Context) error {
 	}
 	switch {
 	case err != nil, !running:
-	case known.ArchiveMode == "off" || !k.a.deps.Managed:
+	case known.ArchiveMode == "off" || !k.deps.Managed:
 		err = k.setPosition(nil)
 		k.lastError = "archive_mode is off"
 	case known.ArchiveMode == "":
 	case primary:
-		err = k.asPrimary(ctx, v, &l, known.ArchiveMode == "on" && k.a.deps.Disk == nil)
+		err = k.asPrimary(ctx, v, &l, known.ArchiveMode == "on" && !k.deps.OnDRBD)
 	default:
 		err = errors.Join(k.followPrimary(ctx, v, &l), k.archiveKept(ctx, v))
 	}
 	return errors.Join(err, k.publish(ctx, v, primary))
 }
 
-// archiveView is the input of one check of the archive.
-type archiveView struct {
+// view is the input of one check of the archive.
+type view struct {
 	state       *cluster.State
 	history     []cluster.Fork // history of the cluster's current timeline
 	segmentSize uint64         // size of a WAL segment in bytes
@@ -160,14 +203,14 @@ type archiveView struct {
 }
 
 // segmentStart returns the start of the WAL segment that contains the given position.
-func (v archiveView) segmentStart(at cluster.LSN) cluster.LSN {
+func (v view) segmentStart(at cluster.LSN) cluster.LSN {
 	return at - at%cluster.LSN(v.segmentSize)
 }
 
 // firstUnarchived returns the WAL position at which archiving has to continue. waiting names the files that
 // are not archived yet, and end is the end of the WAL. The result is the start of the oldest waiting segment,
 // but no later than the start of the segment that contains end.
-func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
+func (v view) firstUnarchived(end cluster.LSN, waiting []string) cluster.LSN {
 	first := v.segmentStart(end)
 	for _, name := range waiting {
 		if f := datadir.ParseWALFile(name, v.segmentSize); f.Segment {
@@ -181,7 +224,7 @@ func (v archiveView) firstUnarchived(end cluster.LSN, waiting []string) cluster.
 // archive. A timeline history file counts as archived if the first segment of its timeline is, because
 // PostgreSQL archives it first. No restore needs a partial segment or a backup history file, so those count
 // as archived once a later primary has archived past them.
-func (v archiveView) covers(a *cluster.Archived, name string) bool {
+func (v view) covers(a *cluster.Archived, name string) bool {
 	f := datadir.ParseWALFile(name, v.segmentSize)
 	if a == nil || a.Timeline < f.Timeline {
 		return false
@@ -200,19 +243,19 @@ func (v archiveView) covers(a *cluster.Archived, name string) bool {
 
 // dropArchived removes the files in keptWALDir that this server failed to archive and that another server has
 // archived. It returns the remaining files.
-func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept []string, err error) {
+func (k *Keeper) dropArchived(ctx context.Context, v view) (kept []string, err error) {
 	if len(k.failedAt) == 0 {
 		return v.kept, nil
 	}
-	others := k.a.agentReports(ctx)
-	delete(others, k.a.deps.Backend)
+	others := k.deps.Agents(ctx)
+	delete(others, k.deps.Backend)
 	for _, name := range v.kept {
 		_, refused := k.failedAt[name]
 		if !refused || !slices.ContainsFunc(slices.Collect(maps.Values(others)), func(l *cluster.Local) bool { return v.covers(l.Archived, name) }) {
 			kept = append(kept, name)
 			continue
 		}
-		k.a.log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
+		k.deps.Log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
 		err = errors.Join(err, disk.Remove(filepath.Join(k.keptWALDir(), name)))
 	}
 	return kept, err
@@ -220,7 +263,7 @@ func (k *archiveKeeper) dropArchived(ctx context.Context, v archiveView) (kept [
 
 // followPrimary updates a standby's record of how far the WAL has been archived, from the report of the
 // primary's agent. It does not fetch the report if all complete segments are already known to be archived.
-func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *cluster.Local) error {
+func (k *Keeper) followPrimary(ctx context.Context, v view, l *cluster.Local) error {
 	known := k.position.Load()
 	next := archivePosition{SystemID: v.state.SystemID}
 	if known != nil && known.SystemID == next.SystemID {
@@ -228,30 +271,30 @@ func (k *archiveKeeper) followPrimary(ctx context.Context, v archiveView, l *clu
 			return nil
 		}
 	}
-	if p := k.a.agentReports(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
+	if p := k.deps.Agents(ctx)[v.state.Primary]; p != nil && p.Archived != nil && p.Archived.Timeline == v.state.Timeline {
 		next = archivePosition{SystemID: v.state.SystemID, Archived: *p.Archived}
 	}
 	return k.setPosition(&next)
 }
 
-func (k *archiveKeeper) setPosition(p *archivePosition) error {
+func (k *Keeper) setPosition(p *archivePosition) error {
 	if known := k.position.Swap(p); known == p || known != nil && p != nil && *known == *p {
 		return nil
 	}
 	if p == nil {
-		return disk.Remove(k.a.files.archivePosition())
+		return disk.Remove(k.deps.Server.StateFile(positionFile))
 	}
-	return disk.WriteJSON(k.a.files.archivePosition(), p)
+	return disk.WriteJSON(k.deps.Server.StateFile(positionFile), p)
 }
 
-// keepFrom returns the position from which a standby has to retain WAL for the archive. It returns 0 if the
+// KeepFrom returns the position from which a standby has to retain WAL for the archive. It returns 0 if the
 // standby need not retain any, or if its disk is nearly full.
-func (k *archiveKeeper) keepFrom() cluster.LSN {
+func (k *Keeper) KeepFrom() cluster.LSN {
 	p := k.position.Load()
 	if p == nil {
 		return 0
 	}
-	if _, filling := disk.Full([]string{k.a.server.WALDir()}); filling != "" {
+	if _, filling := disk.Full([]string{k.deps.Server.WALDir()}); filling != "" {
 		return 0
 	}
 	return p.To
@@ -261,7 +304,7 @@ func (k *archiveKeeper) keepFrom() cluster.LSN {
 const backlogWait = 45 * time.Second
 
 // publish updates the archive part of the agent's report.
-func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool) error {
+func (k *Keeper) publish(ctx context.Context, v view, primary bool) error {
 	var r archiveReport
 	if primary {
 		k.wasPrimary = time.Now()
@@ -291,23 +334,23 @@ func (k *archiveKeeper) publish(ctx context.Context, v archiveView, primary bool
 	}
 	hole, err := k.openHole(ctx, v)
 	if hole != nil {
-		detail := fmt.Sprintf("%s; after the backup, remove %s if this problem remains", hole.Text, k.a.files.archiveHole())
+		detail := fmt.Sprintf("%s; after the backup, remove %s if this problem remains", hole.Text, k.deps.Server.StateFile(holeFile))
 		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveHole.String(), Detail: detail})
 	}
 	if before := k.reported.Swap(&r); before != nil && !reflect.DeepEqual(*before, r) {
-		k.a.deps.Nudge()
+		k.deps.Nudge()
 	}
 	return err
 }
 
-// report adds the archive position and the archive problems to l.
-func (k *archiveKeeper) report(l *cluster.Local) {
+// Report adds the archive position and the archive problems to l.
+func (k *Keeper) Report(l *cluster.Local) {
 	if r := k.reported.Load(); r != nil {
 		l.Archived, l.Problems = r.archived, append(slices.Clip(l.Problems), r.problems...)
 	}
 }
 
 // statusFile returns the path of a file in archive_status; suffix is ".ready" or ".done".
-func (k *archiveKeeper) statusFile(name, suffix string) string {
-	return filepath.Join(k.a.server.WALDir(), "archive_status", name+suffix)
+func (k *Keeper) statusFile(name, suffix string) string {
+	return filepath.Join(k.deps.Server.WALDir(), "archive_status", name+suffix)
 }

@@ -1,4 +1,4 @@
-package agent
+package logical
 
 import (
 	"context"
@@ -23,12 +23,12 @@ const standbySlotsSetting = "synchronized_standby_slots"
 var copyingSettings = autoconf.Entries{"hot_standby_feedback": autoconf.Value("on"), "sync_replication_slots": autoconf.Value("on")}
 
 // keepStandby makes a streaming standby copy the primary's slots, if it can be promoted and a slot is protected.
-func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s logicalServer) error {
+func (k *Keeper) keepStandby(ctx context.Context, state *cluster.State, s serverSlots) error {
 	record, own := state.Logical, &cluster.LogicalReport{Slots: s.slots}
-	wanted := k.a.deps.Managed && record.Protects() && state.Backend(k.a.deps.Backend).Preference.Promotable()
+	wanted := k.deps.Managed && record.Protects() && state.Backend(k.deps.Backend).Preference.Promotable()
 	// Only the slot sync worker can drop a copy, which would otherwise retain WAL forever.
 	hasCopy := slices.ContainsFunc(s.slots, func(s cluster.SlotState) bool { return s.Synced })
-	wanted = wanted || hasCopy && (k.copying.Active() || k.a.deps.Managed && (record == nil || record.Mode != cluster.SlotsOff))
+	wanted = wanted || hasCopy && (k.copying.Active() || k.deps.Managed && (record == nil || record.Mode != cluster.SlotsOff))
 	switch {
 	case !wanted, !s.decodes: // early releases of PostgreSQL 17 exit if they are to copy slots with a lower wal_level
 		k.missingSince = nil
@@ -40,26 +40,26 @@ func (k *logicalKeeper) keepStandby(ctx context.Context, state *cluster.State, s
 		return nil
 	}
 	// The worker sleeps for up to 30 seconds.
-	return datadir.Wake(k.a.server.DataDir(), "slotsync")
+	return datadir.Wake(k.deps.Server.DataDir(), "slotsync")
 }
 
-func (k *logicalKeeper) startCopying(ctx context.Context, state *cluster.State) error {
+func (k *Keeper) startCopying(ctx context.Context, state *cluster.State) error {
 	// A worker that finds a stale slot exits, and is restarted only after ten seconds.
-	staleErr := k.a.slots.dropStale(ctx, state.UpPrimary())
+	staleErr := k.DropStale(ctx, state.UpPrimary())
 	if err := k.copying.Set(ctx, copyingSettings); err != nil {
 		return err
 	}
 	if err := k.await(ctx, copyingSettings); err != nil {
 		return err
 	}
-	k.a.log.Info("turned on hot_standby_feedback and sync_replication_slots, to copy the primary's logical slots")
+	k.deps.Log.Info("turned on hot_standby_feedback and sync_replication_slots, to copy the primary's logical slots")
 	return staleErr
 }
 
 // updateList makes synchronized_standby_slots, whose elements are listed, name the given standbys and the operator's
 // other slots. If no slot is protected, it removes pgproxy's entries once, and then leaves the setting to the operator.
-func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, listed, standbys []string) error {
-	marker, protects := k.a.files.path(standbySlotsSetting), k.a.deps.Managed && seen.Logical.Protects()
+func (k *Keeper) updateList(ctx context.Context, seen *cluster.State, listed, standbys []string) error {
+	marker, protects := k.deps.Server.StateFile(standbySlotsSetting), k.deps.Managed && seen.Logical.Protects()
 	if !protects {
 		standbys = nil
 	}
@@ -68,12 +68,10 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 		return nil
 	}
 	// An outdated cluster state could remove a standby that a failover relies on.
-	bounded, cancel := context.WithTimeout(ctx, leaseLength)
-	defer cancel()
-	if err := k.a.deps.Confirm(bounded, "set "+standbySlotsSetting); err != nil {
-		return &unconfirmedError{err}
+	if err := k.deps.Confirm(ctx, "set "+standbySlotsSetting); err != nil {
+		return err
 	}
-	if now := k.a.deps.State(); now.Primary != seen.Primary || now.Logical != seen.Logical {
+	if now := k.deps.State(); now.Primary != seen.Primary || now.Logical != seen.Logical {
 		return nil // the change of the state causes another check
 	}
 	if !owns {
@@ -84,10 +82,10 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 	var err error
 	switch {
 	case !protects && len(want) == 0:
-		err = k.a.server.AutoConf.Apply(ctx, autoconf.Reset(standbySlotsSetting))
+		err = k.deps.AutoConf.Apply(ctx, autoconf.Reset(standbySlotsSetting))
 	case !slices.Equal(want, listed):
 		list := autoconf.Set(standbySlotsSetting, strings.Join(want, ", "))
-		if err = k.a.server.AutoConf.Apply(ctx, list); err == nil {
+		if err = k.deps.AutoConf.Apply(ctx, list); err == nil {
 			err = k.await(ctx, list)
 		}
 	}
@@ -98,9 +96,9 @@ func (k *logicalKeeper) updateList(ctx context.Context, seen *cluster.State, lis
 }
 
 // await waits until the server has reloaded the changed settings.
-func (k *logicalKeeper) await(ctx context.Context, changed autoconf.Entries) error {
+func (k *Keeper) await(ctx context.Context, changed autoconf.Entries) error {
 	for _, name := range changed.Names() {
-		if err := k.a.server.AutoConf.Await(ctx, autoconf.Entries{name: changed[name]}); errors.Is(err, context.DeadlineExceeded) {
+		if err := k.deps.AutoConf.Await(ctx, autoconf.Entries{name: changed[name]}); errors.Is(err, context.DeadlineExceeded) {
 			return fmt.Errorf("%s has not changed; the server's command line may override it, or see the server log", name)
 		} else if err != nil {
 			return err
@@ -109,22 +107,22 @@ func (k *logicalKeeper) await(ctx context.Context, changed autoconf.Entries) err
 	return nil
 }
 
-// controls reports whether the keeper decides the value of a setting, which then follows the server's role.
-func (k *logicalKeeper) controls(name string) bool {
-	return copyingSettings[name].Set && (k.a.deps.State().Logical.Protects() || k.copying.Active())
+// Controls reports whether the keeper decides the value of a setting, which then follows the server's role.
+func (k *Keeper) Controls(name string) bool {
+	return copyingSettings[name].Set && (k.deps.State().Logical.Protects() || k.copying.Active())
 }
 
-// preparePromotion makes consumers wait for the planned standbys from the first commit of the new primary. It also
+// PreparePromotion makes consumers wait for the planned standbys from the first commit of the new primary. It also
 // ends the slot sync worker, because the promotion would wait for one that is blocked on the lost primary.
-func (k *logicalKeeper) preparePromotion(ctx context.Context, slots *cluster.SlotPlan) error {
+func (k *Keeper) PreparePromotion(ctx context.Context, slots *cluster.SlotPlan) error {
 	s, err := k.read(ctx)
 	if err != nil || !s.supports {
 		return err
 	}
-	_, err = query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
+	_, err = query.Rows(ctx, k.deps.Conn, "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'slotsync worker'")
 	if len(slots.Standbys) == 0 {
 		return err
 	}
 	list := strings.Join(plan.StandbySlots(s.listed, slots.Standbys), ", ")
-	return errors.Join(err, disk.Write(k.a.files.path(standbySlotsSetting), nil), k.a.server.AutoConf.Apply(ctx, autoconf.Set(standbySlotsSetting, list)))
+	return errors.Join(err, disk.Write(k.deps.Server.StateFile(standbySlotsSetting), nil), k.deps.AutoConf.Apply(ctx, autoconf.Set(standbySlotsSetting, list)))
 }

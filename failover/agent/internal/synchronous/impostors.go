@@ -1,4 +1,4 @@
-package agent
+package synchronous
 
 import (
 	"cmp"
@@ -22,6 +22,9 @@ import (
 // impostor. To detect one, the primary's agent queries the backend directly and checks that it has the WAL
 // that the connection has confirmed.
 
+// BackupApplicationName is the application_name of the base backups that agents take.
+const BackupApplicationName = "pg_basebackup"
+
 const (
 	// verifyRetryInterval is the delay between two queries to a backend that does not respond.
 	verifyRetryInterval = time.Second
@@ -35,16 +38,16 @@ const (
 // claimedBackend returns the backend that the replication connection s claims to come from, or "". Using the
 // slot of another backend that has an agent is a claim, unless s is the base backup of a rebuild. Using a
 // backend's application_name is a claim only if s is a candidate for synchronous standby.
-func (w *impostorWatch) claimedBackend(v *GuaranteeView, s *Sender) string {
+func (w *impostorWatch) claimedBackend(v *plan.GuaranteeView, s *plan.Sender) string {
 	// The base backup that rebuilds a backend legitimately uses that backend's slot.
-	if s.Name == backupApplicationName {
+	if s.Name == BackupApplicationName {
 		return ""
 	}
 	byName, byKeptName, ambiguous := "", "", false
 	for i := range v.State.Backends {
 		b := &v.State.Backends[i]
 		kept, seen := w.names[b.Name]
-		connected := slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == plan.SlotName(b.Name) })
+		connected := slices.ContainsFunc(v.Senders, func(o plan.Sender) bool { return o.Slot == plan.SlotName(b.Name) })
 		switch {
 		case b.Name == v.Backend || v.State.Shares(v.Backend, b.Name):
 		case b.Agent != "" && s.Slot == plan.SlotName(b.Name):
@@ -80,7 +83,7 @@ type standbyStatus struct {
 // claim tracks whether one replication connection really comes from the backend that it claims to be.
 type claim struct {
 	backend  string
-	identity Identity
+	identity plan.Identity
 	walEnd   cluster.LSN // flushed WAL position of the primary when the sender was first seen
 	// initialFlush is the flush position of a WAL sender that was already connected at the agent's first
 	// check. Such a connection may be left over from a failed host. If its standby is unreachable, the
@@ -101,9 +104,9 @@ type claim struct {
 
 // due reports whether it is time to query the backend again, to verify that the replication connection s
 // comes from it.
-func (c claim) due(s *Sender, now time.Time) bool {
+func (c claim) due(s *plan.Sender, now time.Time) bool {
 	switch {
-	case c.proven, c.identity == IdentityVerified && s.Flush <= c.verified:
+	case c.proven, c.identity == plan.IdentityVerified && s.Flush <= c.verified:
 		return false
 	case c.unreachableSince.IsZero(), c.contradictions == 1:
 		return true
@@ -113,7 +116,7 @@ func (c claim) due(s *Sender, now time.Time) bool {
 
 // next returns c updated with answer, the result of asking the backend how much WAL it has. It compares the
 // answer with the WAL that the replication connection s has confirmed.
-func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
+func (c claim) next(s *plan.Sender, answer standbyStatus, now time.Time) claim {
 	c.queriedAt = now
 	exclusive := s.Slot == plan.SlotName(c.backend)
 	c.missingWAL = answer.walEnd < s.Flush && s.Flush > c.initialFlush
@@ -121,12 +124,12 @@ func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 	case answer.err == nil && (!answer.receiver || answer.walEnd < s.Flush):
 		c.unreachableSince = time.Time{}
 		if c.contradictions++; c.contradictions > 1 {
-			c.identity = IdentityRefuted
-		} else if c.identity == IdentityVerified {
-			c.identity = IdentityPending
+			c.identity = plan.IdentityRefuted
+		} else if c.identity == plan.IdentityVerified {
+			c.identity = plan.IdentityPending
 		}
 	case answer.walEnd >= s.Flush || answer.streamed > c.walEnd && exclusive:
-		c.identity, c.verified, c.proven = IdentityVerified, s.Flush, answer.streamed > c.walEnd && exclusive
+		c.identity, c.verified, c.proven = plan.IdentityVerified, s.Flush, answer.streamed > c.walEnd && exclusive
 		c.missingWAL, c.contradictions, c.unreachableSince = false, 0, time.Time{}
 	default:
 		if c.unreachableSince.IsZero() {
@@ -135,12 +138,12 @@ func (c claim) next(s *Sender, answer standbyStatus, now time.Time) claim {
 		if refused {
 			c.contradictions++
 		}
-		if c.identity == IdentityVerified {
-			c.identity = IdentityPending
+		if c.identity == plan.IdentityVerified {
+			c.identity = plan.IdentityPending
 		}
 		overdue := refused && c.contradictions > 1 || now.Sub(c.unreachableSince) >= verifyTimeout
-		if c.identity == IdentityPending && overdue && s.Counts && s.Streams && c.missingWAL {
-			c.identity = IdentityDoubted
+		if c.identity == plan.IdentityPending && overdue && s.Counts && s.Streams && c.missingWAL {
+			c.identity = plan.IdentityDoubted
 		}
 	}
 	return c
@@ -168,7 +171,7 @@ type foundImpostor struct {
 // verify checks whether each replication connection in v comes from the standby that it claims to be, and
 // stores the result in its Identity. flushed is the primary's flushed WAL position, and ask queries a backend
 // for its WAL status.
-func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyStatus) {
+func (w *impostorWatch) verify(v *plan.GuaranteeView, flushed cluster.LSN, now time.Time, ask func(backend string) standbyStatus) {
 	claims := make([]claim, len(v.Senders))
 	var asking sync.WaitGroup
 	for i := range v.Senders {
@@ -178,7 +181,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		switch slot := plan.SlotName(c.backend); {
 		case c.backend == "" || s.Flush == 0:
 			// A sender needs no verification if it claims no backend or has confirmed no WAL yet.
-		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o Sender) bool { return o.Slot == slot }):
+		case s.Slot != slot && slices.ContainsFunc(v.Senders, func(o plan.Sender) bool { return o.Slot == slot }):
 			// A standby has only one replication connection, and another one already uses this backend's
 			// slot. The empty status counts as evidence that s does not come from the backend.
 			claims[i] = c.next(s, standbyStatus{}, now)
@@ -202,7 +205,7 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 		if w.claims[s.PID] = c; c.backend == "" {
 			continue
 		}
-		if s.Identity = c.identity; c.identity == IdentityVerified && s.Slot == plan.SlotName(c.backend) {
+		if s.Identity = c.identity; c.identity == plan.IdentityVerified && s.Slot == plan.SlotName(c.backend) {
 			w.names[c.backend], w.verifiedFlush[c.backend] = s.Name, s.Flush
 		}
 	}
@@ -211,12 +214,12 @@ func (w *impostorWatch) verify(v *GuaranteeView, flushed cluster.LSN, now time.T
 
 // claimOf returns the verification state of the replication connection s. It starts a new one if s is new or
 // now claims to be a different backend.
-func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN) claim {
+func (w *impostorWatch) claimOf(v *plan.GuaranteeView, s *plan.Sender, flushed cluster.LSN) claim {
 	backend := w.claimedBackend(v, s)
 	if c, known := w.claims[s.PID]; known && c.backend == backend {
 		return c
 	}
-	c := claim{backend: backend, identity: IdentityPending, walEnd: flushed}
+	c := claim{backend: backend, identity: plan.IdentityPending, walEnd: flushed}
 	if w.claims == nil {
 		c.initialFlush = s.Flush
 	}
@@ -231,7 +234,7 @@ func (w *impostorWatch) claimOf(v *GuaranteeView, s *Sender, flushed cluster.LSN
 // updateFound updates the list of impostors, the replication connections that falsely claim to be a standby.
 // An impostor stays listed until enough real standbys have the commits that it confirmed. A connection that
 // confirms commits and closes before it is verified also counts as an impostor.
-func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now time.Time) {
+func (w *impostorWatch) updateFound(v *plan.GuaranteeView, flushed cluster.LSN, now time.Time) {
 	found := make(map[string]foundImpostor)
 	for backend, f := range w.found {
 		if c, there := w.claims[f.pid]; f.Pending && there && !c.missingWAL {
@@ -248,13 +251,13 @@ func (w *impostorWatch) updateFound(v *GuaranteeView, flushed cluster.LSN, now t
 		s := &v.Senders[i]
 		c := w.claims[s.PID]
 		f := found[c.backend]
-		confirming := s.Counts || s.Priority > 0 && s.Identity == IdentityRefuted
+		confirming := s.Counts || s.Priority > 0 && s.Identity == plan.IdentityRefuted
 		pending := !s.IsImpostor() && c.missingWAL && s.Counts && s.Streams && (!f.Confirmed || f.Pending)
 		if !s.IsImpostor() && !pending {
 			continue
 		}
 		if !f.confirming {
-			f.Backend, f.Name, f.Certain, f.Pending = c.backend, s.Name, s.Identity == IdentityRefuted, pending
+			f.Backend, f.Name, f.Certain, f.Pending = c.backend, s.Name, s.Identity == plan.IdentityRefuted, pending
 			f.pid, f.address = s.PID, s.Address
 		}
 		if !pending {
@@ -291,17 +294,17 @@ func (f foundImpostor) text() string {
 // watchImpostors checks that each replication connection of a primary comes from the standby that it claims
 // to be, and reports those that do not. If a connection is proven false and occupies the slot of a standby,
 // watchImpostors terminates it.
-func (k *syncKeeper) watchImpostors(ctx context.Context, w *impostorWatch, v *GuaranteeView, flushed cluster.LSN) error {
+func (k *Keeper) watchImpostors(ctx context.Context, w *impostorWatch, v *plan.GuaranteeView, flushed cluster.LSN) error {
 	w.verify(v, flushed, time.Now(), func(backend string) standbyStatus { return k.standbyStatus(ctx, v.State, backend) })
 	k.reportImpostors(w)
 	for i := range v.Senders {
 		s := &v.Senders[i]
-		if s.Identity != IdentityRefuted || plan.IsExternalSlot(s.Slot) {
+		if s.Identity != plan.IdentityRefuted || plan.IsExternalSlot(s.Slot) {
 			continue
 		}
-		k.a.log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
+		k.deps.Log.Warn("terminating a replication connection that uses a standby's slot but is not that standby", "slot", s.Slot, "client", s.Address)
 		end := fmt.Sprintf("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots WHERE active_pid = %d", s.PID)
-		if _, err := query.Rows(ctx, k.a.server.Conn, end); err != nil {
+		if _, err := query.Rows(ctx, k.deps.Conn, end); err != nil {
 			return fmt.Errorf("terminate the connection that uses slot %s: %w", s.Slot, err)
 		}
 	}
@@ -310,20 +313,20 @@ func (k *syncKeeper) watchImpostors(ctx context.Context, w *impostorWatch, v *Gu
 
 // reportImpostors stores the replication connections that falsely claim to be a standby, for the agent's
 // report. It notifies the leader if the list has changed.
-func (k *syncKeeper) reportImpostors(w *impostorWatch) {
+func (k *Keeper) reportImpostors(w *impostorWatch) {
 	var now []foundImpostor
 	for _, backend := range slices.Sorted(maps.Keys(w.found)) {
 		now = append(now, w.found[backend])
 	}
 	before := k.impostors.Swap(&now)
 	if before == nil || !slices.EqualFunc(*before, now, func(x, y foundImpostor) bool { return x.Impostor == y.Impostor }) {
-		k.a.deps.Nudge()
+		k.deps.Nudge()
 	}
 }
 
 // addImpostors adds the replication connections that falsely claim to be a standby to the report l, along
 // with a problem that describes them.
-func (k *syncKeeper) addImpostors(l *cluster.Local) {
+func (k *Keeper) addImpostors(l *cluster.Local) {
 	found := k.impostors.Load()
 	if found == nil || len(*found) == 0 {
 		return
@@ -341,26 +344,26 @@ func (k *syncKeeper) addImpostors(l *cluster.Local) {
 
 // standbyStatus queries a backend for the end of its WAL. If the query fails, it derives a lower limit from
 // this member's last probe of the backend and from the last report of the backend's agent.
-func (k *syncKeeper) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
+func (k *Keeper) standbyStatus(ctx context.Context, state *cluster.State, backend string) standbyStatus {
 	answer := k.queryStandby(ctx, state.Backend(backend))
 	if answer.err == nil {
 		return answer
 	}
-	if o := k.a.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
+	if o := k.deps.Observations()[backend]; o.Ready && o.Role == cluster.RoleStandby && o.Timeline == state.Timeline {
 		if answer.walEnd = o.LSN; o.Streaming {
 			answer.streamed = o.LSN
 		}
 	}
-	if l := k.a.agentReports(ctx)[backend]; l != nil {
+	if l := k.deps.Agents(ctx)[backend]; l != nil {
 		answer.walEnd, answer.streamed = max(answer.walEnd, l.Streamed), max(answer.streamed, l.Streamed)
 	}
 	return answer
 }
 
-func (k *syncKeeper) queryStandby(ctx context.Context, b *cluster.Backend) standbyStatus {
-	ctx, cancel := context.WithTimeout(ctx, k.a.cfg.Timeout)
+func (k *Keeper) queryStandby(ctx context.Context, b *cluster.Backend) standbyStatus {
+	ctx, cancel := context.WithTimeout(ctx, k.deps.Timeout)
 	defer cancel()
-	conn, err := k.a.connectTo(ctx, b, false)
+	conn, err := k.deps.ConnectTo(ctx, b)
 	if err != nil {
 		return standbyStatus{err: err}
 	}

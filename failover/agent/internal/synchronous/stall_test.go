@@ -1,4 +1,4 @@
-package agent
+package synchronous
 
 import (
 	"slices"
@@ -29,8 +29,8 @@ func TestStalledStandby(t *testing.T) {
 	} {
 		var all stalls
 		for _, l := range looks {
-			now, s := time.Unix(int64(l.second), 0), Sender{PID: 7, Priority: 1, Flush: l.flush, Replay: l.replay}
-			all = all.next([]Sender{s}, l.primary, l.commitWaits, now)
+			now, s := time.Unix(int64(l.second), 0), plan.Sender{PID: 7, Priority: 1, Flush: l.flush, Replay: l.replay}
+			all = all.next([]plan.Sender{s}, l.primary, l.commitWaits, now)
 			if got := all.stalled(&s, now); got != l.stalled {
 				t.Errorf("%s, second %d: stalled is %t", name, l.second, got)
 			}
@@ -40,7 +40,7 @@ func TestStalledStandby(t *testing.T) {
 
 func TestOnlyStuckSenderOfReplacedStandbyIsEnded(t *testing.T) {
 	g := &cluster.Guarantee{Rule: cluster.SyncRule{Method: cluster.SyncFirst}, Num: 1, Standbys: []cluster.GuaranteedBy{{Backend: "h3"}}}
-	v := GuaranteeView{State: &cluster.State{Guarantee: g}, Primary: true, Setting: g.Setting(), Senders: []Sender{
+	v := plan.GuaranteeView{State: &cluster.State{Guarantee: g}, Primary: true, Setting: g.Setting(), Senders: []plan.Sender{
 		{PID: 2, Name: "h2", Slot: plan.SlotName("h2"), Priority: 1, Stalled: true},
 		{PID: 3, Name: "h3", Slot: plan.SlotName("h3"), Priority: 1, Stalled: true},
 		{PID: 4, Name: "h4", Slot: plan.SlotName("h4"), Stalled: true},

@@ -1,10 +1,11 @@
-package agent
+package settings
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"reflect"
 	"slices"
@@ -14,31 +15,71 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
+	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 )
 
 const (
-	// sharedTimeout limits one attempt to apply or try shared settings.
-	sharedTimeout = 20 * time.Second
-	// sharedRetry is the pause after an attempt that has failed without a verdict on the values.
-	sharedRetry = 10 * time.Second
+	// checkInterval is how often the agent compares postgresql.auto.conf with the shared settings.
+	checkInterval = time.Second
+	// attemptTimeout limits one attempt to apply or try shared settings.
+	attemptTimeout = 20 * time.Second
+	// retryInterval is the pause after an attempt that has failed without a verdict on the values.
+	retryInterval = 10 * time.Second
 )
 
-// sharedKeeper keeps the shared PostgreSQL settings (cluster.Shared) in postgresql.auto.conf. It touches no other
-// setting and restarts no server. It undoes a value that prevents a login (shared_change.go) or a start
-// (shared_start.go).
-type sharedKeeper struct {
-	a      *Agent
-	status atomic.Pointer[cluster.SharedStatus] // nil until the record is loaded
+// File is the part of autoconf.File that the shared settings need.
+type File interface {
+	Read() (autoconf.Entries, error)
+	Overridden(name string) bool
+	Write(dir string, changes ...autoconf.Entries) error
+	Try(ctx context.Context, conn query.Conn, changes autoconf.Entries, record func(previous autoconf.Entries) error) error
+	Revert(ctx context.Context, previous autoconf.Entries) error
+}
+
+// Session is a new superuser connection to the local server.
+type Session interface {
+	query.Conn
+	query.Closer
+}
+
+// Deps holds what a Keeper needs. The fields without a comment are those of agent.Deps or local.Server.
+type Deps struct {
+	Managed    bool
+	RecordFile string // path of the file in which the Keeper stores its record
+
+	Conn            query.Conn
+	AutoConf        File
+	DataDir         func() string
+	Connect         func(context.Context) (Session, error)
+	RestartSettings func(context.Context) (map[string]bool, error)
+	Log             *slog.Logger
+
+	Shared   func() *cluster.Shared
+	Changed  func() <-chan struct{}
+	Nudge    func()
+	Reversed func(settings []string)
+	Login    func(context.Context) error
+	Idle     func() bool // reports whether the server is running, and no step, failover or switchover is in progress
+}
+
+// Keeper applies the shared settings to the local server. It is safe for concurrent use.
+type Keeper struct {
+	deps      Deps
+	notifying sync.WaitGroup                       // calls of Deps.Reversed, which wait for the leader
+	status    atomic.Pointer[cluster.SharedStatus] // nil until the record is loaded
 
 	// busy is held during each change of the settings, and during each start of the server. It guards record.
 	busy   sync.Mutex
-	record sharedRecord
+	record record
 	saved  string // record as it was last saved
 }
 
-// sharedRecord is what the agent stores about the shared settings.
-type sharedRecord struct {
+// New returns a Keeper. Call Load before its other methods.
+func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
+
+// record is what the agent stores about the shared settings.
+type record struct {
 	// Own has the host's own entry of each setting that is or was shared, until the agent has put it back.
 	Own autoconf.Entries `json:"own,omitempty"`
 	// Applied has the entries that the agent has written. If the file differs from them, an operator has changed it.
@@ -60,7 +101,7 @@ type rejection struct {
 }
 
 // wanted returns the entry that each setting should have, if it is or was shared.
-func (r *sharedRecord) wanted(doc *cluster.Shared) autoconf.Entries {
+func (r *record) wanted(doc *cluster.Shared) autoconf.Entries {
 	all := r.Own.Of(r.Own)
 	for name, value := range doc.Settings() {
 		all[name] = autoconf.Value(value)
@@ -69,7 +110,7 @@ func (r *sharedRecord) wanted(doc *cluster.Shared) autoconf.Entries {
 }
 
 // standing returns the rejections that still apply. An operator ends one by changing or repeating one of its values.
-func (r *sharedRecord) standing(doc *cluster.Shared) []rejection {
+func (r *record) standing(doc *cluster.Shared) []rejection {
 	wanted := r.wanted(doc)
 	return slices.DeleteFunc(slices.Clone(r.Rejected), func(old rejection) bool {
 		named := func(name string) bool { return slices.Contains(doc.Changed, cluster.PostgresPrefix+name) }
@@ -78,17 +119,17 @@ func (r *sharedRecord) standing(doc *cluster.Shared) []rejection {
 }
 
 // changes returns the entries that the agent has to write into file, the content of postgresql.auto.conf.
-func (k *sharedKeeper) changes(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
+func (k *Keeper) changes(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
 	all, rejected := k.record.wanted(doc), k.record.standing(doc)
 	maps.DeleteFunc(all, func(name string, want autoconf.Entry) bool {
-		return autoconf.Same(name, file[name], want) || k.a.server.AutoConf.Overridden(name) ||
+		return autoconf.Same(name, file[name], want) || k.deps.AutoConf.Overridden(name) ||
 			slices.ContainsFunc(rejected, func(r rejection) bool { _, ok := r.Entries[name]; return ok })
 	})
 	return all
 }
 
 // observe updates the record for a new revision and for the current file, and returns the necessary changes.
-func (k *sharedKeeper) observe(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
+func (k *Keeper) observe(doc *cluster.Shared, file autoconf.Entries) autoconf.Entries {
 	r, shared := &k.record, doc.Settings()
 	r.Rejected = r.standing(doc)
 	for name, value := range shared {
@@ -115,7 +156,7 @@ func (k *sharedKeeper) observe(doc *cluster.Shared, file autoconf.Entries) autoc
 func isRequired(name string) bool { return name == "wal_log_hints" || name == "password_encryption" }
 
 // noteChange records that the agent has replaced the entries in before with those in after.
-func (k *sharedKeeper) noteChange(before, after autoconf.Entries) {
+func (k *Keeper) noteChange(before, after autoconf.Entries) {
 	for name := range after {
 		was, applied := k.record.Applied[name] // the file may have an operator's change that is being reversed
 		if !applied {
@@ -131,8 +172,8 @@ func (k *sharedKeeper) noteChange(before, after autoconf.Entries) {
 }
 
 // reject records that the agent has undone the entries.
-func (k *sharedKeeper) reject(doc *cluster.Shared, undone autoconf.Entries, step cluster.RejectionStep, why error) {
-	k.a.log.Error("the server rejects shared settings, so the agent has undone them", "settings", undone.Names(), "step", step, "err", why)
+func (k *Keeper) reject(doc *cluster.Shared, undone autoconf.Entries, step cluster.RejectionStep, why error) {
+	k.deps.Log.Error("the server rejects shared settings, so the agent has undone them", "settings", undone.Names(), "step", step, "err", why)
 	revision, _ := doc.Current()
 	// A rewind puts the saved files back, so the start after it rejects the same entries again.
 	earlier := slices.DeleteFunc(k.record.Rejected, func(r rejection) bool { return maps.Equal(r.Entries, undone) })
@@ -142,12 +183,12 @@ func (k *sharedKeeper) reject(doc *cluster.Shared, undone autoconf.Entries, step
 	}
 }
 
-// load reads the record. A damaged record must not keep pgproxy from starting.
-func (k *sharedKeeper) load() {
+// Load reads the record. A damaged record must not keep pgproxy from starting.
+func (k *Keeper) Load() {
 	k.busy.Lock()
 	defer k.busy.Unlock()
-	if r, err := disk.ReadJSON[sharedRecord](k.a.files.sharedSettings()); err != nil {
-		k.a.log.Warn("could not read the record of the shared settings; the host's own values are forgotten", "err", err)
+	if r, err := disk.ReadJSON[record](k.deps.RecordFile); err != nil {
+		k.deps.Log.Warn("could not read the record of the shared settings; the host's own values are forgotten", "err", err)
 	} else if r != nil {
 		k.record = *r
 	}
@@ -159,12 +200,12 @@ func (k *sharedKeeper) load() {
 }
 
 // save writes the record if it has changed.
-func (k *sharedKeeper) save() error {
+func (k *Keeper) save() error {
 	text := fmt.Sprint(k.record)
 	if text == k.saved {
 		return nil
 	}
-	if err := disk.WriteJSON(k.a.files.sharedSettings(), k.record); err != nil {
+	if err := disk.WriteJSON(k.deps.RecordFile, k.record); err != nil {
 		return err
 	}
 	k.saved = text
@@ -172,41 +213,42 @@ func (k *sharedKeeper) save() error {
 }
 
 // publish updates the report. A revision of 0 keeps the previous one.
-func (k *sharedKeeper) publish(revision uint64) {
-	before := k.report()
+func (k *Keeper) publish(revision uint64) {
+	before := k.Report()
 	status := cluster.SharedStatus{Revision: cmp.Or(revision, before.Revision)}
 	for _, r := range k.record.Rejected {
 		status.Rejected = append(status.Rejected, cluster.Rejection{Settings: r.Entries.Names(), Step: r.Step})
 	}
 	if k.status.Store(&status); !reflect.DeepEqual(status, before) {
-		k.a.deps.Nudge()
+		k.deps.Nudge()
 	}
 }
 
-// report returns the value of cluster.Local.Shared.
-func (k *sharedKeeper) report() cluster.SharedStatus {
+// Report returns the value of cluster.Local.Shared.
+func (k *Keeper) Report() cluster.SharedStatus {
 	return *cmp.Or(k.status.Load(), new(cluster.SharedStatus))
 }
 
 // document returns the shared configuration. It returns nil if there is none, or if pgproxy does not manage the server.
-func (k *sharedKeeper) document() *cluster.Shared {
-	if k.a.deps.Shared == nil || !k.a.deps.Managed {
+func (k *Keeper) document() *cluster.Shared {
+	if k.deps.Shared == nil || !k.deps.Managed {
 		return nil
 	}
-	return k.a.deps.Shared()
+	return k.deps.Shared()
 }
 
-// run applies the shared settings to the running server until ctx ends.
-func (k *sharedKeeper) run(ctx context.Context) {
-	tick := time.NewTicker(inspectInterval)
+// Run applies the shared settings to the running server until ctx ends.
+func (k *Keeper) Run(ctx context.Context) {
+	defer k.notifying.Wait()
+	tick := time.NewTicker(checkInterval)
 	defer tick.Stop()
 	for failure := ""; ; {
-		changed, again := k.a.deps.Changed(), tick.C
+		changed, again := k.deps.Changed(), tick.C
 		if err := k.update(ctx); err == nil {
 			failure = ""
-		} else if again = time.After(sharedRetry); ctx.Err() == nil && err.Error() != failure {
+		} else if again = time.After(retryInterval); ctx.Err() == nil && err.Error() != failure {
 			failure = err.Error()
-			k.a.log.Warn("could not apply the shared settings; retrying", "err", err)
+			k.deps.Log.Warn("could not apply the shared settings; retrying", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -218,7 +260,7 @@ func (k *sharedKeeper) run(ctx context.Context) {
 }
 
 // update makes the necessary changes on the running server.
-func (k *sharedKeeper) update(ctx context.Context) (err error) {
+func (k *Keeper) update(ctx context.Context) (err error) {
 	k.busy.Lock()
 	defer k.busy.Unlock()
 	// An interrupted change may keep the agent from logging in, so undo it whatever the state of the server.
@@ -226,15 +268,15 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 		return err
 	}
 	doc := k.document()
-	if doc == nil || !k.a.serverIdle() {
+	if doc == nil || !k.deps.Idle() {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, sharedTimeout)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if err := k.confirmStart(ctx); err != nil {
 		return err
 	}
-	file, err := k.a.server.AutoConf.Read()
+	file, err := k.deps.AutoConf.Read()
 	if err != nil {
 		return err
 	}
@@ -250,14 +292,14 @@ func (k *sharedKeeper) update(ctx context.Context) (err error) {
 }
 
 // apply makes the changes. If the server rejects them, it makes them one by one to find the culprits.
-func (k *sharedKeeper) apply(ctx context.Context, doc *cluster.Shared, changes autoconf.Entries) error {
+func (k *Keeper) apply(ctx context.Context, doc *cluster.Shared, changes autoconf.Entries) error {
 	reversed := slices.DeleteFunc(changes.Names(), func(name string) bool { return !changes[name].Set || k.record.Applied[name] != changes[name] })
 	err := k.change(ctx, changes, true)
 	switch rejected, ok := errors.AsType[*rejectedError](err); {
 	case err == nil:
-		k.a.log.Info("applied shared settings", "settings", changes.Names(), "revision", doc.Revision)
-		if len(reversed) > 0 && k.a.deps.Reversed != nil {
-			k.a.background.Go(func() { k.a.deps.Reversed(reversed) })
+		k.deps.Log.Info("applied shared settings", "settings", changes.Names(), "revision", doc.Revision)
+		if len(reversed) > 0 && k.deps.Reversed != nil {
+			k.notifying.Go(func() { k.deps.Reversed(reversed) })
 		}
 	case !ok:
 		return err

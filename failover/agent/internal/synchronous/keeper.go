@@ -1,10 +1,11 @@
-package agent
+package synchronous
 
 import (
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/autoconf"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
@@ -19,8 +21,9 @@ import (
 const (
 	// guaranteeInterval is how often the agent checks synchronous replication while that is in use, or while
 	// a replication connection is suspected of falsely claiming to be a standby. Otherwise the check runs
-	// every housekeepingInterval.
+	// every idleInterval.
 	guaranteeInterval = 250 * time.Millisecond
+	idleInterval      = 5 * time.Second
 	// testWriteTimeout limits the test commit that verifies that commits wait for a synchronous standby.
 	testWriteTimeout = 3 * time.Second
 	// changeReportTime is how long the agent keeps reporting that synchronous_standby_names was changed
@@ -28,16 +31,56 @@ const (
 	changeReportTime = 10 * time.Second
 )
 
-// syncKeeper maintains synchronous_standby_names and watches the WAL senders of a primary. Its goroutine
-// writes the fields, and Agent.Local reads them.
-type syncKeeper struct {
-	a *Agent
+// ownedFile exists in the agent's directory while pgproxy manages synchronous_standby_names.
+const ownedFile = "synchronous_standby_names"
+
+// Server is the part of local.Server that synchronous replication needs.
+type Server interface {
+	DataDir() string
+	StateFile(name string) string
+	Connect(ctx context.Context) (query.Session, error)
+}
+
+// Deps holds what a Keeper needs. The fields without a comment are those of agent.Deps or local.Server.
+type Deps struct {
+	Backend string
+	Managed bool
+	Timeout time.Duration // agent.timeout
+
+	Server   Server
+	Conn     query.Conn
+	AutoConf *autoconf.File
+	Log      *slog.Logger
+
+	State        func() *cluster.State
+	Changed      func() <-chan struct{}
+	Nudge        func()
+	Observations func() map[string]cluster.Observation
+	Enabled      func() bool                                     // reports whether failover.synchronous is not off
+	Local        func() *cluster.Local                           // returns the result of the last inspection
+	Agents       func(context.Context) map[string]*cluster.Local // returns the last report of each agent, by backend name
+	// Confirm returns nil if the leader has promptly confirmed this member's cluster state.
+	Confirm func(ctx context.Context, what string) error
+	// ConnectTo opens a connection to another server as the replication role.
+	ConnectTo func(context.Context, *cluster.Backend) (query.Session, error)
+}
+
+// Keeper maintains synchronous_standby_names and watches the WAL senders of a primary. Its goroutine
+// writes the fields, and Report reads them.
+type Keeper struct {
+	deps Deps
 
 	reported atomic.Pointer[syncReport] // state of synchronous replication; nil until the first check
 	// impostors lists the replication connections that falsely claim to be one of the standbys. It is nil
 	// until the WAL senders have been checked.
 	impostors atomic.Pointer[[]foundImpostor]
 }
+
+// New returns a Keeper.
+func New(deps Deps) *Keeper { return &Keeper{deps: deps} }
+
+// OwnsNames reports whether pgproxy manages synchronous_standby_names.
+func (k *Keeper) OwnsNames() bool { return disk.Exists(k.deps.Server.StateFile(ownedFile)) }
 
 // syncReport is the part of the agent's report that concerns a primary's synchronous replication.
 type syncReport struct {
@@ -51,24 +94,24 @@ type syncReport struct {
 	changedAt          time.Time // when the outside change was last seen
 }
 
-// replicationWatch is the state that syncKeeper.run carries from one check to the next.
+// replicationWatch is the state that Keeper.run carries from one check to the next.
 type replicationWatch struct {
-	tested    TestWrite
+	tested    plan.TestWrite
 	wanted    string // synchronous_standby_names that the cluster state required at the last check
 	setting   string // synchronous_standby_names that the primary had at the last check
 	senders   senderWatch
 	impostors impostorWatch
 }
 
-// run keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
+// Run keeps synchronous_standby_names in line with the cluster state and monitors the WAL senders
 // of a primary. It runs until ctx ends.
-func (k *syncKeeper) run(ctx context.Context) {
+func (k *Keeper) Run(ctx context.Context) {
 	var watch replicationWatch
 	var before, lastLogged string
 	for {
 		// Get the channel before reading State, so that no change is missed.
-		changed := k.a.deps.Changed()
-		managing := k.a.deps.State().Guarantee != nil || k.a.deps.Bounds().Synchronous || k.a.files.ownsSyncNames()
+		changed := k.deps.Changed()
+		managing := k.deps.State().Guarantee != nil || k.deps.Enabled() || k.OwnsNames()
 		bounded, cancel := context.WithTimeout(ctx, 3*testWriteTimeout)
 		err := k.reconcile(bounded, &watch, managing)
 		cancel()
@@ -76,17 +119,17 @@ func (k *syncKeeper) run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			text = err.Error()
 		}
-		if text != "" && !errors.Is(err, errCommandLine) {
+		if text != "" && !errors.Is(err, ErrCommandLine) {
 			k.publish(syncReport{})
 		}
 		// Log an error only when it repeats, because a single one may mean that the server was just being
 		// stopped.
 		if text != "" && text == before && text != lastLogged {
-			k.a.log.Warn("could not check or update synchronous_standby_names", "err", err)
+			k.deps.Log.Warn("could not check or update synchronous_standby_names", "err", err)
 			lastLogged = text
 		}
 		before = text
-		wait := housekeepingInterval
+		wait := idleInterval
 		if managing || watch.setting != "" || watch.impostors.hasSuspects() {
 			wait = guaranteeInterval
 		}
@@ -102,26 +145,26 @@ func (k *syncKeeper) run(ctx context.Context) {
 // reconcile checks synchronous replication once, and performs the step that NextGuarantee returns.
 // If pgproxy does not manage synchronous_standby_names, it only checks for replication connections that
 // falsely claim to be a standby.
-func (k *syncKeeper) reconcile(ctx context.Context, watch *replicationWatch, managing bool) error {
-	v := GuaranteeView{Backend: k.a.deps.Backend, State: k.a.deps.State(), Own: k.a.files.ownsSyncNames()}
+func (k *Keeper) reconcile(ctx context.Context, watch *replicationWatch, managing bool) error {
+	v := plan.GuaranteeView{Backend: k.deps.Backend, State: k.deps.State(), Own: k.OwnsNames()}
 	// Repeat the test commit whenever the required synchronous_standby_names changes. Comparing Guarantee.ID
 	// would not be enough, because the names can change while the ID stays the same.
 	if g := v.State.Guarantee; g != nil && g.Setting() != watch.wanted {
-		watch.wanted, watch.tested = g.Setting(), TestWrite{}
+		watch.wanted, watch.tested = g.Setting(), plan.TestWrite{}
 	}
 	tested := &watch.tested
-	l := k.a.local.Load()
+	l := k.deps.Local()
 	v.Tested, v.Standby = *tested, l.Server == cluster.ServerStandby
 	v.Primary = l.Server == cluster.ServerPrimary && v.State.Primary == v.Backend && l.Timeline == v.State.Timeline
 	if v.State.LastPrimary() != v.Backend {
 		watch.setting, watch.impostors = "", impostorWatch{}
 		k.reportImpostors(&watch.impostors)
 	}
-	if !v.Standby && l.Server != cluster.ServerPrimary || !k.a.deps.Managed || !managing && !v.Primary {
+	if !v.Standby && l.Server != cluster.ServerPrimary || !k.deps.Managed || !managing && !v.Primary {
 		k.publish(syncReport{})
 		return nil
 	}
-	flushed, err := k.readSenders(ctx, &v)
+	flushed, err := k.ReadSenders(ctx, &v)
 	if err != nil {
 		return err
 	}
@@ -138,30 +181,32 @@ func (k *syncKeeper) reconcile(ctx context.Context, watch *replicationWatch, man
 	if err := k.watchSenders(ctx, &watch.senders, &v, flushed); err != nil {
 		return err
 	}
-	step := NextGuarantee(v)
+	step := plan.NextGuarantee(v)
 	now := syncReport{id: step.InForce, waiting: step.Waiting}
 	if v.Primary {
 		now.followers, now.stalled, now.renamed = v.Followers(), v.StalledStandbys(), v.Renamed()
 	}
 	if step.Changed {
-		k.a.log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
-		now.changed, now.changedAt, *tested = v.Setting, time.Now(), TestWrite{}
+		k.deps.Log.Warn("synchronous_standby_names was changed outside pgproxy; restoring it", "to", v.Setting, "back", *step.Set)
+		now.changed, now.changedAt, *tested = v.Setting, time.Now(), plan.TestWrite{}
 	}
 	k.publish(now)
 	switch {
 	case step.HandBack:
-		return k.resetSyncNames(ctx, v.State)
+		return k.resetNames(ctx, v.State)
 	case step.Set != nil:
 		if v.Primary {
 			if err := k.confirmGuarantee(ctx, v.State); err != nil {
 				return err
 			}
 		}
-		return k.setSyncNames(ctx, *step.Set)
+		return k.SetNames(ctx, *step.Set)
 	case step.Test:
+		ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
+		defer cancel()
 		end, err := k.writeTest(ctx)
 		if err == nil {
-			*tested = TestWrite{ID: v.State.Guarantee.ID, End: end}
+			*tested = plan.TestWrite{ID: v.State.Guarantee.ID, End: end}
 		}
 		return err
 	}
@@ -171,19 +216,24 @@ func (k *syncKeeper) reconcile(ctx context.Context, watch *replicationWatch, man
 // publish stores the state of synchronous replication for the agent's report, and notifies the leader
 // if it has changed. A change of synchronous_standby_names outside pgproxy is observed only once, so it is
 // carried over into later reports.
-func (k *syncKeeper) publish(now syncReport) {
+func (k *Keeper) publish(now syncReport) {
 	before := cmp.Or(k.reported.Load(), &syncReport{})
 	if now.changedAt.IsZero() {
 		now.changed, now.changedAt = before.changed, before.changedAt
 	}
 	k.reported.Store(&now)
 	if before.id != now.id || before.waiting != now.waiting || before.renamed != now.renamed || !slices.Equal(before.followers, now.followers) || !slices.Equal(before.stalled, now.stalled) {
-		k.a.deps.Nudge()
+		k.deps.Nudge()
 	}
 }
 
-// report adds the state of synchronous replication to the report l.
-func (k *syncKeeper) report(l *cluster.Local) {
+// Report adds the state of synchronous replication and the impostors to l.
+func (k *Keeper) Report(l *cluster.Local) {
+	k.addGuarantee(l)
+	k.addImpostors(l)
+}
+
+func (k *Keeper) addGuarantee(l *cluster.Local) {
 	g := k.reported.Load()
 	if g == nil || l.Server != cluster.ServerPrimary {
 		return
@@ -199,24 +249,22 @@ func (k *syncKeeper) report(l *cluster.Local) {
 // current state has the same primary and synchronous standbys as seen, the state that the caller is acting
 // on. Acting on a stale state, such as one from before a restart, could disable a synchronous standby that
 // other members rely on.
-func (k *syncKeeper) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
-	ctx, cancel := context.WithTimeout(ctx, leaseLength)
-	defer cancel()
-	if err := k.a.deps.Confirm(ctx, "set synchronous_standby_names"); err != nil {
-		return &unconfirmedError{err}
+func (k *Keeper) confirmGuarantee(ctx context.Context, seen *cluster.State) error {
+	if err := k.deps.Confirm(ctx, "set synchronous_standby_names"); err != nil {
+		return err
 	}
-	now := k.a.deps.State()
+	now := k.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
 		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
-		return &unconfirmedError{errStateChanged}
+		return errors.New("the cluster state has changed")
 	}
 	return nil
 }
 
-// readSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
+// ReadSenders reads synchronous_standby_names and the WAL senders into v. It returns the flushed WAL position
 // of a primary.
-func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed cluster.LSN, err error) {
-	results, err := k.a.server.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
+func (k *Keeper) ReadSenders(ctx context.Context, v *plan.GuaranteeView) (flushed cluster.LSN, err error) {
+	results, err := k.deps.Conn.Run(ctx, `SELECT current_setting('synchronous_standby_names'), CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn() END;
 		SELECT application_name, slot_name, state = 'streaming', sync_priority, flush_lsn, replay_lsn, pid,
 			sync_state IN ('sync', 'quorum'), coalesce(host(client_addr), 'a local socket')
 		FROM pg_stat_replication r LEFT JOIN pg_replication_slots s ON s.active_pid = r.pid`)
@@ -226,7 +274,7 @@ func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed
 	r := query.Reader{Row: query.Text(results[0])[0]}
 	v.Setting, flushed = r.Text(), r.LSN()
 	for _, r.Row = range query.Text(results[1]) {
-		v.Senders = append(v.Senders, Sender{
+		v.Senders = append(v.Senders, plan.Sender{
 			Name: r.Text(), Slot: r.Text(), Streams: r.Text() == "t", Priority: int(r.Number()), Flush: r.LSN(), Replay: r.LSN(), PID: int(r.Number()),
 			Counts: r.Text() == "t", Address: r.Text(),
 		})
@@ -237,61 +285,61 @@ func (k *syncKeeper) readSenders(ctx context.Context, v *GuaranteeView) (flushed
 	return flushed, nil
 }
 
-// errCommandLine means that synchronous_standby_names cannot be changed without restarting the server.
-var errCommandLine = errors.New("synchronous_standby_names cannot be changed, because it is set on the server's command line")
+// ErrCommandLine means that synchronous_standby_names cannot be changed without restarting the server.
+var ErrCommandLine = errors.New("synchronous_standby_names cannot be changed, because it is set on the server's command line")
 
-// setSyncNames sets synchronous_standby_names and waits until the server has reloaded it.
-func (k *syncKeeper) setSyncNames(ctx context.Context, value string) error {
-	row, err := query.Row(ctx, k.a.server.Conn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
+// SetNames sets synchronous_standby_names and waits until the server has reloaded it.
+func (k *Keeper) SetNames(ctx context.Context, value string) error {
+	row, err := query.Row(ctx, k.deps.Conn, "SELECT source = 'command line', setting FROM pg_settings WHERE name = 'synchronous_standby_names'")
 	switch {
 	case err != nil:
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	case row[0] == "t" && row[1] == value:
 		return nil
 	case row[0] == "t":
-		return errCommandLine
+		return ErrCommandLine
 	}
-	if !k.a.files.ownsSyncNames() {
-		if err := disk.Write(k.a.files.syncNames(), nil); err != nil {
+	if !k.OwnsNames() {
+		if err := disk.Write(k.deps.Server.StateFile(ownedFile), nil); err != nil {
 			return fmt.Errorf("record that pgproxy manages synchronous_standby_names: %w", err)
 		}
 	}
 	change := autoconf.Set("synchronous_standby_names", value)
-	if err := k.a.server.AutoConf.Apply(ctx, change); err != nil {
+	if err := k.deps.AutoConf.Apply(ctx, change); err != nil {
 		return fmt.Errorf("set synchronous_standby_names: %w", err)
 	}
-	err = k.a.server.AutoConf.Await(ctx, change)
+	err = k.deps.AutoConf.Await(ctx, change)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return errors.New("synchronous_standby_names has not changed, because the server has not reloaded its configuration")
 	}
 	return err
 }
 
-// resetSyncNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
+// resetNames removes pgproxy's value of synchronous_standby_names, so that the operator's value applies
 // again.
-func (k *syncKeeper) resetSyncNames(ctx context.Context, seen *cluster.State) error {
+func (k *Keeper) resetNames(ctx context.Context, seen *cluster.State) error {
 	if err := k.confirmGuarantee(ctx, seen); err != nil {
 		return err
 	}
-	if err := k.a.server.AutoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
+	if err := k.deps.AutoConf.Apply(ctx, autoconf.Reset("synchronous_standby_names")); err != nil {
 		return fmt.Errorf("reset synchronous_standby_names: %w", err)
 	}
-	k.a.log.Info("reset synchronous_standby_names to the value in postgresql.conf")
-	return disk.Remove(k.a.files.syncNames())
+	k.deps.Log.Info("reset synchronous_standby_names to the value in postgresql.conf")
+	return disk.Remove(k.deps.Server.StateFile(ownedFile))
 }
 
 // writeTest commits a transaction that changes no data, verifies that the commit waits for a standby, and
 // returns the flushed WAL position after it. The wait can last less than a millisecond, so a query polls for
 // it in a loop inside the server.
-func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
-	ctx, cancel := context.WithTimeout(ctx, testWriteTimeout)
+func (k *Keeper) writeTest(ctx context.Context) (cluster.LSN, error) {
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	writer, err := k.a.server.Connect(ctx)
+	writer, err := k.deps.Server.Connect(ctx)
 	if err != nil {
 		return 0, err
 	}
 	defer query.Close(writer)
-	watcher, err := k.a.server.Connect(ctx)
+	watcher, err := k.deps.Server.Connect(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -305,20 +353,22 @@ func (k *syncKeeper) writeTest(ctx context.Context) (cluster.LSN, error) {
 		if ended {
 			return
 		}
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.a.cfg.Timeout)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.deps.Timeout)
 		defer cancel()
-		_, _ = query.Rows(ctx, k.a.server.Conn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
+		_, _ = query.Rows(ctx, k.deps.Conn, fmt.Sprintf("SELECT pg_terminate_backend(%d)", writer.PID()))
 	}()
 	watch := fmt.Sprintf(`SELECT EXISTS (SELECT FROM generate_series(1, 2000) n, pg_stat_get_activity(%d + 0 * n) WHERE wait_event = 'SyncRep')`, writer.PID())
 	for {
 		written := make(chan error, 1)
-		k.a.background.Go(func() {
+		go func() {
 			_, err := query.Rows(ctx, writer, "SELECT pg_logical_emit_message(true, 'pgproxy', '')")
 			written <- err
-		})
+		}()
 		row, err := query.Row(ctx, watcher, watch)
 		if err == nil && row[0] == "t" {
 			if row, err = query.Row(ctx, watcher, "SELECT pg_current_wal_flush_lsn()"); err != nil {
+				cancel()
+				<-written
 				return 0, err
 			}
 			select {

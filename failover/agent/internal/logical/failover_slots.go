@@ -1,4 +1,4 @@
-package agent
+package logical
 
 import (
 	"context"
@@ -25,15 +25,15 @@ const slotChangeTimeout = 2 * time.Second
 const staleSlots = `SELECT slot_name FROM pg_replication_slots r WHERE slot_type = 'logical' AND NOT active
 	AND (to_jsonb(r) ->> 'failover')::boolean AND NOT (to_jsonb(r) ->> 'synced')::boolean`
 
-// dropStale drops each failover slot of this former primary if the current primary has a valid failover slot of the
+// DropStale drops each failover slot of this former primary if the current primary has a valid failover slot of the
 // same name. The old slot prevents all slots from being copied. No change is lost with it: the primary's slot is
 // further only if the consumer has confirmed that position, or has created the slot again.
-func (k *slotKeeper) dropStale(ctx context.Context, source *cluster.Backend) error {
-	rows, err := query.Rows(ctx, k.a.server.Conn, staleSlots)
+func (k *Keeper) DropStale(ctx context.Context, source *cluster.Backend) error {
+	rows, err := query.Rows(ctx, k.deps.Conn, staleSlots)
 	if len(rows) == 0 || err != nil {
 		return err
 	}
-	conn, err := k.a.connectTo(ctx, source, false)
+	conn, err := k.deps.ConnectTo(ctx, source)
 	if err != nil {
 		return err
 	}
@@ -48,16 +48,16 @@ func (k *slotKeeper) dropStale(ctx context.Context, source *cluster.Backend) err
 			// The consumer may still need the changes that only the local slot retains.
 			continue
 		}
-		if _, err := query.Rows(ctx, k.a.server.Conn, "SELECT pg_drop_replication_slot(slot_name)"+named+" AND NOT synced"); err != nil {
+		if _, err := query.Rows(ctx, k.deps.Conn, "SELECT pg_drop_replication_slot(slot_name)"+named+" AND NOT synced"); err != nil {
 			return fmt.Errorf("drop slot %s: %w", row[0], err)
 		}
-		k.a.log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
+		k.deps.Log.Info("dropped a failover slot left from this server's time as the primary, so that it can be synchronized", "slot", row[0], "with", source.Name)
 	}
 	return nil
 }
 
-// dropUnproven drops the named copies on a server that has just been promoted. A standby cannot drop them.
-func (k *logicalKeeper) dropUnproven(ctx context.Context, names []string) error {
+// DropUnproven drops the named copies on a server that has just been promoted. A standby cannot drop them.
+func (k *Keeper) DropUnproven(ctx context.Context, names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
@@ -69,23 +69,23 @@ func (k *logicalKeeper) dropUnproven(ctx context.Context, names []string) error 
 
 // dropCopies drops the named ones among the primary's slots if they were created as copies. A slot that a consumer
 // has created again is not a copy.
-func (k *logicalKeeper) dropCopies(ctx context.Context, slots []cluster.SlotState, names []string) error {
+func (k *Keeper) dropCopies(ctx context.Context, slots []cluster.SlotState, names []string) error {
 	for _, s := range slots {
 		if !s.Synced || !slices.Contains(names, s.Name) {
 			continue
 		}
 		named := " FROM pg_replication_slots WHERE synced AND slot_name = " + sqlquote.Literal(s.Name)
-		if _, err := query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(active_pid, 500)"+named+"; SELECT pg_drop_replication_slot(slot_name)"+named); err != nil {
+		if _, err := query.Rows(ctx, k.deps.Conn, "SELECT pg_terminate_backend(active_pid, 500)"+named+"; SELECT pg_drop_replication_slot(slot_name)"+named); err != nil {
 			return fmt.Errorf("drop slot %s: %w", s.Name, err)
 		}
-		k.a.log.Warn("dropped the copy of a logical slot, because its consumer may have received WAL that this server lacks", "slot", s.Name)
+		k.deps.Log.Warn("dropped the copy of a logical slot, because its consumer may have received WAL that this server lacks", "slot", s.Name)
 	}
 	return nil
 }
 
 // flagSlots sets the failover flag on the primary's slots, for failover.logical_slots: all.
-func (k *logicalKeeper) flagSlots(ctx context.Context, state *cluster.State, slots []cluster.SlotState) (err error) {
-	if state.Logical == nil || state.Logical.Mode != cluster.SlotsAll || state.Operation != nil || !k.a.deps.Managed {
+func (k *Keeper) flagSlots(ctx context.Context, state *cluster.State, slots []cluster.SlotState) (err error) {
+	if state.Logical == nil || state.Logical.Mode != cluster.SlotsAll || state.Operation != nil || !k.deps.Managed {
 		return nil
 	}
 	for _, s := range slots {
@@ -100,21 +100,21 @@ func (k *logicalKeeper) flagSlots(ctx context.Context, state *cluster.State, slo
 
 // flag sets the failover flag of a slot that is inactive or streaming. The command waits for the slot, so flag
 // disconnects its consumer, but only once. Any other use of the slot may be part of an initial copy.
-func (k *logicalKeeper) flag(ctx context.Context, s cluster.SlotState) error {
+func (k *Keeper) flag(ctx context.Context, s cluster.SlotState) error {
 	named := " FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = active_pid WHERE slot_name = " + sqlquote.Literal(s.Name)
 	const streams = "state IN ('catchup', 'streaming')"
-	rows, err := query.Rows(ctx, k.a.server.Conn, "SELECT active"+named+" AND (NOT active OR "+streams+")")
+	rows, err := query.Rows(ctx, k.deps.Conn, "SELECT active"+named+" AND (NOT active OR "+streams+")")
 	if err != nil || len(rows) == 0 || rows[0][0] == "t" && k.disconnected[s.Name] {
 		return err
 	}
-	cfg, err := k.a.server.ConnConfig()
+	cfg, err := k.deps.Server.ConnConfig()
 	if err != nil {
 		return err
 	}
 	cfg.Database, cfg.RuntimeParams["replication"] = s.Database, "database"
 	ctx, cancel := context.WithTimeout(ctx, slotChangeTimeout)
 	defer cancel()
-	pg, err := k.a.server.LogIn(ctx, k.a.deps.Backend, cfg)
+	pg, err := k.deps.Server.LogIn(ctx, k.deps.Backend, cfg)
 	if err != nil {
 		return err
 	}
@@ -123,10 +123,10 @@ func (k *logicalKeeper) flag(ctx context.Context, s cluster.SlotState) error {
 	altered := pg.Exec(ctx, "ALTER_REPLICATION_SLOT "+pgx.Identifier{s.Name}.Sanitize()+" (FAILOVER true)")
 	if rows[0][0] == "t" {
 		k.disconnected[s.Name] = true
-		_, err = query.Rows(ctx, k.a.server.Conn, "SELECT pg_terminate_backend(pid)"+named+" AND "+streams)
+		_, err = query.Rows(ctx, k.deps.Conn, "SELECT pg_terminate_backend(pid)"+named+" AND "+streams)
 	}
 	if err = errors.Join(err, altered.Close()); err == nil {
-		k.a.log.Info("set the failover flag of a logical slot", "slot", s.Name, "disconnected", k.disconnected[s.Name])
+		k.deps.Log.Info("set the failover flag of a logical slot", "slot", s.Name, "disconnected", k.disconnected[s.Name])
 	}
 	return err
 }
