@@ -62,7 +62,7 @@ type connectAttempt struct {
 	err  error
 }
 
-// exec runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
+// Run runs sql, and first opens the connection if necessary. If ctx ends before the response arrives, the
 // query stays pending on the connection.
 func (c *PersistentConn) Run(ctx context.Context, sql string) ([]*pgconn.Result, error) {
 	for {
