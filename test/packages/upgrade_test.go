@@ -4,13 +4,13 @@ import (
 	"bufio"
 	"context"
 	"io"
-	"os"
 	"os/exec"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/testing/build"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
 )
@@ -19,16 +19,19 @@ import (
 func oldDeb(t *testing.T, commit string) []byte {
 	t.Helper()
 	dir := t.TempDir()
-	build := exec.Command("sh", "-ec", `
+	unpack := exec.Command("sh", "-ec", `
 git archive "$1" | tar -x -C "$2"
 mkdir "$2/bin"
-ln -s "$PWD/bin/tools" "$2/bin/tools"
-cd "$2"
-go build -trimpath -ldflags "-s -w -X main.version=0.9.0" -o bin/ ./cmd/pgproxy ./cmd/pgproxy-pcp`, "sh", commit, dir)
-	build.Dir = source
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", commit, err, out)
+ln -s "$PWD/bin/tools" "$2/bin/tools"`, "sh", commit, dir)
+	unpack.Dir = source
+	if out, err := unpack.CombinedOutput(); err != nil {
+		t.Fatalf("unpack %s: %v\n%s", commit, err, out)
+	}
+	o := build.Options{Static: true, Tree: dir, Flags: []string{"-trimpath", "-ldflags=-s -w -X main.version=0.9.0"}}
+	for _, name := range []string{"pgproxy", "pgproxy-pcp"} {
+		if _, err := build.Program(t.Context(), dir+"/bin", name, o); err != nil {
+			t.Fatalf("%s: %v", commit, err)
+		}
 	}
 	return makeDeb(t, "0.9.0", dir)
 }
