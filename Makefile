@@ -225,13 +225,16 @@ $(TOOLS)/.installed: tools/go.mod tools/go.sum tools/vet/main.go $(wildcard tool
 #   OF=failover  how long each kind of failure interrupts writes; it needs root
 #   OF=clients   what four client drivers see of failovers and switchovers; it needs root
 #   OF=patroni   pgproxy next to HAProxy while Patroni's leader fails: 15 minutes; it needs root
+#   OF=targets   the pause of commits during a restart, and the CPU time of idle clusters; it needs root
 OF ?= proxy
 bench.proxy    = scripts/install-deps.sh bench && go run ./bench -pgproxy bin/pgproxy
 bench.failover = scripts/install-deps.sh failover && go run ./test/failover/measure -bin bin
 bench.clients  = scripts/install-deps.sh clients && go run ./test/clients/measure -bin bin
 bench.patroni  = scripts/install-deps.sh patroni && go run ./test/patroni/measure -bin bin
-bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients or OF=patroni
-	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients or patroni)) $(BENCH)
+bench.targets  = scripts/install-deps.sh failover && $(TESTENV) PGPROXY_TEST_TIMED=1 go test $(FLAGS) -p 1 -v \
+	./test/failover ./test/clusters -run '^TestRestartEndsNoTransaction$$|^TestFiftyIdleClusters$$'
+bench: build ## run a benchmark: OF=proxy (the default), OF=failover, OF=clients, OF=patroni or OF=targets
+	$(or $(bench.$(OF)),$(error OF must be proxy, failover, clients, patroni or targets)) $(BENCH)
 
 # CHAOS passes flags (CHAOS=-h lists them). docs/dev/testing.md has examples. It needs root.
 RUNCHAOS = $(COMPILE) go run ./test/failover/chaos -bin bin

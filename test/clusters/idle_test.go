@@ -15,8 +15,8 @@ import (
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
-// TestFiftyIdleClusters checks the memory and the CPU time of a pgproxy with 50 clusters of two servers, each
-// with an idle client. All entries name the same servers, so they share one catalog.
+// TestFiftyIdleClusters checks the memory of a pgproxy with 50 clusters of two servers, each with an idle client.
+// With pgtest.Timed, it also checks the CPU time. All entries name the same servers, so they share one catalog.
 func TestFiftyIdleClusters(t *testing.T) {
 	pgtest.Long(t)
 	const (
@@ -47,8 +47,11 @@ func TestFiftyIdleClusters(t *testing.T) {
 	must(t, err)
 	peak *= 1024
 	t.Logf("%.3f CPU seconds per second, and a peak of %.0f MB", cpu, peak/1e6)
-	if cpu >= maxCPU || peak >= maxMemory {
-		t.Errorf("want less than %v CPU seconds per second and %.0f MB", maxCPU, maxMemory/1e6)
+	if peak >= maxMemory {
+		t.Errorf("the peak of memory is %.0f MB, want less than %.0f MB", peak/1e6, maxMemory/1e6)
+	}
+	if pgtest.Timed() && cpu >= maxCPU {
+		t.Errorf("pgproxy used %.3f CPU seconds per second, want less than %v", cpu, maxCPU)
 	}
 }
 

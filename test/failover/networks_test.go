@@ -3,6 +3,7 @@ package failover
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
 	"github.com/pgproxy/pgproxy/internal/testing/ledger"
 	"github.com/pgproxy/pgproxy/internal/testing/netlab"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
@@ -267,14 +269,14 @@ func checkRows(t *testing.T, w *ledger.Writer, primary *rig.Host, failedOver boo
 	if err := a.Check(0); err != nil {
 		t.Errorf("on %s: %v", primary.Name, err)
 	}
-	if a.Gap > resumeWithin {
-		t.Errorf("writes stopped for %v", a.Gap)
-	}
 	timelines := map[string]bool{}
 	for _, r := range w.Acked() {
 		timelines[r.Timeline()] = true
 	}
 	if want := map[bool]int{false: 1, true: 2}[failedOver]; len(timelines) != want {
 		t.Errorf("rows were written on %d timelines, want %d", len(timelines), want)
+	}
+	if a.Gap > resumeWithin {
+		late.Fatal(t, &late.Error{Bound: resumeWithin, Err: fmt.Errorf("writes resumed after %v", a.Gap)})
 	}
 }

@@ -4,14 +4,19 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgproxy/pgproxy/internal/testing/await"
+	"github.com/pgproxy/pgproxy/internal/testing/late"
+	"github.com/pgproxy/pgproxy/internal/testing/pgserver"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 	"github.com/pgproxy/pgproxy/internal/testing/rig"
 	"github.com/pgproxy/pgproxy/test/failover/installation"
@@ -57,8 +62,8 @@ func (l *looper) run(ctx context.Context, in *installation.Installation, stop *a
 }
 
 // underLoad calls action while clients run transactions of the given lengths, and eight more run short ones. No
-// transaction may fail, and each client must reconnect exactly once. The short transactions must not stand still
-// for longer than maxGap.
+// transaction may fail, and each client must reconnect exactly once. With pgtest.Timed, the short transactions
+// must not stand still for longer than maxGap.
 func underLoad(t *testing.T, in *installation.Installation, lengths []time.Duration, maxGap time.Duration, action func()) {
 	var all []*looper
 	var clients sync.WaitGroup
@@ -90,7 +95,7 @@ func underLoad(t *testing.T, in *installation.Installation, lengths []time.Durat
 		if l.cut != nil || l.reconnects != 1 {
 			t.Errorf("the client reconnected %d times and its transactions had the errors %v; want 1 and none", l.reconnects, l.cut)
 		}
-		if l.length == short && l.longestGap > maxGap {
+		if pgtest.Timed() && l.length == short && l.longestGap > maxGap {
 			t.Errorf("the client made no commit for %v, want at most %v", l.longestGap, maxGap)
 		}
 	}
@@ -139,4 +144,41 @@ func TestRestartEndsNoTransaction(t *testing.T) {
 		in := startWithTimers(ctx, t, rig.Options{Servers: 1, Drain: "10s"})
 		underLoad(t, in, lengths, 5*time.Second, func() { restart(t, in, in.Hosts[0]) })
 	})
+}
+
+// TestStopServesDuringLongTransaction stops the holder of the virtual IP while a transaction is open on that address.
+// Short transactions must continue to commit for as long as it stays open.
+func TestStopServesDuringLongTransaction(t *testing.T) {
+	pgtest.Long(t)
+	for name, servers := range map[string]int{"three members": 3, "one member": 1} {
+		t.Run(name, func(t *testing.T) {
+			ctx := t.Context()
+			in := start(ctx, t, rig.Options{Servers: servers, Drain: "1h"})
+			holder := hostsWith(t, in, in.VIP)[0]
+			long, short := dial(ctx, t, in, in.VIP, rig.ProxyPort), dial(ctx, t, in, in.VIP, rig.ProxyPort)
+			if _, err := long.Exec(ctx, "BEGIN; SELECT txid_current()"); err != nil {
+				t.Fatal(err)
+			}
+			if err := pgserver.Signal(holder.MemberProcesses(), syscall.SIGTERM); err != nil {
+				t.Fatal(err)
+			}
+			await.True(t, "the member waits for transactions", func() bool {
+				log, _ := os.ReadFile(holder.MemberLog) // an unreadable log is empty
+				return strings.Contains(string(log), "waiting for running transactions")
+			})
+			// Together, these transactions outlast hold.drain, after which the open one counts as long.
+			if err := late.Within(ctx, startTimeout, func(ctx context.Context) (err error) {
+				for i := 0; i < 100 && err == nil; i++ {
+					_, err = short.Exec(ctx, "SELECT txid_current(), pg_sleep(0.02)")
+				}
+				return err
+			}); err != nil {
+				late.Fatal(t, fmt.Errorf("commit while the long transaction is open: %w", err))
+			}
+			if _, err := long.Exec(ctx, "COMMIT"); err != nil {
+				t.Errorf("commit of the long transaction: %v, want no error", err)
+			}
+			await.True(t, "the member has exited", func() bool { return len(holder.MemberProcesses()) == 0 })
+		})
+	}
 }

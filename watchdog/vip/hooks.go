@@ -21,9 +21,10 @@ const (
 // hooks runs the up and down commands of one virtual IP, one at a time. It runs a command whenever the wanted
 // state differs from the state that the last command established.
 type hooks struct {
-	cfg  *Config
-	log  *slog.Logger
-	done func(up bool) // called after a command succeeds, or at once if none is configured
+	cfg     *Config
+	timeout time.Duration // limit for one command
+	log     *slog.Logger
+	done    func(up bool) // called after a command succeeds, or at once if none is configured
 
 	mu struct {
 		sync.Mutex
@@ -35,8 +36,8 @@ type hooks struct {
 	ended chan struct{}
 }
 
-func newHooks(cfg *Config, log *slog.Logger, done func(up bool)) *hooks {
-	return &hooks{cfg: cfg, log: log, done: done, ended: make(chan struct{})}
+func newHooks(cfg *Config, timeout time.Duration, log *slog.Logger, done func(up bool)) *hooks {
+	return &hooks{cfg: cfg, timeout: timeout, log: log, done: done, ended: make(chan struct{})}
 }
 
 // want sets the state that the commands should establish. It does not block.
@@ -91,7 +92,7 @@ func (h *hooks) run(context.Context) {
 	}
 }
 
-// exec runs the up or down command and waits for it. It kills the command's process group after hookTimeout,
+// exec runs the up or down command and waits for it. It kills the command's process group after h.timeout,
 // or when changed is closed.
 func (h *hooks) exec(up bool, changed <-chan struct{}) error {
 	argv := h.cfg.Down
@@ -102,7 +103,7 @@ func (h *hooks) exec(up bool, changed <-chan struct{}) error {
 		return nil
 	}
 	p := h.cfg.prefix()
-	command := run.Command{Args: argv, Timeout: hookTimeout, Keep: run.Capabilities | run.Priority}
+	command := run.Command{Args: argv, Timeout: h.timeout, Keep: run.Capabilities | run.Priority}
 	command.Env = append(os.Environ(),
 		"PGPROXY_VIP_EVENT="+event(up),
 		"PGPROXY_VIP_ADDRESS="+p.Addr().String(),

@@ -70,9 +70,5 @@ func TestHookThatHangs(t *testing.T) {
 	await.True(t, "a failed command is logged", func() bool { return m.logged("event=down", "/bin/false", "exit status 1") == 1 })
 	m.tell("keep", text4)
 	never(t, 500*time.Millisecond, "held before its command has ended", func() bool { return m.link().Held })
-	begin := time.Now()
-	m.stop()
-	if took := time.Since(begin); took > hookTimeout-time.Second { // at hookTimeout the command would be killed anyway
-		t.Errorf("stopped %s after the order", took)
-	}
+	m.stop() // fails unless the member kills the command
 }

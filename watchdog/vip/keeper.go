@@ -86,7 +86,7 @@ func newKeeper(h *Holder, i int, kern kernel) *keeper {
 		log: log, failures: failureLog{log: log}, announceFailures: failureLog{log: log},
 		guard: newGuard(h, cfg),
 	}
-	k.hooks = newHooks(cfg, log, func(up bool) {
+	k.hooks = newHooks(cfg, h.hookTimeout, log, func(up bool) {
 		if cfg.Mode == ModeHooks {
 			k.updateLink(func(l *cluster.Link) { l.Held = up })
 		}

@@ -104,6 +104,7 @@ func memberMain(text string) error {
 	if err != nil {
 		return err
 	}
+	h.hookTimeout = time.Hour // a stop that waited for a hanging command would never end
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	go func() {

@@ -52,6 +52,7 @@ type Holder struct {
 	log          *slog.Logger
 	metrics      *metrics
 	ifaces       *ifaces
+	hookTimeout  time.Duration // limit for an up or down command; tests raise it
 
 	mu struct {
 		sync.Mutex
@@ -76,6 +77,7 @@ func New(cfgs []Config, deps Deps) (*Holder, error) {
 
 func newHolder(cfgs []Config, deps Deps, m *metrics) *Holder {
 	h := &Holder{cfgs: cfgs, deps: deps, log: deps.Logger, metrics: m, ifaces: newIfaces(cfgs), linksChanged: new(notify.Notifier)}
+	h.hookTimeout = hookTimeout
 	h.virtualAddrs = func() []netip.Addr { return h.kernelAddrs }
 	h.mu.members = make(map[string]bool)
 	h.mu.reachableGateways = make(map[gateway]bool)

@@ -2,6 +2,7 @@ package pgtest
 
 import (
 	"context"
+	"os"
 	"testing"
 )
 
@@ -47,3 +48,7 @@ func Long(t testing.TB) {
 		t.Skip("long: make test-all has it")
 	}
 }
+
+// Timed reports whether a test must check its targets for elapsed time and CPU time. These are not promises of the
+// product, and a busy machine misses them, so only make bench OF=targets asks for them.
+func Timed() bool { return os.Getenv("PGPROXY_TEST_TIMED") != "" }
