@@ -38,7 +38,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps test-frameworks test-migration test-regress soak lint bench chaos docs fuzz clean
+.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps test-frameworks test-migration test-regress soak lint bench chaos stress docs fuzz clean
 
 all: build
 
@@ -118,6 +118,10 @@ test-tuned: build ## run the client tests with until_write, and with pool.prepar
 # Lint runs at low priority, in the time that the tests spend waiting.
 lint-aside:
 	nice -n 19 $(MAKE) lint
+
+# STRESS passes flags (STRESS=-h lists them), such as STRESS='-base HEAD~3 -count 100'.
+stress: build ## repeat the tests that were added or edited since main, under CPU load
+	$(TESTENV) go run ./test/stress $(STRESS)
 
 test-all: ## run the tests outside continuous integration (several hours), or one part with PART=NAME
 	$(if $(filter-out $(PARTS),$(PART)),$(error PART must be one of: $(PARTS)))
