@@ -38,7 +38,7 @@ ALONE   = ./test/routing ./test/failover ./test/clients ./test/packages ./test/p
 # These are the packages of SERVERS that make test leaves to make test-ci, to stay within ten minutes.
 SETUPS  = ./test/balancer ./test/cloud ./test/clusters
 
-.PHONY: all help build package release demo check test test-units test-servers lint-aside test-races test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps test-frameworks test-migration test-regress soak lint bench chaos stress docs fuzz clean
+.PHONY: all help build package release demo check test test-units test-servers lint-aside test-parser test-epoll test-tuned test-all parts other-versions test-ci test-versions test-packages packages-deps pacemaker-deps hooks-deps soak lint bench chaos stress docs fuzz clean
 
 all: build
 
@@ -97,9 +97,6 @@ test-servers: test-units
 
 test-units:
 	$(SHORT) $(addprefix ./,failover/agent health watchdog cmd/pgproxy-demo pcp) $(UNITS)
-
-test-races: ## run the race detector on the packages that need few servers
-	$(RACE) $$(go list $(addprefix ./,health watchdog pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
 
 # It takes two minutes to compile.
 test-parser: ## compare the classifier with PostgreSQL's own parser
@@ -190,20 +187,6 @@ hooks-deps:
 # The Debian system on which the steps of docs/migrate-pacemaker.md are tested.
 pacemaker-deps:
 	scripts/clean-debian.sh bin/debian-pacemaker iproute2 procps corosync resource-agents pacemaker pacemaker-cli-utils pacemaker-resource-agents
-
-test-migration: build ## compare imported configurations with real PgBouncer and pgpool-II
-	@scripts/install-deps.sh migration
-	$(GOTEST) -timeout 30m ./test/migration
-
-test-frameworks: build ## compare Django, SQLAlchemy, ActiveRecord and others with direct connections
-	@scripts/install-deps.sh frameworks
-	cd test/acceptance/frameworks/node && npm ci --ignore-scripts --no-audit --no-fund
-	cd test/acceptance && $(TESTENV) go test $(FLAGS) ./frameworks
-
-test-regress: build ## compare PostgreSQL's regression suite with a direct connection (ten minutes)
-	@scripts/install-deps.sh regress
-	scripts/regression-suite.sh bin/regression
-	cd test/acceptance && PGPROXY_REGRESSION_SUITE=$(CURDIR)/bin/regression $(TESTENV) go test $(FLAGS) -timeout 1h ./regress
 
 # SOAK='-length 1m -every 4s -clients 48 -seed 7' gives a short run.
 SOAK ?= -length 10m

@@ -1,6 +1,7 @@
 # The parts of make test-all. Each part installs what it needs and takes under 30 minutes on two CPUs.
 #
-# A new long test needs no entry here. A package that no part names belongs to "units" or, below test/, to "setups".
+# A new long test needs no entry here. A package that no part names belongs to "units" or, below test/, to "setups",
+# unless NO_RACE puts it into "units".
 # Where several parts share a package, one of them runs all tests that the others do not select.
 
 PARTS := $(shell sed -n 's/^part-\([a-z-]*\):.*/\1/p' test/parts.mk)
@@ -14,7 +15,8 @@ TWO_HOSTS = TwoHosts|Takeover|PrimaryContinues|^TestFence
 deps-%:
 	@scripts/install-deps.sh $*
 
-part-units: build deps-test deps-failover test-races test-parser
+part-units: build deps-test deps-failover test-parser
+	$(RACE) $$(go list $(addprefix ./,health watchdog pcp) $(UNITS) | grep -v -e /failover/agent$$ $(NO_RACE))
 	$(GOTEST) $$(go list ./... | grep $(NO_RACE))
 
 part-agent: deps-test
@@ -78,7 +80,9 @@ part-helm: build deps-test
 	scripts/install-kubernetes.sh
 	$(GOTEST) ./test/helm
 
-part-migration: test-migration
+part-migration: build
+	@scripts/install-deps.sh migration
+	$(GOTEST) -timeout 30m ./test/migration
 
 part-packages: build packages-deps hooks-deps
 	$(GOTEST) -timeout 40m ./test/packages -skip '^TestMonth|^TestFromPacemaker|^TestMajor'
@@ -120,12 +124,18 @@ part-extensions: build deps-test
 	scripts/postgres-extensions.sh bin/extensions
 	PGPROXY_POSTGRES=$(CURDIR)/bin/extensions/bin $(GOTEST) ./test/extensions
 
-part-frameworks: test-frameworks
+part-frameworks: build
+	@scripts/install-deps.sh frameworks
+	cd test/acceptance/frameworks/node && npm ci --ignore-scripts --no-audit --no-fund
+	cd test/acceptance && $(TESTENV) go test $(FLAGS) ./frameworks
 
 part-applications: build deps-applications
 	$(GOTEST) -v ./test/applications
 
-part-regress: test-regress
+part-regress: build
+	@scripts/install-deps.sh regress
+	scripts/regression-suite.sh bin/regression
+	cd test/acceptance && PGPROXY_REGRESSION_SUITE=$(CURDIR)/bin/regression $(TESTENV) go test $(FLAGS) -timeout 1h ./regress
 
 part-soak: soak
 

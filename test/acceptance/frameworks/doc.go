@@ -6,7 +6,7 @@
 // inserts, prepared statements, and a migration while all connections of its own pool are busy.
 //
 // test/acceptance is a separate module, so that pgproxy does not depend on these frameworks. make
-// test-frameworks installs them.
+// test-all PART=frameworks installs them.
 //
 //	cd test/acceptance && go test ./frameworks -run TestFrameworks/Django -v
 package frameworks

@@ -116,7 +116,7 @@ func copySuite(t *testing.T) string {
 	t.Helper()
 	from := os.Getenv(suiteVariable)
 	if from == "" {
-		t.Fatalf("%s is not set: run make test-regress", suiteVariable)
+		t.Fatalf("%s is not set: run make test-all PART=regress", suiteVariable)
 	}
 	dir, err := os.MkdirTemp("", "pgproxy-regress-")
 	if err != nil {
