@@ -95,5 +95,5 @@ func Raced(log string) error {
 		return nil
 	}
 	report, _, _ = bytes.Cut(report, []byte("=================="))
-	return fmt.Errorf("%s reports a data race:\n%s", filepath.Base(log), report)
+	return fmt.Errorf("%s reports a data race:\n%s", log, report)
 }
