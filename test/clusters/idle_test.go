@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+	"github.com/pgproxy/pgproxy/internal/testing/suitelock"
 )
 
 // TestFiftyIdleClusters checks the memory of a pgproxy with 50 clusters of two servers, each with an idle client.
 // With pgtest.Timed, it also checks the CPU time. All entries name the same servers, so they share one catalog.
 func TestFiftyIdleClusters(t *testing.T) {
 	pgtest.Long(t)
+	suitelock.Hold(t)
 	const (
 		clusters  = 50
 		maxMemory = 150e6 // bytes
