@@ -509,7 +509,8 @@ unrouted: allow
   #connect: "host=/var/run/postgresql port=5432 user=postgres"
   # How standbys connect to the primary. `user` is the replication role, and `password_file` is a
   # secret file with its password. `options` are additional libpq options, such as
-  # `sslmode=require keepalives_idle=30`.
+  # `sslmode=require`. They override the defaults, which notice a lost host after 30 seconds:
+  # `keepalives_idle=10 keepalives_interval=5 keepalives_count=4 tcp_user_timeout=30000`.
   #replication: {user: repl, password_file: "", options: ""}
   # A shell command that starts the server, such as a call to systemctl. It requires
   # `stop_command`. If it is empty, the agent uses pg_ctl.

@@ -212,13 +212,13 @@ func TestConninfo(t *testing.T) {
 	}
 }
 
-// TestReadFrom checks that a base backup has TCP timeouts to detect the loss of its source host, and that
+// TestReadFrom checks that a WAL receiver and a base backup have TCP timeouts to detect the loss of the source host, and that
 // agent.replication.options can override them.
 func TestReadFrom(t *testing.T) {
 	a := &Agent{deps: Deps{Backend: "h2"}}
 	a.password.Store(new(""))
 	a.cfg.Replication.Options = "keepalives_idle=99"
-	settings, err := pgconn.ParseConfig(a.toolConninfo(&cluster.Backend{Address: "h1:5432"}))
+	settings, err := pgconn.ParseConfig(a.conninfo(&cluster.Backend{Address: "h1:5432"}))
 	if err != nil || settings.RuntimeParams["keepalives_idle"] != "99" || settings.RuntimeParams["tcp_user_timeout"] != "30000" {
 		t.Errorf("%v, %v", settings, err)
 	}

@@ -41,8 +41,13 @@ func (a *Agent) connectTo(ctx context.Context, b *cluster.Backend, replication b
 	return query.Session{PgConn: conn}, nil
 }
 
-// conninfo returns the primary_conninfo with which the local server replicates from b. A WAL receiver needs
-// no dbname, but PostgreSQL 17 and later need it to synchronize logical replication slots.
+// keepalives makes libpq notice a lost host after half a minute instead of two hours. PostgreSQL applies neither
+// connect_timeout nor wal_receiver_timeout to the login of a WAL receiver.
+const keepalives = "keepalives_idle=10 keepalives_interval=5 keepalives_count=4 tcp_user_timeout=30000"
+
+// conninfo returns the connection string with which the local server and its tools connect to b. A WAL receiver
+// needs no dbname, but PostgreSQL 17 and later need it to synchronize logical replication slots.
+// agent.replication.options comes last, so that it overrides the defaults.
 func (a *Agent) conninfo(b *cluster.Backend) string {
 	address, err := pgaddr.Parse(a.addressOf(b))
 	if err != nil {
@@ -51,7 +56,7 @@ func (a *Agent) conninfo(b *cluster.Backend) string {
 	words := []string{
 		"host=" + quoteConninfo(address.Host), "port=" + quoteConninfo(address.Port), "user=" + quoteConninfo(a.cfg.Replication.User),
 		"dbname=postgres", "application_name=" + quoteConninfo(a.standbyName()),
-		fmt.Sprintf("connect_timeout=%d", int(connectTimeout.Seconds())),
+		fmt.Sprintf("connect_timeout=%d", int(connectTimeout.Seconds())), keepalives,
 	}
 	if *a.password.Load() != "" {
 		words = append(words, "passfile="+quoteConninfo(a.files.passfile()))
@@ -60,13 +65,6 @@ func (a *Agent) conninfo(b *cluster.Backend) string {
 		words = append(words, a.cfg.Replication.Options)
 	}
 	return strings.Join(words, " ")
-}
-
-// toolConninfo returns the connection string with which pg_basebackup and pg_rewind connect to b. It adds TCP
-// timeouts that detect a lost host after half a minute instead of hours. agent.replication.options can
-// override them.
-func (a *Agent) toolConninfo(b *cluster.Backend) string {
-	return "keepalives_idle=10 keepalives_interval=5 keepalives_count=4 tcp_user_timeout=30000 " + a.conninfo(b)
 }
 
 // quoteConninfo quotes a value of a connection string (PostgreSQL manual, "Connection

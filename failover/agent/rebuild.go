@@ -404,7 +404,7 @@ func (a *Agent) runBaseBackup(ctx context.Context, t *task, source *cluster.Back
 		// dbname=replication matches the .pgpass entries for replication. The application_name must differ
 		// from the server's. Otherwise PostgreSQL could treat the backup as a synchronous standby, and
 		// commits would wait for it, although it flushes WAL only once per segment.
-		"-D", p.data + suffix, "-d", a.toolConninfo(source) + " dbname=replication application_name=" + synchronous.BackupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
+		"-D", p.data + suffix, "-d", a.conninfo(source) + " dbname=replication application_name=" + synchronous.BackupApplicationName, "-X", "stream", "--checkpoint=fast", "--progress", "--no-password",
 		"--label=" + backupLabel,
 	}
 	if slot != "" {

@@ -262,7 +262,7 @@ func (a *Agent) exposeRestoreCommand(ctx context.Context) (undo func(), err erro
 // query that lists the files, and compiling that query takes ten times as long as running it.
 func (a *Agent) runRewind(ctx context.Context, t *task, source *cluster.Backend, more ...string) error {
 	args := append([]string{
-		"--target-pgdata=" + a.Paths().Data, "--source-server=options='-c jit=off' " + a.toolConninfo(source),
+		"--target-pgdata=" + a.Paths().Data, "--source-server=options='-c jit=off' " + a.conninfo(source),
 		"--no-ensure-shutdown", "--progress",
 	}, more...)
 	return local.RunChild(ctx, a.server.Command(ctx, "pg_rewind", args...), func(line string) {

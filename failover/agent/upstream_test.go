@@ -9,6 +9,7 @@ import (
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
 	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
 	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
 )
 
@@ -147,5 +148,26 @@ func TestReplacedSlot(t *testing.T) {
 	idle, err := idleSlots(t.Context(), conn, 0, nil)
 	if err != nil || len(idle) != 1 || !strings.Contains(idle[0], "pg_drop_replication_slot('backup')") {
 		t.Errorf("slots that nobody uses: %q, %v", idle, err) // h3 uses its own slot
+	}
+}
+
+// TestStandbyGetsKeepalives checks that a standby with the primary_conninfo of pgproxy 1.1.0 reconnects with TCP
+// keepalives, without a restart.
+func TestStandbyGetsKeepalives(t *testing.T) {
+	pgtest.Long(t)
+	w := newWorld(t, pgtest.Options{Standbys: 1})
+	h2 := w.hosts["h2"]
+	h2.waitStreaming("h1")
+	h2.stop()
+	earlier := strings.Replace(w.value("h2", "SHOW primary_conninfo"), " "+keepalives, "", 1)
+	w.exec("h2", "ALTER SYSTEM SET primary_conninfo = "+sqlquote.Literal(earlier))
+	w.exec("h2", "SELECT pg_reload_conf()")
+	const receiver = "SELECT count(*) = 1 FROM pg_stat_wal_receiver WHERE status = 'streaming' AND conninfo "
+	h2.waitTrue(receiver + "!~ 'keepalives_count'")
+	before := postmasterOf(t, h2.cfg.DataDirectory)
+	h2.run()
+	h2.waitTrue(receiver + "~ 'keepalives_idle=30 .*keepalives_count=4'") // agent.replication.options sets the idle time
+	if after := postmasterOf(t, h2.cfg.DataDirectory); after != before {
+		t.Errorf("the postmaster is %d, want %d as before", after, before)
 	}
 }
