@@ -69,7 +69,7 @@ func TestUnreachableServers(t *testing.T) {
 	}
 }
 
-// TestMissingAcceptsReleasedCalls passes the servers as programs for commits ef1248a9 and 3513649a do.
+// TestMissingAcceptsReleasedCalls passes the servers as programs for releases 1.0.0 and 1.0.1 do.
 func TestMissingAcceptsReleasedCalls(t *testing.T) {
 	backends := []cluster.Backend{{Name: "h2", Address: pgtest.FreePort(t).Address()}}
 	cfg := Default()
