@@ -136,7 +136,7 @@ include test/parts.mk
 VERSIONS ?= $(patsubst %/initdb,%,$(wildcard /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb $(CURDIR)/bin/postgresql-*/bin/initdb))
 test-versions: build ## run the failover tests on each PostgreSQL version on this machine
 	@for dir in $(VERSIONS); do \
-		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) ./failover/agent && \
+		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) ./failover/agent ./failover/agent/internal/synchronous && \
 			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover || exit 1; \
 	done
 

@@ -48,7 +48,7 @@ func expectNoLostChange(t *testing.T, file *autoconf.File, writers ...func(round
 	var running sync.WaitGroup
 	for i, write := range writers {
 		running.Go(func() {
-			for round := range 30 {
+			for round := range 20 {
 				added, err := write(round)
 				if err != nil {
 					t.Errorf("writer %d, round %d: %v", i, round, err)
@@ -104,43 +104,33 @@ func TestConcurrentChanges(t *testing.T) {
 				t.Cleanup(func() { query.Close(conn) })
 				return conn
 			}
-			// ALTER SYSTEM cannot write an empty list, so each trial and each undo includes one.
-			if err := file.Apply(ctx, autoconf.Set("shared_preload_libraries", "")); err != nil {
+			// ALTER SYSTEM can write neither an empty list nor this spelling of a list.
+			if err := file.Write(h.cfg.DataDirectory, autoconf.Set("shared_preload_libraries", "auto_explain,plpgsql")); err != nil {
 				t.Fatal(err)
 			}
-			tried := autoconf.Entries{
-				"work_mem": autoconf.Value("9MB"), "local_preload_libraries": autoconf.Value(""), "shared_preload_libraries": autoconf.Value("auto_explain"),
-			}
-			trialConn, done := connect(), make(chan struct{})
+			tried := autoconf.Entries{"work_mem": autoconf.Value("9MB"), "shared_preload_libraries": autoconf.Value("")}
+			trialConn, operatorConn := connect(), connect()
+			// The operator takes no lock of the agent, and makes some changes during each trial.
 			trial := func(round int) (autoconf.Entries, error) {
-				if round == 29 {
-					defer close(done)
-				}
 				var previous autoconf.Entries
-				err := file.Try(ctx, trialConn, tried, func(e autoconf.Entries) error { previous = e; return nil })
-				return nil, errors.Join(err, file.Revert(ctx, previous))
-			}
-			// The operator takes no lock of the agent, and is much faster, so its first round lasts as long as the trials.
-			operatorConn := connect()
-			operator := func(int) (autoconf.Entries, error) {
+				done := make(chan error)
+				go func() {
+					err := file.Try(ctx, trialConn, tried, func(e autoconf.Entries) error { previous = e; return nil })
+					done <- errors.Join(err, file.Revert(ctx, previous))
+				}()
 				added := autoconf.Entries{}
-				for !t.Failed() {
-					select {
-					case <-done:
-						return added, nil
-					default:
-					}
-					name := fmt.Sprint("operator.n", len(added))
+				for i := range 20 {
+					name := fmt.Sprintf("operator.n%d_%d", round, i)
 					for _, statement := range []string{"SET ", "ALTER SYSTEM SET "} {
 						if _, err := query.Rows(ctx, operatorConn, statement+name+" = 'x'"); err != nil {
-							return nil, err
+							return nil, errors.Join(err, <-done)
 						}
 					}
 					added[name] = autoconf.Value("x")
 				}
-				return nil, nil
+				return added, <-done
 			}
-			expectNoLostChange(t, file, keeper("first.n"), override, trial, operator)
+			expectNoLostChange(t, file, keeper("first.n"), override, trial)
 		})
 	}
 }

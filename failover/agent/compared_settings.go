@@ -78,7 +78,7 @@ func (a *Agent) readComparedSettings(ctx context.Context, conn query.Conn) (c co
 	return c, nil
 }
 
-// readComparedRules reads the HBA rules and the user name maps. conn must not be localConn: the server resolves the
+// readComparedRules reads the HBA rules and the user name maps. conn must not be the persistent one: the server resolves the
 // names of RADIUS servers while it parses the rules, which would block a promotion while DNS is down.
 func (a *Agent) readComparedRules(ctx context.Context, conn query.Conn) (c comparedRules, err error) {
 	if c.rules, err = a.hbaRules(ctx, conn); err != nil {

@@ -37,8 +37,8 @@ type Config struct {
 	Tablespaces map[string]string `yaml:"tablespaces"`
 	Timeout     time.Duration     `yaml:"timeout"` // timeout of one inspection, including its test write to the disk
 	// StopTimeout limits a fast shutdown, and each run of StartCommand or StopCommand. After it the step
-	// fails, or escalates to an immediate shutdown if the step allows that. Without a StopCommand, StopHard
-	// escalates after local.FastShutdownTimeout instead.
+	// fails, or escalates to an immediate shutdown if the step allows that. Without a StopCommand, such a step
+	// escalates after two seconds instead.
 	StopTimeout time.Duration `yaml:"stop_timeout"`
 	Storage     *drbd.Config  `yaml:"storage"` // DRBD disk that holds the data directory; nil for a local disk
 }

@@ -44,8 +44,8 @@ func isNotConfiguration(name string) bool {
 	return isPostgresFile(name) || isLogDirectory(name) || name == "lost+found" || name == "core" || strings.HasPrefix(name, "core.") || name == markerInData
 }
 
-// saveConfiguration copies the configuration files from DataDir to the agent's directory, where they survive
-// the loss of DataDir. If essential files are missing, DataDir is probably being deleted, and the previous
+// saveConfiguration copies the configuration files from dataDir to the agent's directory, where they survive
+// the loss of dataDir. If essential files are missing, dataDir is probably being deleted, and the previous
 // copy is kept.
 func (f files) saveConfiguration(dataDir string, l *local.Layout) error {
 	fresh := f.configurationCopy() + ".new"
@@ -64,7 +64,7 @@ func (f files) saveConfiguration(dataDir string, l *local.Layout) error {
 	return disk.Rename(fresh, f.configurationCopy())
 }
 
-// configSignature returns a string that changes whenever a configuration file in DataDir changes.
+// configSignature returns a string that changes whenever a configuration file in dataDir changes.
 func configSignature(dataDir string) string {
 	var b strings.Builder
 	_ = walkConfiguration(dataDir, func(rel string, info fs.FileInfo) error {
@@ -105,7 +105,7 @@ func (f files) removeSourceFiles(dataDir string) error {
 	return nil
 }
 
-// copyBackConfiguration copies the saved configuration files into DataDir, overwriting existing ones.
+// copyBackConfiguration copies the saved configuration files into dataDir, overwriting existing ones.
 func (f files) copyBackConfiguration(dataDir string) error {
 	if !disk.Exists(f.configurationCopy()) {
 		return nil

@@ -114,7 +114,7 @@ func (f files) markData(dataDir string) error {
 	return disk.Write(filepath.Join(dataDir, markerInData), nil)
 }
 
-// unmark allows the server to start on DataDir again, and removes both files that mark a rewind or rebuild in
+// unmark allows the server to start on dataDir again, and removes both files that mark a rewind or rebuild in
 // progress. The marker in the data directory is removed last, so that it remains if unmark is interrupted and
 // pgproxy's data_dir is then lost.
 func (f files) unmark(dataDir string) error {
@@ -138,7 +138,7 @@ func (f files) setRebuilt(id uint64) error {
 	return disk.Write(f.path("rebuilt"), []byte(strconv.FormatUint(id, 10)+"\n"))
 }
 
-// plan.MirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
+// mirroredSlots reads the agent's record of the replication slots that this server keeps for receivers
 // outside the cluster. Each was created as a copy of a slot on the primary, or dates from when this server
 // was the primary.
 func (f files) mirroredSlots() (plan.MirroredSlots, error) {

@@ -262,7 +262,7 @@ func (a *Agent) queryServer(ctx context.Context, s *inspection) {
 	restores := r.Text() == "t" && s.layout.Version >= reloadsRestoreCommand
 
 	if resolved, err := filepath.EvalSymlinks(s.layout.DataDirectory); err != nil || resolved != a.server.DataDir() {
-		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.server.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
+		s.State, s.err = cluster.ServerUnknown, fmt.Errorf("agent.connect points to the wrong server: its data directory is %s, not the one in agent.data_directory", s.layout.DataDirectory)
 		return
 	}
 

@@ -70,7 +70,7 @@ func (c Config) Lacks() []Lack {
 	// Validate has already reported any syntax error.
 	unknown, _ = libpq.UnknownKeywords(c.Connect)
 	for _, word := range unknown {
-		all = append(all, Lack{"agent.server.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
+		all = append(all, Lack{"agent.connect", fmt.Sprintf("libpq has no keyword %q: it is ignored", word)})
 	}
 	return all
 }
@@ -239,7 +239,7 @@ func (a *Agent) checkLocalPrerequisites(ctx context.Context, backends []cluster.
 	}
 	r := query.Reader{Row: row}
 	if user, super := r.Text(), r.Text(); super != "on" {
-		add("the role %s in agent.server.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
+		add("the role %s in agent.connect is not a superuser: in a failover, this server can neither be promoted nor follow another server", user)
 	}
 	if err := a.checkReplaceable(); err != nil && !shared {
 		add("%v", err)

@@ -173,7 +173,7 @@ func TestLacksSuperuser(t *testing.T) {
 	h1 := w.hosts["h1"]
 	h1.cfg.Connect = h1.server.DSN("postgres", "looks")
 	h1.run()
-	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "the role looks in agent.server.connect is not a superuser") {
+	if lacks := strings.Join(h1.agent.Lacks(t.Context()), "\n"); !strings.Contains(lacks, "the role looks in agent.connect is not a superuser") {
 		t.Errorf("missing: %q", lacks)
 	}
 }

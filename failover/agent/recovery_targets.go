@@ -31,7 +31,7 @@ var neutralTargets = autoconf.Entries{
 
 // targetOverrides returns the entry that a standby needs for each recovery target: the neutral value if that has to
 // cancel a target in postgresql.conf, and otherwise none. If the file cannot be read, all targets are overridden.
-// ConfigFile is "" if postgresql.conf is in the data directory.
+// configFile is "" if postgresql.conf is in the data directory.
 func targetOverrides(dataDir, configFile string) autoconf.Entries {
 	files, err := pgconf.Read(cmp.Or(configFile, filepath.Join(dataDir, "postgresql.conf")))
 	needed := autoconf.Reset(neutralTargets.Names()...)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/local"
+	"github.com/pgproxy/pgproxy/failover/internal/plan"
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/pgproc"
 )
@@ -96,7 +97,7 @@ func (a *Agent) runStep(ctx context.Context, t *task) error {
 		}
 		return a.restartStandby(ctx, source)
 	case ActionStopClean:
-		if err := a.server.StopClean(ctx, t.state.Operation.Target); err != nil {
+		if err := a.server.StopClean(ctx, plan.SlotName(t.state.Operation.Target)); err != nil {
 			return &finalError{err}
 		}
 		return nil

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -116,6 +117,39 @@ func TestSwitchoverSeenEnding(t *testing.T) {
 	w.do(cluster.Command{Kind: cluster.KindAdvance, Phase: cluster.PhasePromote, Backend: "h2"})
 	w.adopt("h2")
 	h1.waitStreaming("h2")
+}
+
+// TestSlowShutdownSparesTarget checks that a shutdown that takes long disconnects the other standby, but not the
+// target of the switchover.
+func TestSlowShutdownSparesTarget(t *testing.T) {
+	w := newWorld(t, pgtest.Options{Standbys: 2})
+	pidOf := func(sql string) int {
+		pid, err := strconv.Atoi(w.value("h1", sql))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return pid
+	}
+	senders := make(map[string]int)
+	for _, name := range []string{"h2", "h3"} {
+		w.hosts[name].waitStreaming("h1")
+		senders[name] = pidOf("SELECT active_pid FROM pg_replication_slots WHERE slot_name = '" + SlotName(name) + "'")
+	}
+	// The shutdown checkpoint waits for this process.
+	writer := pidOf("SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'")
+	if err := datadir.Signal(writer, syscall.SIGSTOP); err != nil {
+		t.Fatal(err)
+	}
+	resume := sync.OnceFunc(func() { _ = datadir.Signal(writer, syscall.SIGCONT) })
+	defer resume()
+	w.orderStop("h2")
+	await.True(t, "the WAL sender for h3 has exited", func() bool { return syscall.Kill(senders["h3"], 0) != nil }, paced...)
+	if err := syscall.Kill(senders["h2"], 0); err != nil {
+		t.Fatalf("the WAL sender for the target has exited (%v), want it to send the shutdown checkpoint", err)
+	}
+	resume()
+	old := w.hosts["h1"].wait("stopped", func(l *cluster.Local) bool { return l.Stopped })
+	w.hosts["h2"].wait("all received", func(l *cluster.Local) bool { return l.End >= old.End })
 }
 
 // TestShutdownThatHangs checks that a switchover does not wait for an old primary whose shutdown is blocked

@@ -251,6 +251,8 @@ func (k *upgradeKeeper) run(ctx context.Context) {
 func (k *upgradeKeeper) beginArchiving(ctx context.Context, h *pgupgrade.Host) (err error) {
 	if k.archiving.Active() {
 		if err = local.RunShell(ctx, h.BeforeArchiving, h.New.Data, k.a.server.ArchiveEnvironment(), archive.CommandTimeout); err == nil {
+			ctx, cancel := context.WithTimeout(ctx, autoconf.ReloadTimeout)
+			defer cancel()
 			err = k.archiving.Undo(ctx)
 		}
 	}

@@ -24,7 +24,7 @@ import (
 // during a rewind or an in-place rebuild.
 const asideSuffix = ".pgproxy-aside"
 
-// userFiles returns the top-level files and directories in DataDir that the operator keeps there, such as
+// userFiles returns the top-level files and directories in dataDir that the operator keeps there, such as
 // dumps or logs. It excludes PostgreSQL's own files, and entries that hold only configuration files.
 func userFiles(dataDir string) ([]string, error) {
 	entries, err := os.ReadDir(dataDir)
@@ -61,9 +61,9 @@ func userFiles(dataDir string) ([]string, error) {
 	return all, nil
 }
 
-// checkUserFiles returns an error if DataDir has non-PostgreSQL files that cannot be moved aside for a rewind
+// checkUserFiles returns an error if dataDir has non-PostgreSQL files that cannot be moved aside for a rewind
 // or an in-place rebuild. A directory cannot be moved without write permission. Nothing can be moved if no
-// directory can be created next to DataDir, as for a mount point. In that case log files cause no error,
+// directory can be created next to dataDir, as for a mount point. In that case log files cause no error,
 // because losing them is acceptable.
 func (a *Agent) checkUserFiles(dataDir string) error {
 	names, err := userFiles(dataDir)

@@ -23,7 +23,7 @@ var plainName = regexp.MustCompile(`^[a-z]+(_[a-z0-9]+)+$`)
 func (f *File) alterSystem(ctx context.Context, conn query.Conn, name string, entry Entry) error {
 	arguments := elements(name, entry.Value)
 	if entry.Set && len(arguments) == 0 {
-		return f.appendEmptyList(ctx, conn, name, entry)
+		return f.appendEntry(ctx, conn, name, entry) // ALTER SYSTEM would write a list with one empty element
 	}
 	if strings.Contains(name, ".") {
 		// Before PostgreSQL 17, ALTER SYSTEM knows the setting of a library that is not loaded only if the session has
@@ -47,10 +47,10 @@ func (f *File) alterSystem(ctx context.Context, conn query.Conn, name string, en
 	return err
 }
 
-// appendEmptyList writes an empty list, which ALTER SYSTEM would turn into a list with one empty element. Unlike a
-// rewrite, an appended line cannot discard an operator's concurrent change (PostgreSQL manual, "Parameter Interaction
-// via the Configuration File"). That change can discard the line, which is then appended again.
-func (f *File) appendEmptyList(ctx context.Context, conn query.Conn, name string, entry Entry) error {
+// appendEntry writes an entry that ALTER SYSTEM cannot write as it is. Unlike a rewrite, an appended line cannot
+// discard an operator's concurrent change (PostgreSQL manual, "Parameter Interaction via the Configuration File").
+// That change can discard the line, which is then appended again.
+func (f *File) appendEntry(ctx context.Context, conn query.Conn, name string, entry Entry) error {
 	return poll.Until(ctx, func() (bool, error) {
 		if err := f.alterSystem(ctx, conn, name, Entry{}); err != nil {
 			return false, err

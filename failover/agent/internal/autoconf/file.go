@@ -124,6 +124,10 @@ func (f *File) apply(ctx context.Context, changes ...Entries) error {
 	if err := f.alter(ctx, changes...); err != nil {
 		return err
 	}
+	return f.reload(ctx)
+}
+
+func (f *File) reload(ctx context.Context) error {
 	_, err := query.Row(ctx, f.conn, "SELECT pg_reload_conf()")
 	return err
 }

@@ -101,5 +101,19 @@ func (f *File) revertInSession(ctx context.Context, previous Entries) error {
 	}
 	changes := maps.Clone(previous)
 	maps.DeleteFunc(changes, func(name string, entry Entry) bool { return file[name] == entry })
-	return f.apply(ctx, changes)
+	if err := f.alter(ctx, changes); err != nil {
+		return err
+	}
+	if file, err = f.Read(); err != nil {
+		return err
+	}
+	for name, entry := range changes {
+		// ALTER SYSTEM has spelled a list in its own way. The server would take that for a change that needs a restart.
+		if entry.Set && file[name] != entry {
+			if err := f.appendEntry(ctx, f.conn, name, entry); err != nil {
+				return err
+			}
+		}
+	}
+	return f.reload(ctx)
 }

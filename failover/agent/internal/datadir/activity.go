@@ -39,6 +39,7 @@ func parseProcessState(stat string) ProcessState {
 	return ProcessState{letter: fields[0][0], cpuTime: fields[11] + "+" + fields[12]}
 }
 
+// Unknown reports whether the process is not visible, or does not belong to the server.
 func (s ProcessState) Unknown() bool { return s.letter == 0 }
 
 // Stopped reports whether the process was stopped by a signal or a debugger.

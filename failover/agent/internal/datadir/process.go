@@ -112,6 +112,7 @@ func KillAll(ctx context.Context, dir string) error {
 	})
 }
 
+// Signal sends sig to a process. It is no error if the process has exited.
 func Signal(pid int, sig syscall.Signal) error {
 	if err := syscall.Kill(pid, sig); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("send %v to process %d: %w", sig, pid, err)

@@ -53,6 +53,7 @@ type WALFile struct {
 	Start    cluster.LSN // WAL position at which the segment begins
 }
 
+// ParseWALFile parses the name of a file in pg_wal. segment is the size of a WAL segment in bytes.
 func ParseWALFile(name string, segment uint64) WALFile {
 	part := func(i int) uint64 {
 		n, _ := strconv.ParseUint(name[min(len(name), 8*i):min(len(name), 8*i+8)], 16, 32)
@@ -130,6 +131,7 @@ func HistoryOf(dataDir string, timeline uint32) ([]cluster.Fork, error) {
 	return ParseHistory(string(content)), nil
 }
 
+// ParseHistory parses a timeline history file. It returns nil if the file is invalid.
 func ParseHistory(text string) []cluster.Fork {
 	var all []cluster.Fork
 	for line := range strings.Lines(text) {

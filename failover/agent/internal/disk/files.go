@@ -13,6 +13,7 @@ import (
 	"github.com/pgproxy/pgproxy/internal/atomicfile"
 )
 
+// Exists reports whether path names a file, a directory or a symbolic link.
 func Exists(path string) bool {
 	_, err := os.Lstat(path)
 	return err == nil
@@ -34,6 +35,7 @@ func ReadJSON[T any](path string) (*T, error) {
 	return v, nil
 }
 
+// WriteJSON is like Write for the JSON encoding of v.
 func WriteJSON(path string, v any) error {
 	content, err := json.MarshalIndent(v, "", "\t")
 	if err != nil {
@@ -68,6 +70,7 @@ func Rename(from, to string) error {
 	return atomicfile.SyncDir(filepath.Dir(to))
 }
 
+// Copy is like Write for the content of the file from. It does nothing if that file does not exist.
 func Copy(from, to string) error {
 	source, err := os.Open(from)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -54,6 +54,7 @@ func IsMountPoint(table, dir string) (itself bool, err error) {
 	return itself, nil
 }
 
+// Device returns the number of the file system that holds path.
 func Device(path string) (uint64, error) {
 	info, err := os.Stat(path)
 	if err != nil {

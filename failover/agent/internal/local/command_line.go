@@ -31,7 +31,7 @@ func isOwnOption(option string) bool {
 	return datadir.IsLimitOption(option) || strings.HasPrefix(option, portOption)
 }
 
-// portOptions returns the option that makes the server listen on the port of agent.server.connect. It returns nil if
+// portOptions returns the option that makes the server listen on the port of agent.connect. It returns nil if
 // the server would do so anyway, or if either port cannot be determined. The configuration files can lack
 // that port if it was set only through PGPORT, or if they were copied from a host with another port.
 func (s *Server) portOptions(ctx context.Context, options []string) []string {

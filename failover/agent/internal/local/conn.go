@@ -24,7 +24,7 @@ const StartTimeQuery = "SELECT extract(epoch FROM pg_postmaster_start_time())"
 func (s *Server) ConnConfig() (*pgconn.Config, error) {
 	cfg, err := libpq.ParseConfig(s.cfg.Connect)
 	if err != nil {
-		return nil, fmt.Errorf("read agent.server.connect: %w", err)
+		return nil, fmt.Errorf("read agent.connect: %w", err)
 	}
 	if cfg.Database == "" {
 		// libpq would default to a database that is named after the user.

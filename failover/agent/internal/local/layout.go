@@ -67,6 +67,7 @@ func (l *Layout) HasConfigFiles(dir string) bool {
 	return true
 }
 
+// Share returns the server's configuration files, for a host that joins the cluster.
 func (l *Layout) Share() (*invite.Postgres, error) {
 	if l.ConfigFile == "" {
 		return nil, errors.New("the agent has not connected to its server yet")

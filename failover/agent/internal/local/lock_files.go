@@ -54,7 +54,7 @@ func (s *Server) RemoveStaleLocks(ctx context.Context, dir string) error {
 	return disk.Remove(path)
 }
 
-// checkNoListener returns an error unless it is certain that no server listens at agent.server.connect. A server can
+// checkNoListener returns an error unless it is certain that no server listens at agent.connect. A server can
 // run without its processes being visible, for example if pgproxy is in another container. Removing its lock
 // file would make that server shut down.
 func (s *Server) checkNoListener(ctx context.Context) error {
@@ -69,5 +69,5 @@ func (s *Server) checkNoListener(ctx context.Context) error {
 		// The server may be hanging, or the agent may be out of file descriptors.
 		return fmt.Errorf("postmaster.pid exists, and it is unknown whether that server is running: %w", err)
 	}
-	return errors.New("a server responds at agent.server.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
+	return errors.New("a server responds at agent.connect, but its processes are not visible: pgproxy must be able to see the processes of the local server")
 }

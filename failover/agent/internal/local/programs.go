@@ -124,6 +124,7 @@ func (s *Server) shell(ctx context.Context, command string) error {
 	return RunShell(ctx, command, s.cfg.StateDir, ownEnvironment(), s.cfg.StopTimeout)
 }
 
+// RunShell runs a shell command in dir, and kills it after timeout.
 func RunShell(ctx context.Context, command, dir string, environment []string, timeout time.Duration) error {
 	shell := run.Command{Args: []string{"/bin/sh", "-c", command}, Dir: dir, Env: environment, Timeout: timeout}
 	if err := shell.Run(ctx); err != nil {

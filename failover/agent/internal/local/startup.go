@@ -104,7 +104,7 @@ func serverOptions(args []string) []string {
 	return all
 }
 
-// isDebianCluster reports whether ConfigFile belongs to a cluster that pg_createcluster(1) created. Such a
+// isDebianCluster reports whether configFile belongs to a cluster that pg_createcluster(1) created. Such a
 // cluster has files next to postgresql.conf that only pg_ctlcluster(1) reads.
 func isDebianCluster(configFile string) bool {
 	dir := filepath.Dir(configFile)

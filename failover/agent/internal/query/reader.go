@@ -13,12 +13,14 @@ type Reader struct {
 	Err error
 }
 
+// Fail records err, unless an earlier error is recorded.
 func (r *Reader) Fail(err error) {
 	if r.Err == nil {
 		r.Err = err
 	}
 }
 
+// Text reads the next column as text. It returns "" for NULL.
 func (r *Reader) Text() string {
 	if len(r.Row) == 0 {
 		r.Fail(errors.New("a column is missing"))

@@ -94,7 +94,7 @@ type syncReport struct {
 	changedAt          time.Time // when the outside change was last seen
 }
 
-// replicationWatch is the state that Keeper.run carries from one check to the next.
+// replicationWatch is the state that Keeper.Run carries from one check to the next.
 type replicationWatch struct {
 	tested    plan.TestWrite
 	wanted    string // synchronous_standby_names that the cluster state required at the last check
@@ -256,7 +256,7 @@ func (k *Keeper) confirmGuarantee(ctx context.Context, seen *cluster.State) erro
 	now := k.deps.State()
 	if now.Primary != seen.Primary || now.Timeline != seen.Timeline || now.Operation.BarrierBegun() || (now.Guarantee == nil) != (seen.Guarantee == nil) ||
 		now.Guarantee != nil && (now.Guarantee.ID != seen.Guarantee.ID || now.Guarantee.Setting() != seen.Guarantee.Setting()) {
-		return errors.New("the cluster state has changed")
+		return errors.New("not confirmed by the leader: the cluster state has changed")
 	}
 	return nil
 }
