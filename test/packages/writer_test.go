@@ -49,7 +49,7 @@ func (w *writer) connect(ctx context.Context) (conn *pgx.Conn, err error) {
 
 // failures returns the errors of all inserts so far.
 func (w *writer) failures() (all []error) {
-	for _, r := range w.Rows() {
+	for _, r := range w.Attempts() {
 		if r.Err != nil {
 			all = append(all, r.Err)
 		}

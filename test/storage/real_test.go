@@ -81,7 +81,7 @@ func TestRealDisk(t *testing.T) {
 		fault()
 		c.awaitPrimary(host, false)
 		awaitWrite(t, w)
-		t.Logf("no writes for %v\n%s", ledger.LongestGap(w.Rows(), began).Round(100*time.Millisecond), strings.TrimPrefix(steps(), before))
+		t.Logf("no writes for %v\n%s", ledger.LongestGap(w.Attempts(), began).Round(100*time.Millisecond), strings.TrimPrefix(steps(), before))
 	}
 
 	strike("moved by order", "h2", func() { t.Log(c.pcp("promote", "h2")) })

@@ -139,6 +139,6 @@ func TestRealMaintenance(t *testing.T) {
 	c.lab("kill", "h1")
 	c.awaitPrimary("h2", false)
 	awaitWrite(t, w)
-	t.Logf("no writes for %v during the shutdown", ledger.LongestGap(w.Rows(), began).Round(100*time.Millisecond))
+	t.Logf("no writes for %v during the shutdown", ledger.LongestGap(w.Attempts(), began).Round(100*time.Millisecond))
 	w.Finish(0)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"go/types"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -38,7 +39,7 @@ func changes(old, current *types.Package) []apidiff.Change {
 			name, _, _ := subject(c.Message)
 			return sameObject(current.Scope().Lookup(name), target.Scope().Lookup(name))
 		}
-		all = slices.DeleteFunc(all, forwards)
+		all = slices.DeleteFunc(all, func(c apidiff.Change) bool { return forwards(c) || onlyMoved(c.Message, current, target) })
 		for _, c := range apidiff.Changes(old, target).Changes {
 			if forwards(c) {
 				all = append(all, c)
@@ -46,6 +47,21 @@ func changes(old, current *types.Package) []apidiff.Change {
 		}
 	}
 	return all
+}
+
+// onlyMoved reports whether a message of apidiff is about a type that is spelled as before, and that names a type
+// which has moved from current to target. The comparison with target reports the changes of the moved type itself.
+func onlyMoved(message string, current, target *types.Package) bool {
+	_, change, _ := strings.Cut(message, ": changed from ")
+	from, to, _ := strings.Cut(change, " to ")
+	moved := false
+	for _, name := range target.Scope().Names() {
+		if _, isType := target.Scope().Lookup(name).(*types.TypeName); isType && sameObject(current.Scope().Lookup(name), target.Scope().Lookup(name)) {
+			moved = moved || regexp.MustCompile(`(^|[^.\w])`+name+`\b`).MatchString(from)
+			to = regexp.MustCompile(regexp.QuoteMeta(target.Path()+"."+name)+`\b`).ReplaceAllString(to, name)
+		}
+	}
+	return moved && from == to
 }
 
 // aliasTargets returns the packages to which types of old have moved, leaving an alias in current.

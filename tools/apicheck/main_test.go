@@ -26,6 +26,8 @@ type Moved struct { Kept Kind; Lost int }
 type Kind int
 const First, Second Kind = 1, 2
 func Uses(Moved) {}
+func Makes() *Moved { return nil }
+func MakesOther() *Moved { return nil }
 `
 	t.Chdir(t.TempDir())
 	write := func(path, text string) {
@@ -67,6 +69,8 @@ type Moved = in.Moved
 type Kind = in.Kind
 const First, Second = in.First, in.Second
 func Uses(Moved) {}
+func Makes() *in.Moved { return nil }
+func MakesOther() Moved { return Moved{} }
 `)
 	err := run([]string{"api.gz"}, false)
 	if err == nil {
@@ -76,7 +80,7 @@ func Uses(Moved) {}
 	for _, line := range strings.Split(err.Error(), "\n")[1:] {
 		got = append(got, strings.Split(line, ": ")[1])
 	}
-	if got, want := strings.Join(got, " "), "(*T).Plain (*T).Takes Moved.Lost Open.B Plain Port Returns Second T.Hook T.Read Takes TakesConstant package removed"; got != want {
+	if got, want := strings.Join(got, " "), "(*T).Plain (*T).Takes MakesOther Moved.Lost Open.B Plain Port Returns Second T.Hook T.Read Takes TakesConstant package removed"; got != want {
 		t.Errorf("reported %s, want %s\n%v", got, want, err)
 	}
 }

@@ -25,7 +25,7 @@ func TestJudge(t *testing.T) {
 		outcomes []Outcome // of the rows 1, 2, ...
 		stored   []int64
 		mayLose  int
-		want     string // the lost rows, the phantoms and the duplicated rows
+		want     string // the lost rows, the ghosts and the duplicated rows
 		passes   bool
 	}{
 		{"all rows exist", []Outcome{Acked, Acked}, []int64{2, 1}, 0, "[] [] []", true},
@@ -35,7 +35,7 @@ func TestJudge(t *testing.T) {
 		{"an unknown row does not hide a lost one", []Outcome{Acked, Acked, Unknown}, []int64{1, 3}, 0, "[2] [] []", false},
 		{"a permitted loss", []Outcome{Acked, Acked}, []int64{1}, 1, "[2] [] []", true},
 		{"more than the permitted loss", []Outcome{Acked, Acked, Acked}, []int64{1}, 1, "[2 3] [] []", false},
-		{"a phantom", []Outcome{Acked, Failed}, []int64{1, 2}, 1, "[] [2] []", false},
+		{"a ghost", []Outcome{Acked, Failed}, []int64{1, 2}, 1, "[] [2] []", false},
 		{"an acknowledged row is duplicated", []Outcome{Acked}, []int64{1, 1}, 1, "[] [] [1]", false},
 		{"an unknown row is duplicated", []Outcome{Acked, Unknown}, []int64{2, 1, 2}, 1, "[] [] [2]", false},
 		{"no attempt", nil, nil, 0, "[] [] []", false},
@@ -48,8 +48,8 @@ func TestJudge(t *testing.T) {
 		}
 		for _, since := range []time.Time{{}, at(100)} { // the measured period must not affect the verdict
 			a := Judge(rows, c.stored, since)
-			if got := fmt.Sprint(ids(a.Lost), ids(a.Phantoms), ids(a.Duplicated)); got != c.want {
-				t.Errorf("%s: lost, phantoms and duplicated = %s, want %s", c.name, got, c.want)
+			if got := fmt.Sprint(ids(a.Lost), ids(a.Ghosts), ids(a.Duplicated)); got != c.want {
+				t.Errorf("%s: lost, ghosts and duplicated = %s, want %s", c.name, got, c.want)
 			}
 			if err := a.Check(c.mayLose); (err == nil) != c.passes {
 				t.Errorf("%s: Check(%d) = %v, want success: %t", c.name, c.mayLose, err, c.passes)

@@ -13,9 +13,10 @@ type Outcome uint8
 
 // These are the values of Outcome.
 const (
-	Unknown Outcome = iota // the response was lost, or reported an unknown outcome (such as 08007)
-	Acked                  // the server reported a successful commit
-	Failed                 // an error showed that nothing was committed
+	OutcomeUnset Outcome = iota
+	Acked                // the server reported a successful commit
+	Failed               // an error showed that nothing was committed
+	Unknown              // the response was lost, or reported an unknown outcome (such as 08007)
 )
 
 // OutcomeOf classifies the result of a statement. An error from the server means Failed, unless its SQLSTATE

@@ -17,7 +17,7 @@ import (
 )
 
 // Table creates the table that holds the rows of all writers. Because of its primary key, an insert that is
-// executed twice fails and leaves a phantom. In a table without the key, it leaves a duplicated row.
+// executed twice fails and leaves a ghost. In a table without the key, it leaves a duplicated row.
 const Table = `CREATE TABLE IF NOT EXISTS rows (writer text, id bigint, at timestamptz DEFAULT clock_timestamp(), PRIMARY KEY (writer, id))`
 
 // insert adds a row and returns the server's address and timeline, so that a lost row can be traced to the
@@ -155,8 +155,8 @@ func (w *Writer) note(change func()) {
 	w.changed.Notify()
 }
 
-// Rows returns all attempted inserts so far.
-func (w *Writer) Rows() []Row {
+// Attempts returns all attempted inserts so far.
+func (w *Writer) Attempts() []Row {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return slices.Clone(w.mu.rows)
@@ -164,14 +164,14 @@ func (w *Writer) Rows() []Row {
 
 // Acked returns the rows that have been acknowledged so far.
 func (w *Writer) Acked() []Row {
-	return slices.DeleteFunc(w.Rows(), func(r Row) bool { return r.Outcome != Acked })
+	return slices.DeleteFunc(w.Attempts(), func(r Row) bool { return r.Outcome != Acked })
 }
 
-// Logins returns the number of sessions that the writer has opened, and the errors of its failed logins.
-func (w *Writer) Logins() (sessions int, refused []string) {
+// Rows returns the attempts, the number of sessions that the writer has opened, and the errors of its failed logins.
+func (w *Writer) Rows() (rows []Row, sessions int, refused []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.mu.sessions, slices.Clone(w.mu.refused)
+	return slices.Clone(w.mu.rows), w.mu.sessions, slices.Clone(w.mu.refused)
 }
 
 // Await waits until the attempts recorded so far satisfy ok. It does not poll, so callers can measure when it
@@ -249,7 +249,7 @@ func (c Connect) Query(ctx context.Context, sql string) (value string, err error
 // Account reads the writer's stored rows and calls Judge. The function query must reach the primary, directly or
 // through pgproxy; Connect.Query is one such function.
 func (w *Writer) Account(ctx context.Context, query func(context.Context, string) (string, error), since time.Time) (Account, error) {
-	rows := w.Rows() // before the query, so that a row that is acknowledged later does not appear lost
+	rows := w.Attempts() // before the query, so that a row that is acknowledged later does not appear lost
 	text, err := query(ctx, "/* pgproxy: primary */ SELECT coalesce(string_agg(id::text, ' '), '') FROM rows WHERE writer = '"+w.Name()+"'")
 	if err != nil {
 		return Account{}, fmt.Errorf("read rows: %w", err)
@@ -263,7 +263,7 @@ func (w *Writer) Account(ctx context.Context, query func(context.Context, string
 		stored = append(stored, id)
 	}
 	a := Judge(rows, stored, since)
-	sessions, refused := w.Logins()
+	_, sessions, refused := w.Rows()
 	a.Sessions, a.Refused = max(0, sessions-1), refused
 	return a, nil
 }

@@ -415,7 +415,7 @@ func (c *Chaos) keepsRows(ctx context.Context, r *Run, writers []*ledger.Writer)
 			}
 			a.Lost = nil
 		}
-		if len(a.Lost)+len(a.Phantoms)+len(a.Duplicated) > 0 {
+		if len(a.Lost)+len(a.Ghosts)+len(a.Duplicated) > 0 {
 			errs = append(errs, fmt.Errorf("rule 1: %s: %s", w.Name(), &a))
 		}
 	}

@@ -119,7 +119,7 @@ func (o *operator) awaitWrites(ctx context.Context, active []injection) error {
 
 // lastAcked returns the last row that was acknowledged through the virtual IP.
 func (o *operator) lastAcked() ledger.Row {
-	for _, row := range slices.Backward(o.Writer.Rows()) {
+	for _, row := range slices.Backward(o.Writer.Attempts()) {
 		if row.Outcome == ledger.Acked {
 			return row
 		}

@@ -299,8 +299,8 @@ func (r *partialRound) checkHistory(ctx context.Context, gaps []partial.Gap) err
 
 // logWriter adds the writer's gaps and errors to the log.
 func (r *partialRound) logWriter(gaps []partial.Gap) {
-	_, lines := r.Writer.Logins()
-	for _, row := range r.Writer.Rows() {
+	_, _, lines := r.Writer.Rows()
+	for _, row := range r.Writer.Attempts() {
 		if row.Err != nil {
 			lines = append(lines, fmt.Sprintf("%s row %d: %v", row.Done.Format(stamp), row.ID, row.Err))
 		}

@@ -57,7 +57,7 @@ type Scenario struct {
 // Run is one execution of a scenario.
 type Run struct {
 	*rig.Cluster
-	Writer *ledger.Writer
+	Writer *Writer
 	Log    func(format string, args ...any)
 
 	Primary *rig.Host // the primary before the failure
@@ -89,7 +89,7 @@ type Mark struct {
 
 // Result holds the measurements of one run.
 type Result struct {
-	Account ledger.Account
+	Account Account
 	Marks   []Mark
 }
 
@@ -156,7 +156,7 @@ func (s *Scenario) Execute(ctx context.Context, c *rig.Cluster, number int, log 
 		return Result{}, fmt.Errorf("afterwards: %w", err)
 	}
 	r.quiet = time.Now()
-	r.sessions, _ = r.Writer.Logins()
+	_, r.sessions, _ = r.Writer.Rows()
 	if s.Mend != nil {
 		if err := s.Mend(ctx, r); err != nil {
 			return Result{}, fmt.Errorf("mend: %w", err)
@@ -408,7 +408,7 @@ func (r *Run) judgeRows(s *Scenario, w *ledger.Writer, a *ledger.Account, first 
 				row.ID, w.Name(), row.Server, row.Done.Format(stamp), first.Format(stamp)))
 		}
 	}
-	for _, row := range a.Phantoms {
+	for _, row := range a.Ghosts {
 		errs = append(errs, fmt.Errorf("row %d of %s is there, whose client was told at %s: %w", row.ID, w.Name(), row.Done.Format(stamp), row.Err))
 	}
 	for _, row := range a.Duplicated {
@@ -420,12 +420,12 @@ func (r *Run) judgeRows(s *Scenario, w *ledger.Writer, a *ledger.Account, first 
 // checkUndisturbed returns an error if the writer saw an error or lost a session during the repair phase. A
 // host that rejoins must not disturb the hosts that took over.
 func (r *Run) checkUndisturbed() error {
-	for _, row := range r.Writer.Rows() {
+	for _, row := range r.Writer.Attempts() {
 		if row.Sent.After(r.quiet) && row.Outcome != ledger.Acked {
 			return fmt.Errorf("row %d, sent %s, long after the service was back: %w", row.ID, row.Sent.Format(stamp), row.Err)
 		}
 	}
-	if sessions, refused := r.Writer.Logins(); sessions > r.sessions {
+	if _, sessions, refused := r.Writer.Rows(); sessions > r.sessions {
 		return fmt.Errorf("%d sessions were lost long after the service was back; refused: %v", sessions-r.sessions, refused)
 	}
 	return nil

@@ -83,7 +83,7 @@ func (c *Chaos) allowedWait(s injection, servers []*rig.Host, primary *rig.Host)
 
 // checkOutage checks the time limit of rule 12.
 func (o *operator) checkOutage() error {
-	outage := longestOutage(o.Writer.Rows(), o.dueFrom)
+	outage := longestOutage(o.Writer.Attempts(), o.dueFrom)
 	switch {
 	case outage <= writesReturn:
 		o.Log("  no writes for %.1f s", outage.Seconds())

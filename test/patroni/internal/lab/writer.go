@@ -51,7 +51,7 @@ func (l *Lab) connectTo(address, user string) ledger.Connect {
 }
 
 // Last returns when the last row on one of the given servers was acknowledged, or the zero time.
-func (w *Writer) Last(on ...*Member) time.Time { return last(w.rows.Rows(), on) }
+func (w *Writer) Last(on ...*Member) time.Time { return last(w.rows.Attempts(), on) }
 
 func last(rows []ledger.Row, on []*Member) time.Time {
 	for _, r := range slices.Backward(rows) {
