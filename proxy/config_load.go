@@ -32,6 +32,7 @@ func (c *Config) clusterSettings(monitorPassword string, old *upstream.Settings)
 	if s.Login, err = newRules(c, monitorPassword); err != nil {
 		return nil, err
 	}
+	s.PrepareUntimed = os.Getenv(untimedVariable) != ""
 	if s.Prepare, err = prepare.NewRules(c.Pool.PrepareRules(), os.Getenv(prepareAtOnceVariable) != ""); err != nil {
 		return nil, fmt.Errorf("configure pool.prepare: %w", err)
 	}

@@ -100,12 +100,13 @@ func (e *sessionEnv) whyUnprepared() routing.Reason {
 	if !e.session.client.transactionMode || e.prepareRule() == nil {
 		return routing.PrepareOff
 	}
-	if !e.prepare.declined {
+	why := e.prepare.declined
+	if why == routing.None {
 		return routing.Ineligible
 	}
-	e.prepare.declined = false
+	e.prepare.declined = routing.None
 	if proof, _, _ := e.database.PrepareProof(); proof == 0 {
 		return routing.SchemaUnknown
 	}
-	return routing.Infrequent
+	return why
 }

@@ -1,8 +1,11 @@
 package proxy
 
 import (
+	"cmp"
+	"hash/crc32"
 	"time"
 
+	"github.com/pgproxy/pgproxy/internal/routing"
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/prepare"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
@@ -17,19 +20,26 @@ const (
 	sampleEvery = 17
 	// prepareAtOnceVariable is the environment variable with which tests set prepare.Rule.AtOnce.
 	prepareAtOnceVariable = "PGPROXY_TEST_PREPARE_AT_ONCE"
+	// untimedVariable is the environment variable with which tests switch off the timing of prepared reads. On a busy
+	// machine, a read that a test expects to be prepared could otherwise run as sent.
+	untimedVariable = "PGPROXY_TEST_PREPARE_UNTIMED"
 )
 
 var (
 	_ session.Preparation   = (*sessionEnv)(nil)
 	_ session.Parameterizer = (*sessionEnv)(nil)
+	_ session.ReadTimer     = (*sessionEnv)(nil)
 )
 
 // prepareState is a session's view of pool.prepare.
 type prepareState struct {
-	rules       *prepare.Rules // the rules from which rule was chosen
-	rule        *prepare.Rule  // nil if none applies to the session
-	untilSample uint8          // batches until the next sample
-	declined    bool           // the read that is counted next is a plain read that stays unnamed
+	rules       *prepare.Rules  // the rules from which rule was chosen
+	rule        *prepare.Rule   // nil if none applies to the session
+	timing      *prepare.Timing // of the last read; nil until a rule applies, and if reads are not timed
+	roleHash    uint32          // checksum of the session's role; set with timing
+	untilSample uint8           // batches until the next sample
+	// declined is the reason why the read that is counted next stays unnamed, if it is a plain read.
+	declined routing.Reason
 }
 
 // prepareRule returns the rule that applies to the session, or nil.
@@ -37,6 +47,9 @@ func (e *sessionEnv) prepareRule() *prepare.Rule {
 	p := &e.prepare
 	if now := e.cluster.Settings().Prepare; now != p.rules {
 		p.rules, p.rule = now, now.Match(e.session.client.User, e.session.client.Database)
+		if p.rule != nil && p.timing == nil && !e.cluster.Settings().PrepareUntimed {
+			p.timing, p.roleHash = new(prepare.Timing), crc32.ChecksumIEEE([]byte(e.session.client.role()))
+		}
 	}
 	return p.rule
 }
@@ -57,13 +70,47 @@ func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) 
 	return session.PrepareSample, session.PrepareTerms{}
 }
 
-// ShouldPrepare reports whether a statement repeats, is not listed in except, and has not failed with parameters.
+// ShouldPrepare reports whether a statement repeats, is not listed in except, and has neither been slow nor
+// failed with parameters.
 func (e *sessionEnv) ShouldPrepare(hash uint32, sql []byte) bool {
 	rule := e.prepare.rule
+	if e.cluster.Plans.IsSlow(e.planKey(hash), e.time()) {
+		e.prepare.declined = routing.SlowPlan
+		return false
+	}
 	if !rule.AtOnce && !e.database.Repeats(hash, e.time()) || rule.Excepts(sql) {
 		return false
 	}
 	return rule.Constants == nil || !rule.Constants.IsUnfit(hash^e.database.NameHash(), e.Sharing().Proof)
+}
+
+// planKey identifies a statement in prepare.Plans. It includes the role, whose policies and settings affect the plan.
+func (e *sessionEnv) planKey(hash uint32) uint64 {
+	return uint64(e.prepare.roleHash)<<32 | uint64(hash^e.database.NameHash())
+}
+
+// BeginRead implements session.ReadTimer.
+func (e *sessionEnv) BeginRead(hash uint32, first *[5]time.Duration) bool {
+	p := &e.prepare
+	if p.timing == nil {
+		return true
+	}
+	var run prepare.Run
+	switch run, *p.timing = e.cluster.Plans.Begin(e.planKey(hash), (*prepare.FirstRuns)(first), e.time()); run {
+	case prepare.AsSentInTrial:
+		p.declined = routing.PlanTrial
+	case prepare.AsSentSlow:
+		p.declined = routing.SlowPlan
+	case prepare.Prepared:
+	}
+	return run == prepare.Prepared
+}
+
+// EndRead implements session.ReadTimer.
+func (e *sessionEnv) EndRead(timedOut bool) {
+	if m := e.prepare.timing; m != nil {
+		e.cluster.Plans.End(*m, e.time(), timedOut)
+	}
 }
 
 // ReplacesConstants implements session.Parameterizer.
@@ -103,7 +150,7 @@ func (e *sessionEnv) NoteRead(hash uint32, run session.ReadRun) {
 	switch run {
 	case session.RunUnnamed:
 		e.stats.Add(stats.UnnamedReads, 1)
-		e.prepare.declined = true
+		e.prepare.declined = cmp.Or(e.prepare.declined, routing.Infrequent)
 	case session.RunPrepared:
 		e.stats.Add(stats.PreparedReads, 1)
 	case session.RunAgain:

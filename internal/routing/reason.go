@@ -36,6 +36,8 @@ const (
 	PrepareOff
 	SchemaUnknown
 	Infrequent
+	PlanTrial
+	SlowPlan
 
 	NumReasons
 )
@@ -129,6 +131,14 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	Infrequent: {
 		"infrequent", "the statement has not repeated often enough, or matches except in pool.prepare",
 		"pass values as parameters, so that the query string repeats",
+	},
+	PlanTrial: {
+		"plan_trial", "a prepared read was unusually slow, so pgproxy compared the statement with and without preparation",
+		"no change is needed, because the comparison ends by itself",
+	},
+	SlowPlan: {
+		"slow_plan", "the statement was much slower when prepared, usually because of a generic plan",
+		"no change is needed; to avoid the slow reads of each new comparison, list the statement in except in pool.prepare",
 	},
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"hash/crc32"
 	"strconv"
+	"time"
 
 	"github.com/jackc/pgerrcode"
 
@@ -29,6 +30,7 @@ import (
 //     are compared with that description. If they differ, the batch runs once more too.
 //  6. No later batch may overtake the second try. So a batch with more input behind it stays unnamed, and input
 //     that arrives later waits.
+//  7. A read stays unnamed if the ReadTimer finds that the statement may be slower when it is prepared (timed_read.go).
 
 // Preparation is an optional extension of Env. It decides which plain reads a session in transaction mode
 // prepares, and counts them. Its methods must not block.
@@ -82,12 +84,13 @@ const (
 // has a second underscore.
 const autoPrefix = sharedPrefix + "auto_"
 
-// autoStatement is a statement that the core has prepared on one connection for plain reads. It is immutable.
+// autoStatement is a statement that the core has prepared on one connection for plain reads. Only firstRuns changes.
 type autoStatement struct {
 	statement // result is the client's description, or 0 if the client has none
 	hash      uint32
 	terms     PrepareTerms
-	settings  []byte // see settings.planKey
+	settings  []byte           // see settings.planKey
+	firstRuns [5]time.Duration // see ReadTimer.BeginRead
 }
 
 // definition returns the query string and the declared types from a Parse message of the statement.
@@ -163,6 +166,9 @@ func (c *Core) autoStatementFor(p Preparation, st *statement, hash uint32, terms
 	var buf [len(autoPrefix) + 8]byte
 	name := strconv.AppendUint(append(buf[:0], autoPrefix...), uint64(hash), 16)
 	if have := s.names[string(name)]; have != nil && have.auto.serves(st, terms, settings) && !have.settingsDiffer {
+		if !c.exchange.beginRead(have.auto) {
+			return nil
+		}
 		s.noteUse(have)
 		return have.auto
 	}
@@ -170,6 +176,9 @@ func (c *Core) autoStatementFor(p Preparation, st *statement, hash uint32, terms
 		return nil
 	}
 	auto := &autoStatement{hash: hash, terms: terms, settings: settings}
+	if !c.exchange.beginRead(auto) {
+		return nil
+	}
 	auto.name, auto.result = string(name), st.result
 	auto.parse, auto.version = parseAs(st.parse, auto.name), c.statements.nextVersion()
 	c.exchange.preparer(slot).makeRoomFor(auto.name)
@@ -275,6 +284,9 @@ func (c *Core) preparedReadFailed(s *server, a *autoStatement, code string) (aga
 // primary.
 func (c *Core) runAgain(s *server, a *autoStatement) {
 	s.invalidate(a.name, a.version)
+	for i := s.head; i < len(s.responses); i++ {
+		c.exchange.endRead(&s.responses[i], false)
+	}
 	if s.slot == Primary { // replayOnPrimary does this for a standby
 		s.hideResponses()
 	}

@@ -224,6 +224,7 @@ func (c *Core) sendQueued(b []byte, pos int) (done int, ok bool) {
 	}
 	s.reportWritesInFlight(c.env)
 	if ends && s.pending() > 0 {
+		s.responses[len(s.responses)-1].timed = c.input.batch.timed
 		c.exchange.noteBatchEffect(s, c.listensShared())
 	}
 	if ends || !c.input.batch.open {

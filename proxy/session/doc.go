@@ -61,7 +61,8 @@
 //   - statements tracks the client's prepared statements (statements.go), resolves the names in messages
 //     (classify.go) and prepares the statements on server connections (prepare.go, shared_statements.go).
 //     With pool.prepare, a plain read (plain_read.go) of the unnamed statement runs through a statement that
-//     the core has prepared (auto_prepare.go), and so does a simple query (constants.go).
+//     the core has prepared (auto_prepare.go), and so does a simple query (constants.go). The proxy times these
+//     reads (timed_read.go).
 //   - settings tracks the client's settings (settings.go) and applies them to other connections
 //     (apply_settings.go). It also tracks LISTEN channels (channels.go), reported parameters
 //     (reported_params.go) and pins (pins.go, state_query.go).

@@ -234,6 +234,7 @@ func (x *exchange) finishInternal(slot Slot, e *pendingResponse) {
 // endBatch is called when the server in slot has completed a client batch. done is the pending response for
 // the batch's last message.
 func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
+	x.endRead(done, false)
 	if x.cold != noColdState {
 		failed := done.failed || x.replay.toSkip.refused
 		x.cold.unopened.noteServerReady(slot, failed)
@@ -288,6 +289,7 @@ func (x *exchange) endBatch(slot Slot, done *pendingResponse) {
 // forwarded, and false if the core has sent its own error instead.
 func (x *exchange) handleClientError(slot Slot, failed *pendingResponse, body []byte) bool {
 	refused := slot == Primary && x.replay.toSkip.refused
+	x.endFailedRead(x.server[slot], body)
 	x.settings.noteError(true)
 	x.replay.resultSent = true
 	x.replay.toSkip = responseCount{refused: refused}

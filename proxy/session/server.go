@@ -170,6 +170,7 @@ type pendingResponse struct {
 	// rejects is true if the core sent a deliberately failing message, because the prepared statement st can
 	// no longer be used.
 	rejects bool
+	timed   bool // the message ends a read whose end the ReadTimer awaits
 	// refused is set if the core sent a deliberately failing message in place of one that a read-only session
 	// may not run.
 	refused refusal
@@ -300,7 +301,7 @@ func (s *server) pop() pendingResponse {
 func (s *server) hideResponses() {
 	for i := s.head; i < len(s.responses); i++ {
 		s.responses[i].hidden = true
-		s.responses[i].changeSeq, s.responses[i].auto = 0, nil
+		s.responses[i].changeSeq, s.responses[i].auto, s.responses[i].timed = 0, nil, false
 	}
 	s.clientPending = 0
 }

@@ -94,6 +94,8 @@ type Options struct {
 	// AtOnce makes pool.prepare prepare each read and replace each constant at first sight. Repeats keeps Tuned from
 	// setting it.
 	AtOnce, Repeats bool
+	// Timed lets pgproxy time prepared reads, as it does outside tests. Any delay can then make a read run as sent.
+	Timed bool
 	// Without is an optional server to leave out of the configuration.
 	Without *pgtest.Server
 	// Address returns the address at which pgproxy reaches a server. If Address is nil, the server's own
@@ -136,6 +138,9 @@ func StartWith(t *testing.T, binary string, c *pgtest.Cluster, o Options) *Proxy
 	cmd := exec.Command(binary, "run", "-c", p.Config)
 	if o.AtOnce {
 		cmd.Env = append(os.Environ(), "PGPROXY_TEST_PREPARE_AT_ONCE=1")
+	}
+	if !o.Timed {
+		cmd.Env = append(cmd.Environ(), "PGPROXY_TEST_PREPARE_UNTIMED=1")
 	}
 	p.start(t, cmd)
 	servers := len(c.Servers)

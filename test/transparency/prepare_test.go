@@ -50,6 +50,7 @@ func TestPrepare(t *testing.T) {
 		run(t, proxy, "databases", func(p *pair) { testDatabases(p, binary) })
 		run(t, proxy, "reload", func(p *pair) { testReload(p, binary) })
 	})
+	t.Run("slow plan", func(t *testing.T) { testSlowPlan(t, binary, c) })
 	t.Run("standby", func(t *testing.T) {
 		proxy := start(t, "mode: statement, consistency: eventual, max_lag: 0s", "size: 4")
 		run(t, proxy, "read-only route", testReadOnlyRoute)

@@ -1,5 +1,6 @@
-// Package prepare holds the parts of pool.prepare that sessions share: the compiled rules, and the counters that
-// tell which statements repeat and which constants vary. Package session prepares the statements.
+// Package prepare holds the parts of pool.prepare that sessions share: the compiled rules, the counters that
+// tell which statements repeat and which constants vary, and the trials that find slow plans. Package session prepares
+// the statements.
 package prepare
 
 import (

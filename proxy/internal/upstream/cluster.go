@@ -83,6 +83,8 @@ type Settings struct {
 	Classifier *lb.Classifier
 	Redirects  *lb.Redirects
 	Prepare    *prepare.Rules // nil if pool.prepare is empty
+	// PrepareUntimed is true if prepared reads are not timed, so that no statement falls back. Only tests set it.
+	PrepareUntimed bool
 	// KeepListening is true if sessions that have run LISTEN survive the loss of the primary.
 	KeepListening bool
 }
@@ -110,6 +112,7 @@ type Cluster struct {
 	ReadMoves          consistency.MoveLimit
 
 	Statements       *session.Statements // prepared statements that sessions share in transaction mode
+	Plans            prepare.Plans       // statements that are slower when pool.prepare prepares them
 	PrimaryOnlyReads Denylist            // first queries of read-only transactions that a standby could not finish
 	NoLastVal        Denylist            // statements after which querying lastval failed
 	Catalogs         *catalog.Cache

@@ -1,0 +1,264 @@
+package prepare
+
+import (
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// From its sixth execution on a connection, a prepared statement may use a generic plan, which can be far slower than
+// the plan for the read as the client sent it. Plans finds such statements by these rules:
+//
+//  1. A read is much slower than another if it takes more than four times as long plus 2 ms. A read that has timed out
+//     or was canceled took forever.
+//  2. A prepared read starts a trial of its statement if it took forever, or was much slower than the median of the first
+//     five executions on its connection.
+//  3. A trial times pairs of reads, one read at a time and in random order: one prepared and one as sent. The much
+//     slower side loses. Other reads run as sent, except the first five on a connection.
+//  4. A loss as sent clears the statement's losses and fallbacks. That loss, or 20 draws in a row, ends the trial, and no
+//     other trial starts for 10 s.
+//  5. After six losses as a prepared statement, the statement falls back: it runs as sent for 1, 8, 64 and then always
+//     512 minutes. A new trial follows each fallback.
+//
+// Overload and uneven parameters slow both sides alike, so they cause a fallback in at most one of 64 trials.
+const (
+	slowerFactor = 4
+	slowerMargin = 2 * time.Millisecond
+	forever      = time.Duration(1 << 60) // can be multiplied by slowerFactor
+
+	maxDraws   = 20
+	trialPause = 10 * time.Second
+
+	maxLosses       = 6
+	firstFallback   = time.Minute
+	fallbackFactor  = 8
+	longestFallback = 512 * time.Minute
+
+	// maxTimed is how long a trial waits for the end of a read, which a lost connection never reports.
+	maxTimed = time.Minute
+)
+
+const (
+	trialSets = 1 << 8
+	trialWays = 8
+)
+
+func muchSlower(a, b time.Duration) bool { return a > slowerFactor*b+slowerMargin }
+
+// FirstRuns holds the durations of the first executions of a statement on one connection, for which PostgreSQL makes
+// custom plans. Elements that are not yet measured are 0. The elements are sorted when the last one is set.
+type FirstRuns [5]time.Duration
+
+func (f *FirstRuns) complete() bool { return f[len(f)-1] != 0 }
+
+func (f *FirstRuns) add(took time.Duration) {
+	if f[slices.Index(f[:], 0)] = max(took, 1); f.complete() {
+		slices.Sort(f[:])
+	}
+}
+
+// Run is the way in which a read must run.
+type Run uint8
+
+// The values of Run.
+const (
+	Prepared      Run = iota
+	AsSentInTrial     // rule 3
+	AsSentSlow        // rule 5
+)
+
+// Plans decides which statements run as sent because they are slower when prepared. If too many statements have had a
+// trial, it forgets those whose last trial or fallback ended first. All times are monotonic, in nanoseconds. The zero
+// value is ready, and safe for concurrent use. A read takes a lock only if it starts a trial or runs during one.
+type Plans struct {
+	trials [trialSets][trialWays]atomic.Pointer[trial] // each set is filled from its start
+	adding sync.Mutex                                  // serializes stores to trials
+}
+
+// trial is the state of one statement that has had a trial.
+type trial struct {
+	key uint64
+	// If suspect is true, the statement runs as sent before until, and is on trial afterward. Otherwise no trial starts
+	// before until. Both are written under mu.
+	suspect atomic.Bool
+	until   atomic.Int64
+
+	mu struct {
+		sync.Mutex
+		losses, draws int
+		fallback      time.Duration // length of the last fallback, or 0
+
+		prepared  bool          // side of the read that is being timed, or was timed last
+		firstTook time.Duration // duration of the pair's first read; 0 until it has ended
+		timing    bool          // a read is being timed
+		began     int64         // start of that read
+		turn      uint32        // number of that read
+	}
+}
+
+// Timing is the measurement of one read. The zero value measures nothing.
+type Timing struct {
+	key   uint64
+	began int64
+	// At most one of the next three fields is set.
+	first *FirstRuns    // the read is one of these
+	usual time.Duration // the median of rule 2
+	trial *trial        // the read is part of a pair
+	turn  uint32
+}
+
+// IsSlow reports whether the statement has fallen back.
+func (p *Plans) IsSlow(key uint64, now int64) bool {
+	t := p.find(key)
+	return t != nil && t.suspect.Load() && now < t.until.Load()
+}
+
+// Begin decides how a read of the statement with the given key runs. first belongs to the read's connection. The caller
+// should pass the Timing to End, and may do so only while it holds that connection.
+func (p *Plans) Begin(key uint64, first *FirstRuns, now int64) (Run, Timing) {
+	t := p.find(key)
+	suspect := t != nil && t.suspect.Load()
+	switch {
+	case suspect && now < t.until.Load():
+		return AsSentSlow, Timing{}
+	case !first.complete():
+		return Prepared, Timing{began: now, first: first}
+	case suspect:
+		return t.begin(now)
+	}
+	return Prepared, Timing{key: key, began: now, usual: first[len(first)/2]}
+}
+
+// End records the end of a read. timedOut is true if a timeout or a cancel request has ended it.
+func (p *Plans) End(m Timing, now int64, timedOut bool) {
+	took := time.Duration(now - m.began)
+	if timedOut {
+		took = forever
+	}
+	switch {
+	case m.first != nil:
+		m.first.add(took)
+	case m.trial != nil:
+		m.trial.end(m.turn, took, now)
+	case m.usual != 0 && (timedOut || muchSlower(took, m.usual)):
+		p.findOrAdd(m.key).start(now)
+	}
+}
+
+func (p *Plans) find(key uint64) *trial {
+	set := &p.trials[mix(key)%trialSets]
+	for i := range set {
+		if t := set[i].Load(); t == nil || t.key == key {
+			return t
+		}
+	}
+	return nil
+}
+
+func (p *Plans) findOrAdd(key uint64) *trial {
+	if t := p.find(key); t != nil {
+		return t
+	}
+	p.adding.Lock()
+	defer p.adding.Unlock()
+	set := &p.trials[mix(key)%trialSets]
+	slot := &set[0]
+	for i := range set {
+		t := set[i].Load()
+		if t == nil {
+			slot = &set[i]
+			break
+		}
+		if t.key == key {
+			return t
+		}
+		if t.until.Load() < slot.Load().until.Load() {
+			slot = &set[i]
+		}
+	}
+	t := &trial{key: key}
+	slot.Store(t)
+	return t
+}
+
+// start starts a trial, unless the statement is already suspect or its last trial has just ended.
+func (t *trial) start(now int64) {
+	if now < t.until.Load() {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if !t.suspect.Load() && now >= t.until.Load() {
+		t.until.Store(now)
+		t.suspect.Store(true)
+	}
+}
+
+// begin makes a read the next one of a pair, unless another read is being timed.
+func (t *trial) begin(now int64) (Run, Timing) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s := &t.mu
+	if waited := time.Duration(now - s.began); s.timing && waited > maxTimed {
+		t.score(waited, now)
+	}
+	if s.timing || !t.suspect.Load() || now < t.until.Load() {
+		return AsSentInTrial, Timing{}
+	}
+	if s.prepared = !s.prepared; s.firstTook == 0 {
+		s.prepared = rand.IntN(2) == 0
+	}
+	s.timing, s.began = true, now
+	s.turn++
+	m := Timing{began: now, trial: t, turn: s.turn}
+	if s.prepared {
+		return Prepared, m
+	}
+	return AsSentInTrial, m
+}
+
+// end scores the read with the given number, unless the trial has stopped waiting for it.
+func (t *trial) end(turn uint32, took time.Duration, now int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.mu.timing && t.mu.turn == turn {
+		t.score(took, now)
+	}
+}
+
+// score records the duration of the read that was being timed, and applies rules 4 and 5 if that completes a pair.
+// t.mu must be held.
+func (t *trial) score(took time.Duration, now int64) {
+	s := &t.mu
+	if s.timing = false; s.firstTook == 0 {
+		s.firstTook = max(took, 1)
+		return
+	}
+	prepared, asSent := s.firstTook, took
+	if s.firstTook = 0; s.prepared {
+		prepared, asSent = asSent, prepared
+	}
+	switch {
+	case muchSlower(prepared, asSent):
+		if s.losses, s.draws = s.losses+1, 0; s.losses == maxLosses {
+			s.losses, s.fallback = 0, min(max(fallbackFactor*s.fallback, firstFallback), longestFallback)
+			t.until.Store(now + int64(s.fallback))
+		}
+	case muchSlower(asSent, prepared):
+		s.losses, s.fallback = 0, 0
+		t.pause(now)
+	default:
+		if s.draws++; s.draws == maxDraws {
+			t.pause(now)
+		}
+	}
+}
+
+// pause ends the trial without a fallback. t.mu must be held.
+func (t *trial) pause(now int64) {
+	t.mu.draws = 0
+	t.suspect.Store(false)
+	t.until.Store(now + int64(trialPause))
+}
