@@ -163,6 +163,20 @@ func TestListenHoldsFromItsCommit(t *testing.T) {
 	}
 }
 
+// TestNotifyBeforeListen checks that a client has its own notification when its COMMIT returns, even if it sent the
+// notification before its first LISTEN.
+func TestNotifyBeforeListen(t *testing.T) {
+	l := newLeased(t, 0, func(cfg *Config, _ *Server) { cfg.Pool.Mode = pool.Transaction })
+	for range 20 {
+		c := newListeningClient(t, l.Server)
+		c.run(t, "BEGIN", "SELECT pg_notify('job', 'new')", "LISTEN job", "COMMIT")
+		if want := []string{"job new own"}; !slices.Equal(c.payloads, want) {
+			t.Fatalf("heard %q, want %q", c.payloads, want)
+		}
+		c.run(t, "UNLISTEN job")
+	}
+}
+
 // TestListenersHearEverything checks channel names that need quoting or truncation, long payloads, and a
 // client that does not read.
 func TestListenersHearEverything(t *testing.T) {

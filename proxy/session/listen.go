@@ -67,6 +67,8 @@ func (l *listenState) delivers(channel string) bool {
 // want sets the channels on which the shared connection should listen. ended is true if no transaction is
 // open.
 func (l *listenState) want(channels []string, ended bool) {
+	// The core looks for NOTIFY only while the session listens, so it may have missed one before the first LISTEN.
+	l.mayNotify = l.mayNotify || !ended && len(l.wanted) == 0 && len(channels) > 0
 	if ended && !l.inBlock && !slices.Equal(channels, l.shared) {
 		l.leaving = Without(l.shared, channels)
 		channels = append(channels, l.leaving...)
