@@ -137,7 +137,8 @@ VERSIONS ?= $(patsubst %/initdb,%,$(wildcard /usr/lib/postgresql/*/bin/initdb /u
 test-versions: build ## run the failover tests on each PostgreSQL version on this machine
 	@for dir in $(VERSIONS); do \
 		$$dir/postgres --version && PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) ./failover/agent ./failover/agent/internal/synchronous && \
-			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover || exit 1; \
+			PGPROXY_POSTGRES=$$dir $(GOTEST) $(QUICK) -run TestThreeHosts ./test/failover && \
+			PGPROXY_POSTGRES=$$dir $(GOTEST) -run TestTransactionTimeout ./test/routing || exit 1; \
 	done
 
 # The oldest and newest supported PostgreSQL versions. make test uses the installed one.

@@ -156,6 +156,7 @@ func (c *Classifier) verdict(cat *Catalog, fingerprint []byte) Verdict {
 		proven.complete = proven.complete && p.complete
 		v.Effects |= p.effects
 		v.SetsPath = v.SetsPath || p.setsPath
+		v.SetsTxTimeout = v.SetsTxTimeout || p.setsTxTimeout
 		v.Custom = append(v.Custom, p.custom...)
 		v.Executes = append(v.Executes, p.executes...)
 		v.Settings = append(v.Settings, p.settings...)
@@ -255,6 +256,7 @@ type classification struct {
 	rollback, twoPhase   bool
 	validControl         bool
 	setsPath             bool
+	setsTxTimeout        bool
 	proof
 }
 

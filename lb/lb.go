@@ -76,6 +76,8 @@ type Verdict struct {
 	// SetsPath is true if a SET, SET LOCAL or RESET names search_path, or the role, which search_path may
 	// contain as "$user".
 	SetsPath bool
+	// SetsTxTimeout is true if a SET, SET LOCAL or RESET names transaction_timeout.
+	SetsTxTimeout bool
 	// Steps is true if the query string has several statements, some of which change settings or LISTEN
 	// channels in a way that the field Settings cannot describe. Call the function [Steps] on each such query
 	// string to get the changes.

@@ -113,6 +113,8 @@ func (p *classification) noteSettingChange(name string) {
 		p.makeLocal()
 	case "search_path", "role", "session_authorization":
 		p.setsPath = true
+	case "transaction_timeout":
+		p.setsTxTimeout = true
 	case "seed": // SET seed is equivalent to setseed, which cannot be undone
 		p.effects |= EffectMayChangeState | EffectSurvivesReset
 	}

@@ -54,6 +54,7 @@ type sessionEnv struct {
 	commit              consistency.Commit     // the session's commit in progress
 	lastStandbyResponse int64                  // when a standby last completed a batch for this session
 	batchSentAt         int64                  // when the current batch was sent
+	movableTxBegan      int64                  // when the last transaction began that could move to the primary
 }
 
 // standbyAvoidTime is how long a session avoids a standby after it failed to connect to it.

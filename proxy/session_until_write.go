@@ -3,6 +3,7 @@ package proxy
 import (
 	"cmp"
 	"strings"
+	"time"
 
 	"github.com/pgproxy/pgproxy/lb"
 	"github.com/pgproxy/pgproxy/proxy/internal/stats"
@@ -12,7 +13,14 @@ import (
 var (
 	_ session.TxBalancer = (*sessionEnv)(nil)
 	_ session.TxDeferrer = (*sessionEnv)(nil)
+	_ session.TxClock    = (*sessionEnv)(nil)
 )
+
+// StartTxClock implements session.TxClock.
+func (e *sessionEnv) StartTxClock() { e.movableTxBegan = e.time() }
+
+// TxAge implements session.TxClock.
+func (e *sessionEnv) TxAge() time.Duration { return time.Duration(max(e.time()-e.movableTxBegan, 0)) }
 
 // BalancesTx implements session.TxBalancer. If the reads need a transaction to be READ COMMITTED, only a standby makes
 // it worthwhile to begin late on the primary.

@@ -238,7 +238,7 @@ func (x *exchange) sendReplayBuffer() {
 	if x.replaysBalancedTx() {
 		x.resumeOnPrimary(&moved, skip)
 	} else if moved.answered {
-		x.checkIsolation(moved.first)
+		x.checkIsolation(&moved)
 	}
 	if x.sendAgain(replay.messages[replay.done:], false) && x.input.batch.open {
 		x.input.batch.state = batchOnPrimary // the client has yet to send the rest of the last batch
@@ -274,10 +274,11 @@ func (x *exchange) sendAgain(messages []message, answered bool) (open bool) {
 
 // checkIsolation sends a query that fails if the transaction on the primary is above READ COMMITTED. A transaction
 // that has returned results on the standby cannot continue then, and the primary may have a different default
-// isolation level. The client's next messages wait for the result. first identifies the transaction.
-func (x *exchange) checkIsolation(first *lb.Verdict) {
+// isolation level. The client's next messages wait for the result. The query also shortens the timer of
+// transaction_timeout (tx_timeout.go). r is the state that the transaction had on the standby.
+func (x *exchange) checkIsolation(r *standbyTransaction) {
 	const sql = "SELECT 1 / (pg_catalog.current_setting('transaction_isolation') LIKE 'read %')::pg_catalog.int4"
-	x.server[Primary].inject(pgwire.AppendQuery(nil, sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: first})
+	x.server[Primary].inject(pgwire.AppendQuery(nil, x.shortenTxTimer(r)+sql), pendingResponse{kind: pgwire.Query, purpose: purposeIsolation, verdict: r.first})
 	x.txCheckPending = true
 }
 

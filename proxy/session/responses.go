@@ -168,6 +168,9 @@ func (x *exchange) statementCompleted(slot Slot, e *pendingResponse, tag []byte)
 	if e.verdict != nil && e.verdict.Effects&lb.EffectEnd != 0 { // even with AND CHAIN, the old transaction has ended
 		x.endRetimed()
 	}
+	if slot == Standby && e.verdict != nil && e.verdict.Effects != 0 {
+		x.noteTxTimer(e.verdict)
+	}
 	x.settings.noteListen(e.verdict, tag)
 	s := x.server[slot]
 	s.txState = txStateAfter(s.txState, e.verdict, tag)

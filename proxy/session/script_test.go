@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/datadriven"
 
@@ -52,6 +53,8 @@ import (
 //	    constants          pool.prepare covers simple queries
 //	    volatile           the only function that writes from now on
 //	    reading            the catalog is being read
+//	    now                the time of the TxClock, in milliseconds
+//	version V            begin the session with this server_version
 //	initial-params       begin the session with TimeZone UTC and DateStyle ISO
 //	read-only            begin the session as read-only
 //	share [listens] [room=N]
@@ -201,6 +204,9 @@ func (p *play) command(t *testing.T, d *datadriven.TestData) string {
 		p.core.SetDraining(p.draining)
 	case "initial-params":
 		p.start.Params = []pgwire.Parameter{{Name: "TimeZone", Value: "UTC"}, {Name: "DateStyle", Value: "ISO"}}
+		p.core.Begin(p.start)
+	case "version":
+		p.start.Params = []pgwire.Parameter{{Name: "server_version", Value: d.CmdArgs[0].Key}}
 		p.core.Begin(p.start)
 	case "read-only":
 		p.start.ReadOnly = true
@@ -382,6 +388,8 @@ type fakeEnv struct {
 	clockOff   bool
 	noLastVal  bool   // NoteNoLastValue was called
 	readings   uint64 // number of catalog reads
+	now        time.Duration
+	txBegan    time.Duration
 	events     []string
 
 	untilWrite    bool
@@ -418,6 +426,8 @@ func (e *fakeEnv) set(t *testing.T, key, value string) {
 		e.untilWrite, e.readsAlone = true, true
 	case "constants":
 		e.constants = true
+	case "now":
+		e.now = time.Duration(number()) * time.Millisecond
 	case "confirms":
 		e.confirms = true
 	case "reading":

@@ -2,6 +2,7 @@ package session
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -585,6 +586,12 @@ func (own *settings) noteError(failed bool) { own.failed = failed }
 func (own *settings) noteConfig(row []byte) {
 	own.ensureRare()
 	own.config = bytes.Clone(row)
+}
+
+// serverMajor returns the major version of PostgreSQL that the client was told, or 0 if it is unknown.
+func (own *settings) serverMajor() (major int) {
+	_, _ = fmt.Sscanf(own.reported.value("server_version"), "%d", &major)
+	return major
 }
 
 // encoding returns the session's client_encoding.

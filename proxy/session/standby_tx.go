@@ -21,6 +21,9 @@ type standbyTransaction struct {
 	usesTime   bool        // a query depends on the current time, such as now(), which is fixed at BEGIN
 	first      *lb.Verdict // classification of the transaction's first query, which identifies it on a retry
 
+	// clocked is true if the TxClock has started with the timer of transaction_timeout (tx_timeout.go).
+	clocked bool
+
 	deferred bool // the client's BEGIN has been answered, but no server has the transaction
 	parked   bool // the transaction has been parked at least once (park.go)
 	hasState bool // it was parked with savepoints or settings, or opened after an error; only a move restores these

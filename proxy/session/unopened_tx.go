@@ -261,6 +261,7 @@ func (x *exchange) openTx() {
 	x.replay.insertAnswered(begin, raw)
 	x.replay.slot = Standby
 	x.txOnStandby.note(&begin)
+	x.startTxTimer()
 	for _, savepoint := range u.savepoints {
 		x.settings.trackTxCommand(savepoint.verdict, []byte("SAVEPOINT"))
 	}

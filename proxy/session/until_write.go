@@ -117,7 +117,7 @@ func unmovable(queued []message) routing.Reason {
 			bound = true
 		case m.typ == pgwire.Execute, m.typ == pgwire.Query:
 			begins := m.beginsBalanced && statements == 0
-			if !begins && (v.ReadWrite || v.Effects&(lb.EffectBegin|lb.EffectChain) != 0) {
+			if !begins && (v.ReadWrite || v.SetsTxTimeout || v.Effects&(lb.EffectBegin|lb.EffectChain) != 0) {
 				return control
 			}
 			statements, alone, bound = statements+1, alone || !begins && !m.isRead(), false
@@ -158,7 +158,7 @@ func (x *exchange) resumeOnPrimary(r *standbyTransaction, skip int) {
 	p.markResuming(skip)
 	x.txCheckPending = x.txCheckPending || p.pending() > skip
 	if r.answered {
-		x.checkIsolation(r.first)
+		x.checkIsolation(r)
 	}
 	if r.failed {
 		x.failTransaction(Primary)

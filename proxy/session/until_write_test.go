@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 )
 
 func (e *fakeEnv) BalancesTx(namesLevel bool) bool {
@@ -12,6 +13,8 @@ func (e *fakeEnv) BalancesTx(namesLevel bool) bool {
 }
 
 func (e *fakeEnv) DefaultsToReadCommitted() bool { return e.readsAlone }
+func (e *fakeEnv) StartTxClock()                 { e.txBegan = e.now }
+func (e *fakeEnv) TxAge() time.Duration          { return e.now - e.txBegan }
 func (e *fakeEnv) TxEndedUnopened()              { e.unopened++ }
 
 func (e *fakeEnv) TxLeftStandby(moved bool) {

@@ -87,6 +87,42 @@ func TestUntilWrite(t *testing.T) {
 	})
 }
 
+// TestTransactionTimeout checks that a move does not give a transaction more time. A delay can only end the transaction
+// earlier. make test-versions runs this test with a server that has the setting.
+func TestTransactionTimeout(t *testing.T) {
+	pgtest.Long(t)
+	f := newFixture(t, "CREATE TABLE fixed AS SELECT 0 AS v; CREATE TABLE n AS SELECT 0 AS v")
+	p := f.start(t, proxytest.Options{Balance: "transactions: until_write, consistency: eventual", Sections: "pool: {mode: transaction}\n"})
+	f.awaitStandbys(t, p)
+	const move = "BEGIN; SET LOCAL work_mem = 999; SELECT v FROM fixed -> standby; UPDATE n SET v = 0 -> primary; "
+	conn := connect(t, p)
+	f.runTransactions(t, conn, simple, move+"COMMIT")
+	known, err := queryValue(t.Context(), conn, simple, "", "SELECT current_setting('transaction_timeout', true)")
+	if must(t, err); known == "" {
+		t.Log("the server has no transaction_timeout, so only the move was tested")
+		return
+	}
+	for _, value := range []string{"0", "1d", "1h", "10min", "601s", "600001ms", "2147483647ms"} {
+		f.runTransactions(t, conn, simple, "SET transaction_timeout = '"+value+"'; "+move+"SHOW transaction_timeout -> = "+value+"; COMMIT")
+	}
+	const sleep = "/* pgproxy: standby */ SELECT pg_sleep(1.5); "
+	for _, begin := range []string{
+		"BEGIN; SET LOCAL transaction_timeout = '2s'; ",
+		"SET transaction_timeout = '2s'; BEGIN; SET LOCAL work_mem = 999; ",
+		"SET transaction_timeout = '2s'; BEGIN READ ONLY; ",
+	} {
+		conn := connect(t, p)
+		for sql := range strings.SplitSeq(begin+sleep+"SELECT count(*) FROM pg_class; SELECT pg_sleep(0.6); COMMIT", "; ") {
+			if err = conn.Exec(t.Context(), sql).Close(); err != nil {
+				break
+			}
+		}
+		if err == nil || code(err) != "25P04" && !conn.IsClosed() {
+			t.Errorf("%sa transaction of more than 2 s ended with %s, want 25P04", begin, code(err))
+		}
+	}
+}
+
 // runTransactions runs a script in the notation of untilWriteScripts.
 func (f *fixture) runTransactions(t *testing.T, conn *pgconn.PgConn, way protocol, script string) {
 	t.Helper()
