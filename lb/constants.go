@@ -26,6 +26,9 @@ type Constant struct {
 	Type       uint32 // OID of the type that the parameter must have
 }
 
+// Comment is the range of a comment in a query string.
+type Comment struct{ Start, End int }
+
 // These are the OIDs of the types of constants (pg_type.dat).
 const (
 	oidInt8    = 20
@@ -52,7 +55,8 @@ func (c Constant) AppendValue(dst, sql []byte) []byte {
 // Constants finds the constants that parameters can replace. It reuses its memory, so only one goroutine may use it at
 // a time. The zero value is ready to use.
 type Constants struct {
-	List []Constant // result of the last Find, in the order of the query string
+	List     []Constant // result of the last Find, in the order of the query string
+	Comments []Comment  // the comments that the last Find has passed, in the same order
 
 	pieces []piece
 	levels []nesting

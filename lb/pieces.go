@@ -84,10 +84,10 @@ func keywordKind(word []byte) pieceKind {
 	return pieceName
 }
 
-// split sets c.pieces, using the classifier's lexer for each token. It returns false if sql fails rule 4 or 5 of
+// split sets c.pieces and c.Comments, using the classifier's lexer for each token. It returns false if sql fails rule 4 or 5 of
 // constants.go.
 func (c *Constants) split(sql []byte, settings LexSettings) bool {
-	c.pieces = c.pieces[:0]
+	c.pieces, c.Comments = c.pieces[:0], c.Comments[:0]
 	l := lexer{s: sql, out: c.word, scs: settings.StandardConformingStrings}
 	for i := 0; i < len(sql); {
 		if class[sql[i]]&classSpace != 0 {
@@ -99,8 +99,10 @@ func (c *Constants) split(sql []byte, settings LexSettings) bool {
 		if !ok {
 			return false
 		}
-		if len(l.out) > 0 { // a comment leaves nothing
+		if len(l.out) > 0 {
 			c.pieces = append(c.pieces, piece{kind, int32(i), int32(end)})
+		} else { // a comment leaves nothing
+			c.Comments = append(c.Comments, Comment{i, end})
 		}
 		i = end
 	}

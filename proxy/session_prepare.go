@@ -73,15 +73,28 @@ func (e *sessionEnv) PrepareTerms() (session.PrepareMode, session.PrepareTerms) 
 // ShouldPrepare reports whether a statement repeats, is not listed in except, and has neither been slow nor
 // failed with parameters.
 func (e *sessionEnv) ShouldPrepare(hash uint32, sql []byte) bool {
-	rule := e.prepare.rule
-	if e.cluster.Plans.IsSlow(e.planKey(hash), e.time()) {
-		e.prepare.declined = routing.SlowPlan
-		return false
+	p := &e.prepare
+	switch {
+	case e.cluster.Plans.IsSlow(e.planKey(hash), e.time()):
+		p.declined = routing.SlowPlan
+	case !p.rule.AtOnce && !e.database.Repeats(hash, e.time()):
+		if p.declined = routing.Infrequent; e.repeatsWithoutComments(sql) && !p.rule.Excepts(sql) {
+			p.declined = routing.Comment
+		}
+	case p.rule.Excepts(sql):
+		p.declined = routing.Infrequent
+	case p.rule.Constants != nil && p.rule.Constants.IsUnfit(hash^e.database.NameHash(), e.Sharing().Proof):
+		p.declined = routing.Ineligible
+	default:
+		return true
 	}
-	if !rule.AtOnce && !e.database.Repeats(hash, e.time()) || rule.Excepts(sql) {
-		return false
-	}
-	return rule.Constants == nil || !rule.Constants.IsUnfit(hash^e.database.NameHash(), e.Sharing().Proof)
+	return false
+}
+
+// repeatsWithoutComments counts a sight of a query string that has comments, and reports whether the rest of it repeats.
+func (e *sessionEnv) repeatsWithoutComments(sql []byte) bool {
+	bare := lb.WithoutComments(sql)
+	return len(bare) < len(sql) && e.database.Repeats(crc32.ChecksumIEEE(bare), e.time())
 }
 
 // planKey identifies a statement in prepare.Plans. It includes the role, whose policies and settings affect the plan.
@@ -130,7 +143,7 @@ func (e *sessionEnv) FindParameters(sql []byte, found *lb.Constants) bool {
 	case !found.Find(sql, e.settings):
 		return false
 	case !rule.AtOnce:
-		found.List = rule.Constants.KeepVarying(e.database.NameHash(), sql, found.List)
+		rule.Constants.KeepVarying(e.database.NameHash(), sql, found)
 	}
 	return true
 }

@@ -25,6 +25,7 @@ const (
 	Clock
 	Batch
 	StandbyError
+	SetConfig
 
 	ByClient
 	ByProxy
@@ -36,6 +37,7 @@ const (
 	PrepareOff
 	SchemaUnknown
 	Infrequent
+	Comment
 	PlanTrial
 	SlowPlan
 
@@ -56,7 +58,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	NoStandby: {
 		"no_standby", "no standby is available for this session's reads",
-		"check the standbys and their lag with pgproxy status",
+		"start or attach a standby, or reduce its lag; pgproxy status shows the state of each",
 	},
 	RecentWrite: {
 		"recent_write", "no standby has yet replayed the WAL that the session must see",
@@ -65,7 +67,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	Transaction: {"transaction", inTransaction, "set balance.transactions: until_write, or use BEGIN READ ONLY"},
 	TransactionMode: {
 		"transaction_mode", inTransaction,
-		"use BEGIN READ ONLY, or until_write with a plain BEGIN at READ COMMITTED and no SET or SHOW before the reads",
+		"use BEGIN READ ONLY below SERIALIZABLE, or until_write with a plain BEGIN at READ COMMITTED; with either, send BEGIN alone and run no SET or SHOW before the reads",
 	},
 	AfterWrite: {
 		"after_write", "an earlier statement of the transaction or pipeline may have written or locked data",
@@ -73,7 +75,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	SessionState: {
 		"session_state", "the session has state on the primary that the statement may need, such as a temporary table",
-		"drop temporary tables, release advisory locks and reset default_transaction_* after use, or run DISCARD ALL",
+		"remove temporary tables with ON COMMIT DROP or DISCARD TEMP, release advisory locks and reset default_transaction_* after use, or run DISCARD ALL",
 	},
 	Lock: {"lock", "the statement locks rows or uses an advisory lock", "no change helps, because only the primary can hold the lock"},
 	Function: {
@@ -82,15 +84,15 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	ServerSpecific: {
 		"server_specific", "the result depends on the server, as with system catalogs, settings and unlogged tables",
-		"if any server's result will do, add the comment /* pgproxy: standby */",
+		"if any server's result will do, add the comment /* pgproxy: standby */; for an unlogged table, only SET LOGGED helps",
 	},
 	Catalog: {
 		"not_analyzed", "pgproxy was loading the catalog, or could not analyze the statement",
 		"avoid frequent DDL, look for catalog errors in the pgproxy log, and check client_encoding and standard_conforming_strings",
 	},
 	Clock: {
-		"clock", "the statement uses the current time, and its transaction may write or the standby's clock differs",
-		"pass the time as a parameter, and synchronize the servers' clocks",
+		"clock", "the statement uses the current time or is an EXECUTE, and its transaction may write or the standby's clock differs",
+		"pass the time as a parameter, let the driver prepare statements instead of using EXECUTE, and synchronize the servers' clocks",
 	},
 	Batch: {
 		"batch", "the read uses a cursor or row limit, exceeds 64 kB, or was sent with a statement that needs the primary",
@@ -98,7 +100,11 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	StandbyError: {
 		"standby_error", "the statement or its transaction recently could not finish on a standby",
-		"look for the error in the standby's server log",
+		"remove the cause of the error in the standby's server log; the reads then return to the standbys within ten minutes",
+	},
+	SetConfig: {
+		"set_config", "the transaction has called set_config or changed a custom setting, which keeps it on the primary",
+		"no change helps for a custom setting, such as a tenant; for a built-in setting, use SET LOCAL instead",
 	},
 
 	ByClient: {"client", "the client prepared the statement", ""},
@@ -117,7 +123,7 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	InTransaction: {
 		"in_transaction", "pool.prepare does not apply to a transaction that has begun on a server",
-		"read before the transaction's first write, lock or SET, or let the driver prepare the statement",
+		"let the driver prepare the statement, or use until_write with a plain BEGIN and read before the first write, lock, SET or set_config",
 	},
 	Ineligible: {
 		"ineligible", "the statement, its batch or the session's state does not meet the conditions of pool.prepare",
@@ -130,7 +136,11 @@ var reasons = [NumReasons]struct{ name, meaning, advice string }{
 	},
 	Infrequent: {
 		"infrequent", "the statement has not repeated often enough, or matches except in pool.prepare",
-		"pass values as parameters, so that the query string repeats",
+		"pass values as parameters, so that the query string repeats, or narrow except; a statement that runs less than five times in ten seconds stays unprepared",
+	},
+	Comment: {
+		"comment", "the statement repeats, but its comment changes, as one with a trace ID does",
+		"keep only constant tags in comments and omit those such as traceparent, or accept that these reads are not prepared",
 	},
 	PlanTrial: {
 		"plan_trial", "a prepared read was unusually slow, so pgproxy compared the statement with and without preparation",

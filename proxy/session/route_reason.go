@@ -141,7 +141,7 @@ func (pl *router) countReads(prepared bool) {
 		route, example := routing.Standby, v
 		switch {
 		case pl.input.batch.slot == Standby:
-		case own == routing.Standby:
+		case own == routing.Standby, pl.cause.reason == routing.SetConfig && own != routing.None && own != routing.Lock:
 			route, example = cmp.Or(pl.cause.reason, routing.Batch), cmp.Or(pl.cause.by, v)
 		default:
 			route = own
@@ -163,14 +163,16 @@ func (x *exchange) executesRead(v *lb.Verdict) bool {
 func (pl *router) noteNotRead(v *lb.Verdict) {
 	b := &pl.input.batch
 	switch {
+	case v.Effects&lb.EffectSetConfig != 0, v.Effects&(lb.EffectSetLocal|lb.EffectCustom) == lb.EffectSetLocal|lb.EffectCustom:
+		pl.cause = primaryCause{routing.SetConfig, v}
 	case v.Effects&lb.EffectBegin != 0:
 		if b.kind == batchWrites && !b.beginsBalanced && b.hint != lb.ToPrimary {
 			pl.cause = pl.causeOfBegin(v)
 		}
+	case pl.cause.reason == routing.SetConfig: // the advice for any other reason would not move the reads
 	case v.Effects&lb.EffectIsolation != 0:
 		pl.cause = primaryCause{routing.TransactionMode, v}
-	case v.Reason == routing.Lock, v.Effects&lb.EffectLockTable != 0,
-		v.Reason == routing.None && v.Effects&lb.EffectSetConfig == 0 && !needsNoData(v):
+	case v.Reason == routing.Lock, v.Effects&lb.EffectLockTable != 0, v.Reason == routing.None && !needsNoData(v):
 		pl.cause = primaryCause{reason: routing.AfterWrite}
 	case v.Reason != routing.None && pl.cause.reason == routing.Transaction: // until_write would move here
 		pl.cause = primaryCause{v.Reason, v}

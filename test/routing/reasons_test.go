@@ -27,6 +27,9 @@ var (
 		"BEGIN; TABLE fixed -> transaction; UPDATE n SET v = 0; TABLE fixed -> after_write; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
 		"BEGIN READ WRITE; TABLE fixed -> transaction_mode; COMMIT; BEGIN READ ONLY; TABLE fixed -> standby; COMMIT",
 		"BEGIN; DECLARE c CURSOR FOR TABLE fixed -> batch; FETCH c; COMMIT",
+		"BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); TABLE fixed -> set_config; COMMIT; TABLE fixed -> standby",
+		"BEGIN; SET LOCAL app.tenant = 1; SELECT current_setting('app.tenant') -> set_config; UPDATE n SET v = 0; TABLE fixed -> set_config; " +
+			"SELECT v FROM n FOR UPDATE -> lock; COMMIT; BEGIN; TABLE fixed -> transaction; COMMIT",
 		"SET default_transaction_isolation = serializable; TABLE fixed -> session_state",
 	}
 	untilWriteReasons = []string{
@@ -35,6 +38,7 @@ var (
 		"BEGIN; TABLE fixed -> standby; SELECT now() -> clock; TABLE fixed -> clock; COMMIT",
 		"BEGIN; TABLE fixed -> standby; SELECT count(*) FROM pg_class -> server_specific; TABLE fixed -> server_specific; COMMIT",
 		"BEGIN; SHOW work_mem; TABLE fixed -> transaction_mode; COMMIT",
+		"BEGIN; TABLE fixed -> standby; SELECT set_config('app.tenant', '1', true); TABLE fixed -> set_config; COMMIT",
 		"/* pgproxy: primary */ BEGIN; TABLE fixed -> configured; COMMIT",
 	}
 )
@@ -103,6 +107,19 @@ func TestReasons(t *testing.T) {
 		conn := connect(t, p.Proxy)
 		await.True(t, "a read is prepared", func() bool { return p.run(t, conn, simple, "TABLE fixed") == "standby pgproxy" })
 		p.check(t, conn, simple, "SELECT v + 1 FROM fixed", "standby infrequent")
+		for _, way := range []protocol{simple, extended} {
+			await.Until(t, "a read has the reason comment", func(context.Context) error {
+				sql, tag := f.mark("SELECT v FROM fixed WHERE v = 0")
+				if way == simple {
+					sql, tag = f.mark(fmt.Sprint("SELECT v FROM fixed WHERE v > ", f.tag))
+				}
+				got := p.run(t, conn, way, sql)
+				if f.role(t, tag) == "nowhere" {
+					t.Fatalf("no server has logged %s, want each read's own comment", tag)
+				}
+				return await.Equal(got, "standby comment")
+			}, await.Every(0))
+		}
 		p.check(t, conn, simple, "TABLE fixed; TABLE fixed", "standby ineligible")
 		p.check(t, conn, simple, "BEGIN", "")
 		p.check(t, conn, simple, "TABLE fixed", "transaction before_write")
@@ -132,6 +149,7 @@ func TestReasons(t *testing.T) {
 		conn := connect(t, p.Proxy)
 		p.check(t, conn, simple, "UPDATE n SET v = 1", "")
 		p.check(t, conn, simple, "TABLE n", "recent_write simple_query")
+		p.checkScripts(t, []string{"UPDATE n SET v = 1; BEGIN READ ONLY; SELECT set_config('app.tenant', '1', true); TABLE n -> set_config; COMMIT"})
 		for _, s := range f.Servers[1:] {
 			p.command(t, "detach", s.Name)
 		}
@@ -172,12 +190,20 @@ func (p counted) report(t *testing.T) pcp.Routing {
 // run runs a statement and returns the reasons whose counts it has increased, separated by spaces.
 func (p counted) run(t *testing.T, conn *pgconn.PgConn, way protocol, sql string) string {
 	t.Helper()
+	return p.reasonsOf(t, func(reads uint64) {
+		_, err := queryValue(t.Context(), conn, way, fmt.Sprint(reads, sql[:5], len(sql)), sql)
+		must(t, err)
+	})
+}
+
+// reasonsOf is run for any function, which receives the number of reads so far.
+func (p counted) reasonsOf(t *testing.T, f func(reads uint64)) string {
+	t.Helper()
 	before, counts := p.report(t), map[string]uint64{}
 	for _, c := range slices.Concat(before.Routes, before.Preparation) {
 		counts[c.Reason] = c.Reads
 	}
-	_, err := queryValue(t.Context(), conn, way, fmt.Sprint(before.Reads, sql[:5], len(sql)), sql)
-	must(t, err)
+	f(before.Reads)
 	var reasons []string
 	after := p.report(t)
 	for _, c := range slices.Concat(after.Routes, after.Preparation) {

@@ -34,21 +34,28 @@ type Constants struct {
 // NewConstants returns a Constants that has seen nothing.
 func NewConstants() *Constants { return &Constants{seed: maphash.MakeSeed()} }
 
-// KeepVarying counts the values of the constants of sql, and returns those that have shown more than fewValues. A constant
-// is identified by scope, its number, and the text around all the constants. The result reuses the memory of constants.
-func (c *Constants) KeepVarying(scope uint32, sql []byte, constants []lb.Constant) []lb.Constant {
-	shape, from := uint64(scope), 0
-	for _, constant := range constants {
-		shape, from = mix(shape^maphash.Bytes(c.seed, sql[from:constant.Start])), constant.End
+// KeepVarying counts the values of the constants that were found in sql, and removes those from found.List that have not
+// shown more than fewValues. A constant is identified by scope, its number, and the text around all the constants. That text
+// excludes comments, which would otherwise fill the memory if they differ for each request.
+func (c *Constants) KeepVarying(scope uint32, sql []byte, found *lb.Constants) {
+	shape, from, comments := uint64(scope), 0, found.Comments
+	skip := func(start, end int) {
+		for ; len(comments) > 0 && comments[0].Start < start; comments = comments[1:] {
+			shape, from = mix(shape^maphash.Bytes(c.seed, sql[from:comments[0].Start])), comments[0].End
+		}
+		shape, from = mix(shape^maphash.Bytes(c.seed, sql[from:start])), end
 	}
-	shape ^= maphash.Bytes(c.seed, sql[from:])
-	kept := constants[:0]
-	for i, constant := range constants {
+	for _, constant := range found.List {
+		skip(constant.Start, constant.End)
+	}
+	skip(len(sql), len(sql))
+	kept := found.List[:0]
+	for i, constant := range found.List {
 		if c.varies(mix(shape+uint64(i)), sql[constant.Start:constant.End]) {
 			kept = append(kept, constant)
 		}
 	}
-	return kept
+	found.List = kept
 }
 
 // varies counts a value of the constant with the given key, and reports whether the constant has shown enough values.

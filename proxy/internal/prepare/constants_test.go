@@ -15,7 +15,8 @@ func varying(t *testing.T, c *Constants, scope uint32, table string, status, id 
 	if !found.Find(sql, lb.LexSettings{StandardConformingStrings: true, SafeEncoding: true}) {
 		t.Fatalf("%s must run unchanged", sql)
 	}
-	for _, constant := range c.KeepVarying(scope, sql, found.List) {
+	c.KeepVarying(scope, sql, &found)
+	for _, constant := range found.List {
 		values += string(sql[constant.Start:constant.End])
 	}
 	return values
@@ -46,6 +47,21 @@ func TestKeepVaryingWhenFull(t *testing.T) {
 	}
 	if got != "99" {
 		t.Errorf("the query has the parameters %q, want 99", got)
+	}
+}
+
+// TestKeepVaryingIgnoresComments checks that a query whose comment changes is learned, and evicts no other query.
+func TestKeepVaryingIgnoresComments(t *testing.T) {
+	c := NewConstants()
+	for i := range 100 {
+		varying(t, c, 1, "t /* constant */", 0, i)
+	}
+	traced := ""
+	for i := range 100_000 {
+		traced = varying(t, c, 1, fmt.Sprintf("/* trace %d */ u -- span %d\n", i, i), 0, i)
+	}
+	if got := varying(t, c, 1, "t /* constant */", 0, 7); got != "7" || traced != "99999" {
+		t.Errorf("the constant and the changing query have the parameters %q and %q, want 7 and 99999", got, traced)
 	}
 }
 

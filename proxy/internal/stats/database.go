@@ -38,7 +38,7 @@ const (
 // DatabaseTotals holds a database's counters, summed over all shards.
 type DatabaseTotals [numCounters]uint64
 
-// DatabaseShard holds the counters that the sessions of one event loop update. It fills three pairs of cache lines.
+// DatabaseShard holds the counters that the sessions of one event loop update. It fills four pairs of cache lines.
 type DatabaseShard struct {
 	counters [numCounters]atomic.Uint64
 }

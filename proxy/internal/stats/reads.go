@@ -8,7 +8,7 @@ import (
 )
 
 // maxReasons is the number of counters that are reserved for reasons.
-const maxReasons = 30
+const maxReasons = 46
 
 var _ [maxReasons - routing.NumReasons]struct{} // does not compile if there are too many
 
@@ -17,7 +17,7 @@ func Reads(r routing.Reason) Counter { return firstReason + Counter(r) }
 
 // examples holds one statement for each reason.
 type examples struct {
-	current  atomic.Uint32 // has a bit for each reason whose example is from this Period
+	current  atomic.Uint64 // has a bit for each reason whose example is from this Period
 	byReason [routing.NumReasons]atomic.Pointer[routing.Example]
 }
 
