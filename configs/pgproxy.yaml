@@ -375,7 +375,8 @@ failover:
   # The maximum amount of WAL, in bytes, to retain for a standby that is not streaming. A standby
   # that needs more is rebuilt when it returns. The limit does not apply to a standby that is
   # starting up, or to your own slots on the primary. It does apply to the copies of your slots on
-  # other servers until they are used. 0 means no limit.
+  # other servers until they are used. 0 means no limit. Whatever the value, pgproxy gives the WAL
+  # up before the disk is full.
   slot_keep: 17179869184
   # Whether commits wait for a standby, so that a failover cannot lose them. This key and the next
   # two must be the same on all members. `on` and `strict` require `mode: managed`.

@@ -241,6 +241,19 @@ groups:
         annotations:
           summary: "{{ $labels.backend }} has rejected a shared setting"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyWalGivenUp
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="wal_given_up"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "The primary has given up the WAL for {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxySpaceHeld
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="space_held"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Old data or WAL takes up the remaining space of {{ $labels.backend }}"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
       - alert: PgproxyExtensionMissing
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="extension_missing"}) == 1
         for: 5m

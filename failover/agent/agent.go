@@ -165,7 +165,7 @@ func assemble(cfg Config, deps Deps, dir string) *Agent {
 		OnDRBD: deps.Disk != nil, BeforeStart: a.beforeServing,
 		Disconnected: func() { a.background.Go(func() { a.Inspect(a.runCtx) }) },
 	}, log)
-	a.disk.path = a.server.DataDir
+	a.disk.path, a.disk.segment = a.server.DataDir, func() uint64 { return a.server.Layout().Segment }
 	a.addKeepers()
 	a.slots.a, a.problems.a, a.extensions.a, a.upgrade.a = a, a, a, a
 	a.comparer.a, a.comparer.inspected = a, make(chan struct{}, 1)
@@ -201,6 +201,9 @@ func (a *Agent) Local() *cluster.Local {
 	l.Comparison.Pending = l.Comparison.Pending && l.Server != cluster.ServerHung
 	a.problems.report(&l)
 	a.synchronous.Report(&l)
+	if l.Server == cluster.ServerPrimary {
+		l.WALGivenUp = a.slots.givenUp()
+	}
 	l.WALDirectory = a.server.Layout().WALDirectory
 	a.archive.Report(&l)
 	a.upgrade.report(&l)
@@ -295,7 +298,7 @@ func (a *Agent) startCheckpoint() {
 	go func() {
 		defer a.background.Done()
 		if err := a.checkpoint(a.runCtx); err != nil && a.runCtx.Err() == nil {
-			a.log.Warn("checkpoint after the promotion failed", "err", err)
+			a.log.Warn("could not run a checkpoint", "err", err)
 		}
 	}()
 }

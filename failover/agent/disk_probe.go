@@ -19,7 +19,8 @@ import (
 // diskProbe repeatedly tests whether a small write to the data directory reaches the disk. A hanging write
 // cannot be canceled, so its goroutine may outlive the agent.
 type diskProbe struct {
-	path func() string // returns the data directory
+	path    func() string // returns the data directory
+	segment func() uint64 // returns the size of a WAL segment, or 0 if it is unknown
 
 	mu struct {
 		sync.Mutex
@@ -108,7 +109,7 @@ func (d *diskProbe) write(dir string) {
 	errorText := ""
 	if disk.Exists(filepath.Join(dir, "PG_VERSION")) {
 		wal := disk.Resolve(filepath.Join(dir, "pg_wal"))
-		full, _ := disk.Full(serverDirs(dir))
+		full, _ := disk.Full(serverDirs(dir), d.segment())
 		errorText = cmp.Or(full, describeWriteError(dir, writeProbeFile(filepath.Join(dir, probeFile))), describeWriteError(wal, createUnnamed(wal)))
 	}
 	d.mu.Lock()

@@ -42,6 +42,7 @@ func (a *Agent) addKeepers() {
 		Server: s, Conn: s.Conn, AutoConf: s.AutoConf, Log: a.log,
 		State: d.State, Changed: d.Changed, Nudge: d.Nudge, Reports: d.Reports,
 		Local: inspected, Confirm: a.confirmSetting, ConnectTo: connectTo, ReadSenders: a.synchronous.ReadSenders,
+		Releases: a.slots.releases,
 	})
 }
 

@@ -51,6 +51,8 @@ type problemFinder struct {
 	// found holds the problems that housekeeping last found on the server. It is nil until the first
 	// check.
 	found atomic.Pointer[[]cluster.LocalProblem]
+	// spaceUsers holds the value of cluster.Local.SpaceUsers. It is nil until the first check.
+	spaceUsers atomic.Pointer[[]string]
 	// settings holds the compared settings as of the last check. It is nil until then.
 	settings atomic.Pointer[comparedSettings]
 	// rules holds the server's rules. It is nil until extensionChecker.run has first read them.
@@ -87,6 +89,7 @@ func (f *problemFinder) report(l *cluster.Local) {
 	if missing := f.a.extensions.missing.Load(); missing != nil {
 		l.MissingExtensions = *missing
 	}
+	l.SpaceUsers = *cmp.Or(f.spaceUsers.Load(), new([]string))
 	if found := f.found.Load(); found != nil {
 		switch l.Server {
 		case cluster.ServerPrimary, cluster.ServerStandby, cluster.ServerUnknown, cluster.ServerHung:
@@ -112,15 +115,18 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	add := func(kind cluster.ProblemKind, detail string) {
 		all = append(all, cluster.LocalProblem{Kind: kind.String(), Detail: detail})
 	}
-	full, _ := disk.Full(tablespaces(f.a.server.DataDir()))
+	full, _ := disk.Full(tablespaces(f.a.server.DataDir()), 0)
 	// Report a full tablespace here, because the test writes that detect other write failures do not touch
 	// tablespaces.
 	if full != "" && primary {
 		add(cluster.ProblemWritesFail, full)
 	}
-	if _, filling := disk.Full(serverDirs(f.a.server.DataDir())); filling != "" {
+	var users []string
+	if _, filling := disk.Full(serverDirs(f.a.server.DataDir()), s.layout.Segment); filling != "" {
 		add(cluster.ProblemDiskFilling, filling)
+		users = f.a.spaceUsers(ctx)
 	}
+	f.spaceUsers.Store(&users)
 	if primary {
 		row, err := query.Row(ctx, f.a.server.Conn, problemQuery)
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -53,12 +54,16 @@ type slotKeeper struct {
 	// without a replication slot. lastStandbyAt is when this server was last seen running as a standby.
 	slotlessReceivers []string
 	lastStandbyAt     time.Time
+
+	lastFree uint64 // free bytes on the disk of pg_wal at the previous update
+	space    atomic.Pointer[slotSpace]
 }
 
 // update applies the changes that plan.NextSlots returns to the local server. It uses the persistent
 // connection, and opens a separate one only to create or drop a slot, because that waits for the disk.
 func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 	results, err := k.a.server.Conn.Run(ctx, slotQuery+`; SELECT checkpoint_lsn, redo_lsn, current_setting('max_replication_slots'),
+		pg_size_bytes(current_setting('wal_segment_size')), pg_size_bytes(current_setting('max_wal_size')),
 		least(pg_last_wal_replay_lsn(), redo_lsn) FROM pg_control_checkpoint()`)
 	if err != nil {
 		return fmt.Errorf("read the replication slots: %w", err)
@@ -74,6 +79,7 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 	}
 	r := query.Reader{Row: query.Text(results[1])[0]}
 	v.Checkpoint, v.Redo, v.MaxSlots = r.LSN(), r.LSN(), int(r.Number())
+	segment, maxWAL := r.Number(), r.Number()
 	if v.Standby {
 		v.KeepFrom, v.Unarchived, k.lastStandbyAt = r.LSN(), k.a.archive.KeepFrom(), time.Now()
 		for _, o := range k.a.deps.Observations() {
@@ -94,12 +100,18 @@ func (k *slotKeeper) update(ctx context.Context, last inspection) error {
 		}
 		v.Mirrored = next
 	}
+	k.readSpace(ctx, &v, segment, maxWAL)
 	var failed error
+	var givenUp []string
 	for _, c := range plan.NextSlots(v) {
+		slot := c.Create + c.Drop + c.Advance
 		if err := k.change(ctx, c); err != nil && failed == nil {
-			failed = fmt.Errorf("update replication slot %s: %w", c.Create+c.Drop+c.Advance, err)
+			failed = fmt.Errorf("update replication slot %s: %w", slot, err)
+		} else if err == nil && c.ForSpace && c.Create == "" {
+			givenUp = append(givenUp, slot)
 		}
 	}
+	k.noteGivenUp(&v, givenUp)
 	return failed
 }
 
@@ -216,6 +228,9 @@ func (k *slotKeeper) change(ctx context.Context, c plan.SlotChange) error {
 		return err
 	}
 	defer query.Close(conn)
+	if c.ForSpace && c.Drop != "" {
+		return evict(ctx, conn, c.Drop)
+	}
 	_, err = query.Row(ctx, conn, slotSQL(c))
 	return err
 }

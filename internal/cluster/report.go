@@ -375,6 +375,11 @@ type Local struct {
 	// RemoteApply is set if the server, a database or a role has synchronous_commit = remote_apply.
 	RemoteApply bool `json:"remote_apply,omitempty"`
 
+	// WALGivenUp lists the standbys whose WAL this primary has given up for space, until they stream again.
+	WALGivenUp []string `json:"wal_given_up,omitempty"`
+	// SpaceUsers describes what takes up space that the agent does not free, while a disk is nearly full.
+	SpaceUsers []string `json:"space_users,omitempty"`
+
 	// WALDirectory is the target of pg_wal if that is a symbolic link. A standby that takes its first base
 	// backup from this server puts its WAL at the same path.
 	WALDirectory string `json:"wal_directory,omitempty"`

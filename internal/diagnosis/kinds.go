@@ -235,6 +235,20 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "1m", Summary: "$backend has rejected a shared setting"},
 	},
 	{
+		Name: "wal_given_up", Public: public.Name,
+		Text:    "%s has given up the WAL for this standby, because its disk was running out of space; the standby will need the archive or a rebuild",
+		Meaning: "The primary has [given up the WAL](replication-details.md#replication-slots) that it kept for an absent or lagging standby, so that its disk does not fill.",
+		Remedy:  "Bring the standby back. If `restore_command` does not supply the WAL, its agent rebuilds it.",
+		Alert:   Alert{Level: "warning", Summary: "The primary has given up the WAL for $backend"},
+	},
+	{
+		Name:    "space_held",
+		Text:    "pgproxy never deletes these to gain space: %s",
+		Meaning: "A disk is nearly full, and the server has an old data directory, WAL that is not archived, or an inactive slot of another tool.",
+		Remedy:  "The message has the remedy for each.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "Old data or WAL takes up the remaining space of $backend"},
+	},
+	{
 		Name:    "extension_missing",
 		Text:    "its host lacks the files of an installed extension, so statements would fail after its promotion; install: %s",
 		Meaning: "A standby's host lacks the control file or a library of an extension that a database uses. It is only a note if the standby has `failover_priority: 0`.",

@@ -148,6 +148,21 @@ func settingsRejected(s *Snapshot) (all []Finding) {
 	return all
 }
 
+// diskSpace finds the standbys whose WAL the primary has given up for space, and what else fills a server's disk.
+func diskSpace(s *Snapshot) (all []Finding) {
+	for i := range s.State.Backends {
+		b := &s.State.Backends[i]
+		l := cmp.Or(s.agent(b), new(cluster.Local))
+		for _, standby := range l.WALGivenUp {
+			all = append(all, found(Finding{Kind: "wal_given_up", Backend: standby}, b.Name))
+		}
+		if len(l.SpaceUsers) > 0 {
+			all = append(all, found(Finding{Kind: "space_held", Backend: b.Name}, strings.Join(l.SpaceUsers, "; ")))
+		}
+	}
+	return all
+}
+
 // extensionsMissing finds each standby whose host lacks files of an extension that works on the primary. That is only
 // a note if the standby is never promoted automatically.
 func extensionsMissing(s *Snapshot) (all []Finding) {

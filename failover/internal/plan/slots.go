@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"cmp"
 	"fmt"
 	"hash/fnv"
 	"maps"
@@ -32,6 +31,8 @@ func IsExternalSlot(slot string) bool { return !strings.HasPrefix(slot, SlotPref
 type SlotChange struct {
 	Create, Drop, Advance string // slot name; exactly one of the three is set
 	To                    cluster.LSN
+	// ForSpace is true if the change gives up WAL because the disk is running out of space. The slot may be active.
+	ForSpace bool
 }
 
 // SlotView is the input of NextSlots.
@@ -56,6 +57,8 @@ type SlotView struct {
 	Replayed    map[string]cluster.LSN
 	MaxSlots    int    // max_replication_slots
 	MaxRetained uint64 // failover.slot_keep in bytes; 0 means no limit
+	Space       Space
+	Returning   []string // backends whose server is being rewound, rebuilt or started
 
 	// The last three fields concern external slots, which belong to receivers outside the cluster. On a
 	// standby, PrimarySlots maps each external slot of the primary to its restart_lsn, and is nil if they are
@@ -84,6 +87,8 @@ type MirroredSlots map[string]uint32
 //     state is not yet known and nothing is changed.
 //  4. A primary keeps a slot under its own name, so that it can be rewound later (see keepsOwn and
 //     advanceOwn).
+//  5. Before the disk is full, a slot is given up as in rule 2, whatever failover.slot_keep is (see givesUp). A
+//     primary gives up an active slot too.
 //
 // The changes of nextExternalSlots come last.
 func NextSlots(v SlotView) []SlotChange {
@@ -104,6 +109,8 @@ func NextSlots(v SlotView) []SlotChange {
 		backend, ok := wanted[s.Name]
 		delete(wanted, s.Name)
 		switch {
+		case ok && !v.Standby && backend != v.Backend && !v.State.Logical.Holds(backend) && v.givesUp(s, backend):
+			all = append(all, append(forSpace(SlotChange{Drop: s.Name}), SlotChange{Create: s.Name})...)
 		case s.Active, IsExternalSlot(s.Name):
 		case backend == v.Backend && !s.Lost:
 			all = append(all, v.advanceOwn(s)...)
@@ -113,6 +120,8 @@ func NextSlots(v SlotView) []SlotChange {
 			// A new slot would let the consumers of logical slots pass that standby (S13).
 		case s.Lost, v.tooLarge(s):
 			all = append(all, SlotChange{Drop: s.Name}, SlotChange{Create: s.Name})
+		case v.Standby && v.advanceTarget(s, backend) < v.releaseTo() && v.givesUp(s, backend):
+			all = append(all, forSpace(v.advance(s, v.releaseTo())...)...)
 		case v.Standby:
 			all = append(all, v.advance(s, v.advanceTarget(s, backend))...)
 		}
@@ -144,7 +153,8 @@ func (v SlotView) keepsOwn(standbys int) bool {
 }
 
 // advanceOwn advances the slot that a primary keeps under its own name. The slot moves to the last checkpoint
-// once a standby has received that checkpoint, or when it retains more than failover.slot_keep.
+// once a standby has received that checkpoint, when it retains more than failover.slot_keep, or before it fills
+// the disk.
 //
 // The slot exists because pg_rewind reads the old primary's WAL from the last checkpoint before the fork.
 // Without it, any later checkpoint would remove that WAL, including those at shutdown and at the end of crash
@@ -153,6 +163,9 @@ func (v SlotView) advanceOwn(own Slot) []SlotChange {
 	received := slices.ContainsFunc(v.Slots, func(s Slot) bool { return s.Active && !IsExternalSlot(s.Name) && s.Restart > v.Checkpoint })
 	if v.Redo > own.Restart && (received || v.MaxRetained > 0 && own.RetainedBytes > v.MaxRetained) {
 		return []SlotChange{{Advance: own.Name, To: v.Redo}}
+	}
+	if v.fillsDisk(own, v.Redo, false) {
+		return forSpace(SlotChange{Advance: own.Name, To: v.Redo})
 	}
 	return nil
 }
@@ -165,7 +178,8 @@ const spareSlots = 1
 // primary has for a receiver outside the cluster. Those receivers can then continue after the standby is
 // promoted. The rules are:
 //  1. A mirror is advanced to the position of the primary's slot, but not beyond this server's last
-//     checkpoint. It passes the primary's slot only if it retains more than failover.slot_keep.
+//     checkpoint. It passes the primary's slot only if it retains more than failover.slot_keep, or would fill the
+//     disk.
 //  2. A mirror is dropped when the primary's slot is dropped. It stays if the current primary never had the
 //     slot, or if the receiver streams from this standby.
 //  3. After a promotion, failover.slot_keep applies to a mirror until a receiver uses it, because the
@@ -185,6 +199,8 @@ func nextExternalSlots(v SlotView) []SlotChange {
 			all = append(all, SlotChange{Drop: s.Name}, SlotChange{Create: s.Name})
 		case v.Standby && v.PrimarySlots != nil && !there && seen == v.State.Timeline:
 			all = append(all, SlotChange{Drop: s.Name})
+		case v.Standby && seen != 0 && restart < v.KeepFrom && v.fillsDisk(s, v.KeepFrom, true):
+			all = append(all, forSpace(v.advance(s, v.KeepFrom)...)...)
 		case v.Standby:
 			switch {
 			case v.MaxRetained > 0 && s.RetainedBytes > v.MaxRetained:
@@ -261,7 +277,7 @@ func (v SlotView) advanceTarget(s Slot, backend string) cluster.LSN {
 	if v.MaxRetained > 0 && s.RetainedBytes > v.MaxRetained {
 		return v.KeepFrom
 	}
-	to := min(v.KeepFrom, cmp.Or(v.Unarchived, v.KeepFrom))
+	to := v.releaseTo()
 	// The primary already has all WAL that this standby has, so its slot need not wait for any replay
 	// position.
 	if backend == v.State.Primary {

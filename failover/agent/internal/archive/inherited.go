@@ -205,7 +205,7 @@ func (k *Keeper) switchSegment(ctx context.Context) error {
 // superviseArchiver keeps WAL from earlier timelines from blocking a new primary's archiver. inherited names
 // the files of those timelines that are waiting in pg_wal. The previous primary may have archived one of them
 // already, and many archive commands then fail forever, which would block all later WAL. So superviseArchiver
-// moves a failing file to keptWALDir. When the archiver is working again, it hands those files back one at a
+// moves a failing file to KeptDir. When the archiver is working again, it hands those files back one at a
 // time.
 func (k *Keeper) superviseArchiver(ctx context.Context, v view, inherited []string) error {
 	row, err := query.Row(ctx, k.deps.Conn, `SELECT last_failed_wal, (extract(epoch FROM last_failed_time) * 1e6)::bigint FROM pg_stat_archiver`)
@@ -236,10 +236,10 @@ func (k *Keeper) nextDue(kept []string) int {
 	return slices.IndexFunc(kept, func(name string) bool { return time.Since(k.failedAt[name]) >= RetryInterval })
 }
 
-// handToArchiver moves a WAL file from keptWALDir back into pg_wal for the archiver. It marks the file as
+// handToArchiver moves a WAL file from KeptDir back into pg_wal for the archiver. It marks the file as
 // ready first, so that no checkpoint removes it.
 func (k *Keeper) handToArchiver(name string) error {
-	kept, placed := filepath.Join(k.keptWALDir(), name), filepath.Join(k.deps.Server.WALDir(), name)
+	kept, placed := filepath.Join(k.KeptDir(), name), filepath.Join(k.deps.Server.WALDir(), name)
 	err := k.markReady(name)
 	if err == nil && !disk.Exists(placed) {
 		err = disk.Copy(kept, placed)

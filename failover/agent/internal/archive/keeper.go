@@ -108,11 +108,11 @@ type Keeper struct {
 	// switchDue is when a newly promoted primary has to call pg_switch_wal. It is zero if no switch is
 	// pending.
 	switchDue time.Time
-	// failedAt maps the name of a WAL file in keptWALDir to the time when archiving it last failed.
+	// failedAt maps the name of a WAL file in KeptDir to the time when archiving it last failed.
 	failedAt map[string]time.Time
-	// backlogSince is when unarchived WAL files began to wait in keptWALDir. It is zero if there are none.
+	// backlogSince is when unarchived WAL files began to wait in KeptDir. It is zero if there are none.
 	backlogSince time.Time
-	lastError    string // why the WAL files in keptWALDir have not been archived yet
+	lastError    string // why the WAL files in KeptDir have not been archived yet
 }
 
 // New returns a Keeper. Call Load before its other methods.
@@ -199,7 +199,7 @@ type view struct {
 	state       *cluster.State
 	history     []cluster.Fork // history of the cluster's current timeline
 	segmentSize uint64         // size of a WAL segment in bytes
-	kept        []string       // files in keptWALDir that wait to be archived, oldest first
+	kept        []string       // files in KeptDir that wait to be archived, oldest first
 }
 
 // segmentStart returns the start of the WAL segment that contains the given position.
@@ -241,7 +241,7 @@ func (v view) covers(a *cluster.Archived, name string) bool {
 	return a.To > f.Start && (a.Timeline == f.Timeline || a.From <= f.Start)
 }
 
-// dropArchived removes the files in keptWALDir that this server failed to archive and that another server has
+// dropArchived removes the files in KeptDir that this server failed to archive and that another server has
 // archived. It returns the remaining files.
 func (k *Keeper) dropArchived(ctx context.Context, v view) (kept []string, err error) {
 	if len(k.failedAt) == 0 {
@@ -256,7 +256,7 @@ func (k *Keeper) dropArchived(ctx context.Context, v view) (kept []string, err e
 			continue
 		}
 		k.deps.Log.Info("removing the saved copy of a WAL file, because another server has archived that file", "file", name)
-		err = errors.Join(err, disk.Remove(filepath.Join(k.keptWALDir(), name)))
+		err = errors.Join(err, disk.Remove(filepath.Join(k.KeptDir(), name)))
 	}
 	return kept, err
 }
@@ -294,13 +294,13 @@ func (k *Keeper) KeepFrom() cluster.LSN {
 	if p == nil {
 		return 0
 	}
-	if _, filling := disk.Full([]string{k.deps.Server.WALDir()}); filling != "" {
+	if _, filling := disk.Full([]string{k.deps.Server.WALDir()}, k.deps.Server.Layout().Segment); filling != "" {
 		return 0
 	}
 	return p.To
 }
 
-// backlogWait is how long WAL files may wait in keptWALDir to be archived before the agent reports a problem.
+// backlogWait is how long WAL files may wait in KeptDir to be archived before the agent reports a problem.
 const backlogWait = 45 * time.Second
 
 // publish updates the archive part of the agent's report.
@@ -329,7 +329,7 @@ func (k *Keeper) publish(ctx context.Context, v view, primary bool) error {
 	case k.backlogSince.IsZero():
 		k.backlogSince = time.Now()
 	case time.Since(k.backlogSince) >= backlogWait:
-		detail := fmt.Sprintf("files are waiting in %s: %s. Remove a file from there if the archive has an identical one", k.keptWALDir(), k.lastError)
+		detail := fmt.Sprintf("files are waiting in %s: %s. Remove a file from there if the archive has an identical one", k.KeptDir(), k.lastError)
 		r.problems = append(r.problems, cluster.LocalProblem{Kind: cluster.ProblemArchiveBacklog.String(), Detail: detail})
 	}
 	hole, err := k.openHole(ctx, v)

@@ -37,7 +37,7 @@ const (
 	spareBytes = 256 << 20
 )
 
-// KeepUnarchived copies the unarchived WAL of a stopped former primary to keptWALDir. A failure is only
+// KeepUnarchived copies the unarchived WAL of a stopped former primary to KeptDir. A failure is only
 // logged, so that a full disk does not keep a standby down.
 func (k *Keeper) KeepUnarchived(ctx context.Context) {
 	dir := k.deps.Server.DataDir()
@@ -73,17 +73,17 @@ func (k *Keeper) KeepUnarchived(ctx context.Context) {
 		k.deps.Log.Warn("could not save the archive position; it will be lost if pgproxy restarts", "err", err)
 	}
 	if len(ready) > 0 {
-		k.deps.Log.Info("saved unarchived WAL for later archiving", "in", k.keptWALDir(), "files", len(ready))
+		k.deps.Log.Info("saved unarchived WAL for later archiving", "in", k.KeptDir(), "files", len(ready))
 	}
 }
 
-// keepForArchive copies the named files from pg_wal to keptWALDir and marks the originals as archived. size
+// keepForArchive copies the named files from pg_wal to KeptDir and marks the originals as archived. size
 // is the maximum size of one file.
 func (k *Keeper) keepForArchive(names []string, size uint64) error {
 	if len(names) == 0 {
 		return nil
 	}
-	to := k.keptWALDir()
+	to := k.KeptDir()
 	if err := disk.CheckSpace(filepath.Dir(to), "the unarchived WAL", uint64(len(names))*size+spareBytes); err != nil {
 		return err
 	}
@@ -102,20 +102,20 @@ func (k *Keeper) keepForArchive(names []string, size uint64) error {
 	return nil
 }
 
-// keptWALDir returns the directory that holds the unarchived WAL files that the agent has copied out of
+// KeptDir returns the directory that holds the unarchived WAL files that the agent has copied out of
 // pg_wal, until they are archived.
-func (k *Keeper) keptWALDir() string {
+func (k *Keeper) KeptDir() string {
 	if dir := k.deps.Server.DataDir(); disk.CheckSibling(dir) == nil {
 		return dir + unarchivedSuffix
 	}
 	return k.deps.Server.StateFile("unarchived")
 }
 
-// pruneKept removes the files in keptWALDir that contain WAL past a timeline fork, which a failover has
+// pruneKept removes the files in KeptDir that contain WAL past a timeline fork, which a failover has
 // discarded. It returns the files that still have to be archived, oldest first. The cluster state must have a
 // primary.
 func (k *Keeper) pruneKept(v view, primary bool) (kept []string, err error) {
-	dir := k.keptWALDir()
+	dir := k.KeptDir()
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -144,7 +144,7 @@ func (k *Keeper) pruneKept(v view, primary bool) (kept []string, err error) {
 	return kept, err
 }
 
-// archiveKept runs archive_command on a standby for the WAL files in keptWALDir. It skips files that have
+// archiveKept runs archive_command on a standby for the WAL files in KeptDir. It skips files that have
 // failed recently.
 func (k *Keeper) archiveKept(ctx context.Context, v view) error {
 	kept, err := k.dropArchived(ctx, v)
@@ -173,7 +173,7 @@ func (k *Keeper) archiveKept(ctx context.Context, v view) error {
 			continue
 		}
 		k.deps.Log.Info("archived a saved WAL file", "file", name)
-		if err := disk.Remove(filepath.Join(k.keptWALDir(), name)); err != nil {
+		if err := disk.Remove(filepath.Join(k.KeptDir(), name)); err != nil {
 			return err
 		}
 		kept = slices.Delete(kept, i, i+1)
@@ -192,7 +192,7 @@ func (k *Keeper) runCommand(ctx context.Context, command, name string) (err erro
 		defer func() { err = errors.Join(err, disk.Remove(placed)) }()
 	}
 	defer func() { err = errors.Join(err, disk.Remove(ready)) }()
-	if err := errors.Join(disk.Copy(filepath.Join(k.keptWALDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
+	if err := errors.Join(disk.Copy(filepath.Join(k.KeptDir(), name), placed), os.WriteFile(ready, nil, 0o600)); err != nil {
 		return err
 	}
 	file, err := os.Open(placed)

@@ -123,7 +123,7 @@ func (h *host) expect(ready, kept []string, problems ...cluster.ProblemKind) {
 	h.t.Helper()
 	gotReady, err := datadir.ReadyFiles(h.DataDir())
 	h.must(err)
-	gotKept, _ := fs.Glob(os.DirFS(h.keeper.keptWALDir()), "*")
+	gotKept, _ := fs.Glob(os.DirFS(h.keeper.KeptDir()), "*")
 	var l cluster.Local
 	h.keeper.Report(&l)
 	same := slices.EqualFunc(l.Problems, problems, func(p cluster.LocalProblem, kind cluster.ProblemKind) bool { return p.Kind == kind.String() })
@@ -137,8 +137,8 @@ func (h *host) expect(ready, kept []string, problems ...cluster.ProblemKind) {
 func TestKeptWALIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := newHost(t, cluster.ServerStandby)
-		name := h.create(h.keeper.keptWALDir(), 4)
-		h.create(h.keeper.keptWALDir(), 5)
+		name := h.create(h.keeper.KeptDir(), 4)
+		h.create(h.keeper.KeptDir(), 5)
 		h.runFor(2*RetryInterval + RetryInterval/2)
 		if runs, err := os.ReadFile(filepath.Join(h.DataDir(), "runs")); len(runs) != 3 {
 			t.Errorf("archive_command has run %d times (error: %v), want 3", len(runs), err)

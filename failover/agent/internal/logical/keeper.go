@@ -57,6 +57,8 @@ type Deps struct {
 	ConnectTo func(context.Context, *cluster.Backend) (query.Session, error)
 	// ReadSenders reads the WAL senders into v, and returns the flushed WAL position of a primary.
 	ReadSenders func(ctx context.Context, v *plan.GuaranteeView) (cluster.LSN, error)
+	// Releases reports whether a physical slot has to be given up for space, so that its standby cannot stay a holder.
+	Releases func(slot string) bool
 }
 
 // Keeper maintains the logical slots of the local server. Its exported methods are safe for concurrent use.
@@ -201,6 +203,7 @@ func (k *Keeper) keepPrimary(ctx context.Context, state *cluster.State, s server
 			k.publish(nil)
 			return false, err
 		}
+		s.usable = slices.DeleteFunc(s.usable, k.deps.Releases)
 		step = k.watch.Next(plan.LogicalView{Now: time.Now(), State: state, Listed: s.listed, Usable: s.usable, Flushed: flushed, Senders: senders.Senders})
 	}
 	missing := k.findMissing(ctx, state, s.slots)

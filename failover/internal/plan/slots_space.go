@@ -1,0 +1,71 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// Space describes the disk that holds pg_wal. All values are in bytes. The zero value means that it is unknown.
+type Space struct {
+	Free, Total uint64
+	Consumed    uint64 // decrease of Free since the previous check
+	Segment     uint64 // wal_segment_size
+	MaxWAL      uint64 // max_wal_size
+}
+
+// reserve returns the free space below which a slot that retains the given amount of WAL is given up. The WAL is
+// removed only by a later checkpoint, so the reserve covers the next checks and one checkpoint cycle. A slot that is
+// needed is kept until the last check that can still prevent a full disk.
+func (s Space) reserve(retained uint64, needed bool) uint64 {
+	if needed {
+		return 2*s.Segment + 2*s.Consumed
+	}
+	return 4*s.Segment + max(3*s.Consumed, min(s.MaxWAL, s.Total/4), retained/4)
+}
+
+// fillsDisk reports whether the disk is running out of space, and would gain some if the slot s moved to the position
+// to.
+func (v SlotView) fillsDisk(s Slot, to cluster.LSN, needed bool) bool {
+	frees := s.Restart > 0 && to >= s.Restart+cluster.LSN(v.Space.Segment)
+	return v.Space.Total > 0 && frees && v.Space.Free < v.Space.reserve(s.RetainedBytes, needed)
+}
+
+// givesUp reports whether the WAL that the slot s retains for another backend has to be given up for space. A backend
+// is absent if it is down or detached, unless it is being rewound or started.
+func (v SlotView) givesUp(s Slot, backend string) bool {
+	status := v.State.Backend(backend).Status
+	absent := (status == cluster.StatusDown || status == cluster.StatusDetached) && !slices.Contains(v.Returning, backend)
+	return v.fillsDisk(s, v.releaseTo(), !absent)
+}
+
+// releaseTo returns the position from which a slot still retains WAL after it has been given up. A standby keeps the
+// WAL that the primary has not archived.
+func (v SlotView) releaseTo() cluster.LSN {
+	if v.Standby {
+		return min(v.KeepFrom, cmp.Or(v.Unarchived, v.KeepFrom))
+	}
+	return v.Redo
+}
+
+// HoldersToRelease returns the slots that a primary would give up for space, if their standbys were not holders of
+// logical slots. The leader has to end that status first (S13).
+func (v SlotView) HoldersToRelease() (slots []string) {
+	for _, s := range v.Slots {
+		for i := range v.State.Backends {
+			if b := v.State.Backends[i].Name; !v.Standby && s.Name == SlotName(b) && v.State.Logical.Holds(b) && v.givesUp(s, b) {
+				slots = append(slots, s.Name)
+			}
+		}
+	}
+	return slots
+}
+
+// forSpace marks changes as made for space.
+func forSpace(changes ...SlotChange) []SlotChange {
+	for i := range changes {
+		changes[i].ForSpace = true
+	}
+	return changes
+}

@@ -1,0 +1,68 @@
+package plan
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// TestSlotsNeverFillTheDisk checks at which free space the WAL for h3 is given up. The disk has 100 GB, and the slot
+// retains 2 GB.
+func TestSlotsNeverFillTheDisk(t *testing.T) {
+	const mb, gb = 1 << 20, 1 << 30
+	const givenUp, advanced = "drop pgproxy_h3 for space, create pgproxy_h3", "advance pgproxy_h3 for space"
+	status := func(s cluster.Status) func(*SlotView) { return func(v *SlotView) { v.State.Backends[2].Status = s } }
+	standby := func(v *SlotView) { v.Standby, v.Backend, v.Slots[0].Name = true, "h2", "pgproxy_h1" }
+	for name, tt := range map[string]struct {
+		free   uint64
+		change func(*SlotView)
+		want   string
+	}{
+		"room for a checkpoint cycle": {1100 * mb, nil, ""},
+		"less room":                   {1000 * mb, nil, givenUp},
+		"large segments":              {3000 * mb, func(v *SlotView) { v.Space.Segment = 512 * mb }, givenUp},
+		"the disk fills quickly":      {5 * gb, func(v *SlotView) { v.Space.Consumed = 2 * gb }, givenUp},
+		"much WAL is retained":        {9 * gb, func(v *SlotView) { v.Slots[1].RetainedBytes = 40 * gb }, givenUp},
+		"the space is unknown":        {0, func(v *SlotView) { v.Space = Space{} }, ""},
+		"the slot frees nothing":      {mb, func(v *SlotView) { v.Slots[1].Restart = v.Redo - mb }, ""},
+		"the lost host's sender runs": {1000 * mb, func(v *SlotView) { v.Slots[1].Active = true }, givenUp},
+
+		"a rebuild runs":           {40 * mb, status(cluster.StatusRecovering), ""},
+		"a rebuild fills the disk": {30 * mb, status(cluster.StatusRecovering), givenUp},
+		"a rewind runs":            {40 * mb, func(v *SlotView) { v.Returning = []string{"h3"} }, ""},
+		"the standby lags":         {40 * mb, status(cluster.StatusUp), ""},
+
+		"another tool's slot": {mb, func(v *SlotView) {
+			v.Slots = append(v.Slots, Slot{Name: "backup", Restart: gb, RetainedBytes: 2 * gb})
+			v.Slots[1].Restart = v.Redo
+		}, ""},
+		"a holder of logical slots": {mb, func(v *SlotView) { v.State.Logical = &cluster.Logical{Holders: []string{"h3"}} }, "release pgproxy_h3"},
+
+		"on a standby with room":  {1100 * mb, standby, ""},
+		"on a standby":            {1000 * mb, standby, advanced},
+		"the WAL is not archived": {mb, func(v *SlotView) { standby(v); v.Unarchived = gb }, ""},
+	} {
+		v := SlotView{
+			Backend: "h1", Redo: 3 * gb, KeepFrom: 3 * gb, Space: Space{Free: tt.free, Total: 100 * gb, Segment: 16 * mb, MaxWAL: gb},
+			State: &cluster.State{Primary: "h1", Backends: []cluster.Backend{{Name: "h1"}, {Name: "h2"}, {Name: "h3", Status: cluster.StatusDown}}},
+			Slots: []Slot{{Name: "pgproxy_h2", Restart: 3 * gb, Active: true}, {Name: "pgproxy_h3", Restart: gb, RetainedBytes: 2 * gb}},
+		}
+		if tt.change != nil {
+			tt.change(&v)
+		}
+		var got []string
+		for _, c := range NextSlots(v) {
+			verb := []string{"create", "drop", "advance"}[slices.IndexFunc([]string{c.Create, c.Drop, c.Advance}, func(s string) bool { return s != "" })]
+			got = append(got, fmt.Sprint(verb, " ", c.Create, c.Drop, c.Advance, map[bool]string{true: " for space"}[c.ForSpace]))
+		}
+		for _, slot := range v.HoldersToRelease() {
+			got = append(got, "release "+slot)
+		}
+		if strings.Join(got, ", ") != tt.want {
+			t.Errorf("%s: the changes are %q, want %q", name, got, tt.want)
+		}
+	}
+}
