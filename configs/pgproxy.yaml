@@ -365,8 +365,9 @@ failover:
   # In a switchover, the time that the old primary has to stop and the new primary has to receive
   # the remaining WAL. After it, the switchover is abandoned. Range: 1s to 1h.
   stop_wait: 10s
-  # How long the primary's disk can be full, read-only or hung before pgproxy fails over. Range: 0
-  # to 24h; 0 disables this kind of failover.
+  # How long the primary's disk can be full, read-only or hung before pgproxy fails over. It also
+  # applies to a primary that refuses every login with a system error. Range: 0 to 24h; 0 disables
+  # this kind of failover.
   disk_wait: 10s
   # How long a server can be unresponsive, with idle processes, before it counts as failed. A
   # server whose processes are running or waiting for the disk or CPU is only slow, and is not

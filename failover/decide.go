@@ -126,6 +126,7 @@ var steps = []func(*pass){
 	recordOutageStart,
 	quarantineRestoredPrimary,
 	markBackendsDown,
+	replaceRefusingPrimary,
 	finishCheckpointPhase,
 	finishDrainPhase,
 	clearDemotedPrimary,

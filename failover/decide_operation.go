@@ -75,6 +75,10 @@ func finishDetachPhase(p *pass) {
 	}
 	late := p.timeInPhase() >= detachWait && p.in.Now.Sub(p.in.Since) >= detachWait
 	catchUp := p.awaitedCatchUp(o)
+	// A standby that has not fetched the WAL in time has to detach again, because it may be the synchronous one.
+	if since, began := p.fetchedFor(); began && since >= matchWait && since < matchWait+detachWait {
+		late = false
+	}
 	for i := range p.state.Backends {
 		b := &p.state.Backends[i]
 		l := p.agentReport(b)
@@ -89,13 +93,19 @@ func finishDetachPhase(p *pass) {
 		}
 	}
 	old := p.state.Backend(o.Old)
-	if catchUp != nil {
+	if catchUp != nil && catchUp.Limited {
+		p.wait("failover: %s", describeCatchUp(catchUp))
+		return
+	} else if catchUp != nil {
 		p.waitForCandidate(old, late, cause.Quote(fmt.Sprintf("%s; to give up that WAL, run pgproxy detach %s", describeCatchUp(catchUp), catchUp.Source)))
 		return
 	}
 	_, tried := p.sinceRestartAllowed()
 	reported := p.detachedCandidates(o)
 	best, why := p.choose(reported, o.Old)
+	if best != nil && p.beginMatchingCatchUp(best, reported, o) {
+		return
+	}
 	if best != nil && best.source != "" {
 		if best = p.beginCatchUp(best, reported, o.Old); best == nil {
 			return
@@ -150,7 +160,7 @@ func (p *pass) detachedCandidates(o *cluster.Operation) (all []candidate) {
 			seen, _ := p.readyObservation(b)
 			all = append(all, candidate{
 				name: b.Name, timeline: l.Timeline, end: l.End, history: l.History, replayBacklog: seen.LagBytes / maxLag, order: i, rebuilding: b.Recovery != nil,
-				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l),
+				unfit: p.unfitAsPrimary(b, l), target: b.Name == o.Target, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches(),
 			})
 		}
 	}

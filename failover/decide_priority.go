@@ -47,10 +47,13 @@ func (p *pass) beginCatchUp(best *candidate, reported []candidate, old string) *
 	if without != nil && p.timeInPhase() >= optionalCatchUpWait {
 		return without
 	}
-	c := &cluster.CatchUp{Backend: best.name, Source: best.source, Timeline: best.timeline, End: best.end, Optional: without != nil}
-	p.propose(cluster.Command{Kind: cluster.KindCatchUp, CatchUp: c, Reason: describeCatchUp(c)})
-	p.wait("failover: %s", describeCatchUp(c))
+	p.proposeCatchUp(&cluster.CatchUp{Backend: best.name, Source: best.source, Timeline: best.timeline, End: best.end, Optional: without != nil})
 	return nil
+}
+
+func (p *pass) proposeCatchUp(c *cluster.CatchUp) {
+	p.propose(cluster.Command{Kind: cluster.KindCatchUp, CatchUp: c, Cause: describeCatchUp(c)})
+	p.wait("failover: %s", describeCatchUp(c))
 }
 
 // awaitedCatchUp returns the catch-up that the failover has to wait for, or nil if there is none. It ends a
@@ -67,15 +70,20 @@ func (p *pass) awaitedCatchUp(o *cluster.Operation) *cluster.CatchUp {
 	}
 	// The source needs no agent to send its WAL.
 	sends := !p.views[source.Name].down && source.Status != cluster.StatusDetached && !source.Rebuild
-	if works(b) && sends && p.acceptedStandby() == "" && (!c.Optional || p.timeInPhase() < optionalCatchUpWait) {
+	since, began := p.fetchedFor()
+	expired := c.Limited && began && since >= matchWait
+	if works(b) && sends && !expired && p.acceptedStandby() == "" && (!c.Optional || p.timeInPhase() < optionalCatchUpWait) {
 		return c
 	}
 	p.propose(cluster.Command{Kind: cluster.KindCatchUp})
 	return nil
 }
 
-func describeCatchUp(c *cluster.CatchUp) string {
-	return fmt.Sprintf("%s is fetching WAL from %s, which has failover_priority 0", c.Backend, c.Source)
+func describeCatchUp(c *cluster.CatchUp) *cause.Cause {
+	if c.Limited {
+		return &cause.Cause{Code: cause.FetchingForMatch, Standby: c.Backend, Backend: c.Source}
+	}
+	return cause.Quote(fmt.Sprintf("%s is fetching WAL from %s, which has failover_priority 0", c.Backend, c.Source))
 }
 
 // settled reports whether a role may move to the standby b only because of its priority. The role last moved at

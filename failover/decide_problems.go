@@ -43,7 +43,7 @@ func updateProblems(p *pass) {
 				p.proposeProblem(f, false)
 			}
 		}
-		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != nil {
+		if v := p.views[b.Name]; !v.probed || v.finding.verdict != verdictAlive && v.finding.verdict != verdictSlow || b.Status == cluster.StatusDown || p.diskHangs(b) || p.whyUnusable(b) != nil || p.refusesLogins(b) {
 			continue
 		}
 		for _, known := range p.state.Problems {

@@ -202,16 +202,13 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates [
 	}
 	unusable := p.whyUnusable(old) != nil && !p.views[old.Name].down && !p.diskHangs(old)
 	if c := p.repeatedFailover(); c != nil && (unusable || p.storageErrorWhileDown(old) != "") {
-		if c.From == c.To {
-			return &cause.Cause{Code: cause.GivenUpTwice, Primary: old.Name}
-		}
 		command := "promote NODE"
 		// The primary is down, so suggest detach. The promote command starts a switchover, which needs a
 		// running primary.
 		if !unusable {
 			command = "detach " + old.Name
 		}
-		return cause.Quote("it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command)
+		return repeatRefusal(c, old, command)
 	}
 	if !unusable {
 		return nil
@@ -221,6 +218,14 @@ func (p *pass) whyNotReplaced(old *cluster.Backend, best candidate, candidates [
 	}
 	lag, _ := p.excessiveLag(best, candidates, old, false)
 	return cause.Quote(lag)
+}
+
+// repeatRefusal returns the reason why old is not replaced after the change c. An operator can replace it with command.
+func repeatRefusal(c *cluster.Change, old *cluster.Backend, command string) *cause.Cause {
+	if c.From == c.To {
+		return &cause.Cause{Code: cause.GivenUpTwice, Primary: old.Name}
+	}
+	return cause.Quote("it has just taken over from " + c.From + ", which failed in the same way; remove the cause, or use pgproxy " + command)
 }
 
 // repeatedFailover returns the recent failover that rules out another one for an unusable primary, or nil. A
@@ -242,15 +247,15 @@ func (p *pass) repeatedFailover() *cluster.Change {
 	return nil
 }
 
-// repeatsFailure reports whether last is a failover from a primary that could not write or was unreachable,
-// and the current outage began within repeatWindow after that failover.
+// repeatsFailure reports whether last has replaced a primary that could not write or was unreachable,
+// and the current outage began within repeatWindow after that change.
 func (p *pass) repeatsFailure(last *cluster.Change) bool {
 	began := p.in.Now
 	if o := p.state.Outage; o != nil {
 		began = o.Since
 	}
 	unusable := cause.Of(last.Cause, last.Reason).Is(cause.CannotWrite, cause.DownAndCannotWrite, cause.Unreachable)
-	return last.Kind == cluster.Failover && unusable && began.Sub(last.At) < repeatWindow
+	return (last.Kind == cluster.Failover || last.Kind == cluster.Switchover) && unusable && began.Sub(last.At) < repeatWindow
 }
 
 // storageErrorWhileDown returns the storage error of a primary that is down, or "" if there is none. For

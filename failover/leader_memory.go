@@ -16,6 +16,8 @@ type Known struct {
 	Promoted     time.Time // when another server last became the primary; zero if not since this member started
 	Began        time.Time // when the current operation began
 	Phase        time.Time // when the phase or candidate of the operation last changed
+	// Fetching is when a limited catch-up (cluster.CatchUp.Limited) of the current operation began. It is zero if none has.
+	Fetching time.Time
 	// OldStarts is when a failover was aborted to let the lost primary restart. It is zero if none was
 	// aborted since the cluster last had a primary.
 	OldStarts time.Time
@@ -105,7 +107,10 @@ func (k Known) Learn(before, now *cluster.State, at time.Time) Known {
 	a, b := before.Operation, now.Operation
 	another := (a == nil) != (b == nil) || a != nil && a.ID != b.ID
 	if another {
-		k.Began = at
+		k.Began, k.Fetching = at, time.Time{}
+	}
+	if b != nil && b.CatchUp != nil && b.CatchUp.Limited && k.Fetching.IsZero() {
+		k.Fetching = at
 	}
 	if another || a != nil && (a.Phase != b.Phase || a.Candidate != b.Candidate) {
 		k.Phase = at

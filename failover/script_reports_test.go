@@ -292,6 +292,10 @@ func (s *script) parseLocal(t *testing.T, d *datadriven.TestData, member string,
 		switch key {
 		case "clean":
 			l.Clean = true
+		case "mismatches":
+			l.Unmet = make([]cluster.HostNeed, atoi(t, value))
+		case "login":
+			l.NewLogin = value
 		case "was-primary":
 			l.WasPrimary = true
 		case "postmaster":

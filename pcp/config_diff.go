@@ -25,6 +25,9 @@ const (
 // extensionPrefix begins the Difference.Key of an extension.
 const extensionPrefix = "extension."
 
+// databasePrefix begins the Difference.Key of a collation or a file that a database needs.
+const databasePrefix = "database."
+
 // ConfigDiff lists what differs between the hosts.
 type ConfigDiff struct {
 	Differences []Difference `json:"differences"`
@@ -34,7 +37,8 @@ type ConfigDiff struct {
 
 // Difference is a value that is not the same on all hosts.
 type Difference struct {
-	// Key is a key of pgproxy.yaml, client_rules, postgresql.SETTING, pg_hba.conf, pg_ident.conf or extension.NAME.
+	// Key is a key of pgproxy.yaml, client_rules, postgresql.SETTING, pg_hba.conf, pg_ident.conf, extension.NAME,
+	// database.NAME.collation.NAME or database.NAME.FILE.
 	Key string `json:"key"`
 	// Values has the value on each member. It is empty for the default. A text that may contain a secret is replaced
 	// with "(text 1)", "(text 2)" and so on.
@@ -117,12 +121,16 @@ func differences(hosts map[string]cluster.HostConfiguration) []Difference {
 			for member, value := range d.Values {
 				d.Values[member] = cmp.Or(value, "present")
 			}
+		case strings.HasPrefix(d.Key, databasePrefix):
+			for member, value := range d.Values {
+				d.Values[member] = cmp.Or(value, "as needed")
+			}
 		}
 	}
 	return all
 }
 
-// serverValues returns the settings and the missing extensions of a server, by Difference.Key.
+// serverValues returns the settings, the missing extensions and the unmet needs of a server, by Difference.Key.
 func serverValues(s *cluster.ServerConfiguration) cluster.Values {
 	all := make(cluster.Values)
 	for name, value := range s.Settings {
@@ -133,6 +141,11 @@ func serverValues(s *cluster.ServerConfiguration) cluster.Values {
 	}
 	for _, name := range cluster.MissingExtensions(s.Extensions) {
 		all[extensionPrefix+name] = "missing"
+	}
+	for _, n := range s.Needs {
+		if n.Unmet() {
+			all[databasePrefix+n.Database+"."+cmp.Or(n.File, "collation."+cmp.Or(n.Collation, "default"))] = n.State()
+		}
 	}
 	return all
 }

@@ -169,7 +169,10 @@ func (run *restartRun) plan(ctx context.Context) (plan RestartPlan, err error) {
 	if err != nil && len(slots) == 0 {
 		plan.Notes = append(plan.Notes, slotWarnings(nil, err, "")...)
 	}
+	reports, _ := run.s.deps.reports(ctx) // checkServers has just reached every agent
+	mismatches := func(name string) int { return agentReport(reports, state.Backend(name).Agent, name).Mismatches() }
 	for _, s := range servers {
+		s.differs = mismatches(s.name) > mismatches(state.Primary)
 		s.loses = slotNames(cluster.LostBy(slots, s.name))
 		run.started[s.name], run.rejected[s.name] = s.Started, len(s.Rejected)
 		if s.due = len(s.Pending) > 0; s.due {
@@ -202,6 +205,8 @@ func (run *restartRun) describeLastStep(ctx context.Context, steps []RestartStep
 			for _, s := range servers[1:] {
 				if name := s.lacksPending(servers[0]); name != "" {
 					notes = append(notes, fmt.Sprintf("%s is not promoted, because it is not known to have the new value of %s", s.name, name))
+				} else if s.differs {
+					notes = append(notes, s.name+" is not promoted, because its host does not match the databases; see pgproxy status")
 				} else if s.loses != "" {
 					notes = append(notes, fmt.Sprintf("%s is not promoted, because it has no ready copy of these logical slots: %s", s.name, s.loses))
 				}

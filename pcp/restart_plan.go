@@ -42,6 +42,7 @@ type restartServer struct {
 	name     string
 	priority int    // failover_priority, or 0 if the server should not become the primary
 	due      bool   // true if the server has to be restarted
+	differs  bool   // the server's host matches the databases less well than the primary's
 	loses    string // names of the logical slots that a switchover to the server would lose
 }
 
@@ -110,7 +111,7 @@ func switchoverTarget(primary *restartServer, standbys []*restartServer) *restar
 	}
 	all := append([]*restartServer{primary}, standbys...)
 	for _, target := range slices.SortedStableFunc(slices.Values(standbys), func(a, b *restartServer) int { return cmp.Compare(b.priority, a.priority) }) {
-		if target.priority > 0 && target.loses == "" && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
+		if target.priority > 0 && target.loses == "" && !target.differs && target.lacksPending(primary) == "" && !slices.ContainsFunc(all, func(s *restartServer) bool { return s.below(configured, target, configured) >= 0 }) {
 			return target
 		}
 	}

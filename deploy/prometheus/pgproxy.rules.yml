@@ -254,6 +254,26 @@ groups:
         annotations:
           summary: "Old data or WAL takes up the remaining space of {{ $labels.backend }}"
           runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyCollationChanged
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="collation_changed"}) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The indexes on {{ $labels.backend }} were built with another collation version"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/upgrades.md#upgrading-the-operating-system
+      - alert: PgproxyPrimaryLacks
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="primary_lacks"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The host of the primary {{ $labels.backend }} lacks something that a database uses"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/monitoring.md#problems
+      - alert: PgproxyHostDiffers
+        expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="host_differs"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The host of {{ $labels.backend }} does not match the databases"
+          runbook_url: https://github.com/pgproxy/pgproxy/blob/main/docs/upgrades.md#upgrading-the-operating-system
       - alert: PgproxyExtensionMissing
         expr: max by (job, cluster, backend, member) (pgproxy_problem{kind="extension_missing"}) == 1
         for: 5m

@@ -356,6 +356,7 @@ func (a *Agent) housekeeping(ctx context.Context, s inspection, notStreaming tim
 		return false, err
 	}
 	if a.deps.Managed {
+		a.problems.testLogin(ctx, state)
 		err = errors.Join(err, a.removeOverrides(ctx, s.State == cluster.ServerPrimary))
 	}
 	if s.State == cluster.ServerPrimary || s.Streaming && s.Timeline == state.Timeline {

@@ -198,5 +198,6 @@ func (a *Agent) Describe(ctx context.Context) (*cluster.ServerConfiguration, err
 		return nil, err
 	}
 	d.Extensions, d.Unchecked, err = a.extensions.check(ctx, conn, 0, describeDatabases)
+	d.Needs = a.extensions.needs()
 	return d, err
 }

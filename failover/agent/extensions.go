@@ -31,15 +31,17 @@ const extensionsQuery = `SELECT DISTINCT extname, probin FROM pg_extension e
 	LEFT JOIN pg_depend d ON refclassid = 'pg_extension'::regclass AND refobjid = e.oid AND classid = 'pg_proc'::regclass AND deptype = 'e'
 	LEFT JOIN pg_proc p ON p.oid = d.objid WHERE extname <> 'plpgsql'`
 
-// extensionChecker finds the installed extensions whose files this host lacks. A standby has the primary's catalogs,
-// so it needs no list from there.
+// extensionChecker finds the installed extensions whose files this host lacks, and the other needs of the databases that
+// it does not meet (host_needs.go). A standby has the primary's catalogs, so it needs no list from there.
 type extensionChecker struct {
 	a       *Agent
-	missing atomic.Pointer[[]string] // value of cluster.Local.MissingExtensions; nil until the first check
+	missing atomic.Pointer[[]string]           // value of cluster.Local.MissingExtensions; nil until the first check
+	unmet   atomic.Pointer[[]cluster.HostNeed] // value of cluster.Local.Unmet; nil until the first check
 
 	mu struct {
 		sync.Mutex
-		databases map[string]databaseExtensions
+		databases  map[string]databaseExtensions
+		postmaster int64 // process ID at the last check
 	}
 }
 
@@ -48,6 +50,7 @@ type databaseExtensions struct {
 	at    time.Time
 	known bool       // false until a visit has succeeded
 	rows  [][]string // result of extensionsQuery
+	needs []cluster.HostNeed
 }
 
 // run checks the extensions periodically until ctx ends.
@@ -83,10 +86,14 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	if err != nil {
 		return nil, 0, fmt.Errorf("list the databases: %w", err)
 	}
-	databases := make(map[string]databaseExtensions, len(names))
+	databases, postmaster := make(map[string]databaseExtensions, len(names)), c.a.postmasterPID.Load()
 	c.mu.Lock()
 	for _, row := range names {
-		databases[row[0]] = c.mu.databases[row[0]]
+		d := c.mu.databases[row[0]]
+		if c.mu.postmaster != postmaster { // the restart may have loaded other libraries
+			d.at = time.Time{}
+		}
+		databases[row[0]] = d
 	}
 	c.mu.Unlock()
 	libraries := make(map[string][]string) // by extension
@@ -95,8 +102,8 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 		// Leave time for the rest of the check.
 		if end, bounded := ctx.Deadline(); i < limit && time.Since(d.at) >= age && (!bounded || time.Until(end) > time.Second) {
 			d.at = time.Now()
-			if rows, err := c.visit(ctx, name); err == nil {
-				d.known, d.rows = true, rows
+			if err := c.visit(ctx, name, &d); err != nil {
+				c.a.log.Debug("could not check a database", "database", name, "err", err)
 			}
 		}
 		if databases[name] = d; !d.known {
@@ -107,8 +114,10 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 		}
 	}
 	c.mu.Lock()
-	c.mu.databases = databases
+	c.mu.databases, c.mu.postmaster = databases, postmaster
 	c.mu.Unlock()
+	unmet := slices.DeleteFunc(c.needs(), func(n cluster.HostNeed) bool { return !n.Unmet() })
+	c.unmet.Store(new(unmet[:min(len(unmet), maxUnmet)]))
 	if all, err = findExtensionFiles(ctx, conn, libraries); err == nil {
 		missing := cluster.MissingExtensions(all)
 		c.missing.Store(&missing)
@@ -116,19 +125,42 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	return all, unchecked, err
 }
 
-// visit runs extensionsQuery in a database.
-func (c *extensionChecker) visit(ctx context.Context, database string) ([][]string, error) {
+// needs returns what the databases needed from the host at their last visit, ordered by database.
+func (c *extensionChecker) needs() (all []cluster.HostNeed) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(c.mu.databases)) {
+		all = append(all, c.mu.databases[name].needs...)
+	}
+	return all
+}
+
+// visit reads the extensions and the other needs of a database into d.
+func (c *extensionChecker) visit(ctx context.Context, database string, d *databaseExtensions) error {
 	cfg, err := c.a.server.ConnConfig()
 	if err != nil {
-		return nil, err
+		return err
 	}
 	cfg.Database = database
 	pg, err := pgconn.ConnectConfig(ctx, cfg)
-	if err != nil {
-		return nil, err
+	if lacksLocale(err) {
+		d.needs = []cluster.HostNeed{{Database: database, Missing: true}}
 	}
-	defer query.Close(query.Session{PgConn: pg})
-	return query.Rows(ctx, query.Session{PgConn: pg}, extensionsQuery)
+	if err != nil {
+		return err
+	}
+	conn := query.Session{PgConn: pg}
+	defer query.Close(conn)
+	rows, err := query.Rows(ctx, conn, extensionsQuery)
+	if err != nil {
+		return err
+	}
+	d.known, d.rows = true, rows
+	needs, err := readNeeds(ctx, conn, database)
+	if err == nil {
+		d.needs = needs
+	}
+	return err
 }
 
 // findExtensionFiles looks for the files of the extensions, whose libraries are given by name of the extension.

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pgerrcode"
+
 	"github.com/pgproxy/pgproxy/failover/agent/internal/datadir"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/disk"
 	"github.com/pgproxy/pgproxy/failover/agent/internal/query"
@@ -53,6 +55,8 @@ type problemFinder struct {
 	found atomic.Pointer[[]cluster.LocalProblem]
 	// spaceUsers holds the value of cluster.Local.SpaceUsers. It is nil until the first check.
 	spaceUsers atomic.Pointer[[]string]
+	// newLogin holds the value of cluster.Local.NewLogin. It is nil if no login is being tested.
+	newLogin atomic.Pointer[string]
 	// settings holds the compared settings as of the last check. It is nil until then.
 	settings atomic.Pointer[comparedSettings]
 	// rules holds the server's rules. It is nil until extensionChecker.run has first read them.
@@ -89,6 +93,7 @@ func (f *problemFinder) report(l *cluster.Local) {
 	if missing := f.a.extensions.missing.Load(); missing != nil {
 		l.MissingExtensions = *missing
 	}
+	l.Unmet, l.NewLogin = *cmp.Or(f.a.extensions.unmet.Load(), new([]cluster.HostNeed)), *cmp.Or(f.newLogin.Load(), new(string))
 	l.SpaceUsers = *cmp.Or(f.spaceUsers.Load(), new([]string))
 	if found := f.found.Load(); found != nil {
 		switch l.Server {
@@ -104,6 +109,7 @@ func (f *problemFinder) report(l *cluster.Local) {
 func (f *problemFinder) forget() {
 	f.found.Store(nil)
 	f.settings.Store(nil)
+	f.newLogin.Store(nil)
 	f.restarted.Store(true)
 }
 
@@ -188,6 +194,25 @@ func (f *problemFinder) find(ctx context.Context, s *inspection) error {
 	}
 	f.found.Store(&all)
 	return errors.Join(compareErr, err)
+}
+
+// testLogin finds out whether the server accepts a new session, if the leader may need to know (S4).
+func (f *problemFinder) testLogin(ctx context.Context, state *cluster.State) {
+	if state.Outage == nil && f.a.deps.Observations()[state.Primary].LoginRefused == "" {
+		f.newLogin.Store(nil)
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, f.a.cfg.Timeout)
+	defer cancel()
+	code := ""
+	conn, err := f.a.server.Connect(ctx)
+	if pg, refused := query.PgError(err); refused {
+		code = pg.Code
+	} else if err == nil {
+		query.Close(conn)
+		code = pgerrcode.SuccessfulCompletion
+	}
+	f.newLogin.Store(&code)
 }
 
 // updateSettings reads the settings that the members compare.

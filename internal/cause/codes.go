@@ -131,3 +131,10 @@ const (
 	AddressInUse      Code = "address_in_use"
 	AddressUnreached  Code = "address_unreached"
 )
+
+// These codes require format level 10.
+const (
+	RefusesLogins    Code = "refuses_logins"
+	NoStandbyAdmits  Code = "no_standby_admits"
+	FetchingForMatch Code = "fetching_for_match"
+)

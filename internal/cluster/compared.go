@@ -81,6 +81,7 @@ type ServerConfiguration struct {
 	Rules      []string    `json:"rules,omitempty"`   // HBA rules, without passwords
 	Pending    []string    `json:"pending,omitempty"` // names of the settings that a restart would change
 	Extensions []Extension `json:"extensions,omitempty"`
+	Needs      []HostNeed  `json:"needs,omitempty"`     // the collations that are in use, and the files that are missing
 	Unchecked  int         `json:"unchecked,omitempty"` // number of databases whose extensions are unknown
 }
 

@@ -30,6 +30,9 @@ type CatchUp struct {
 	End      LSN    `json:"end"`      // end of the source's WAL
 	// Optional is true if Backend already has every synchronous commit.
 	Optional bool `json:"optional,omitempty"`
+	// Limited is true if Backend is preferred only because its host matches the databases. The failover then continues
+	// without it after a time limit. It requires SixthRelease.
+	Limited bool `json:"limited,omitempty"`
 }
 
 // ReachedBy reports whether a server whose WAL ends at the given position has all WAL of the source.

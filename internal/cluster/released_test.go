@@ -18,7 +18,12 @@ import (
 // addedInSixthRelease lists the fields and values that level 9 lacks, in the form of testdata/released/9.txt. Add a
 // line only after you have made sure that no member writes the field or value while State.Format is below
 // SixthRelease: Command.requiredFormat must hold back a command that has it, and Apply must not produce it.
-var addedInSixthRelease = []string{}
+var addedInSixthRelease = []string{
+	"cause.Code = refuses_logins",
+	"cause.Code = no_standby_admits",
+	"cause.Code = fetching_for_match",
+	"cluster.CatchUp limited,omitempty bool",
+}
 
 // TestLevel9IsFrozen compares the fields and values of State and Command with those of release 1.1.0. A member with
 // that release stops at a field or kind that it does not know. Never edit testdata/released/9.txt.

@@ -340,6 +340,11 @@ type Local struct {
 	// MissingExtensions names the installed extensions whose files the host lacks.
 	MissingExtensions []string     `json:"missing_extensions,omitempty"`
 	Shared            SharedStatus `json:"shared,omitzero"`
+	// Unmet lists the first of the collations and files that the databases need and the host does not provide.
+	Unmet []HostNeed `json:"unmet,omitempty"`
+	// NewLogin is the SQLSTATE of the agent's last test login, which is 00000 for a success. The agent tests a login
+	// only while writes fail or the primary refuses the monitor role. Otherwise NewLogin is "".
+	NewLogin string `json:"new_login,omitempty"`
 	// Logical is nil unless the server is running and its logical slots are known.
 	Logical *LogicalReport `json:"logical,omitempty"`
 

@@ -249,6 +249,27 @@ var Kinds = []Kind{
 		Alert:   Alert{Level: "warning", For: "5m", Summary: "Old data or WAL takes up the remaining space of $backend"},
 	},
 	{
+		Name:    "collation_changed",
+		Text:    "its host may sort text in another order than the indexes, so queries can miss rows and unique indexes can admit duplicates: %s",
+		Meaning: "The primary's C library or ICU has another version of a collation than the one with which the indexes were built.",
+		Remedy:  "Switch over to a standby that matches, or [rebuild the indexes](upgrades.md#upgrading-the-operating-system) and record the new version.",
+		Alert:   Alert{Level: "critical", Summary: "The indexes on $backend were built with another collation version", Runbook: "docs/upgrades.md#upgrading-the-operating-system"},
+	},
+	{
+		Name:    "primary_lacks",
+		Text:    "statements fail if they need what its host lacks; install: %s",
+		Meaning: "The primary's host lacks a locale, an extension, a library or a dictionary file that a database uses and a standby's host has.",
+		Remedy:  "Install it on that host, or switch over to the standby.",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of the primary $backend lacks something that a database uses"},
+	},
+	{
+		Name:    "host_differs",
+		Text:    "its host does not match the databases, so a failover prefers another standby: %s; give the host the same packages as the primary's, or finish the upgrade of the operating system",
+		Meaning: "A standby's host has another version of a collation that a database uses, or lacks a locale, a library or a dictionary file. It is only a note if the standby has `failover_priority: 0`.",
+		Remedy:  "Install the same packages as on the primary's host, or finish the [upgrade of the operating system](upgrades.md#upgrading-the-operating-system).",
+		Alert:   Alert{Level: "warning", For: "5m", Summary: "The host of $backend does not match the databases", Runbook: "docs/upgrades.md#upgrading-the-operating-system"},
+	},
+	{
 		Name:    "extension_missing",
 		Text:    "its host lacks the files of an installed extension, so statements would fail after its promotion; install: %s",
 		Meaning: "A standby's host lacks the control file or a library of an extension that a database uses. It is only a note if the standby has `failover_priority: 0`.",

@@ -2,12 +2,14 @@ package diagnosis
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/public"
+	"github.com/pgproxy/pgproxy/internal/sqlquote"
 )
 
 // operationGrace is how long a failover or switchover may take before it is a problem.
@@ -175,6 +177,71 @@ func extensionsMissing(s *Snapshot) (all []Finding) {
 		}
 	})
 	return all
+}
+
+// hostsDiffer finds each standby whose host lacks something that the databases have on the primary. That is only a note
+// if the standby is never promoted automatically.
+func hostsDiffer(s *Snapshot) (all []Finding) {
+	s.eachStandbyReport(func(b *cluster.Backend, l, primary *cluster.Local) {
+		own := slices.DeleteFunc(slices.Clone(l.Unmet), func(n cluster.HostNeed) bool { return slices.Contains(primary.Unmet, n) })
+		if len(own) > 0 {
+			f := found(Finding{Kind: "host_differs", Backend: b.Name, Since: b.Since}, describeNeeds(own))
+			f.Note = b.Preference.Priority() == 0
+			all = append(all, f)
+		}
+	})
+	return all
+}
+
+// primaryNeeds finds the collations and files that the primary's host does not provide as the databases need them.
+func primaryNeeds(s *Snapshot) (all []Finding) {
+	b := s.State.UpPrimary()
+	if b == nil || s.agent(b) == nil {
+		return nil
+	}
+	var changed, missing []cluster.HostNeed
+	for _, n := range s.agent(b).Unmet {
+		if n.Missing {
+			missing = append(missing, n)
+		} else {
+			changed = append(changed, n)
+		}
+	}
+	if len(changed) > 0 {
+		repair := fmt.Sprintf("; in database %s run REINDEX DATABASE %s and then %s", changed[0].Database, sqlquote.Identifier(changed[0].Database), changed[0].RefreshSQL())
+		all = append(all, found(Finding{Kind: "collation_changed", Backend: b.Name}, describeNeeds(changed)+repair))
+	}
+	// Report only what a standby has. The rest is left over in the catalog, like an extension that nothing uses.
+	var lacked []string
+	s.eachStandbyReport(func(_ *cluster.Backend, l, primary *cluster.Local) {
+		for _, n := range missing {
+			if !slices.Contains(l.Unmet, n) {
+				lacked = append(lacked, n.Name())
+			}
+		}
+		for _, name := range primary.MissingExtensions {
+			if !slices.Contains(l.MissingExtensions, name) {
+				lacked = append(lacked, "the extension "+name)
+			}
+		}
+	})
+	if slices.Sort(lacked); len(lacked) > 0 {
+		all = append(all, found(Finding{Kind: "primary_lacks", Backend: b.Name}, strings.Join(slices.Compact(lacked), ", ")))
+	}
+	return all
+}
+
+// describeNeeds describes the first few unmet needs.
+func describeNeeds(all []cluster.HostNeed) string {
+	const most = 3
+	var texts []string
+	for _, n := range all[:min(len(all), most)] {
+		texts = append(texts, n.Name()+": "+n.State())
+	}
+	if len(all) > most {
+		texts = append(texts, "and more")
+	}
+	return strings.Join(texts, "; ")
 }
 
 // synchronous finds that failover.synchronous is configured, but that pgproxy does not manage the synchronous

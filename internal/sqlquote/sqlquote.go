@@ -39,3 +39,6 @@ func ASCIILiteral(text string) string {
 	b.WriteByte('\'')
 	return b.String()
 }
+
+// Identifier returns name as a quoted identifier.
+func Identifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }

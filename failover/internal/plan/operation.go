@@ -148,7 +148,7 @@ func nextOtherStandby(v View, o *cluster.Operation) Step {
 			if v.Server.Follows == c.Source {
 				return wait("the server is fetching the last WAL from %s", c.Source)
 			}
-			return Step{Action: ActionFollow, Source: c.Source, Why: c.Source + " has more WAL but must not be promoted"}
+			return Step{Action: ActionFollow, Source: c.Source, Why: c.Source + " has more WAL but is not going to be promoted"}
 		}
 		if detaching && (v.Server.Follows != "" || v.Server.Receiver || v.Server.Replays) {
 			return Step{Action: ActionDetach, Why: "the primary has failed"}

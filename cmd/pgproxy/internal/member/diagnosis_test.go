@@ -90,8 +90,13 @@ var provoke = map[string]func(*situation){
 		s.state.Timeline, s.state.Logical = 1, &cluster.Logical{Slots: []cluster.LogicalSlot{{Name: "cdc", Protected: true}}}
 		s.h1.Local.Logical = &cluster.LogicalReport{Timeline: 1, Slots: []cluster.SlotState{{Name: "cdc", Database: mark, Plugin: mark, Consumer: mark}}}
 	},
-	"wal_given_up":      func(s *situation) { s.h1.Local.WALGivenUp = []string{"h2"} },
-	"space_held":        func(s *situation) { s.h2.Local.SpaceUsers = []string{mark} },
+	"wal_given_up": func(s *situation) { s.h1.Local.WALGivenUp = []string{"h2"} },
+	"space_held":   func(s *situation) { s.h2.Local.SpaceUsers = []string{mark} },
+	"collation_changed": func(s *situation) {
+		s.h1.Local.Unmet = []cluster.HostNeed{{Database: mark, Recorded: "2.28", Actual: "2.36"}}
+	},
+	"primary_lacks":     func(s *situation) { s.h1.Local.MissingExtensions = []string{mark} },
+	"host_differs":      func(s *situation) { s.h2.Local.Unmet = []cluster.HostNeed{{Database: mark, Missing: true}} },
 	"extension_missing": func(s *situation) { s.h2.Local.MissingExtensions = []string{mark} },
 	"no_wal_positions":  func(s *situation) { s.probe.NoPositions = mark },
 }

@@ -182,7 +182,8 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 			!connected(members, b.Agent) || r.Leaving || r.Fault != "" || r.Local == nil || r.Local.Delayed || r.Local.Storage != ""
 	})
 	slices.SortStableFunc(ready, func(a, b cluster.Backend) int {
-		return cmp.Or(cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
+		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
+			cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
 	})
 	slots, err := m.logicalSlots(ctx)
 	if err != nil {

@@ -1,0 +1,63 @@
+package agent
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgproxy/pgproxy/internal/testing/pgtest"
+)
+
+// TestHostNeeds checks which collations and files the agent reports as unmet. It changes the recorded versions in the
+// catalog, which has the same effect as another library on the host.
+func TestHostNeeds(t *testing.T) {
+	h := newWorld(t, pgtest.Options{}, "none").hosts["h1"]
+	a := assemble(h.cfg, Deps{}, t.TempDir())
+	a.server.Conn.Allow(t.Context())
+	t.Cleanup(a.server.Conn.Shutdown)
+	expect := func(database, change string, want ...string) {
+		t.Helper()
+		if err := h.server.Exec(t.Context(), database, change); err != nil {
+			t.Fatal(err)
+		}
+		if _, _, err := a.extensions.check(t.Context(), a.server.Conn, 0, describeDatabases); err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, n := range *a.extensions.unmet.Load() {
+			got = append(got, strings.Replace(n.Name()+": "+n.State(), "version "+n.Actual+" ", "", 1))
+		}
+		if !slices.Equal(got, want) {
+			t.Fatalf("after %s\nthe unmet needs are %q, want %q", change, got, want)
+		}
+	}
+	refresh := func() string { return (*a.extensions.unmet.Load())[0].RefreshSQL() }
+
+	expect("postgres", "CREATE DATABASE own TEMPLATE template0 ENCODING UTF8")
+	expect("own", `CREATE COLLATION "My order" (provider = icu, locale = 'de'); UPDATE pg_collation SET collversion = '1.0' WHERE collprovider = 'i';
+		CREATE TABLE plain (name text COLLATE "C" PRIMARY KEY)`)
+	expect("own", `CREATE INDEX ON plain (lower(name COLLATE "My order"))`, `the collation public."My order" of database own: instead of 1.0`)
+	expect("own", refresh())
+
+	expect("own", `CREATE COLLATION gone (locale = 'C'); CREATE TABLE other (name text COLLATE gone);
+		UPDATE pg_collation SET collcollate = 'xx_XX.UTF-8', collctype = 'xx_XX.UTF-8' WHERE collname = 'gone'`,
+		"the collation public.gone of database own: missing (locale xx_XX.UTF-8)")
+	expect("own", `DROP TABLE other; CREATE TEXT SEARCH DICTIONARY words (TEMPLATE = simple, STOPWORDS = english);
+		CREATE FUNCTION handler() RETURNS language_handler LANGUAGE c AS '$libdir/plpgsql', 'plpgsql_call_handler'`)
+	expect("own", `UPDATE pg_ts_dict SET dictinitoption = 'stopwords = ''nosuch''' WHERE dictname = 'words';
+		UPDATE pg_proc SET probin = '$libdir/nosuch' WHERE proname = 'handler'`,
+		"the file $libdir/nosuch of database own: missing", "the file nosuch.stop of database own: missing")
+	expect("own", "DROP TEXT SEARCH DICTIONARY words; DROP FUNCTION handler")
+
+	if binaries(t).Major >= 15 { // the first version that records the version of the default collation
+		expect("postgres", "CREATE DATABASE shop TEMPLATE template0 ENCODING UTF8 LOCALE_PROVIDER icu ICU_LOCALE 'de'")
+		expect("postgres", "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'shop'")
+		expect("shop", "CREATE TABLE users (name text PRIMARY KEY)", "the default collation of database shop: instead of 1.0")
+		expect("shop", refresh())
+	} else { // C.utf8 has no version, so the server refuses the collation that stands for the default one
+		expect("own", `DELETE FROM pg_collation WHERE collcollate ~* '^C.utf-?8$'; CREATE COLLATION imported (locale = 'C.utf8');
+			UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'imported'; UPDATE pg_database SET datcollate = 'C.UTF-8' WHERE datname = 'own'`)
+		expect("own", "CREATE TABLE users (name text PRIMARY KEY)", "the collation public.imported of database own: missing (locale C.utf8)")
+	}
+	expect("postgres", "UPDATE pg_database SET datcollate = 'xx_XX.UTF-8' WHERE datname = 'own'", "the default collation of database own: missing")
+}

@@ -1,0 +1,88 @@
+package failover
+
+import (
+	"slices"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+
+	"github.com/pgproxy/pgproxy/internal/cause"
+	"github.com/pgproxy/pgproxy/internal/cluster"
+)
+
+// switchoverPause is the time from the end of an operation to a switchover that the leader begins. It keeps a
+// switchover that is canceled from being repeated at once.
+const switchoverPause = 10 * time.Second
+
+// replaceRefusingPrimary switches over from a primary that refuses every login because of its own host (S4). The
+// server still has its sessions and sends its WAL, so no commit is lost.
+func replaceRefusingPrimary(p *pass) {
+	old := p.state.UpPrimary()
+	if old == nil || p.state.Operation != nil || !p.refusesLogins(old) {
+		return
+	}
+	target, why := p.admittingStandby(old)
+	if why == nil && p.in.Now.Sub(p.in.Known.Began) < switchoverPause {
+		return
+	} else if why != nil {
+		p.wait("%s refuses logins; %s", old.Name, why)
+		p.setNotReplaced(old, cause.NotReplaced, why)
+		return
+	}
+	refusal := &cause.Cause{Code: cause.RefusesLogins, SQLState: p.agentReport(old).NewLogin}
+	p.propose(cluster.Command{
+		Kind: cluster.KindBegin, Backend: old.Name, Operation: cluster.Switchover, Target: target, Cause: &cause.Cause{Code: cause.CannotWrite, Inner: refusal},
+	})
+}
+
+// refusesLogins reports whether the write probes of all members have got a system error (class 58) at their login
+// to the primary b for disk_wait. The error must not be one of the monitor role alone, so the agent's login as a
+// superuser must get one too.
+func (p *pass) refusesLogins(b *cluster.Backend) bool {
+	l := p.agentReport(b)
+	if b.Name != p.state.Primary || !p.managed() || p.state.Format < cluster.SixthRelease || p.in.DiskWait == 0 || p.state.OnDisk(b.Name) ||
+		l == nil || l.Server != cluster.ServerPrimary || !pgerrcode.IsSystemError(l.NewLogin) {
+		return false
+	}
+	refused := false
+	for _, m := range p.members() {
+		r := p.in.Reports[m]
+		if r.Witness || !p.available(m) {
+			continue
+		}
+		f := r.Outcome.Failing()
+		if refused = f != nil && f.Backend == b.Name && f.Timeline == p.state.Timeline && f.Step == cluster.StepLogin && !f.Hangs &&
+			f.Probed >= p.in.DiskWait && pgerrcode.IsSystemError(f.SQLState); !refused {
+			break
+		}
+	}
+	return refused
+}
+
+// admittingStandby returns the best standby that accepts logins and could take over from old at once, or the reason
+// why there must be no switchover.
+func (p *pass) admittingStandby(old *cluster.Backend) (string, *cause.Cause) {
+	if p.state.FailoverOff {
+		return "", cause.Quote("failover is off")
+	}
+	if c := p.repeatedFailover(); c != nil {
+		return "", repeatRefusal(c, old, "promote NODE")
+	}
+	var all []candidate
+	for i := range p.state.Backends {
+		b := &p.state.Backends[i]
+		l := p.agentReport(b)
+		seen, ready := p.readyObservation(b)
+		refuses := func(s *memberProbe) bool { return s.LoginRefused != "" }
+		if p.state.UpStandby(b.Name) == nil || !p.mayBecomePrimary(b) || !b.Preference.Promotable() || p.unfitAsPrimary(b, l) || p.memberError(b.Name) != "" ||
+			!ready || !seen.Streaming || seen.LagBytes > maxLag || l.Delayed ||
+			l.NewLogin != pgerrcode.SuccessfulCompletion || slices.ContainsFunc(p.views[b.Name].probes, refuses) {
+			continue
+		}
+		all = append(all, candidate{name: b.Name, order: i, preference: b.Preference, copies: p.readyCopies(l), mismatches: l.Mismatches()})
+	}
+	if len(all) == 0 {
+		return "", &cause.Cause{Code: cause.NoStandbyAdmits}
+	}
+	return slices.MaxFunc(all, compareCandidates).name, nil
+}
