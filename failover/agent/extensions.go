@@ -21,9 +21,10 @@ import (
 
 // Each database has its own list of extensions, and reading it costs a login. These constants limit the logins.
 const (
-	extensionsInterval = time.Minute // minimum time between two periodic visits of a database
-	periodicDatabases  = 5           // visits in each housekeepingInterval
-	describeDatabases  = 50          // visits for one call of Describe
+	extensionsInterval = time.Minute     // minimum time between two periodic visits of a database
+	unmetInterval      = 5 * time.Second // the same for a database with an unmet need, so that a repair ends the problem soon
+	periodicDatabases  = 5               // visits in each housekeepingInterval
+	describeDatabases  = 50              // visits for one call of Describe
 )
 
 // extensionsQuery returns a row for each extension of a database, and for each library that its functions use.
@@ -97,11 +98,12 @@ func (c *extensionChecker) check(ctx context.Context, conn query.Conn, age time.
 	}
 	c.mu.Unlock()
 	libraries := make(map[string][]string) // by extension
-	for i, name := range slices.SortedFunc(maps.Keys(databases), func(x, y string) int { return databases[x].at.Compare(databases[y].at) }) {
+	for _, name := range slices.SortedFunc(maps.Keys(databases), func(x, y string) int { return databases[x].at.Compare(databases[y].at) }) {
 		d := databases[name]
+		due := time.Since(d.at) >= age || time.Since(d.at) >= unmetInterval && slices.ContainsFunc(d.needs, cluster.HostNeed.Unmet)
 		// Leave time for the rest of the check.
-		if end, bounded := ctx.Deadline(); i < limit && time.Since(d.at) >= age && (!bounded || time.Until(end) > time.Second) {
-			d.at = time.Now()
+		if end, bounded := ctx.Deadline(); limit > 0 && due && (!bounded || time.Until(end) > time.Second) {
+			d.at, limit = time.Now(), limit-1
 			if err := c.visit(ctx, name, &d); err != nil {
 				c.a.log.Debug("could not check a database", "database", name, "err", err)
 			}

@@ -18,7 +18,8 @@ const maxUnmet = 20
 
 // collationsQuery returns the collations of the C library and of ICU that the user's objects in a database use: the
 // name, the provider, the locale, the recorded version, and a select list that tries the collation and returns its
-// actual version. It reads the columns that differ between versions through to_jsonb.
+// actual version. It reads the columns that differ between versions through to_jsonb. It shortens the locale and the
+// version, because a user can choose texts of any length, and the member's report includes them.
 //
 // pg_depend has no rows for the default collation, whose OID is 100. Before PostgreSQL 15 that has no recorded version
 // either, so the collation of the same locale stands for it.
@@ -27,7 +28,7 @@ const collationsQuery = `WITH used AS (
 	WHERE attrelid >= 16384 AND attcollation <> 0 AND NOT attisdropped AND relkind IN ('r', 'p', 'm', 'i', 'I') AND relpersistence <> 't'
 	UNION SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND objid >= 16384
 ), db AS (SELECT d.oid, encoding, datcollate, j FROM pg_database d, to_jsonb(d) j WHERE datname = current_database() AND 100 IN (TABLE used))
-SELECT * FROM (
+SELECT name, provider, left(locale, 200), left(recorded, 50), test FROM (
 	SELECT c.oid::regcollation::text, collprovider::text, coalesce(j ->> 'colllocale', j ->> 'colliculocale', j ->> 'collcollate'), collversion,
 		format('pg_collation_actual_version(%s), ''a'' < ''b'' COLLATE %s', c.oid, c.oid::regcollation)
 	FROM pg_collation c, to_jsonb(c) j WHERE c.oid IN (TABLE used UNION SELECT min(c.oid) FROM pg_collation c, db

@@ -37,6 +37,21 @@ func TestHostNeeds(t *testing.T) {
 	expect("own", `CREATE COLLATION "My order" (provider = icu, locale = 'de'); UPDATE pg_collation SET collversion = '1.0' WHERE collprovider = 'i';
 		CREATE TABLE plain (name text COLLATE "C" PRIMARY KEY)`)
 	expect("own", `CREATE INDEX ON plain (lower(name COLLATE "My order"))`, `the collation public."My order" of database own: instead of 1.0`)
+	// A periodic check notices the repair before the usual interval has passed.
+	if err := h.server.Exec(t.Context(), "own", refresh()); err != nil {
+		t.Fatal(err)
+	}
+	own := a.extensions.mu.databases["own"]
+	own.at = own.at.Add(-unmetInterval)
+	a.extensions.mu.databases["own"] = own
+	if _, _, err := a.extensions.check(t.Context(), a.server.Conn, extensionsInterval, 1); err != nil || len(*a.extensions.unmet.Load()) > 0 {
+		t.Fatalf("after the repair, the unmet needs are %v, %v; want none", *a.extensions.unmet.Load(), err)
+	}
+
+	// A user's names are not run as SQL, and a user's version does not inflate the report.
+	const name = `"C""; SELECT 1/0; --"`
+	expect("own", "CREATE COLLATION "+name+" (provider = icu, locale = 'de', version = '"+strings.Repeat("9", 5000)+"'); CREATE TABLE odd (name text COLLATE "+name+")",
+		"the collation public."+name+" of database own: instead of "+strings.Repeat("9", 50))
 	expect("own", refresh())
 
 	expect("own", `CREATE COLLATION gone (locale = 'C'); CREATE TABLE other (name text COLLATE gone);
