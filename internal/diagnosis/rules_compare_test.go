@@ -13,10 +13,52 @@ func TestDifferences(t *testing.T) {
 	digest := func(key, text string) string {
 		return cluster.Digest(func(text string) []byte { return []byte(text + key + "......") }, text)
 	}
+	changed := cluster.HostNeed{Database: "shop", Locale: "de_DE", Recorded: "2.36", Actual: "2.41"}
+	file := cluster.HostNeed{Database: "shop", File: "german.stop", Missing: true}
+	finding := func(subject, kind, detail string) string {
+		return kind + " " + subject + ": " + kindOf(kind).text(detail)
+	}
+	const changedText = "the default collation of database shop: version 2.41 instead of 2.36"
 	for name, test := range map[string]struct {
 		change func(s *cluster.State, h1, h2, h3 *cluster.Report)
 		want   []string
 	}{
+		"healthy": {func(*cluster.State, *cluster.Report, *cluster.Report, *cluster.Report) {}, nil},
+		"the hosts of the standbys differ": {
+			func(s *cluster.State, _, h2, h3 *cluster.Report) {
+				h2.Local.Unmet, h3.Local.Unmet = []cluster.HostNeed{changed}, []cluster.HostNeed{file}
+				s.Backends[2].Preference.Rank = -cluster.DefaultPriority
+			},
+			[]string{finding("h2 note=false", "host_differs", changedText), finding("h3 note=true", "host_differs", "the file german.stop of database shop: missing")},
+		},
+		"all hosts lack a file": {
+			func(_ *cluster.State, h1, h2, h3 *cluster.Report) {
+				all := []cluster.HostNeed{file}
+				h1.Local.Unmet, h2.Local.Unmet, h3.Local.Unmet = all, all, all
+			}, nil,
+		},
+		"all hosts have other collation versions": {
+			func(_ *cluster.State, h1, h2, h3 *cluster.Report) {
+				all := []cluster.HostNeed{changed, changed, changed, changed}
+				all[1].Collation, all[2].Database, all[3].Database = "public.de", "stock", "users"
+				h1.Local.Unmet, h2.Local.Unmet, h3.Local.Unmet = all, all, all
+			},
+			[]string{finding("h1 note=false", "collation_changed", changedText+"; the collation public.de of database shop: version 2.41 instead of 2.36; "+
+				"the default collation of database stock: version 2.41 instead of 2.36; and more; "+
+				`in database shop run REINDEX DATABASE "shop" and then ALTER DATABASE "shop" REFRESH COLLATION VERSION; ALTER COLLATION public.de REFRESH VERSION`)},
+		},
+		"only the primary lacks files": {
+			func(_ *cluster.State, h1, _, _ *cluster.Report) {
+				h1.Local.Unmet, h1.Local.MissingExtensions = []cluster.HostNeed{file}, []string{"vector"}
+			},
+			[]string{finding("h1 note=false", "primary_lacks", "the extension vector, the file german.stop of database shop")},
+		},
+		"disks are nearly full": {
+			func(_ *cluster.State, h1, _, h3 *cluster.Report) {
+				h1.Local.WALGivenUp, h3.Local.SpaceUsers = []string{"h2"}, []string{"old data", "old WAL"}
+			},
+			[]string{finding("h2 note=false", "wal_given_up", "h1"), finding("h3 note=false", "space_held", "old data; old WAL")},
+		},
 		"one member differs": {
 			func(_ *cluster.State, h1, _, _ *cluster.Report) { h1.Compared["pool.size"] = "3" },
 			[]string{"members_differ h1 note=true: its configuration differs from that of other members: pool.size is 3, but the default on h2, h3"},
@@ -37,7 +79,7 @@ func TestDifferences(t *testing.T) {
 		},
 		"an extension is missing": {
 			func(s *cluster.State, h1, h2, h3 *cluster.Report) {
-				h1.Local.MissingExtensions, h2.Local.MissingExtensions, h3.Local.MissingExtensions = []string{"old"}, []string{"old", "vector"}, []string{"vector"}
+				h1.Local.MissingExtensions, h2.Local.MissingExtensions, h3.Local.MissingExtensions = []string{"old"}, []string{"old", "vector"}, []string{"old", "vector"}
 				s.Backends[2].Preference.Rank = -cluster.DefaultPriority
 			},
 			[]string{

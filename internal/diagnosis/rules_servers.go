@@ -208,7 +208,14 @@ func primaryNeeds(s *Snapshot) (all []Finding) {
 		}
 	}
 	if len(changed) > 0 {
-		repair := fmt.Sprintf("; in database %s run REINDEX DATABASE %s and then %s", changed[0].Database, sqlquote.Identifier(changed[0].Database), changed[0].RefreshSQL())
+		database := changed[0].Database
+		var refresh []string // for all of its collations, so that one REINDEX is enough
+		for _, n := range changed {
+			if n.Database == database {
+				refresh = append(refresh, n.RefreshSQL())
+			}
+		}
+		repair := fmt.Sprintf("; in database %s run REINDEX DATABASE %s and then %s", database, sqlquote.Identifier(database), strings.Join(refresh, "; "))
 		all = append(all, found(Finding{Kind: "collation_changed", Backend: b.Name}, describeNeeds(changed)+repair))
 	}
 	// Report only what a standby has. The rest is left over in the catalog, like an extension that nothing uses.
