@@ -28,6 +28,9 @@ const extensionPrefix = "extension."
 // databasePrefix begins the Difference.Key of a collation or a file that a database needs.
 const databasePrefix = "database."
 
+// changePrefix begins each sentence about a change that a switchover causes.
+const changePrefix = "after the switchover, "
+
 // ConfigDiff lists what differs between the hosts.
 type ConfigDiff struct {
 	Differences []Difference `json:"differences"`
@@ -216,11 +219,25 @@ func (d *Deps) switchoverChanges(ctx context.Context, target string, restarted b
 		missing := map[bool]string{true: from.Agent, false: to.Agent}[before == nil]
 		return []string{fmt.Sprintf("the settings of %s and %s were not compared (%s: %s)", from.Name, to.Name, missing, unknown[missing])}
 	}
+	return serverChanges(from.Name, to.Name, before, after, restarted)
+}
+
+// serverChanges is like switchoverChanges, for the configurations of the primary from and the standby to.
+func serverChanges(from, to string, before, after *cluster.ServerConfiguration, restarted bool) (lines []string) {
+	for _, n := range after.Needs {
+		switch {
+		case !n.Unmet() || slices.Contains(before.Needs, n):
+		case n.Missing:
+			lines = append(lines, fmt.Sprintf("%s%s is %s", changePrefix, n.Name(), n.State()))
+		default:
+			lines = append(lines, fmt.Sprintf("%s%s has %s, so its indexes must be rebuilt", changePrefix, n.Name(), n.State()))
+		}
+	}
 	pending := slices.Concat(before.Pending, after.Pending)
-	servers := map[string]cluster.HostConfiguration{from.Name: {Server: before}, to.Name: {Server: after}}
-	for _, diff := range differences(servers) {
-		if !restarted || !slices.Contains(pending, strings.TrimPrefix(diff.Key, cluster.PostgresPrefix)) {
-			lines = append(lines, diff.changes(from.Name, to.Name)...)
+	for _, diff := range differences(map[string]cluster.HostConfiguration{from: {Server: before}, to: {Server: after}}) {
+		waits := restarted && slices.Contains(pending, strings.TrimPrefix(diff.Key, cluster.PostgresPrefix))
+		if !waits && !strings.HasPrefix(diff.Key, databasePrefix) {
+			lines = append(lines, diff.changes(from, to)...)
 		}
 	}
 	return lines
@@ -228,7 +245,7 @@ func (d *Deps) switchoverChanges(ctx context.Context, target string, restarted b
 
 // changes describes how the value changes for clients if the server to replaces the primary from.
 func (d Difference) changes(from, to string) (lines []string) {
-	prefix := "after the switchover, "
+	const prefix = changePrefix
 	was, is := cmp.Or(d.Values[from], "the default"), cmp.Or(d.Values[to], "the default")
 	if name, ok := strings.CutPrefix(d.Key, extensionPrefix); ok {
 		return []string{fmt.Sprintf("%sthe files of the extension %s are %s", prefix, name, is)}

@@ -163,3 +163,17 @@ func TestLacksPending(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartAvoidsHostThatDiffers checks that a rolling restart promotes no standby whose host does not match.
+func TestRestartAvoidsHostThatDiffers(t *testing.T) {
+	for differs, want := range map[bool]RestartStep{
+		false: {Action: restartSwitchover, Node: "h1", To: "h3"},
+		true:  {Action: restartPrimary, Node: "h1"},
+	} {
+		standbys := []*restartServer{{name: "h2", priority: 2, differs: true}, {name: "h3", priority: 1, differs: differs}}
+		got, err := orderRestart(&restartServer{name: "h1", priority: 1, due: true}, standbys)
+		if err != nil || !slices.Equal(got, []RestartStep{want}) {
+			t.Errorf("h3 differs too: %t; the steps are %v, %v; want %v", differs, got, err, want)
+		}
+	}
+}
