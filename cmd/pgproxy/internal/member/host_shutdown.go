@@ -167,7 +167,7 @@ func connected(members watchdog.Status, name string) bool {
 
 var errNoStandby = errors.New("no standby is ready")
 
-// chooseStandby returns the ready standby with the highest priority and the least lag that has all logical slots.
+// chooseStandby returns the best ready standby that has all logical slots.
 func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members watchdog.Status) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -181,10 +181,7 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 		return s.UpStandby(b.Name) == nil || b.Rebuild || !b.Preference.Promotable() || !observed[b.Name].Streaming ||
 			!connected(members, b.Agent) || r.Leaving || r.Fault != "" || r.Local == nil || r.Local.Delayed || r.Local.Storage != ""
 	})
-	slices.SortStableFunc(ready, func(a, b cluster.Backend) int {
-		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
-			cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
-	})
+	sortStandbys(ready, reports, observed)
 	slots, err := m.logicalSlots(ctx)
 	if err != nil {
 		return "", err
@@ -198,4 +195,13 @@ func (m *member) chooseStandby(ctx context.Context, s *cluster.State, members wa
 		err = fmt.Errorf("the logical slot %s would be lost, because %s has no ready copy", lost[0].Name, b.Name)
 	}
 	return "", err
+}
+
+// sortStandbys puts the best standby first. A host that matches the databases counts most, then a high priority, and
+// then little lag.
+func sortStandbys(all []cluster.Backend, reports cluster.Reports, observed map[string]cluster.Observation) {
+	slices.SortStableFunc(all, func(a, b cluster.Backend) int {
+		return cmp.Or(cmp.Compare(reports[a.Agent].Local.Mismatches(), reports[b.Agent].Local.Mismatches()),
+			cmp.Compare(b.Preference.Priority(), a.Preference.Priority()), cmp.Compare(observed[a.Name].LagBytes, observed[b.Name].LagBytes))
+	})
 }
