@@ -24,6 +24,7 @@ servers' HBA rules, the disk space, the locales and the preloaded libraries. It 
 plan and asks for confirmation. It fetches the configuration and the secrets over TLS, takes over
 the primary's settings and HBA rules, starts the service, and copies the primary. It finds this
 host's address on each of the cluster's networks, and says which losses the cluster survives.
+The plan also says if this host has another version of a collation that a database uses.
 
 If the local server already streams from the primary, the command adopts it without a copy. Such
 a standby keeps its own settings and HBA rules.

@@ -16,4 +16,13 @@ type Needs struct {
 	SyncNames   string            `json:"sync_names,omitempty"`  // synchronous_standby_names, unless pgproxy manages it
 	// Extensions has the names of the control file and the libraries of each installed extension.
 	Extensions map[string][]string `json:"extensions,omitempty"`
+	// Collations has the collations that are in use and have a version. A member of release 1.1.0 sends none.
+	Collations []Collation `json:"collations,omitempty"`
+}
+
+// Collation is a locale with the version that the primary's indexes were built with.
+type Collation struct {
+	ICU     bool   `json:"icu,omitempty"` // false if the C library provides the locale
+	Locale  string `json:"locale"`
+	Version string `json:"version"`
 }

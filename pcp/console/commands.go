@@ -274,7 +274,8 @@ all WAL, and makes the old primary a standby. No acknowledged commit is lost. If
 receive all WAL in time, the old primary is restarted and the command fails.
 
 The command first lists the settings, HBA rules and extensions in which NODE differs from the
-primary. Such a difference does not prevent the switchover.
+primary, and the collation versions, locales and files that the databases need and its host lacks.
+Such a difference does not prevent the switchover.
 
 It also lists the logical replication slots of which NODE has no ready copy, and waits up to a
 minute for the copies of protected slots. If one is still missing and failover.logical_slots is

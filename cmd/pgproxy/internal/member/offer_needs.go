@@ -4,9 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgproxy/pgproxy/internal/cluster"
 	"github.com/pgproxy/pgproxy/internal/invite"
 )
 
@@ -50,25 +52,42 @@ func (m *member) offerNeeds(ctx context.Context, h invite.Host, p *invite.Previe
 	if err := json.Unmarshal(results[len(results)-1].Rows[0][0], &p.Needs); err != nil {
 		return err
 	}
-	p.Needs.Extensions = m.extensionFiles(ctx, p.Primary)
+	if server := m.describePrimary(ctx, p.Primary); server != nil {
+		addDatabaseNeeds(&p.Needs, server)
+	}
 	return nil
 }
 
-// extensionFiles returns the value of invite.Needs.Extensions. It is empty if the primary's agent does not respond.
-// The new host then reports a missing extension after it has joined.
-func (m *member) extensionFiles(ctx context.Context, primary string) map[string][]string {
+// describePrimary returns nil if the primary's agent does not respond. The new host then reports a missing extension or
+// another collation version after it has joined.
+func (m *member) describePrimary(ctx context.Context, primary string) *cluster.ServerConfiguration {
 	b, deps := m.main.watchdog.State().Backend(primary), m.main.operatorDeps()
 	if b == nil || b.Agent == "" {
 		return nil
 	}
 	h, err := deps.DescribeMember(ctx, b.Agent)
 	if h.Server == nil {
-		m.main.log.Warn("cannot check that a joining host has the primary's extensions", "err", err, "server", h.ServerError)
-		return nil
+		m.main.log.Warn("cannot check that a joining host has the primary's extensions and collations", "err", err, "server", h.ServerError)
 	}
-	files := make(map[string][]string)
-	for _, e := range h.Server.Extensions {
-		files[e.Name] = e.Files
+	return h.Server
+}
+
+// addDatabaseNeeds adds the extensions and collations of the primary's databases. It leaves out a locale that the
+// primary's host lacks too.
+func addDatabaseNeeds(needs *invite.Needs, primary *cluster.ServerConfiguration) {
+	needs.Extensions = make(map[string][]string)
+	for _, e := range primary.Extensions {
+		needs.Extensions[e.Name] = e.Files
 	}
-	return files
+	for _, n := range primary.Needs {
+		if n.Missing {
+			continue
+		}
+		if !n.ICU && !slices.Contains(needs.Locales, n.Locale) {
+			needs.Locales = append(needs.Locales, n.Locale)
+		}
+		if c := (invite.Collation{ICU: n.ICU, Locale: n.Locale, Version: n.Recorded}); c.Version != "" && !slices.Contains(needs.Collations, c) {
+			needs.Collations = append(needs.Collations, c)
+		}
+	}
 }

@@ -259,6 +259,7 @@ func (j *joining) inspectCluster(ctx context.Context) (p *invite.Preview, notes 
 	} else if j.progress.InPlace, err = checkRoom(ctx, j.server, p.Needs); j.progress.InPlace {
 		notes = append(notes, "The copy goes directly into the empty directories, because none can be made next to them. A later rebuild will need pgproxy recover --in-place.")
 	}
+	notes = append(notes, collationNotes(ctx, j.server, p.Needs.Collations)...)
 	return p, notes, errors.Join(err, checkLocales(ctx, p.Needs.Locales...), checkLibraries(j.server, p.Needs.Libraries), checkExtensions(j.server, p.Needs.Extensions))
 }
 
