@@ -28,6 +28,7 @@ type Host struct {
 	MemberLog string
 	MemberDir string   // pgproxy's data_dir
 	Env       []string // additional environment variables for pgproxy
+	ServerEnv []string // additional environment variables for StartServer
 	Disks     Disks    // all nil unless Options.Disk is set
 
 	c   *Cluster
