@@ -17,9 +17,10 @@ type Space struct {
 
 // reserve returns the free space below which a slot that retains the given amount of WAL is given up. The WAL is
 // removed only by a later checkpoint, so the reserve covers the next checks and one checkpoint cycle. A slot that is
-// needed is kept until the last check that can still prevent a full disk.
+// needed is kept until the last check that can still prevent a full disk. So is a slot that retains too little to
+// make a difference, because giving it up costs a rebuild.
 func (s Space) reserve(retained uint64, needed bool) uint64 {
-	if needed {
+	if needed || retained < s.Free/4 {
 		return 2*s.Segment + 2*s.Consumed
 	}
 	return 4*s.Segment + max(3*s.Consumed, min(s.MaxWAL, s.Total/4), retained/4)

@@ -26,6 +26,7 @@ func TestSlotsNeverFillTheDisk(t *testing.T) {
 		"large segments":              {3000 * mb, func(v *SlotView) { v.Space.Segment = 512 * mb }, givenUp},
 		"the disk fills quickly":      {5 * gb, func(v *SlotView) { v.Space.Consumed = 2 * gb }, givenUp},
 		"much WAL is retained":        {9 * gb, func(v *SlotView) { v.Slots[1].RetainedBytes = 40 * gb }, givenUp},
+		"little WAL is retained":      {1000 * mb, func(v *SlotView) { v.Slots[1].RetainedBytes = 200 * mb }, ""},
 		"the space is unknown":        {0, func(v *SlotView) { v.Space = Space{} }, ""},
 		"the slot frees nothing":      {mb, func(v *SlotView) { v.Slots[1].Restart = v.Redo - mb }, ""},
 		"the lost host's sender runs": {1000 * mb, func(v *SlotView) { v.Slots[1].Active = true }, givenUp},
