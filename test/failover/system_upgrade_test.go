@@ -71,6 +71,10 @@ func TestOperatingSystemUpgrade(tt *testing.T) {
 	if got, err := h2.QueryApp(ctx, missedRows); err != nil || got == "0" {
 		t.Fatalf("with the newer ICU, the index misses %s rows, %v; want some", got, err)
 	}
+	await.True(t, "h2 is excluded from reads", func() bool {
+		log, _ := os.ReadFile(h1.MemberLog)
+		return regexp.MustCompile(`excluded from reads.*h2.*collation versions are`).Match(log)
+	})
 	t.run(h1, "config diff", false, "database."+pgserver.AppDatabase+`.collation."en-x-icu" as needed version`)
 	t.run(h1, "restart --dry-run", true, "h2 is not promoted, because its host does not match the databases", "restart the primary h1 in place")
 
