@@ -70,17 +70,20 @@ func comparedValues(c *Config) map[string]string {
 		}
 		leaves[path] = text
 	})
-	all := make(map[string]string)
+	all, lists := make(map[string]string), make(map[string][]byte)
 	for _, path := range slices.Sorted(maps.Keys(leaves)) {
 		key, _, inList := strings.Cut(path, "[")
 		if key == "clusters" {
 			key = path[:strings.IndexByte(path, ']')+1]
 		}
 		if inList {
-			all[key] += fmt.Sprintf("\n%s=%q", path, leaves[path])
+			lists[key] = fmt.Appendf(lists[key], "\n%s=%q", path, leaves[path])
 		} else {
 			all[key] = leaves[path]
 		}
+	}
+	for key, items := range lists {
+		all[key] += string(items)
 	}
 	return all
 }

@@ -2,8 +2,11 @@ package configs
 
 import (
 	"maps"
+	"runtime"
 	"slices"
 	"testing"
+
+	"github.com/pgproxy/pgproxy/proxy"
 )
 
 func TestCompared(t *testing.T) {
@@ -28,5 +31,21 @@ routes: [{database: app, dbname: shop}]
 	}
 	if got, want := slices.Sorted(maps.Keys(texts)), []string{"auth.query", "routes"}; !slices.Equal(got, want) {
 		t.Errorf("the texts are %q, want %q", got, want)
+	}
+}
+
+// TestComparedLongList checks that the work for a list does not grow with the square of its length.
+func TestComparedLongList(t *testing.T) {
+	allocated := func(entries int) uint64 {
+		c := Default()
+		c.Limits = make([]proxy.LimitConfig, entries)
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		c.Compared()
+		runtime.ReadMemStats(&after)
+		return after.TotalAlloc - before.TotalAlloc
+	}
+	if few, many := allocated(100), allocated(1000); many > 25*few {
+		t.Errorf("Compared allocates %d bytes for 100 limits and %d for 1,000, want at most 25 times as many", few, many)
 	}
 }
