@@ -143,6 +143,9 @@ func (d *SharedDeps) next(o ConfigChange, reports cluster.Reports) (*cluster.Sha
 		maps.Copy(values, assigned)
 		named = slices.AppendSeq(named, maps.Keys(assigned))
 	}
+	if err := cluster.CheckSharedSize(values); err != nil {
+		return nil, err
+	}
 	// The members store their copies as a document.
 	if read, err := d.Values("document", d.Text(values)); err != nil || !maps.Equal(read, values) {
 		return nil, errors.New("these keys and values cannot be written as one YAML document; check the names of the keys")

@@ -202,7 +202,11 @@ func (s *Server) handleRequest(r *http.Request, cluster, name string, out *respo
 	if name == "" {
 		return httpErrorf(http.StatusNotFound, "unknown request %s %s", r.Method, r.URL.Path)
 	}
-	body, err := readBody(out, r)
+	limit := int64(maxBody)
+	if name == "config/shared" {
+		limit = maxSharedBody
+	}
+	body, err := readBody(out, r, limit)
 	if err != nil {
 		return err
 	}
@@ -220,12 +224,12 @@ func (s *Server) handleRequest(r *http.Request, cluster, name string, out *respo
 	return target.endpoints[r.Method+" "+name](r.Context(), &request{Request: r, by: by, verb: name, body: body, out: out, cutOff: cut})
 }
 
-// readBody reads the request body, subject to maxBody and readTimeout.
-func readBody(out *response, r *http.Request) ([]byte, error) {
+// readBody reads the request body, subject to readTimeout and a limit in bytes.
+func readBody(out *response, r *http.Request, limit int64) ([]byte, error) {
 	out.readDeadline(time.Now().Add(readTimeout))
-	body, err := io.ReadAll(http.MaxBytesReader(out.w, r.Body, maxBody))
+	body, err := io.ReadAll(http.MaxBytesReader(out.w, r.Body, limit))
 	if _, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return nil, httpErrorf(http.StatusRequestEntityTooLarge, "the request is longer than %d bytes", maxBody)
+		return nil, httpErrorf(http.StatusRequestEntityTooLarge, "the request is longer than %d bytes", limit)
 	}
 	if err != nil {
 		return nil, httpErrorf(http.StatusBadRequest, "read the request: %v", err)

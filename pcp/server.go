@@ -27,6 +27,8 @@ import (
 const (
 	maxBody   = 64 << 10
 	maxHeader = 16 << 10
+	// maxSharedBody has room for a document of cluster.MaxSharedSize, with its comments and the escapes of JSON.
+	maxSharedBody = 1 << 20
 	// maxConnections limits the unauthenticated connections. It applies to each listener separately, so that
 	// TCP clients cannot block the Unix socket.
 	maxConnections = 64

@@ -54,19 +54,29 @@ func (s *Shared) Settings() map[string]string {
 	return all
 }
 
+// CheckSharedSize returns an error if the values exceed MaxSharedSize.
+func CheckSharedSize(values map[string]string) error {
+	size := 0
+	for key, value := range values {
+		size += len(key) + len(value)
+	}
+	if size > MaxSharedSize {
+		return fmt.Errorf("the shared configuration would be longer than %d bytes", MaxSharedSize)
+	}
+	return nil
+}
+
 // share replaces the shared configuration. An operator's change must have the next revision, so that two operators
 // cannot overwrite each other.
 func (e *edit) share(c Command) error {
 	if c.Shared == nil {
 		return errors.New("the command has no shared configuration")
 	}
-	next, size := *c.Shared, 0
-	for key, value := range next.Values {
-		size += len(key) + len(value)
+	next := *c.Shared
+	if err := CheckSharedSize(next.Values); err != nil {
+		return err
 	}
 	switch revision, _ := e.Shared.Current(); {
-	case size > MaxSharedSize:
-		return fmt.Errorf("the shared configuration would be longer than %d bytes", MaxSharedSize)
 	case next.Restored && !next.Replaces(e.Shared):
 		return nil
 	case next.Restored:
