@@ -409,7 +409,7 @@ func (run *restartRun) prepare(ctx context.Context, step RestartStep) error {
 func (run *restartRun) checkRejected(servers []*restartServer) error {
 	for _, s := range servers {
 		if n := len(s.Rejected); n > run.rejected[s.name] {
-			return conflict("%s: %s, and runs with the previous one", s.name, s.Rejected[n-1])
+			return conflict("%s: %s, and runs with the previous one", s.name, s.Rejected[n-1].Explain(run.s.deps.Cluster.State()))
 		}
 	}
 	return nil

@@ -133,7 +133,24 @@ const (
 )
 
 // String describes the rejection for operators.
-func (r Rejection) String() string {
+func (r Rejection) String() string { return r.describe("the shared value") }
+
+// Explain is like String, but also considers the cluster state. The rejected value is the host's own if the settings
+// are no longer shared, and logical slots keep a server from starting with a lower wal_level.
+func (r Rejection) Explain(s *State) string {
+	_, values := s.Shared.Current()
+	text := r.describe("its host's own value")
+	if slices.ContainsFunc(r.Settings, func(name string) bool { _, shared := values[PostgresPrefix+name]; return shared }) {
+		text = r.String()
+	}
+	slots := s.Logical.Names()
+	if len(slots) > 0 && r.Step == RejectedStart && slices.Contains(r.Settings, "wal_level") && !strings.EqualFold(values[PostgresPrefix+"wal_level"], "logical") {
+		text += " (wal_level must be logical for the slots: " + shortList(slots) + ")"
+	}
+	return text
+}
+
+func (r Rejection) describe(value string) string {
 	what := "does not accept"
 	switch r.Step {
 	case RejectedLogin:
@@ -142,5 +159,5 @@ func (r Rejection) String() string {
 		what = "does not start with"
 	case RejectedValue:
 	}
-	return fmt.Sprintf("the server %s the shared value of %s", what, strings.Join(r.Settings, " or "))
+	return fmt.Sprintf("the server %s %s of %s", what, value, strings.Join(r.Settings, " or "))
 }

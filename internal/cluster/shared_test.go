@@ -33,3 +33,23 @@ func TestShare(t *testing.T) {
 		t.Error("a cluster with a member of an earlier release accepts the command, want an error")
 	}
 }
+
+func TestExplainRejection(t *testing.T) {
+	slots := &Logical{Slots: []LogicalSlot{{Name: "cdc"}}}
+	shared := func(level string) *Shared { return &Shared{Values: map[string]string{"postgresql.wal_level": level}} }
+	const needed = " (wal_level must be logical for the slots: cdc)"
+	for _, c := range []struct {
+		state State
+		want  string
+	}{
+		{State{Shared: &Shared{}, Logical: slots}, "its host's own value of wal_level" + needed},
+		{State{Shared: shared("replica"), Logical: slots}, "the shared value of wal_level" + needed},
+		{State{Shared: shared("logical"), Logical: slots}, "the shared value of wal_level"},
+		{State{}, "its host's own value of wal_level"},
+	} {
+		got := Rejection{Settings: []string{"wal_level"}, Step: RejectedStart}.Explain(&c.state)
+		if want := "the server does not start with " + c.want; got != want {
+			t.Errorf("Explain() = %q, want %q", got, want)
+		}
+	}
+}

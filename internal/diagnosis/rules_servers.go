@@ -141,7 +141,7 @@ func settingsRejected(s *Snapshot) (all []Finding) {
 		b := &s.State.Backends[i]
 		var texts []string
 		for _, r := range cmp.Or(s.agent(b), new(cluster.Local)).Shared.Rejected {
-			texts = append(texts, r.String())
+			texts = append(texts, r.Explain(s.State))
 		}
 		if len(texts) > 0 {
 			all = append(all, found(Finding{Kind: "setting_rejected", Backend: b.Name}, strings.Join(texts, "; ")))
