@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pgproxy/pgproxy/internal/cluster"
+	"github.com/pgproxy/pgproxy/internal/pgconf"
 )
 
 // SharedConfig describes the shared configuration.
@@ -31,7 +32,8 @@ type SharedValue struct {
 	// Overrides has, for each member whose own value has no effect, the path of its auth.hba_file or else "pgproxy.yaml".
 	Overrides    map[string]string `json:"overrides,omitempty"`
 	NeedsRestart []string          `json:"needs_restart,omitempty"`
-	Rejected     []string          `json:"rejected,omitempty"` // the agent has undone the value
+	Rejected     []string          `json:"rejected,omitempty"`     // the agent has undone the value
+	OnForSlots   []string          `json:"on_for_slots,omitempty"` // the agent keeps the setting on, to copy logical slots
 }
 
 // Notes describes where the value is not in effect, and what it overrides.
@@ -41,6 +43,9 @@ func (v SharedValue) Notes() (notes []string) {
 	}
 	if len(v.NeedsRestart) > 0 {
 		notes = append(notes, "waits for pgproxy restart --pending on "+strings.Join(v.NeedsRestart, ", "))
+	}
+	if len(v.OnForSlots) > 0 {
+		notes = append(notes, "stays on for logical slots on "+strings.Join(v.OnForSlots, ", ")+" (see pgproxy slots)")
 	}
 	files := make(map[string][]string)
 	for _, member := range slices.Sorted(maps.Keys(v.Overrides)) {
@@ -94,9 +99,22 @@ func (d *Deps) sharedConfig(ctx context.Context, doc *cluster.Shared, complete b
 		for _, member := range slices.Sorted(maps.Keys(reports)) {
 			v.addHost(member, name, hosts[member], reports[member])
 		}
+		if d.Managed && (name == "hot_standby_feedback" || name == "sync_replication_slots") && !pgconf.IsOn(values[key]) {
+			v.OnForSlots = membersCopyingSlots(state)
+		}
 		c.Values = append(c.Values, v)
 	}
 	return c
+}
+
+// membersCopyingSlots returns the members whose standbys must copy the protected slots of the primary.
+func membersCopyingSlots(state *cluster.State) (members []string) {
+	for _, b := range state.Backends {
+		if state.Logical.Protects() && b.Agent != "" && state.UpStandby(b.Name) != nil && b.Preference.Promotable() {
+			members = append(members, b.Agent)
+		}
+	}
+	return members
 }
 
 // addHost adds what a member knows about the value. name is the key without cluster.PostgresPrefix.
