@@ -20,7 +20,7 @@ type Verdict int
 
 // The possible verdicts for a parameter.
 const (
-	VerdictUnknown Verdict = iota // pgpool-II or PgBouncer has no such parameter
+	VerdictUnknown Verdict = iota // no supported version of pgpool-II or PgBouncer has the parameter
 	Taken                         // the parameter was converted to pgproxy.yaml
 	NotNeeded                     // pgproxy does not need the parameter
 	Unsupported                   // pgproxy does not have the feature, or behaves differently

@@ -346,3 +346,22 @@ func TestNamesDifferInMoreThanCase(t *testing.T) {
 		t.Errorf("the backends are named %q and %q, want db and node1", b[0].Name, b[1].Name)
 	}
 }
+
+func TestParametersOfOldVersions(t *testing.T) {
+	result, _ := read(t, "pgpool.conf", map[string]string{
+		"pgpool.conf": oneServer + "debug_level = 0\nifconfig_path = '/sbin'\nsystem_db_password = 'zqx'\n",
+	})
+	const old = "only pgpool-II before 4.1 has this parameter"
+	got := make(map[string]string)
+	for _, n := range result.Notes {
+		got[n.Setting] = n.Text
+		if strings.Contains(fmt.Sprint(n), "zqx") {
+			t.Errorf("the note %v shows a password", n)
+		}
+	}
+	for name, want := range map[string]string{"debug_level": old, "ifconfig_path": old, "system_db_password": old} {
+		if got[name] != want {
+			t.Errorf("the note on %s is %q, want %q", name, got[name], want)
+		}
+	}
+}

@@ -159,3 +159,10 @@ var pgpoolRules = []rule{
 	{NotNeeded, "systemd tracks the process without a PID file", nil, []string{"pid_file_name=/var/run/pgpool/pgpool.pid"}},
 	{NotNeeded, "pgproxy keeps its state in data_dir", nil, []string{"logdir=", "work_dir=/tmp"}},
 }
+
+// removedFromPgpool lists the parameters that only versions before 4.1 have. Old files often still contain them.
+var removedFromPgpool = []string{
+	"debug_level", "print_timestamp", "ifconfig_path", "pcp_timeout", "backend_socket_dir", "replication_timeout", "replication_strict",
+	"enable_query_cache", "parallel_mode", "pgpool2_hostname",
+	"system_db_hostname", "system_db_port", "system_db_dbname", "system_db_schema", "system_db_user", "system_db_password",
+}

@@ -102,6 +102,9 @@ func (t *translation) apply(rules []rule) {
 		case !known:
 			// The note omits the value, because the name may be that of a secret, misspelled.
 			n := Note{Verdict: VerdictUnknown, Place: s.place(), Setting: s.name, Text: t.product + " has no such parameter"}
+			if t.product == "pgpool-II" && slices.Contains(removedFromPgpool, s.name) {
+				n.Text = "only pgpool-II before 4.1 has this parameter"
+			}
 			if s.afterSecret {
 				n.Setting = inputlimit.Hidden{}.String()
 			}
