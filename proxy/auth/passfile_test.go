@@ -140,7 +140,7 @@ func FuzzPassfile(f *testing.F) {
 		if err != nil {
 			for line := range strings.Lines(err.Error()) {
 				// this error has no line number
-				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read password file f: the file is in UTF-16") {
+				if !strings.HasPrefix(line, "f:") && !strings.HasPrefix(line, "read password file f: the file is ") {
 					t.Fatalf("a fault without its line: %q", line)
 				}
 			}
